@@ -16,7 +16,7 @@ use crate::s3::{S3, Variables, aws_variables};
 use crate::threads::Threads;
 
 /// The upper limit of an object's target size, and of an entry's size.
-const MAX_OBJECT_BYTES: usize = 256 << 20;
+pub(crate) const MAX_OBJECT_BYTES: usize = 256 << 20;
 const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -67,6 +67,12 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets whether the system's CA certificates are trusted for the S3 server. The default is `true`.
+    pub fn s3_system_certificates(mut self, is_trusted: bool) -> Self {
+        self.s3.system_certificates = is_trusted;
+        self
+    }
+
     /// Sets whether to ask the EC2 instance metadata service for credentials if no others are configured.
     ///
     /// The default is `false`. Web identity and container credentials need only their `AWS_*` variables.
@@ -87,6 +93,14 @@ impl ClusterBuilder {
     /// Authenticates to etcd as `user`, who needs read and write permission for the prefix.
     pub fn etcd_credentials(mut self, user: &str, password: &str) -> Self {
         self.etcd.credentials = Some((user.to_owned(), Secret(password.to_owned())));
+        self
+    }
+
+    /// Reads a newer password for [`etcd_credentials`](Self::etcd_credentials) from a file at each login.
+    ///
+    /// The password is the file's first line. If there is none, the one from the credentials is used.
+    pub fn etcd_password_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.etcd.password_file = Some(path.into());
         self
     }
 
@@ -144,9 +158,17 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets the time between two copies of etcd's keys in the bucket, or 0 for none. The default is 60 s.
+    ///
+    /// One process makes them, and less often if etcd is large. A [repair](Self::repair) needs one after etcd is lost.
+    pub fn backup_interval(mut self, interval: Duration) -> Self {
+        self.log.backup_interval = interval;
+        self
+    }
+
     /// Sets whether ledger recovery skips missing objects instead of failing. The default is `false`.
     ///
-    /// Enable this only after restoring etcd from a backup, which may refer to objects deleted since.
+    /// A restored etcd may refer to objects that have been deleted since. A [repair](Self::repair) handles that too.
     pub fn recover_with_missing_objects(mut self, is_allowed: bool) -> Self {
         self.log.recover_with_missing_objects = is_allowed;
         self
@@ -155,7 +177,7 @@ impl ClusterBuilder {
     /// Connects to etcd and the bucket, and creates the cluster if both are empty.
     ///
     /// Blocks until both have answered, or for about 10 seconds if one does not. It can be called from an async
-    /// task, but blocks that task's thread. Certificate files are read once, here.
+    /// task, but blocks that task's thread. Certificate files are read here, and again whenever a connection fails.
     ///
     /// # Errors
     /// Fails if a setting is invalid, if etcd or the bucket cannot be read and written, or if they do not

@@ -8,6 +8,7 @@ use folio_ledger::storage::{LogStorage, MetadataStore};
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
 use crate::kv::Kv;
+use crate::kv::batching::Batching;
 use crate::log::{Log, LogOptions, ObjectLog};
 use crate::metadata::EtcdMetadata;
 use crate::objects::Objects;
@@ -22,7 +23,7 @@ pub struct Cluster {
     /// A task must not keep this, or the threads would never stop.
     pub(crate) threads: Arc<Threads>,
     pub(crate) kv: Arc<dyn Kv>,
-    log: Arc<Log>,
+    pub(crate) log: Arc<Log>,
 }
 
 impl Cluster {
@@ -38,6 +39,7 @@ impl Cluster {
         objects: Arc<dyn Objects>,
         options: LogOptions,
     ) -> Self {
+        let kv: Arc<dyn Kv> = Arc::new(Batching::new(kv));
         let log = Log::start(&threads.handle, Arc::clone(&kv), objects, options);
         Self { threads: Arc::new(threads), kv, log }
     }
@@ -63,7 +65,7 @@ impl Cluster {
     /// Stops writing, and leaves this process's objects for the other brokers to collect.
     ///
     /// Close the broker first. Without this call, nothing that was acknowledged is lost, but the newest
-    /// objects are kept until all ledgers that this process wrote have been deleted.
+    /// objects are collected later.
     ///
     /// # Errors
     /// Fails if the engines do not respond within 5 seconds.

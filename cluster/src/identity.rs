@@ -23,7 +23,11 @@ use crate::kv::{Compare, Kv, KvError, Op, Reply, Txn};
 use crate::objects::{ObjectError, ObjectFuture, Objects};
 
 /// The name of the etcd key and of the marker.
-const NAME: &str = "cluster";
+pub(crate) const NAME: &str = "cluster";
+/// The key that exists from the start of a repair until it has succeeded.
+pub(crate) const REPAIRING: &str = "repairing";
+/// The prefix of the keys that show a cluster which is in use.
+pub(crate) const ROWS: &str = "ledger/";
 const FORMAT: u32 = 1;
 const MAX_RECORD_BYTES: u64 = 4096;
 /// The time limit of each request to the bucket.
@@ -42,7 +46,13 @@ pub(crate) struct Place<'a> {
 /// Changes nothing if it returns [`Error::Mismatch`] for the state in which it finds the engines.
 pub(crate) async fn establish(kv: &dyn Kv, objects: &dyn Objects, place: Place<'_>) -> Result<String, Error> {
     let engines = Engines { kv, objects, place };
-    let id = match try_join(engines.stored_id(), engines.marked_id(NAME)).await? {
+    let found = try_join(engines.stored_id(), engines.marked_id(NAME)).await?;
+    if engines.txn("read", Txn::always(vec![Op::Get(REPAIRING.to_owned())])).await?.take_one(0).is_some() {
+        let problem =
+            "a repair of the cluster is running or has failed; let `folio repair` finish, or run it again";
+        return Err(Error::Mismatch(problem.to_owned()));
+    }
+    let id = match found {
         (Some(id), _) => id,
         (None, None) => engines.create().await?,
         // Another broker may have created the cluster between the two reads.
@@ -50,8 +60,8 @@ pub(crate) async fn establish(kv: &dyn Kv, objects: &dyn Objects, place: Place<'
             let Place { storage, etcd_prefix } = &engines.place;
             Error::Mismatch(format!(
                 "{storage} belongs to cluster {marked}, but etcd has no cluster under {etcd_prefix}; check the \
-                 etcd endpoints and prefix, restore etcd from a backup, or use an empty storage prefix to start \
-                 a new cluster"
+                 etcd endpoints and prefix, restore etcd with `folio repair`, or use an empty storage prefix to \
+                 start a new cluster"
             ))
         })?,
     };
@@ -65,6 +75,30 @@ pub(crate) async fn establish(kv: &dyn Kv, objects: &dyn Objects, place: Place<'
     engines.bucket("delete from", objects.delete(vec![probe, claim(&id)])).await?;
     engines.bucket("list", objects.list("")).await?;
     Ok(id)
+}
+
+/// Returns the ID of the cluster in the bucket, after checking that etcd has no other.
+pub(crate) async fn of_bucket(kv: &dyn Kv, objects: &dyn Objects, place: Place<'_>) -> Result<String, Error> {
+    let engines = Engines { kv, objects, place };
+    let Place { storage, etcd_prefix } = &engines.place;
+    match try_join(engines.stored_id(), engines.marked_id(NAME)).await? {
+        (Some(id), _) => engines.verify(&id).await.map(|_| id),
+        (None, None) => Err(Error::Mismatch(format!(
+            "{storage} has no cluster; check the storage URL and the S3 endpoint"
+        ))),
+        (None, Some(id)) => {
+            let when = vec![Compare::NoKeys(ROWS.to_owned())];
+            let mut reply = engines
+                .txn("read", Txn { when, then: Vec::new(), otherwise: vec![Op::Get(REPAIRING.to_owned())] })
+                .await?;
+            if reply.succeeded || reply.take_one(0).is_some() {
+                return Ok(id);
+            }
+            Err(Error::Mismatch(format!(
+                "etcd has ledgers under {etcd_prefix}, but no key `{NAME}`; use an empty etcd, or another etcd prefix"
+            )))
+        }
+    }
 }
 
 struct Engines<'a> {
@@ -178,7 +212,7 @@ fn random_id() -> Result<String, Error> {
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }
 
-fn encode(id: &str) -> Bytes {
+pub(crate) fn encode(id: &str) -> Bytes {
     format!("folio-cluster-format={FORMAT}\nid={id}\n").into()
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Keys are relative to the cluster's prefix. All reads are linearizable.
 
+pub(crate) mod batching;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +14,9 @@ pub(crate) const MAX_OPERATIONS: usize = 128;
 
 /// The number of keys that one request of a scan reads.
 const PAGE_KEYS: usize = 2_000;
+
+/// The size of the values at which `apply` starts another transaction.
+const APPLY_BYTES: usize = 1 << 20;
 
 pub(crate) type KvFuture<'a, T> = BoxFuture<'a, Result<T, KvError>>;
 
@@ -55,27 +60,50 @@ impl dyn Kv {
         &self,
         prefix: &str,
         keys_only: bool,
-        mut revision: i64,
+        revision: i64,
     ) -> Result<Vec<KeyValue>, KvError> {
-        let mut found: Vec<KeyValue> = Vec::new();
-        loop {
-            let after = found.last().map(|last| last.key.clone());
-            let range = Range { prefix: prefix.to_owned(), after, limit: PAGE_KEYS, revision, keys_only };
-            let mut reply = self.txn(Txn::always(vec![Op::Range(range)])).await?;
-            let page = reply.take(0);
-            let is_last = page.len() < PAGE_KEYS;
+        let (mut pages, mut found) = (Pages::new(prefix, keys_only, revision), Vec::new());
+        while let Some(page) = pages.next(self).await? {
             found.extend(page);
-            if is_last {
-                return Ok(found);
-            }
-            if revision == 0 {
-                revision = reply.revision;
+        }
+        Ok(found)
+    }
+
+    /// Applies `operations` in order, in as many transactions as etcd's limits require.
+    pub(crate) async fn apply(&self, operations: impl IntoIterator<Item = Op>) -> Result<(), KvError> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for op in operations {
+            bytes += if let Op::Put(_, value, _) = &op { value.len() } else { 0 };
+            batch.push(op);
+            if batch.len() == MAX_OPERATIONS || bytes >= APPLY_BYTES {
+                self.txn(Txn::always(std::mem::take(&mut batch))).await?;
+                bytes = 0;
             }
         }
+        if batch.is_empty() { Ok(()) } else { self.txn(Txn::always(batch)).await.map(drop) }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The rest of a scan, or `None` after its last page.
+pub(crate) struct Pages(Option<Range>);
+
+impl Pages {
+    pub(crate) fn new(prefix: &str, keys_only: bool, revision: i64) -> Self {
+        Self(Some(Range { prefix: prefix.to_owned(), after: None, limit: PAGE_KEYS, revision, keys_only }))
+    }
+
+    pub(crate) async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<KeyValue>>, KvError> {
+        let Some(range) = self.0.take() else { return Ok(None) };
+        let mut reply = kv.txn(Txn::always(vec![Op::Range(range.clone())])).await?;
+        let (page, revision) =
+            (reply.take(0), if range.revision == 0 { reply.revision } else { range.revision });
+        self.0 =
+            page.get(PAGE_KEYS - 1).map(|last| Range { after: Some(last.key.clone()), revision, ..range });
+        Ok(Some(page))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LeaseId(pub(crate) i64);
 
 /// Runs `then` if all comparisons in `when` hold, and `otherwise` if not.
@@ -105,6 +133,8 @@ pub(crate) enum Compare {
     Exists(String),
     /// No key starts with this prefix.
     NoKeys(String),
+    /// No key that starts with this prefix was written after this revision.
+    UnchangedSince(String, i64),
     /// The key exists, and its value sorts before this one.
     ValueLess(String, Bytes),
     /// The key exists, and its value sorts after this one.
@@ -119,6 +149,8 @@ pub(crate) enum Op {
     Put(String, Bytes, Option<LeaseId>),
     Delete(String),
     DeletePrefix(String),
+    /// A nested transaction. Its comparisons do not see the writes of the outer one.
+    Txn(Txn),
 }
 
 impl Op {
@@ -159,6 +191,8 @@ pub(crate) struct Reply {
     pub(crate) revision: i64,
     /// The keys that each operation of the branch has read. Empty for a write.
     pub(crate) results: Vec<Vec<KeyValue>>,
+    /// The replies of the branch's nested transactions, without a revision.
+    pub(crate) nested: Vec<Reply>,
 }
 
 impl Reply {

@@ -40,6 +40,7 @@ mod metadata;
 mod objects;
 mod options;
 mod ownership;
+mod repair;
 mod s3;
 #[cfg(test)]
 mod server_tests;

@@ -11,11 +11,14 @@ use crate::kv::{Compare, Kv, KvError, MAX_OPERATIONS, Op, Txn};
 use crate::threads::Threads;
 
 /// The prefix of the store's keys in etcd.
-const PREFIX: &str = "m/";
+pub(crate) const PREFIX: &str = "m/";
 
 /// etcd accepts requests of 1,536 KiB by default. The rest is for the prefixes, and for the copies of each key
 /// in the comparisons and the failure branch: less than 2 KiB for each of 128 changes.
-const LIMITS: MetadataLimits = MetadataLimits::new(MAX_OPERATIONS, 1280 << 10);
+///
+/// etcd keeps every version of a value until its next compaction. If that retains 5 to 10 minutes, the budget
+/// amounts to 75 MiB for each broker.
+const LIMITS: MetadataLimits = MetadataLimits::new(MAX_OPERATIONS, 1280 << 10).with_cursor_budget(128 << 10);
 
 /// The maximum number of requests in flight. Over TLS, etcd 3.4 allows 250 on a connection, and lease renewals
 /// and log commits must not wait for one.

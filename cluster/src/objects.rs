@@ -5,17 +5,37 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+/// The size above which an upload may take long because of the link alone.
+pub(crate) const LARGE_BYTES: usize = 512 << 10;
+
+/// The range of a whole object.
+pub(crate) const WHOLE: Range<u64> = 0..u64::MAX;
+
+/// Returns an object that consists of the CRC-32C of `contents`, little-endian, and `contents`.
+pub(crate) fn with_checksum(contents: &[u8]) -> Bytes {
+    [&crc32c::crc32c(contents).to_le_bytes(), contents].concat().into()
+}
+
+/// Returns the contents of an object that was written [`with_checksum`], unless it is damaged.
+pub(crate) fn checked(object: &[u8]) -> Option<&[u8]> {
+    let (checksum, contents) = object.split_first_chunk()?;
+    (*checksum == crc32c::crc32c(contents).to_le_bytes()).then_some(contents)
+}
+
 pub(crate) type ObjectFuture<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
 /// An object store with atomic writes and read-after-write consistency.
 ///
-/// Every call completes within a bounded time. A write that fails may still be applied, at any later time.
+/// Every call that makes no progress fails within a bounded time.
+/// A write that fails may still be applied, at any later time.
 pub(crate) trait Objects: Send + Sync + 'static {
     /// Durably creates or replaces an object.
     fn put(&self, name: &str, contents: Bytes) -> ObjectFuture<'_, ()>;
 
     /// Reads a non-empty range of an object. Returns fewer bytes if the object ends within the range.
     fn get(&self, name: &str, range: Range<u64>) -> ObjectFuture<'_, Bytes>;
+
+    fn exists(&self, name: &str) -> ObjectFuture<'_, bool>;
 
     /// Deletes objects, in any order. Those that do not exist are ignored.
     fn delete(&self, names: Vec<String>) -> ObjectFuture<'_, ()>;

@@ -11,6 +11,8 @@ pub(crate) struct EtcdOptions {
     pub(crate) prefix: String,
     /// The user's name and password.
     pub(crate) credentials: Option<(String, Secret)>,
+    /// The file whose first line replaces that password at each login.
+    pub(crate) password_file: Option<PathBuf>,
     pub(crate) trusted_certificates: Option<PathBuf>,
     /// The files of the certificate chain and the private key.
     pub(crate) client_certificate: Option<(PathBuf, PathBuf)>,
@@ -22,6 +24,7 @@ impl EtcdOptions {
             endpoints: endpoints.into_iter().map(Url).collect(),
             prefix: "/folio/".to_owned(),
             credentials: None,
+            password_file: None,
             trusted_certificates: None,
             client_certificate: None,
         }
@@ -37,6 +40,7 @@ pub(crate) struct S3Options {
     /// The access key's ID and secret.
     pub(crate) credentials: Option<(String, Secret)>,
     pub(crate) trusted_certificates: Option<PathBuf>,
+    pub(crate) system_certificates: bool,
     pub(crate) instance_credentials: bool,
 }
 
@@ -48,6 +52,7 @@ impl S3Options {
             region: None,
             credentials: None,
             trusted_certificates: None,
+            system_certificates: true,
             instance_credentials: false,
         }
     }

@@ -1,32 +1,37 @@
 //! [`Objects`] in an S3 bucket.
 
 mod config;
+mod credentials;
+mod http;
+mod transfer;
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::config::Location;
 pub(crate) use self::config::{Variables, aws_variables};
+use self::transfer::{Progress, SILENCE, Transfers};
 use crate::error::{Error, root_cause};
 use crate::objects::{ObjectError, ObjectFuture, Objects};
 use crate::options::S3Options;
 
-/// The time limit of a request without its payload. Each MiB of payload adds a second.
-const DEADLINE: Duration = Duration::from_secs(15);
 /// The pauses before a request is repeated. They cover a closed connection or a sporadic 503, not an outage.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
 /// A request is repeated only if it failed within this time.
 const RETRY_TIME: Duration = Duration::from_secs(2);
 /// The maximum number of objects that S3 deletes in one request.
 const DELETE_BATCH: usize = 1_000;
+/// The time limit of such a request. A server deletes the objects one by one.
+const DELETE_TIME: Duration = Duration::from_secs(75);
 /// An offset beyond any object. Servers reject or ignore a range whose end overflows their integers.
 const MAX_OFFSET: u64 = 1 << 50;
 
@@ -36,17 +41,15 @@ pub(crate) struct S3 {
     location: Location,
     /// The server's name in errors.
     server: String,
+    transfers: Arc<Transfers>,
 }
 
 impl S3 {
     /// Validates the settings, without connecting. `variables` supplies the defaults.
     pub(crate) fn new(options: &S3Options, variables: &Variables) -> Result<Self, Error> {
         let location = Location::parse(&options.storage)?;
-        let (builder, server) = config::configure(&location, options, variables)?;
-        let store = builder
-            .build()
-            .map_err(|error| Error::Config(format!("the S3 settings are invalid: {}", root_cause(&error))))?;
-        Ok(Self { store, location, server })
+        let (store, server) = config::open(&location, options, variables)?;
+        Ok(Self { store, location, server, transfers: Arc::default() })
     }
 
     pub(crate) fn url(&self) -> String {
@@ -65,31 +68,31 @@ impl S3 {
             .map_err(|error| ObjectError::Failed(error.to_string()))
     }
 
-    /// Sends a request with a payload of `bytes`, and repeats it after a quick failure.
-    async fn send<T, F>(&self, bytes: u64, request: impl Fn() -> F) -> Result<T, ObjectError>
+    /// Sends a request with a payload of `bytes`. It is hedged while it is silent.
+    async fn send<T, F>(&self, bytes: usize, request: impl Fn(Progress) -> F) -> Result<T, ObjectError>
     where
         F: Future<Output = object_store::Result<T>>,
     {
+        self.repeat(|| self.transfers.run(bytes as u64, &request, |result| !is_transient(result))).await
+    }
+
+    /// Sends a request, and repeats it after a quick failure. `request` fails with its time limit.
+    async fn repeat<T, F>(&self, request: impl Fn() -> F) -> Result<T, ObjectError>
+    where
+        F: Future<Output = Result<object_store::Result<T>, Duration>>,
+    {
         let (start, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
         loop {
-            let result = self.within_deadline(bytes, request()).await?;
-            match (result, pauses.next()) {
-                (Err(object_store::Error::Generic { .. }), Some(pause)) if start.elapsed() < RETRY_TIME => {
-                    sleep(pause).await;
-                }
-                (result, _) => return result.map_err(|error| self.convert(&error)),
+            let result = request().await.map_err(|limit| self.silent(limit))?;
+            match pauses.next().filter(|_| is_transient(&result) && start.elapsed() < RETRY_TIME) {
+                Some(pause) => sleep(pause).await,
+                None => return result.map_err(|error| self.convert(&error)),
             }
         }
     }
 
-    async fn within_deadline<T>(
-        &self,
-        bytes: u64,
-        future: impl Future<Output = T>,
-    ) -> Result<T, ObjectError> {
-        let limit = DEADLINE + Duration::from_secs(bytes >> 20);
-        let late = |_| ObjectError::Failed(format!("{}: no response within {limit:?}", self.server));
-        timeout(limit, future).await.map_err(late)
+    fn silent(&self, limit: Duration) -> ObjectError {
+        ObjectError::Failed(format!("{}: no response within {}s", self.server, limit.as_secs()))
     }
 
     fn convert(&self, error: &object_store::Error) -> ObjectError {
@@ -120,6 +123,10 @@ impl S3 {
     }
 }
 
+fn is_transient<T>(result: &object_store::Result<T>) -> bool {
+    matches!(result, Err(object_store::Error::Generic { .. }))
+}
+
 /// Returns the text of the first element called `name` in an error response.
 fn xml_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
@@ -130,9 +137,12 @@ impl Objects for S3 {
         let path = self.path(name);
         Box::pin(async move {
             let path = path?;
-            self.send(contents.len() as u64, || self.store.put(&path, contents.clone().into()))
-                .await
-                .map(drop)
+            let put = |progress| {
+                let mut options = PutOptions::default();
+                options.extensions.insert(progress);
+                self.store.put_opts(&path, contents.clone().into(), options)
+            };
+            self.send(contents.len(), put).await.map(drop)
         })
     }
 
@@ -141,9 +151,27 @@ impl Objects for S3 {
         let options = GetOptions::new().with_range(Some(range.start..range.end.min(MAX_OFFSET)));
         Box::pin(async move {
             let path = path?;
-            let response = self.send(0, || self.store.get_opts(&path, options.clone())).await?;
-            let bytes = response.range.end - response.range.start;
-            self.within_deadline(bytes, response.bytes()).await?.map_err(|error| self.convert(&error))
+            let response = self.send(0, |_| self.store.get_opts(&path, options.clone())).await?;
+            let bytes = usize::try_from(response.range.end - response.range.start).unwrap_or(0);
+            let (mut contents, mut parts) = (BytesMut::with_capacity(bytes), response.into_stream());
+            while let Some(part) = timeout(SILENCE, parts.next()).await.map_err(|_| self.silent(SILENCE))? {
+                contents.extend_from_slice(&part.map_err(|error| self.convert(&error))?);
+            }
+            Ok(contents.freeze())
+        })
+    }
+
+    fn exists(&self, name: &str) -> ObjectFuture<'_, bool> {
+        let path = self.path(name);
+        Box::pin(async move {
+            let path = path?;
+            let head = |_| async {
+                match self.store.head(&path).await {
+                    Err(object_store::Error::NotFound { .. }) => Ok(false),
+                    found => found.map(|_| true),
+                }
+            };
+            self.send(0, head).await
         })
     }
 
@@ -151,8 +179,9 @@ impl Objects for S3 {
         Box::pin(async move {
             let paths: Vec<_> = names.iter().map(|name| self.path(name)).collect::<Result<_, _>>()?;
             for batch in paths.chunks(DELETE_BATCH) {
-                // A full batch gets about a minute more, since a server deletes its objects one by one.
-                self.send(batch.len() as u64 * (64 << 10), || self.delete_batch(batch)).await?;
+                let delete =
+                    || async { timeout(DELETE_TIME, self.delete_batch(batch)).await.or(Err(DELETE_TIME)) };
+                self.repeat(delete).await?;
             }
             Ok(())
         })
@@ -165,7 +194,7 @@ impl Objects for S3 {
             let mut options = PaginatedListOptions { delimiter: Some("/".into()), ..Default::default() };
             let (mut names, filter) = (Vec::new(), Some(prefix.as_str()).filter(|prefix| !prefix.is_empty()));
             loop {
-                let page = self.send(0, || self.store.list_paginated(filter, options.clone())).await?;
+                let page = self.send(0, |_| self.store.list_paginated(filter, options.clone())).await?;
                 let objects = page.result.objects.iter().map(|object| &object.location);
                 // This also skips the empty object that some tools create for the folder itself.
                 let paths = objects.chain(&page.result.common_prefixes);

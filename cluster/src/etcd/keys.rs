@@ -71,6 +71,9 @@ impl KeySpace {
             Compare::NoKeys(prefix) => {
                 Raw { range_end: self.end(&prefix), ..revision(&prefix, Raw::RESULT_EQUAL, 0) }
             }
+            Compare::UnchangedSince(prefix, since) => {
+                Raw { range_end: self.end(&prefix), ..revision(&prefix, Raw::RESULT_LESS, since + 1) }
+            }
             Compare::ValueLess(key, bound) => value(&key, Raw::RESULT_LESS, bound),
             Compare::ValueGreater(key, bound) => value(&key, Raw::RESULT_GREATER, bound),
         }
@@ -100,6 +103,7 @@ impl KeySpace {
             Op::DeletePrefix(prefix) => {
                 request.delete = Some(DeleteRequest { key: self.key(&prefix), range_end: self.end(&prefix) });
             }
+            Op::Txn(txn) => request.txn = Some(self.request(txn)),
         }
         request
     }
@@ -111,12 +115,13 @@ impl KeySpace {
             revision: found.mod_revision,
             lease: (found.lease != 0).then_some(LeaseId(found.lease)),
         };
-        let ranges = response.responses.into_iter().map(|op| op.range.unwrap_or_default());
-        Reply {
-            succeeded: response.succeeded,
-            revision: response.header.unwrap_or_default().revision,
-            results: ranges.map(|range| range.kvs.into_iter().map(convert).collect()).collect(),
+        let (mut results, mut nested) = (Vec::new(), Vec::new());
+        for proto::ResponseOp { range, txn } in response.responses {
+            results.push(range.unwrap_or_default().kvs.into_iter().map(convert).collect());
+            nested.extend(txn.map(|txn| self.reply(txn)));
         }
+        let revision = response.header.unwrap_or_default().revision;
+        Reply { succeeded: response.succeeded, revision, results, nested }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_sync::Mutex;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use http::uri::PathAndQuery;
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use super::proto::{AuthenticateRequest, Call};
 use super::status::{classify, is_connection_rejected, needs_new_token};
 use crate::error::{Error, root_cause};
 use crate::kv::KvError;
-use crate::options::{EtcdOptions, Secret, Url, read_pem};
+use crate::options::{EtcdOptions, Url, read_pem};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// By default, etcd drops a client that pings more often than every 5 seconds, or while it has no request.
@@ -30,8 +31,11 @@ const MAX_LOGINS: usize = 3;
 
 pub(super) struct Member {
     pub(super) url: String,
-    channel: Channel,
-    credentials: Option<(String, Secret)>,
+    /// The endpoint without its TLS settings.
+    endpoint: Endpoint,
+    options: EtcdOptions,
+    /// The channel, and the certificates that its connections use.
+    channel: Mutex<(Channel, Option<TlsFiles>)>,
     /// Each member has its own, so that a login at a member that hangs does not delay the others.
     login: tokio::sync::Mutex<Login>,
     has_answered: AtomicBool,
@@ -55,26 +59,22 @@ impl Member {
             return Err(invalid("must not have a path"));
         }
         let url = parsed.origin().ascii_serialization();
-        let mut endpoint = Endpoint::from_shared(url.clone())
+        let endpoint = Endpoint::from_shared(url.clone())
             .map_err(|error| invalid(&format!("is invalid: {}", root_cause(&error))))?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(false);
-        if parsed.scheme() == "https" {
-            // A certificate names an IPv6 address without its brackets.
-            let host = parsed.host_str().unwrap_or_default().trim_matches(['[', ']']);
-            endpoint = endpoint.tls_config(tls_config(options)?.domain_name(host)).map_err(|error| {
-                Error::Config(format!("cannot use the TLS certificates for etcd: {}", root_cause(&error)))
-            })?;
-        } else if options.trusted_certificates.is_some() || options.client_certificate.is_some() {
+        let is_secure = parsed.scheme() == "https";
+        if !is_secure && (options.trusted_certificates.is_some() || options.client_certificate.is_some()) {
             return Err(invalid("must start with https://, because TLS certificates are set for etcd"));
         }
-        let credentials = options.credentials.clone();
+        let files = is_secure.then(|| TlsFiles::read(options)).transpose()?;
         Ok(Self {
             url,
-            channel: endpoint.connect_lazy(),
-            credentials,
+            channel: Mutex::new((connect(endpoint.clone(), files.as_ref())?, files)),
+            endpoint,
+            options: options.clone(),
             login: tokio::sync::Mutex::default(),
             has_answered: AtomicBool::new(false),
         })
@@ -86,7 +86,7 @@ impl Member {
         loop {
             let (count, token) = self.token(rejected).await?;
             match self.send(request.clone(), token).await {
-                Err(status) if self.credentials.is_some() && needs_new_token(&status) => {
+                Err(status) if self.options.credentials.is_some() && needs_new_token(&status) => {
                     (rejected, logins) = (count, logins + 1);
                     if logins == MAX_LOGINS {
                         return Err(Failure::NotApplied(status.message().to_owned()));
@@ -99,7 +99,7 @@ impl Member {
 
     /// Returns the token of a login after the one numbered `rejected`, with that login's number.
     async fn token(&self, rejected: u64) -> Result<(u64, Option<AsciiMetadataValue>), Failure> {
-        let Some((name, password)) = &self.credentials else { return Ok((0, None)) };
+        let Some((name, password)) = &self.options.credentials else { return Ok((0, None)) };
         let mut login = self.login.lock().await;
         if login.count > rejected {
             return Ok((login.count, login.token.clone()));
@@ -107,7 +107,10 @@ impl Member {
         if let Some((_, error)) = login.refusal.as_ref().filter(|(at, _)| at.elapsed() < LOGIN_PAUSE) {
             return Err(Failure::Refused(error.clone()));
         }
-        let request = AuthenticateRequest { name: name.clone(), password: password.0.clone() };
+        let text = self.options.password_file.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
+        let newer = text.as_ref().and_then(|text| text.lines().next()).filter(|line| !line.is_empty());
+        let request =
+            AuthenticateRequest { name: name.clone(), password: newer.unwrap_or(&password.0).to_owned() };
         login.token = match self.send(request, None).await {
             Ok(response) => {
                 let mut token = AsciiMetadataValue::try_from(response.token)
@@ -148,15 +151,33 @@ impl Member {
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);
         }
-        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES);
+        let channel = self.channel.lock().0.clone();
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES);
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         let response = grpc.unary(request, PathAndQuery::from_static(C::PATH), ProstCodec::default()).await?;
         self.has_answered.store(true, Ordering::Relaxed);
         Ok(response.into_inner())
     }
 
+    /// Makes the next connection use the certificate files, if they have changed and are valid.
+    fn reload_certificates(&self) {
+        let known = self.channel.lock().1.clone();
+        if known.is_some()
+            && let Ok(files) = TlsFiles::read(&self.options)
+            && known.as_ref() != Some(&files)
+            && let Ok(channel) = connect(self.endpoint.clone(), Some(&files))
+        {
+            tracing::info!(member = self.url, "using the renewed certificates for etcd");
+            *self.channel.lock() = (channel, Some(files));
+        }
+    }
+
     /// Classifies an error, and adds the likely reason if the member has rejected every connection.
     fn failure(&self, status: &Status) -> Failure {
+        // Only an error of the connection has a source.
+        if std::error::Error::source(status).is_some() {
+            self.reload_certificates();
+        }
         let mut failure = classify(status);
         if let Failure::NotApplied(cause) | Failure::Uncertain(cause) = &mut failure
             && !self.has_answered.load(Ordering::Relaxed)
@@ -172,15 +193,38 @@ impl Member {
     }
 }
 
-fn tls_config(options: &EtcdOptions) -> Result<ClientTlsConfig, Error> {
-    let mut config = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
-    config = match &options.trusted_certificates {
-        Some(path) => config.ca_certificate(Certificate::from_pem(read_pem(path, "CERTIFICATE")?)),
+/// The contents of the PEM files.
+#[derive(Clone, PartialEq, Eq)]
+struct TlsFiles {
+    trusted: Option<String>,
+    /// The client's certificate chain and private key.
+    identity: Option<(String, String)>,
+}
+
+impl TlsFiles {
+    fn read(options: &EtcdOptions) -> Result<Self, Error> {
+        let trusted = options.trusted_certificates.as_ref().map(|path| read_pem(path, "CERTIFICATE"));
+        let identity = options.client_certificate.as_ref().map(|(chain, key)| {
+            Ok::<_, Error>((read_pem(chain, "CERTIFICATE")?, read_pem(key, "PRIVATE KEY")?))
+        });
+        Ok(Self { trusted: trusted.transpose()?, identity: identity.transpose()? })
+    }
+}
+
+/// Returns a channel that connects on its first request, with TLS if there are `files`.
+fn connect(endpoint: Endpoint, files: Option<&TlsFiles>) -> Result<Channel, Error> {
+    let Some(TlsFiles { trusted, identity }) = files else { return Ok(endpoint.connect_lazy()) };
+    // A certificate names an IPv6 address without its brackets.
+    let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
+    let mut config = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT).domain_name(host);
+    config = match trusted {
+        Some(pem) => config.ca_certificate(Certificate::from_pem(pem)),
         None => config.with_native_roots(),
     };
-    if let Some((chain, key)) = &options.client_certificate {
-        let (chain, key) = (read_pem(chain, "CERTIFICATE")?, read_pem(key, "PRIVATE KEY")?);
+    if let Some((chain, key)) = identity {
         config = config.identity(Identity::from_pem(chain, key));
     }
-    Ok(config)
+    let invalid =
+        |error| Error::Config(format!("cannot use the TLS certificates for etcd: {}", root_cause(&error)));
+    Ok(endpoint.tls_config(config).map_err(invalid)?.connect_lazy())
 }

@@ -99,7 +99,7 @@ impl Etcd {
                 TxnResponse {
                     header: range.header,
                     succeeded: true,
-                    responses: vec![ResponseOp { range: Some(range) }],
+                    responses: vec![ResponseOp { range: Some(range), txn: None }],
                 }
             } else {
                 self.hedged(Hedge::READ, request).await?
@@ -112,7 +112,7 @@ impl Etcd {
     }
 
     async fn write(&self, txn: Txn) -> Result<Reply, KvError> {
-        let needs_space = txn.then.iter().chain(&txn.otherwise).any(|op| matches!(op, Op::Put(..)));
+        let needs_space = needs_space(&txn);
         let was_alarm_raised = self.health.lock().is_alarm_raised();
         let request = self.keys.request(txn);
         let result = self.failover.write(&*self.attempt(&request), &*self.attempt(&self.probe)).await;
@@ -125,6 +125,11 @@ impl Etcd {
             Err(error) => Err(error),
         }
     }
+}
+
+fn needs_space(txn: &Txn) -> bool {
+    let mut operations = txn.then.iter().chain(&txn.otherwise);
+    operations.any(|op| matches!(op, Op::Put(..)) || matches!(op, Op::Txn(nested) if needs_space(nested)))
 }
 
 // Lease calls are safe to repeat. A lease that was granted twice has no keys, and expires.

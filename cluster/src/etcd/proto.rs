@@ -99,12 +99,16 @@ pub(super) struct RequestOp {
     pub(super) put: Option<PutRequest>,
     #[prost(message, optional, tag = "3")]
     pub(super) delete: Option<DeleteRequest>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) txn: Option<TxnRequest>,
 }
 
 #[derive(Message)]
 pub(super) struct ResponseOp {
     #[prost(message, optional, tag = "1")]
     pub(super) range: Option<RangeResponse>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) txn: Option<TxnResponse>,
 }
 
 #[derive(Clone, Message)]

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::Log;
-use super::names::{decode_head, encode_head};
+use super::names::{decode_head, encode_head, span_of};
 use super::outage::Backoff;
 use super::row::{Fence, decode};
 use super::upload::Upload;
@@ -82,8 +82,8 @@ struct Committer<'a> {
 impl Committer<'_> {
     /// Raises the head to `head`, and tells the writer about all fences that were set before that.
     async fn commit(&mut self, head: u64) -> Result<(), Lost> {
-        let (txn, revision, mut backoff) =
-            (self.transaction(head), self.writer.revision(), Backoff::default());
+        let (revision, created_tag) = self.writer.last_creation();
+        let (txn, mut backoff) = (self.transaction(head, created_tag), Backoff::default());
         let reads = txn.otherwise.len() - READS;
         // A repeated or late copy of the transaction changes nothing.
         let mut reply = loop {
@@ -102,11 +102,15 @@ impl Committer<'_> {
         if !reply.succeeded && found != Some(head) || created_at < revision {
             return Err(Lost("etcd has returned to an earlier state"));
         }
-        self.head = head;
-        self.learn(reply.take(reads + 2))
+        self.learn(reply.take(reads + 2))?;
+        self.writer.committed(head);
+        if span_of(std::mem::replace(&mut self.head, head)) < span_of(head) {
+            self.log.span_ended.notify_one();
+        }
+        Ok(())
     }
 
-    fn transaction(&mut self, head: u64) -> Txn {
+    fn transaction(&mut self, head: u64, created_tag: u64) -> Txn {
         let key = self.writer.id.head_key();
         let mut when = vec![Compare::ValueLess(key.clone(), encode_head(head))];
         // A restored etcd must not come to commit objects whose ledgers it has never seen, or they would be
@@ -118,7 +122,7 @@ impl Committer<'_> {
             self.known_fences.drain(..).take(MAX_OPERATIONS - READS - 1).map(Op::Delete).collect();
         let reads: [Op; READS] = [
             Op::Get(key.clone()),
-            Op::Get(self.writer.id.created_key()),
+            Op::Get(self.writer.id.created_key(created_tag)),
             Op::prefix(self.writer.id.fences_prefix()),
         ];
         otherwise.extend(reads);

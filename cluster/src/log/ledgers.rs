@@ -11,7 +11,7 @@ use super::Log;
 use super::lookup::ATTEMPTS;
 use super::names::{WriterId, ledger_key};
 use super::row::{Fence, Row, StoredRow, head_of};
-use super::table::Extent;
+use super::table::{Extent, Origin};
 use super::writer::Writer;
 use crate::kv::{Compare, KeyValue, Op, Reply, Txn};
 use crate::metadata::write_error;
@@ -35,9 +35,9 @@ impl Log {
         self.kv.txn(txn).await.map_err(|error| write_error(&error))
     }
 
-    /// Stores `row` unless `previous` has changed. Returns `true` if it was stored.
-    async fn replace(&self, previous: &StoredRow, row: &Row) -> Result<bool, StoreError> {
-        let then = row.put(&previous.unknown);
+    /// Closes a ledger with the entries `end`, unless its row has changed. Returns `true` if it was closed.
+    async fn store_end(&self, previous: &StoredRow, end: Extent) -> Result<bool, StoreError> {
+        let then = Row { end: Some(end), ..previous.row.clone() }.close(&previous.unknown);
         let txn = Txn { when: vec![previous.is_unchanged()], then, otherwise: Vec::new() };
         Ok(self.write(txn).await?.succeeded)
     }
@@ -57,10 +57,10 @@ impl Log {
         loop {
             let writer = self.registered_writer(lost).await?;
             row.writer = writer.id.0;
-            (row.tag, row.start) = writer.begin_create(ledger, epoch);
+            (row.tag, row.start) = writer.begin_create(Origin { ledger, group: row.group.clone(), epoch });
             let when = vec![Compare::Revision(ledger_key(ledger), 0), Compare::Exists(writer.id.head_key())];
             let mut then = row.put(&[]);
-            then.push(Op::Put(writer.id.created_key(), Bytes::new(), None));
+            then.push(Op::Put(writer.id.created_key(row.tag), Bytes::new(), None));
             // This is never repeated, because a late copy could bring a deleted tag back.
             let reply = self.write(Txn { when, then, otherwise: vec![Op::Get(ledger_key(ledger))] });
             match reply.await {
@@ -121,7 +121,7 @@ impl Log {
             let Some(&Drained { extent, .. }) = drained.filter(is_whole) else {
                 return self.recover(ledger, epoch).await;
             };
-            if self.replace(&stored, &Row { end: Some(extent), ..row.clone() }).await? {
+            if self.store_end(&stored, extent).await? {
                 return Ok(extent.entries - 1);
             }
         }
@@ -193,7 +193,7 @@ impl Log {
                 (None, None) => return Err(StoreError::Dropped),
             };
             match self.extent_below(row, cut, failures).await {
-                Ok(end) if self.replace(&stored, &Row { end: Some(end), ..row.clone() }).await? => {
+                Ok(end) if self.store_end(&stored, end).await? => {
                     return Ok(end);
                 }
                 Ok(_) => {}

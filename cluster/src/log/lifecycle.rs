@@ -17,6 +17,9 @@ use crate::kv::{Compare, KvError, LeaseId, Op, Txn};
 /// How long after a writer's death other brokers begin to collect its garbage. Safety does not depend on it.
 pub(super) const LEASE_TIME: Duration = Duration::from_secs(15);
 
+/// The value of a writer's mark. Earlier releases, which store no changes for the collector, leave it empty.
+const RECORDS_CHANGES: Bytes = Bytes::from_static(b"changes");
+
 /// Runs writers, one after the other, until the log is closed.
 pub(super) async fn run(log: &Arc<Log>) {
     let mut backoff = Backoff::default();
@@ -46,7 +49,7 @@ async fn announce(
     also: Option<Op>,
 ) -> Result<Option<LeaseId>, KvError> {
     let lease = log.kv.grant(LEASE_TIME).await?;
-    let then = also.into_iter().chain([Op::Put(id.alive_key(), Bytes::new(), Some(lease))]).collect();
+    let then = also.into_iter().chain([Op::Put(id.alive_key(), RECORDS_CHANGES, Some(lease))]).collect();
     let reply = log.kv.txn(Txn { when: vec![condition], then, otherwise: Vec::new() }).await?;
     Ok(reply.succeeded.then_some(lease))
 }

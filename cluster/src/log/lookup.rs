@@ -8,7 +8,7 @@ use folio_ledger::storage::{Append, LedgerInfo, ReadLimits, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::Log;
-use super::names::{group_prefix, ledger_key};
+use super::names::{group_prefix, ledger_key, span_of};
 use super::reader::{Fault, View};
 use super::row::{Row, StoredRow, damaged_key, head_of};
 use super::table::Extent;
@@ -36,13 +36,13 @@ impl Log {
 
     /// Takes the results of [`read_row_and_head`](Self::read_row_and_head).
     ///
-    /// The head is `None` if the ledger has been created again by another writer.
+    /// The head is `None` if the ledger is closed, or has been created again by another writer.
     pub(super) fn take_row_and_head(
         previous: &Row,
         mut reply: Reply,
     ) -> Result<(StoredRow, Option<KeyValue>), StoreError> {
         let stored = StoredRow::decode(&reply.take_one(0).ok_or(StoreError::NoSuchLedger(previous.ledger))?)?;
-        if stored.row.writer != previous.writer {
+        if stored.row.writer != previous.writer || stored.row.end.is_some() {
             return Ok((stored, None));
         }
         let head =
@@ -64,7 +64,15 @@ impl Log {
         failures: u32,
     ) -> Result<Extent, StoreError> {
         let mut found = self.reader.extent_below(row, cut).await;
-        let may_skip = failures + 1 == ATTEMPTS && self.options.recover_with_missing_objects;
+        let is_last_attempt = failures + 1 == ATTEMPTS;
+        // After etcd has been restored, a pack may have replaced the objects that were the newest.
+        if is_last_attempt
+            && matches!(found, Err(Fault::Missing(_)))
+            && self.reader.is_packed(row.writer(), span_of(cut)).await?
+        {
+            return Ok(self.reader.remaining_extent(row, cut).await?);
+        }
+        let may_skip = is_last_attempt && self.options.recover_with_missing_objects;
         if may_skip && matches!(found, Err(Fault::Missing(_))) {
             sleep(MISSING_TIME).await;
             found = self.reader.extent_below(row, cut).await;

@@ -5,8 +5,10 @@
 //! ends with its last entry below the cut. etcd orders each commit against the cut, so no clock or lease is
 //! involved. `docs/internals/formats.md` has the layout and the full argument.
 
+mod backup;
 mod collect;
 mod commit;
+mod deleted;
 mod ledgers;
 mod lifecycle;
 mod lookup;
@@ -14,14 +16,19 @@ mod names;
 mod options;
 mod outage;
 mod pack;
+mod progress;
 mod reader;
+mod repair;
 mod retire;
 mod row;
+mod seal;
 mod store;
 mod table;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod usage;
+mod window;
 mod writer;
 
 use std::sync::Arc;
@@ -30,13 +37,15 @@ use std::time::Duration;
 use folio_ledger::storage::StoreError;
 use quick_cache::sync::Cache;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
+pub(crate) use self::names::ALIVE;
 pub(crate) use self::options::LogOptions;
 use self::outage::Outage;
 use self::reader::{Reader, View};
 pub(crate) use self::store::ObjectLog;
+use self::window::Window;
 use self::writer::Writer;
 use crate::error::Error;
 use crate::kv::Kv;
@@ -72,12 +81,15 @@ pub(crate) struct Log {
     /// By ledger ID, with the time at which each was read from etcd.
     views: Cache<i64, (Instant, View)>,
     requests: Semaphore,
+    window: Window,
+    /// Notified when the own writer has committed the end of a span.
+    span_ended: Notify,
     uploading: Outage,
     committing: Outage,
 }
 
 impl Log {
-    /// Starts a writer and a garbage collector on `runtime`.
+    /// Starts a writer, a garbage collector and the copying of etcd on `runtime`.
     pub(crate) fn start(
         runtime: &Handle,
         kv: Arc<dyn Kv>,
@@ -93,6 +105,8 @@ impl Log {
             phase: watch::Sender::new(Phase::Running),
             views: Cache::new(CACHED_LEDGERS),
             requests: Semaphore::new(MAX_REQUESTS),
+            window: Window::new(),
+            span_ended: Notify::new(),
             uploading: Outage::new("uploading to the bucket"),
             committing: Outage::new("committing to etcd"),
         });
@@ -106,9 +120,11 @@ impl Log {
             writing.phase.send_replace(Phase::Closed);
         });
         runtime.spawn(async move {
+            let log = &*collecting;
             tokio::select! {
-                () = collect::run(&collecting) => {}
-                () = collecting.closing() => {}
+                () = collect::run(log), if !log.options.is_repairing => {}
+                () = backup::run(log), if !log.options.is_repairing && !log.options.backup_interval.is_zero() => {}
+                () = log.closing() => {}
             }
         });
         log
@@ -123,6 +139,14 @@ impl Log {
         self.phase.send_replace(Phase::Closed);
         closed
             .map_err(|_| Error::Stopped(format!("the bucket or etcd did not respond within {CLOSE_TIME:?}")))
+    }
+
+    pub(crate) fn objects(&self) -> &dyn Objects {
+        &*self.objects
+    }
+
+    pub(crate) fn are_uploads_failing(&self) -> bool {
+        self.uploading.lasting_failure().is_some()
     }
 
     pub(crate) fn check_writes(&self) -> Result<(), Error> {

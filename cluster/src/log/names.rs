@@ -5,12 +5,19 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 
+use crate::kv::Op;
+
 /// The object numbers in a span. The last one stands for the span's index.
 pub(super) const SPAN_OBJECTS: u64 = 256;
 
 pub(super) const HEADS: &str = "head/";
-pub(super) const ALIVE: &str = "alive/";
+pub(crate) const ALIVE: &str = "alive/";
+pub(super) const SEALED: &str = "sealed/";
 pub(super) const RETIRED: &str = "retired/";
+pub(super) const LEDGERS: &str = crate::identity::ROWS;
+
+/// The number of keys over which a writer's creations are spread, so that they can share a request to etcd.
+const CREATED_KEYS: u64 = 64;
 
 pub(super) const fn span_of(object: u64) -> u64 {
     object / SPAN_OBJECTS
@@ -18,6 +25,12 @@ pub(super) const fn span_of(object: u64) -> u64 {
 
 pub(super) const fn first_object_of(span: u64) -> u64 {
     span * SPAN_OBJECTS
+}
+
+/// Returns the data object that may have a copy of `object`, because it is the last of the same 15.
+pub(super) const fn carrier_of(object: u64) -> u64 {
+    const GROUP: u64 = 15;
+    object - object % SPAN_OBJECTS % GROUP + GROUP - 1
 }
 
 pub(super) fn parse_hex(text: &str) -> Option<u64> {
@@ -34,7 +47,7 @@ pub(super) fn decode_head(value: &[u8]) -> Option<u64> {
 }
 
 pub(super) fn ledger_key(ledger: i64) -> String {
-    format!("ledger/{ledger:016x}")
+    format!("{LEDGERS}{ledger:016x}")
 }
 
 /// Returns the prefix of a group's rows. The length keeps it from being a prefix of another group's.
@@ -60,9 +73,38 @@ impl WriterId {
         format!("{HEADS}{self}")
     }
 
-    /// Returns the key that is written with each new row. Its revision shows whether etcd has lost one.
-    pub(super) fn created_key(self) -> String {
-        format!("created/{self}")
+    /// Returns the key that is written with the row of `tag`. Its revision shows whether etcd has lost that.
+    pub(super) fn created_key(self, tag: u64) -> String {
+        format!("created/{self}/{:02x}", tag % CREATED_KEYS)
+    }
+
+    /// Returns the deletions of the keys that a writer needs in order to go on.
+    pub(super) fn deletions_of_running_state(self) -> Vec<Op> {
+        vec![
+            Op::Delete(self.head_key()),
+            Op::DeletePrefix(format!("created/{self}")),
+            Op::DeletePrefix(self.fences_prefix()),
+        ]
+    }
+
+    pub(super) fn sealed_key(self) -> String {
+        format!("{SEALED}{self}")
+    }
+
+    pub(super) fn mark_key(self) -> String {
+        format!("collected/{self}")
+    }
+
+    pub(super) fn changes_prefix(self) -> String {
+        format!("changes/{self}/")
+    }
+
+    pub(super) fn row_key(self, tag: u64) -> String {
+        format!("{}{tag:016x}", self.rows_prefix())
+    }
+
+    pub(super) fn deleted_object(self) -> String {
+        format!("{self}/deleted")
     }
 
     pub(super) fn alive_key(self) -> String {
@@ -105,13 +147,13 @@ impl fmt::Display for WriterId {
 }
 
 /// An object of a writer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum ObjectName {
     /// The appends of one flush, by object number.
     Data(u64),
     /// The locations of all slices of a span.
     Index(u64),
-    /// The slices of a span that were still needed when it was collected. It replaces the other two kinds.
+    /// The slices of a span that were still needed when it was collected, by ledger. It replaces the other two kinds.
     Pack(u64),
 }
 
@@ -123,6 +165,13 @@ impl ObjectName {
             Some((span, "index")) => parse_hex(span).map(Self::Index),
             Some((span, "pack")) => parse_hex(span).map(Self::Pack),
             Some(_) => None,
+        }
+    }
+
+    pub(super) const fn span(self) -> u64 {
+        match self {
+            Self::Data(object) => span_of(object),
+            Self::Index(span) | Self::Pack(span) => span,
         }
     }
 

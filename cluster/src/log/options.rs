@@ -14,9 +14,13 @@ pub(crate) struct LogOptions {
     pub(crate) cache_bytes: usize,
     /// The time between two garbage collections. A span also ends once it is this old.
     pub(crate) collect_interval: Duration,
+    /// The time between two copies of etcd in the bucket, or 0 for none.
+    pub(crate) backup_interval: Duration,
     pub(crate) max_entry_bytes: usize,
     /// Whether recovery skips missing objects instead of failing, as it must after etcd has been restored.
     pub(crate) recover_with_missing_objects: bool,
+    /// Whether etcd may be incomplete, so that nothing is collected or copied.
+    pub(crate) is_repairing: bool,
 }
 
 impl Default for LogOptions {
@@ -27,8 +31,10 @@ impl Default for LogOptions {
             buffer_bytes: 512 << 20,
             cache_bytes: 128 << 20,
             collect_interval: Duration::from_secs(60),
+            backup_interval: Duration::from_secs(60),
             max_entry_bytes: (5 << 20) + (64 << 10),
             recover_with_missing_objects: false,
+            is_repairing: false,
         }
     }
 }

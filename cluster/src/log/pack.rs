@@ -1,6 +1,7 @@
-//! Deletes a span, or replaces it with a pack of the slices that are still needed.
+//! Deletes a span, or replaces it with a pack of the slices that are still needed, sorted by ledger.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -8,94 +9,176 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::Log;
 use super::collect::Failure;
 use super::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of};
-use super::reader::Fault;
-use super::row::Row;
-use super::table::{ObjectBuilder, Section, Slice, Table};
+use super::reader::{Fault, if_present};
+use super::table::{ObjectBuilder, SLICE_BYTES, Section, Slice, Table};
+use super::usage::Usage;
 
 /// The number of objects that are downloaded at a time for a pack.
 const PARALLEL_SOURCES: usize = 4;
 
-/// A writer's rows by tag, from the same revision as a head that has committed the spans in question.
-pub(super) type Rows = BTreeMap<u64, Row>;
+/// The bytes that are worth rewriting in order to save each later reader one GET.
+const BYTES_PER_GET: u64 = 64 << 10;
 
-/// Frees what `rows` do not need of a span whose index or pack is `listed`.
-///
-/// A writer's newest span always keeps its table, because a recovery cannot tell a missing table from a lost
-/// one.
-pub(super) async fn collect_span(
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// The writer was sealed before it ended the span, which has only data objects.
+    Unfinished,
+    Indexed,
+    /// An interrupted collection, or a late upload, has left objects that the pack replaces.
+    PackedWithLeftovers,
+    Packed,
+}
+
+/// A span that gets no more objects.
+pub(super) struct Span {
+    writer: WriterId,
+    number: u64,
+    form: Form,
+    table: Table,
+}
+
+pub(super) enum Outcome {
+    Deleted,
+    /// `fragmented_bytes` is the credit that was lacking for a pack.
+    Kept {
+        usage: Usage,
+        fragmented_bytes: Option<u64>,
+    },
+}
+
+impl Span {
+    /// Reads a span's table, or returns `None` if the span has been deleted.
+    ///
+    /// `sealed_at` is the head of a sealed writer, if that is within the span and it has not been collected yet.
+    pub(super) async fn load(
+        log: &Log,
+        writer: WriterId,
+        number: u64,
+        sealed_at: Option<u64>,
+    ) -> Result<Option<Self>, Failure> {
+        let (index, first) = (ObjectName::Index(number), first_object_of(number));
+        let pack = if_present(log.reader.load(writer, ObjectName::Pack(number)).await)?;
+        let found = match (pack, sealed_at) {
+            (Some(table), None) if !log.objects.exists(&writer.object(index)).await? => {
+                Some((Form::Packed, table))
+            }
+            (Some(table), _) => Some((Form::PackedWithLeftovers, table)),
+            // An index that is there was never committed.
+            (None, Some(head)) => {
+                let tables = log.reader.data_tables(writer, first..head).await?;
+                Some((Form::Unfinished, Table::merge(&tables, head - first)))
+            }
+            (None, None) => {
+                if_present(log.reader.load(writer, index).await)?.map(|table| (Form::Indexed, table))
+            }
+        };
+        Ok(found.map(|(form, table)| Self { writer, number, form, table }))
+    }
+
+    pub(super) const fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Frees what no ledger needs. `needed` has the spans of each tag in the table that may still have a row.
+    ///
+    /// A writer's newest span always keeps its table, because a recovery cannot tell a missing table from a lost
+    /// one. A span that has little garbage is packed only if that saves enough GETs, and `credit` pays for it.
+    pub(super) async fn collect(
+        self,
+        log: &Log,
+        needed: &BTreeMap<u64, Range<u64>>,
+        is_newest: bool,
+        credit: &mut u64,
+    ) -> Result<Outcome, Failure> {
+        let Self { writer, number, mut form, mut table } = self;
+        let (pack, mut stored_bytes) = (ObjectName::Pack(number), table.bytes());
+        // A closed ledger stays in the table, because it is open again if etcd is restored to an earlier time.
+        table.sections.retain(|section| needed.contains_key(&section.tag));
+        let holders = table.sections.iter().filter(|section| needed[&section.tag].contains(&number)).count();
+        let (is_garbage, live_bytes) = (holders == 0 && !is_newest, table.bytes());
+        let is_fragmented = form == Form::Indexed && saved_gets(&table) * BYTES_PER_GET >= live_bytes;
+        let may_reorder = is_fragmented && live_bytes <= *credit;
+        // A pack is also the evidence that an unfinished span's data objects are being deleted.
+        if form == Form::Unfinished || !is_garbage && (2 * live_bytes < stored_bytes || may_reorder) {
+            let (contents, packed) = build_pack(log, writer, number, &table).await?;
+            log.objects.put(&writer.object(pack), contents.clone()).await?;
+            log.reader.remember(writer, pack, packed, &contents);
+            *credit -= if may_reorder { live_bytes } else { 0 };
+            (stored_bytes, form) =
+                (live_bytes, if form == Form::Packed { form } else { Form::PackedWithLeftovers });
+        }
+        if form == Form::PackedWithLeftovers || form == Form::Indexed && is_garbage {
+            let data =
+                first_object_of(number)..first_object_of(number) + table.data_objects.min(SPAN_OBJECTS);
+            log.objects
+                .delete(data.clone().map(|object| writer.object(ObjectName::Data(object))).collect())
+                .await?;
+            data.for_each(|object| log.reader.forget(writer, object));
+            // The index goes last, so that an interrupted deletion is found again.
+            log.objects.delete(vec![writer.object(ObjectName::Index(number))]).await?;
+        }
+        if !is_garbage {
+            let fragmented_bytes = (is_fragmented && form == Form::Indexed).then_some(live_bytes);
+            return Ok(Outcome::Kept { usage: Usage::new(&table, holders, stored_bytes), fragmented_bytes });
+        }
+        if form != Form::Indexed {
+            log.objects.delete(vec![writer.object(pack)]).await?;
+        }
+        Ok(Outcome::Deleted)
+    }
+}
+
+/// Returns how many GETs a pack saves in reading all ledgers of an index.
+fn saved_gets(index: &Table) -> u64 {
+    let saved = |section: &Section| {
+        (section.slices.len() as u64).saturating_sub(section.bytes().div_ceil(SLICE_BYTES as u64))
+    };
+    // A reader looks for the pack first, and finds the slices of a small one with its table.
+    2 + index.sections.iter().map(saved).sum::<u64>()
+}
+
+pub(super) async fn build_pack(
     log: &Log,
     writer: WriterId,
     span: u64,
-    is_newest: bool,
-    listed: &BTreeSet<ObjectName>,
-    rows: &Rows,
-) -> Result<(), Failure> {
-    let (index, pack) = (ObjectName::Index(span), ObjectName::Pack(span));
-    let mut has_pack = listed.contains(&pack);
-    let mut table = log.reader.load(writer, if has_pack { pack } else { index }).await?;
-    let bytes = |table: &Table| table.slices().map(|slice| slice.length).sum::<u64>();
-    let stored_bytes = bytes(&table);
-    let is_needed = |row: &Row| row.end.is_none_or(|end| end.spans().contains(&span));
-    // A closed ledger stays in the table, because it is open again if etcd is restored to an earlier time.
-    table.sections.retain(|section| rows.contains_key(&section.tag));
-
-    let is_unused = !table.sections.iter().any(|section| rows.get(&section.tag).is_some_and(is_needed));
-    let is_garbage = is_unused && !is_newest;
-    if !is_garbage && 2 * bytes(&table) < stored_bytes {
-        let (contents, packed) = build_pack(log, writer, span, &table).await?;
-        log.objects.put(&writer.object(pack), contents).await?;
-        log.reader.remember(writer, pack, packed);
-        has_pack = true;
-    }
-    if listed.contains(&index) && (has_pack || is_garbage) {
-        let data = (first_object_of(span)..)
-            .take(usize::try_from(table.data_objects.min(SPAN_OBJECTS)).unwrap_or(0));
-        log.objects.delete(data.map(|object| writer.object(ObjectName::Data(object))).collect()).await?;
-        // The index goes last, so that an interrupted deletion is found again.
-        log.objects.delete(vec![writer.object(index)]).await?;
-    }
-    if has_pack && is_garbage {
-        log.objects.delete(vec![writer.object(pack)]).await?;
-    }
-    Ok(())
-}
-
-async fn build_pack(log: &Log, writer: WriterId, span: u64, table: &Table) -> Result<(Bytes, Table), Fault> {
+    table: &Table,
+) -> Result<(Bytes, Table), Fault> {
     let mut sources: BTreeMap<ObjectName, Vec<Slice>> = BTreeMap::new();
     for slice in table.slices() {
         sources.entry(slice.source(span)).or_default().push(*slice);
     }
-    let downloads = stream::iter(sources).map(|(source, slices)| download(log, writer, source, slices));
+    let downloads = stream::iter(sources).map(|(source, slices)| download(log, writer, span, source, slices));
     let stored: Vec<_> = downloads.buffer_unordered(PARALLEL_SOURCES).try_concat().await?;
     let mut stored: BTreeMap<_, _> = stored.into_iter().collect();
     let mut scratch = Vec::new();
     let mut builder = ObjectBuilder::new(&mut scratch);
-    for Section { tag, extent, slices } in &table.sections {
-        builder.section(*tag, *extent);
+    for Section { tag, extent, slices, origin } in &table.sections {
+        builder.section(*tag, *extent, origin.clone());
         for slice in slices {
             let source = slice.source(span);
             let contents = stored.remove(&(source, slice.offset));
             builder.slice(slice, &contents.ok_or_else(|| Fault::Corrupt(writer.object(source)))?);
         }
     }
-    Ok(builder.finish(ObjectName::Pack(span), table.data_objects))
+    Ok(builder.finish(ObjectName::Pack(span), table.data_objects, &[]))
 }
 
-/// Reads and checks `slices` with one request. Returns a copy of each, by its object and offset.
+/// Reads and checks `slices` with at most one request. Returns a copy of each, by its object and offset.
 async fn download(
     log: &Log,
     writer: WriterId,
+    span: u64,
     source: ObjectName,
     slices: Vec<Slice>,
 ) -> Result<Vec<((ObjectName, u64), Vec<u8>)>, Fault> {
+    let cached = |slice: &Slice| Some(((source, slice.offset), log.reader.cached(writer, span, slice)?));
+    if let Some(cached) = slices.iter().map(cached).collect() {
+        return Ok(cached);
+    }
     let start = slices.iter().map(|slice| slice.offset).min().unwrap_or(0);
     let end = slices.iter().map(|slice| slice.range().end).max().unwrap_or(0);
     let object = writer.object(source);
     let contents = log.reader.download(&object, start..end).await?;
-    let copy = |slice: &Slice| {
-        let [from, to] = [slice.offset, slice.range().end].map(|offset| usize::try_from(offset - start).ok());
-        let stored = contents.get(from?..to?).filter(|stored| slice.matches(stored))?;
-        Some(((source, slice.offset), stored.to_vec()))
-    };
+    let copy = |slice: &Slice| Some(((source, slice.offset), slice.copy_from(&contents, start)?));
     slices.iter().map(copy).collect::<Option<_>>().ok_or(Fault::Corrupt(object))
 }

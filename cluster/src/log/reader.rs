@@ -12,17 +12,16 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use tokio::sync::Semaphore;
 
 use super::CACHED_LEDGERS;
-use super::names::{ObjectName, WriterId, first_object_of, span_of};
+use super::names::{ObjectName, WriterId, carrier_of, first_object_of, span_of};
 use super::row::Row;
-use super::table::{Extent, Section, Slice, Table};
+use super::table::{Extent, START_BYTES, Section, Slice, Table};
 use crate::objects::{ObjectError, Objects};
 
 /// The maximum number of downloads in flight, in total and for one request.
 const MAX_DOWNLOADS: usize = 64;
 const PARALLEL_DOWNLOADS: usize = 32;
-
-/// The size of the first request for a table. A longer one takes a second request.
-const TABLE_PREFIX_BYTES: u64 = 64 << 10;
+/// The number of tables that one request loads at a time. Up to 15 share a download.
+const PARALLEL_TABLES: usize = 64;
 
 /// The size of the slices that a read fetches, including those that it only reads ahead.
 const WINDOW_BYTES: u64 = 6 << 20;
@@ -37,7 +36,7 @@ pub(super) struct View {
 
 /// A failure to read the named object. Each can also mean that a collector has just replaced the object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     #[error("the object {0} is missing")]
     Missing(String),
     #[error("the object {0} is damaged")]
@@ -87,6 +86,12 @@ impl Weighter<TableKey, Arc<Table>> for Memory {
     }
 }
 
+impl Weighter<(WriterId, ObjectName), Bytes> for Memory {
+    fn weight(&self, _: &(WriterId, ObjectName), start: &Bytes) -> u64 {
+        128 + start.len() as u64
+    }
+}
+
 impl Weighter<SliceKey, Arc<[Bytes]>> for Memory {
     fn weight(&self, _: &SliceKey, entries: &Arc<[Bytes]>) -> u64 {
         128 + entries.iter().map(|entry| (size_of::<Bytes>() + entry.len()) as u64).sum::<u64>()
@@ -107,6 +112,8 @@ where
 pub(super) struct Reader {
     objects: Arc<dyn Objects>,
     tables: Cache<TableKey, Arc<Table>, Memory>,
+    /// The first bytes of objects, which many ledgers share. Those of a pack may be outdated.
+    starts: Cache<(WriterId, ObjectName), Bytes, Memory>,
     slices: Cache<SliceKey, Arc<[Bytes]>, Memory>,
     /// The span of each ledger's latest read, by writer and tag.
     recent_spans: Cache<(WriterId, u64), u64>,
@@ -115,18 +122,34 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(objects: Arc<dyn Objects>, cache_bytes: usize) -> Self {
-        let (tables, slices) = (cache(cache_bytes / 4), cache(cache_bytes / 4 * 3));
+        let (tables, starts, slices) =
+            (cache(cache_bytes / 4), cache(cache_bytes / 4), cache(cache_bytes / 2));
         let recent_spans = Cache::new(CACHED_LEDGERS);
-        Self { objects, tables, slices, recent_spans, downloads: Semaphore::new(MAX_DOWNLOADS) }
+        Self { objects, tables, starts, slices, recent_spans, downloads: Semaphore::new(MAX_DOWNLOADS) }
     }
 
-    /// Caches the table of an object that this process writes.
-    pub(super) fn remember(&self, writer: WriterId, name: ObjectName, table: Table) {
+    /// Caches the table of an object that this process writes, and a small data object until it is packed.
+    pub(super) fn remember(&self, writer: WriterId, name: ObjectName, table: Table, contents: &Bytes) {
+        self.starts.remove(&(writer, name));
+        if matches!(name, ObjectName::Data(_)) && contents.len() <= START_BYTES {
+            self.starts.insert((writer, name), contents.clone());
+        }
         let key = match name {
             ObjectName::Data(object) => TableKey::Data(writer, object),
             ObjectName::Index(span) | ObjectName::Pack(span) => TableKey::Span(writer, span),
         };
         self.tables.insert(key, Arc::new(table));
+    }
+
+    /// Drops a data object that has been deleted.
+    pub(super) fn forget(&self, writer: WriterId, object: u64) {
+        self.starts.remove(&(writer, ObjectName::Data(object)));
+        self.tables.remove(&TableKey::Data(writer, object));
+    }
+
+    /// Returns a slice of `span` if the start of its object is cached and has it.
+    pub(super) fn cached(&self, writer: WriterId, span: u64, slice: &Slice) -> Option<Vec<u8>> {
+        slice.copy_from(&self.starts.get(&(writer, slice.source(span)))?, 0)
     }
 
     pub(super) async fn download(&self, object: &str, range: Range<u64>) -> Result<Bytes, Fault> {
@@ -139,27 +162,88 @@ impl Reader {
 
     /// Reads a table from the bucket, without the cache.
     pub(super) async fn load(&self, writer: WriterId, name: ObjectName) -> Result<Table, Fault> {
-        let object = writer.object(name);
-        let mut start = self.download(&object, 0..TABLE_PREFIX_BYTES).await?;
-        if let Some(bytes) = Table::stored_bytes(&start).filter(|bytes| *bytes > TABLE_PREFIX_BYTES) {
-            start = self.download(&object, 0..bytes).await?;
-        }
-        Table::load(name, &start).ok_or(Fault::Corrupt(object))
+        Ok(self.load_with_start(writer, name).await?.0)
     }
 
-    async fn data_table(&self, writer: WriterId, object: u64) -> Result<Arc<Table>, Fault> {
-        let load = async { self.load(writer, ObjectName::Data(object)).await.map(Arc::new) };
+    async fn load_with_start(&self, writer: WriterId, name: ObjectName) -> Result<(Table, Bytes), Fault> {
+        let object = writer.object(name);
+        let mut start = self.download(&object, 0..START_BYTES as u64).await?;
+        if let Some(bytes) = Table::stored_bytes(&start).filter(|bytes| *bytes > START_BYTES as u64) {
+            start = self.download(&object, 0..bytes).await?;
+        }
+        Ok((Table::load(name, &start).ok_or(Fault::Corrupt(object))?, start))
+    }
+
+    /// Loads a table, and caches the start of its object with the copies in it.
+    async fn load_shared(&self, writer: WriterId, name: ObjectName) -> Result<Arc<Table>, Fault> {
+        let (table, start) = self.load_with_start(writer, name).await?;
+        if let ObjectName::Data(object) = name {
+            for (copied, copy) in (0..object).rev().zip(table.copies_in(&start)) {
+                self.starts.insert((writer, ObjectName::Data(copied)), copy);
+            }
+        }
+        if !matches!(name, ObjectName::Index(_)) {
+            self.starts.insert((writer, name), start);
+        }
+        Ok(Arc::new(table))
+    }
+
+    /// Returns the table of a data object. The objects below `end` must have been committed.
+    pub(super) async fn data_table(
+        &self,
+        writer: WriterId,
+        object: u64,
+        end: u64,
+    ) -> Result<Arc<Table>, Fault> {
+        let (name, carrier) = (ObjectName::Data(object), carrier_of(object));
+        let load = async {
+            let cached = || Table::load(name, &self.starts.get(&(writer, name))?).map(Arc::new);
+            if let Some(table) = cached() {
+                return Ok(table);
+            }
+            if object < carrier && carrier < end {
+                let load = self.load_shared(writer, ObjectName::Data(carrier));
+                let _only_a_shortcut =
+                    self.tables.get_or_insert_async(&TableKey::Data(writer, carrier), load).await;
+            }
+            match cached() {
+                Some(table) => Ok(table),
+                None => self.load_shared(writer, name).await,
+            }
+        };
         self.tables.get_or_insert_async(&TableKey::Data(writer, object), load).await
     }
 
-    async fn span_table(&self, writer: WriterId, span: u64) -> Result<Arc<Table>, Fault> {
+    /// Returns the tables of `objects`, which must have been committed.
+    pub(super) async fn data_tables(
+        &self,
+        writer: WriterId,
+        objects: Range<u64>,
+    ) -> Result<Vec<Arc<Table>>, Fault> {
+        let end = objects.end;
+        // Thousands of ledgers ask for the same tables after a takeover.
+        if let Some(tables) =
+            objects.clone().map(|object| self.tables.get(&TableKey::Data(writer, object))).collect()
+        {
+            return Ok(tables);
+        }
+        let tables = stream::iter(objects).map(|object| self.data_table(writer, object, end));
+        tables.buffered(PARALLEL_TABLES).try_collect().await
+    }
+
+    pub(super) async fn is_packed(&self, writer: WriterId, span: u64) -> Result<bool, Fault> {
+        self.tables.remove(&TableKey::Span(writer, span));
+        Ok(if_present(self.load(writer, ObjectName::Pack(span)).await)?.is_some())
+    }
+
+    pub(super) async fn span_table(&self, writer: WriterId, span: u64) -> Result<Arc<Table>, Fault> {
         let load = async {
             // A pack comes first, because a late upload can bring the index back. It is tried again in case
             // it has replaced the index in between.
             for name in [ObjectName::Pack(span), ObjectName::Index(span), ObjectName::Pack(span)] {
-                match self.load(writer, name).await {
+                match self.load_shared(writer, name).await {
                     Err(Fault::Missing(_)) => {}
-                    loaded => return loaded.map(Arc::new),
+                    loaded => return loaded,
                 }
             }
             Err(Fault::Missing(writer.object(ObjectName::Index(span))))
@@ -170,10 +254,17 @@ impl Reader {
     /// Returns a ledger's entries in the objects below `cut`.
     pub(super) async fn extent_below(&self, row: &Row, cut: u64) -> Result<Extent, Fault> {
         let (writer, span) = (row.writer(), span_of(cut));
-        let newest_first = (row.start.max(first_object_of(span))..cut).rev();
-        let mut tables = stream::iter(newest_first)
-            .map(|object| self.data_table(writer, object))
-            .buffered(PARALLEL_DOWNLOADS);
+        let mut unread = row.start.max(first_object_of(span))..cut;
+        while !unread.is_empty()
+            && let Some(table) = self.tables.get(&TableKey::Data(writer, unread.end - 1))
+        {
+            if let Some(section) = table.section(row.tag) {
+                return Ok(section.extent);
+            }
+            unread.end -= 1;
+        }
+        let tables = stream::iter(unread.rev()).map(|object| self.data_table(writer, object, cut));
+        let mut tables = tables.buffered(PARALLEL_DOWNLOADS);
         while let Some(table) = tables.try_next().await? {
             if let Some(section) = table.section(row.tag) {
                 return Ok(section.extent);
@@ -198,7 +289,7 @@ impl Reader {
             if found.is_none() && span == last_span {
                 // The span may never have ended. Its entries count up to the first gap.
                 for object in row.start.max(first_object_of(span))..cut {
-                    let Some(table) = if_present(self.data_table(writer, object).await)? else { break };
+                    let Some(table) = if_present(self.data_table(writer, object, cut).await)? else { break };
                     found = extent_in(table).or(found);
                 }
             }
@@ -247,15 +338,21 @@ impl Reader {
                 table => return table.map(slices_of),
             }
         }
-        let objects = extent.first_object.max(first_object_of(span))..=extent.last_object;
-        let tables = stream::iter(objects).map(|object| self.data_table(writer, object));
-        tables.buffered(PARALLEL_DOWNLOADS).map_ok(slices_of).try_concat().await
+        let objects = extent.first_object.max(first_object_of(span))..extent.last_object + 1;
+        Ok(self.data_tables(writer, objects).await?.into_iter().flat_map(slices_of).collect())
     }
 
-    async fn entries(&self, view: View, span: u64, slice: Slice) -> Result<Arc<[Bytes]>, Fault> {
+    pub(super) async fn entries(&self, view: View, span: u64, slice: Slice) -> Result<Arc<[Bytes]>, Fault> {
         let load = async {
-            let object = view.writer.object(slice.source(span));
-            let stored = self.download(&object, slice.range()).await?;
+            let (name, object) = (slice.source(span), view.writer.object(slice.source(span)));
+            if slice.object.is_some() && slice.range().end <= START_BYTES as u64 {
+                let load = self.download(&object, 0..START_BYTES as u64);
+                self.starts.get_or_insert_async(&(view.writer, name), load).await?;
+            }
+            let stored = match self.cached(view.writer, span, &slice) {
+                Some(stored) => stored.into(),
+                None => self.download(&object, slice.range()).await?,
+            };
             slice.split(stored).map(Arc::from).ok_or(Fault::Corrupt(object))
         };
         self.slices.get_or_insert_async(&slice_key(view, &slice), load).await
@@ -320,7 +417,7 @@ impl Reader {
     }
 }
 
-fn if_present<T>(loaded: Result<T, Fault>) -> Result<Option<T>, Fault> {
+pub(super) fn if_present<T>(loaded: Result<T, Fault>) -> Result<Option<T>, Fault> {
     match loaded {
         Err(Fault::Missing(_)) => Ok(None),
         loaded => loaded.map(Some),

@@ -1,6 +1,6 @@
 //! What etcd stores about a ledger.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use folio_ledger::storage::{Damage, StoreError};
 use prost::Message;
 use prost::encoding::{self, DecodeContext};
 
-use super::names::{WriterId, decode_head, group_prefix, ledger_key};
+use super::names::{WriterId, decode_head, group_prefix, ledger_key, span_of};
 use super::table::Extent;
 use crate::kv::{Compare, KeyValue, Op};
 
@@ -16,6 +16,10 @@ use crate::kv::{Compare, KeyValue, Op};
 const ROW_FIELDS: RangeInclusive<u32> = 1..=9;
 const EXTENT_FIELDS: RangeInclusive<u32> = 1..=4;
 const END_FIELD: u32 = 9;
+
+/// How the keys of a ledger's two [changes](Change) end.
+const CLOSED: &str = ".closed";
+const DELETED: &str = ".deleted";
 
 /// The state of a ledger. It is stored under three keys, to be found by ID, by group and by writer.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -79,6 +83,11 @@ impl Row {
         self.cut.is_none() && self.end.is_none()
     }
 
+    /// Returns the spans that reading or recovering the ledger may need.
+    pub(super) fn needed_spans(&self) -> Range<u64> {
+        self.end.map_or(span_of(self.start)..u64::MAX, |end| end.spans())
+    }
+
     pub(super) const fn check_epoch(&self, epoch: u64) -> Result<(), StoreError> {
         if self.epoch > epoch { Err(StoreError::Fenced { epoch: self.epoch }) } else { Ok(()) }
     }
@@ -87,7 +96,7 @@ impl Row {
         [
             ledger_key(self.ledger),
             format!("{}{:016x}", group_prefix(&self.group), self.ledger),
-            format!("{}{:016x}", self.writer().rows_prefix(), self.tag),
+            self.writer().row_key(self.tag),
         ]
     }
 
@@ -97,8 +106,35 @@ impl Row {
         self.keys().map(|key| Op::Put(key, value.clone(), None)).into()
     }
 
+    /// Like [`put`](Self::put), for a row that has just got its end.
+    pub(super) fn close(&self, unknown: &[u8]) -> Vec<Op> {
+        let mut operations = self.put(unknown);
+        // No table names a ledger without entries.
+        operations.extend(self.end.filter(|end| end.entries > 0).map(|_| self.change(CLOSED)));
+        operations
+    }
+
     pub(super) fn delete(&self) -> Vec<Op> {
-        self.keys().map(Op::Delete).into()
+        self.keys().map(Op::Delete).into_iter().chain([self.change(DELETED)]).collect()
+    }
+
+    fn change(&self, suffix: &str) -> Op {
+        let key = format!("{}{:016x}{suffix}", self.writer().changes_prefix(), self.tag);
+        Op::Put(key, Self { group: String::new(), ..self.clone() }.encode_to_vec().into(), None)
+    }
+}
+
+/// Tells the collector of a writer that one of its ledgers has been closed or deleted.
+pub(super) struct Change {
+    pub(super) key: String,
+    /// The last state of the row, without its group.
+    pub(super) row: Row,
+    pub(super) is_deleted: bool,
+}
+
+impl Change {
+    pub(super) fn decode(stored: &KeyValue) -> Result<Self, StoreError> {
+        Ok(Self { key: stored.key.clone(), row: decode(stored)?, is_deleted: stored.key.ends_with(DELETED) })
     }
 }
 

@@ -3,6 +3,8 @@
 //! The header is [`MAGIC`], then the table's length and its CRC-32C as little-endian 32-bit integers. The
 //! table is a protobuf message. A slice is a sequence of entries, each preceded by its length as a varint.
 
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -16,6 +18,9 @@ const HEADER_BYTES: usize = 12;
 
 /// The size at which a new slice begins. A slice is the unit that is read, checked and cached.
 pub(super) const SLICE_BYTES: usize = 1 << 20;
+
+/// The size of the first request for an object. A small object is then read, and cached, as a whole.
+pub(super) const START_BYTES: usize = 256 << 10;
 
 /// The entries of a ledger up to some object.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -87,6 +92,13 @@ impl Slice {
         stored.len() as u64 == self.length && crc32c::crc32c(stored) == self.checksum
     }
 
+    /// Returns a copy of the slice if it is intact in `contents`, the part of its object from `offset` on.
+    pub(super) fn copy_from(&self, contents: &[u8], offset: u64) -> Option<Vec<u8>> {
+        let [from, to] =
+            [self.offset, self.range().end].map(|at| usize::try_from(at.checked_sub(offset)?).ok());
+        contents.get(from?..to?).filter(|stored| self.matches(stored)).map(<[u8]>::to_vec)
+    }
+
     /// Returns the entries, or `None` if `stored` is not this slice.
     pub(super) fn split(&self, mut stored: Bytes) -> Option<Vec<Bytes>> {
         if !self.matches(&stored) {
@@ -101,6 +113,17 @@ impl Slice {
     }
 }
 
+/// The part of a ledger's row that a repair needs in order to restore it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Origin {
+    #[prost(int64, tag = "1")]
+    pub(super) ledger: i64,
+    #[prost(string, tag = "2")]
+    pub(super) group: String,
+    #[prost(uint64, tag = "3")]
+    pub(super) epoch: u64,
+}
+
 /// What a table says about one ledger.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Section {
@@ -111,6 +134,22 @@ pub(super) struct Section {
     pub(super) extent: Extent,
     #[prost(message, repeated, tag = "3")]
     pub(super) slices: Vec<Slice>,
+    /// Set if the section has the ledger's first entry, unless an earlier release has written or packed it.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub(super) origin: Option<Box<Origin>>,
+}
+
+impl Section {
+    pub(super) fn bytes(&self) -> u64 {
+        self.slices.iter().map(|slice| slice.length).sum()
+    }
+
+    /// Appends the same ledger's section of a later object.
+    pub(super) fn extend(&mut self, later: &Self) {
+        (self.tag, self.extent) = (later.tag, later.extent);
+        self.slices.extend(&later.slices);
+        self.origin = self.origin.take().or_else(|| later.origin.clone());
+    }
 }
 
 /// The table of a data object, an index or a pack.
@@ -122,9 +161,34 @@ pub(super) struct Table {
     /// The number of data objects that the span was written with. 0 in a data object.
     #[prost(uint64, tag = "2")]
     pub(super) data_objects: u64,
+    /// The sizes of the copies of the preceding data objects that follow the slices, newest first.
+    #[prost(uint64, repeated, tag = "3")]
+    pub(super) copies: Vec<u64>,
 }
 
 impl Table {
+    /// Returns the table of a span that consists of `tables`, in order.
+    pub(super) fn merge(tables: &[impl Borrow<Self>], data_objects: u64) -> Self {
+        let mut sections = BTreeMap::<_, Section>::new();
+        for section in tables.iter().flat_map(|table| &table.borrow().sections) {
+            sections.entry(section.tag).or_default().extend(section);
+        }
+        Self { sections: sections.into_values().collect(), data_objects, copies: Vec::new() }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.sections.iter().map(Section::bytes).sum()
+    }
+
+    /// Returns the copies that are in `start`, the first bytes of the loaded table's data object.
+    pub(super) fn copies_in(&self, start: &[u8]) -> Vec<Bytes> {
+        let slices_end = self.slices().last().and_then(|slice| usize::try_from(slice.range().end).ok());
+        let mut rest = slices_end.and_then(|end| start.get(end..)).unwrap_or_default();
+        let take =
+            |bytes: &u64| Some(Bytes::copy_from_slice(rest.split_off(..usize::try_from(*bytes).ok()?)?));
+        self.copies.iter().map_while(take).collect()
+    }
+
     pub(super) fn section(&self, tag: u64) -> Option<&Section> {
         self.sections
             .binary_search_by_key(&tag, |section| section.tag)
@@ -189,8 +253,8 @@ impl<'a> ObjectBuilder<'a> {
     }
 
     /// Begins the section of the next greater tag.
-    pub(super) fn section(&mut self, tag: u64, extent: Extent) {
-        self.sections.push(Section { tag, extent, slices: Vec::new() });
+    pub(super) fn section(&mut self, tag: u64, extent: Extent, origin: Option<Box<Origin>>) {
+        self.sections.push(Section { tag, extent, slices: Vec::new(), origin });
     }
 
     /// Adds the section's next entry.
@@ -210,7 +274,8 @@ impl<'a> ObjectBuilder<'a> {
         let slices = &mut self.sections.last_mut().expect("a section has begun").slices;
         let (offset, length) = (self.slices.len() as u64, bytes as u64);
         match slices.last_mut() {
-            Some(last) if last.length + length <= SLICE_BYTES as u64 => {
+            // A repair can pack a ledger that has gaps.
+            Some(last) if last.end() == first && last.length + length <= SLICE_BYTES as u64 => {
                 last.entries += entries;
                 last.length += length;
             }
@@ -218,13 +283,28 @@ impl<'a> ObjectBuilder<'a> {
         }
     }
 
-    pub(super) fn finish(mut self, name: ObjectName, data_objects: u64) -> (Bytes, Table) {
+    /// Returns the object and its table. It gets copies of the last of `preceding` that fit in [`START_BYTES`].
+    pub(super) fn finish(
+        mut self,
+        name: ObjectName,
+        data_objects: u64,
+        preceding: &[Bytes],
+    ) -> (Bytes, Table) {
         let mut rest = self.slices.as_slice();
         for slice in self.sections.iter_mut().flat_map(|section| &mut section.slices) {
             let stored;
             (stored, rest) = rest.split_at(usize::try_from(slice.length).expect("the slice is in memory"));
             slice.checksum = crc32c::crc32c(stored);
         }
-        Table { sections: self.sections, data_objects }.into_object(name, self.slices)
+        let mut table = Table { sections: self.sections, data_objects, copies: Vec::new() };
+        let table_bytes = HEADER_BYTES + table.encoded_len() + 4 * (preceding.len() + 1);
+        for object in preceding.iter().rev() {
+            if table_bytes + self.slices.len() + object.len() > START_BYTES {
+                break;
+            }
+            table.copies.push(object.len() as u64);
+            self.slices.put_slice(object);
+        }
+        table.into_object(name, self.slices)
     }
 }

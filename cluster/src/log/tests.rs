@@ -2,8 +2,10 @@
 
 mod appends;
 mod compatibility;
+mod cost;
 mod format;
 mod garbage;
+mod repair;
 mod restore;
 mod unknown_fields;
 
@@ -40,10 +42,10 @@ async fn collections(count: u32) {
     sleep(LogOptions::default().collect_interval * count + Duration::from_secs(1)).await;
 }
 
-/// Returns the full name and the kind of each object in the bucket.
+/// Returns the full name and the kind of each data object, index and pack.
 fn objects(engines: &MemoryEngines) -> Vec<(String, ObjectName)> {
-    let kind = |name: &str| ObjectName::parse(name.rsplit('/').next().unwrap()).unwrap();
-    engines.objects.contents().into_keys().map(|name| (name.clone(), kind(&name))).collect()
+    let kind = |name: &str| ObjectName::parse(name.rsplit('/').next().unwrap());
+    engines.objects.contents().into_keys().filter_map(|name| Some((name.clone(), kind(&name)?))).collect()
 }
 
 impl Node {

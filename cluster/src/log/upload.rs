@@ -9,9 +9,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::Log;
-use super::names::{ObjectName, SPAN_OBJECTS, first_object_of};
+use super::names::{ObjectName, SPAN_OBJECTS, carrier_of, first_object_of};
 use super::outage::Backoff;
-use super::table::{ObjectBuilder, Section, Table};
+use super::table::{ObjectBuilder, START_BYTES, Section, Table};
 use super::writer::{Pending, Writer};
 
 /// The maximum number of a writer's objects that are not committed.
@@ -41,6 +41,8 @@ struct Span {
     bytes: usize,
     slices: usize,
     sections: BTreeMap<u64, Section>,
+    /// The latest data objects, while they are small. Their carrier gets copies, which saves a takeover GETs.
+    preceding: Vec<Bytes>,
     /// When the span ends although it is not full, so that its objects can be collected.
     ends_at: Option<Instant>,
 }
@@ -58,19 +60,24 @@ impl Span {
         appends.sort_by_key(|append| append.tag);
         let mut builder = ObjectBuilder::new(scratch);
         for ledger in appends.chunk_by_mut(|a, b| a.tag == b.tag) {
-            builder.section(ledger[0].tag, ledger[ledger.len() - 1].extent);
+            builder.section(ledger[0].tag, ledger[ledger.len() - 1].extent, ledger[0].origin.take());
             for append in ledger {
                 for (id, payload) in (append.first..).zip(std::mem::take(&mut append.entries)) {
                     builder.entry(id, &payload);
                 }
             }
         }
-        let (contents, table) = builder.finish(ObjectName::Data(number), 0);
-        for Section { tag, extent, slices } in &table.sections {
-            let section = self.sections.entry(*tag).or_default();
-            (section.tag, section.extent) = (*tag, *extent);
-            section.slices.extend(slices);
-            self.slices += slices.len();
+        let is_carrier = carrier_of(number) == number;
+        let (contents, table) =
+            builder.finish(ObjectName::Data(number), 0, if is_carrier { &self.preceding } else { &[] });
+        if is_carrier || contents.len() >= START_BYTES {
+            self.preceding.clear();
+        } else {
+            self.preceding.push(contents.clone());
+        }
+        for section in &table.sections {
+            self.sections.entry(section.tag).or_default().extend(section);
+            self.slices += section.slices.len();
         }
         self.data_objects += 1;
         self.bytes += contents.len();
@@ -83,11 +90,12 @@ impl Span {
         self.number = number + 1;
         // Recovery and the search for an entry rely on every index to name every open ledger.
         for (tag, extent) in writer.flushed() {
-            sections.entry(tag).or_insert(Section { tag, extent, slices: Vec::new() });
+            sections.entry(tag).or_insert(Section { tag, extent, ..Section::default() });
         }
         let name = ObjectName::Index(number);
         let (contents, table) =
-            Table { sections: sections.into_values().collect(), data_objects }.into_object(name, &[]);
+            Table { sections: sections.into_values().collect(), data_objects, copies: Vec::new() }
+                .into_object(name, &[]);
         (name, contents, table)
     }
 }
@@ -114,7 +122,7 @@ pub(super) async fn run(log: &Arc<Log>, writer: &Arc<Writer>, uploads: mpsc::Unb
             }
             Step::Stop => return,
         };
-        log.reader.remember(writer.id, name, table);
+        log.reader.remember(writer.id, name, table, &contents);
         let stored = tokio::spawn(put(Arc::clone(log), Arc::clone(writer), name, contents));
         if uploads.send(Upload { head, appends, stored, _slot: slot }).is_err() {
             return;
@@ -149,7 +157,7 @@ async fn next_step(log: &Log, writer: &Writer, span: &Span) -> Step {
 async fn put(log: Arc<Log>, writer: Arc<Writer>, name: ObjectName, contents: Bytes) -> bool {
     let (name, mut backoff) = (writer.id.object(name), Backoff::default());
     while !writer.is_stopped() {
-        match log.objects.put(&name, contents.clone()).await {
+        match log.window.run(contents.len(), log.objects.put(&name, contents.clone())).await {
             Ok(()) => {
                 log.uploading.succeeded();
                 return true;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::names::WriterId;
 use super::options::LogOptions;
 use super::row::Fence;
-use super::table::Extent;
+use super::table::{Extent, Origin};
 
 /// An accepted append.
 pub(super) struct Pending {
@@ -21,6 +21,8 @@ pub(super) struct Pending {
     pub(super) entries: Vec<Bytes>,
     /// The ledger's entries up to and including these. Set when the object is chosen.
     pub(super) extent: Extent,
+    /// Set along with `extent`, for the ledger's first append.
+    pub(super) origin: Option<Box<Origin>>,
     payload_bytes: u64,
     /// The size that counts towards the limits.
     bytes: usize,
@@ -32,6 +34,8 @@ pub(super) struct Pending {
 struct OpenLedger {
     ledger: i64,
     epoch: u64,
+    /// Taken by the first append.
+    origin: Option<Box<Origin>>,
     /// The ID that the next append must start with.
     next_entry: i64,
     /// The entries that have been put into objects.
@@ -58,8 +62,12 @@ struct State {
     unconfirmed_bytes: usize,
     /// The number after that of the newest data object.
     flushed_objects: u64,
-    /// The newest etcd revision at which a ledger was created.
-    revision: i64,
+    /// The newest etcd revision at which a ledger was created, and its tag.
+    last_creation: (i64, u64),
+    /// The head up to which all fences are known.
+    head: u64,
+    /// The tags of the fences that the collector has not taken yet.
+    fenced: Vec<u64>,
     is_stopped: bool,
 }
 
@@ -122,18 +130,22 @@ impl Writer {
     }
 
     /// Returns the tag of a ledger that is about to be created, and the lowest object it can have entries in.
-    pub(super) fn begin_create(&self, ledger: i64, epoch: u64) -> (u64, u64) {
+    pub(super) fn begin_create(&self, origin: Origin) -> (u64, u64) {
         let mut state = self.state.lock();
         state.last_tag += 1;
         let tag = state.last_tag;
-        state.ledgers.insert(tag, OpenLedger { ledger, epoch, ..OpenLedger::default() });
+        let Origin { ledger, epoch, .. } = origin;
+        state.ledgers.insert(
+            tag,
+            OpenLedger { ledger, epoch, origin: Some(Box::new(origin)), ..OpenLedger::default() },
+        );
         (tag, state.flushed_objects)
     }
 
     /// Starts to accept appends to a ledger that was created at `revision`, unless it is already fenced.
     pub(super) fn finish_create(&self, tag: u64, revision: i64) {
         let mut state = self.state.lock();
-        state.revision = state.revision.max(revision);
+        state.last_creation = state.last_creation.max((revision, tag));
         if let Some(ledger) = state.ledgers.get(&tag).map(|open| open.ledger) {
             state.tags.insert(ledger, tag);
         }
@@ -144,9 +156,9 @@ impl Writer {
         self.state.lock().remove(tag);
     }
 
-    /// Returns the newest revision at which a ledger was created.
-    pub(super) fn revision(&self) -> i64 {
-        self.state.lock().revision
+    /// Returns the newest revision at which a ledger was created, and its tag.
+    pub(super) fn last_creation(&self) -> (i64, u64) {
+        self.state.lock().last_creation
     }
 
     /// Accepts or refuses an append of `bytes`. Returns it if its ledger is not open here in its epoch.
@@ -176,6 +188,7 @@ impl Writer {
             first,
             entries,
             extent,
+            origin: None,
             payload_bytes,
             bytes,
             accepted_at,
@@ -204,7 +217,7 @@ impl Writer {
         {
             if let Some(ledger) = state.ledgers.get_mut(&append.tag) {
                 ledger.flushed.extend(object, count(&append.entries), append.payload_bytes);
-                append.extent = ledger.flushed;
+                (append.extent, append.origin) = (ledger.flushed, ledger.origin.take());
             }
             bytes += append.bytes;
             appends.push(append);
@@ -226,7 +239,19 @@ impl Writer {
         if let Some(ledger) = state.ledgers.get_mut(&fence.tag) {
             ledger.fence = Some(fence);
         }
+        state.fenced.push(fence.tag);
         state.settle(fence.tag);
+    }
+
+    /// Records a commit, after the fences that it has read.
+    pub(super) fn committed(&self, head: u64) {
+        self.state.lock().head = head;
+    }
+
+    /// Returns the head, and the tags that were cut before it and since the last call.
+    pub(super) fn take_fenced(&self) -> (u64, Vec<u64>) {
+        let mut state = self.state.lock();
+        (state.head, std::mem::take(&mut state.fenced))
     }
 
     /// Completes the appends of a committed object. The fences that the commit has read must be known.

@@ -2,7 +2,7 @@
 
 use super::record::Member;
 
-const BUNDLES: u64 = 4_096;
+pub(super) const BUNDLES: u16 = 4_096;
 
 /// A group of topics that move between brokers together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +21,7 @@ fn checksum(text: &str) -> u64 {
 
 impl Bundle {
     pub(super) fn of(topic: &str) -> Self {
-        Self((mix(checksum(topic)) % BUNDLES) as u16)
+        Self(u16::try_from(mix(checksum(topic)) % u64::from(BUNDLES)).unwrap_or_default())
     }
 
     /// Returns the broker that should own the bundle, by rendezvous hashing.

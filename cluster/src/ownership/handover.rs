@@ -1,7 +1,8 @@
 //! Hands over the bundles that another broker should own.
 //!
 //! The owner stops opening a bundle's topics, marks its key so that lookups wait, unloads the topics, and
-//! deletes the key. The next lookup claims it for the preferred broker. An interrupted handover is always
+//! deletes the key. The next lookup claims it for the preferred broker. For a [transfer](super::transfer), it
+//! passes the key to the destination instead. An interrupted handover is always
 //! finished, because a request with an unknown outcome may still mark the key.
 
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::bundle::Bundle;
 use super::host::{TopicHost, Unloading};
 use super::membership::Task;
-use super::record::{Claim, Member, OWNERS, OwnerRecord, announce_change, encode, owner_key};
+use super::record::{Claim, Member, OwnerRecord, announce_change, encode, owner_key};
 use crate::error::Error;
 use crate::kv::{Compare, LeaseId, Op, Txn};
 
@@ -47,16 +48,20 @@ impl<H: TopicHost> Task<H> {
     /// Returns `false` if a key has changed meanwhile, so that the claims must be read again.
     async fn hand_over_misplaced(&self, lease: LeaseId) -> Result<bool, Error> {
         let kv = &*self.shared.kv;
-        let claims =
-            kv.scan(OWNERS, false).await?.iter().map(Claim::decode).collect::<Result<Vec<_>, _>>()?;
+        let mut claims = Claim::read_all(kv).await?;
         // Read last, because a claim may be due to the departure of a broker that an older list still has.
         let members = Member::read_all(kv).await?;
+        self.shared.state.lock().set_pinned(&claims);
+        claims.retain(|_, claim| claim.lease == lease);
+        for OwnerRecord { move_to, .. } in claims.values_mut().map(|claim| &mut claim.record) {
+            move_to.take_if(|to| members.iter().all(|member| member.lease.0 != *to));
+        }
         let is_misplaced = |claim: &Claim| {
             let is_owned = self.shared.state.lock().adopt(*claim);
-            !is_owned || claim.bundle.preferred(&members).is_some_and(|member| member.lease != lease)
+            let prefers_other = claim.bundle.preferred(&members).is_some_and(|member| member.lease != lease);
+            !is_owned || claim.record.move_to.is_some() || prefers_other && !claim.record.is_pinned
         };
-        let misplaced: Vec<_> =
-            claims.into_iter().filter(|claim| claim.lease == lease).filter(is_misplaced).collect();
+        let misplaced: Vec<_> = claims.into_values().filter(is_misplaced).collect();
         if !misplaced.is_empty() {
             tracing::info!(bundles = misplaced.len(), "handing over topics");
         }
@@ -76,7 +81,7 @@ impl<H: TopicHost> Task<H> {
             self.shared.state.lock().release(*bundle);
         }
         let keys = || bundles.iter().copied().map(owner_key);
-        let moving = encode(&OwnerRecord { is_moving: true });
+        let moving = encode(&OwnerRecord { is_moving: true, ..OwnerRecord::default() });
         let mark = Txn {
             when: claims
                 .iter()
@@ -93,9 +98,13 @@ impl<H: TopicHost> Task<H> {
         if let Err(error) = unloading.finish(self.stall_limit()).await {
             tracing::warn!(%error, "handing over unclosed topics; the next owner will recover them");
         }
+        let pass_on = |claim: &Claim| match claim.record.move_to {
+            Some(to) => Op::Put(owner_key(claim.bundle), encode(&OwnerRecord::PINNED), Some(LeaseId(to))),
+            None => Op::Delete(owner_key(claim.bundle)),
+        };
         let mut delete = Txn {
             when: keys().map(|key| Compare::Revision(key, marked.revision)).collect(),
-            then: keys().map(Op::Delete).collect(),
+            then: claims.iter().map(pass_on).collect(),
             otherwise: Vec::new(),
         };
         if is_last {

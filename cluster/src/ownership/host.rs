@@ -20,7 +20,14 @@ pub trait TopicHost: Send + Sync + 'static {
     /// Closes `topic` with its producers and consumers, and completes `done` when its state is stored.
     fn unload(&self, topic: &str, done: Done<(), Self::Error>);
 
-    /// Called when the broker has lost its lease, and with it all topics, which are being unloaded.
+    /// Returns the current load of each busy topic, for [shedding](crate::JoinOptions::shed_load). Defaults to none.
+    ///
+    /// The unit is the cost of one small message per second.
+    fn loads(&self) -> Vec<(String, u64)> {
+        Vec::new()
+    }
+
+    /// Called when the broker has lost or given up its lease, and with it all topics, which are being unloaded.
     ///
     /// The messages in flight may stay unanswered until the stores are back. A server should therefore close
     /// its connections, so that the clients find the new owners.

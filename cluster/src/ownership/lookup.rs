@@ -14,6 +14,8 @@ use crate::kv::{Compare, KvError, LeaseId, Op, Txn};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(320);
+/// How long the remaining time of a lease is reused.
+const SHARED_TIME: Duration = Duration::from_millis(100);
 /// The number of times that `acquire` tries to claim a bundle while the brokers keep changing.
 const CLAIM_ATTEMPTS: usize = 3;
 
@@ -60,11 +62,11 @@ impl Shared {
         if self.state.lock().adopt(claim) {
             return Ok(Some(Owner::This));
         }
-        if claim.is_moving {
+        if claim.record.is_moving {
             return Ok(None);
         }
         let key = broker_key(claim.lease);
-        let (found, remaining) = match tokio::try_join!(self.kv.get(&key), self.kv.remaining(claim.lease)) {
+        let (found, remaining) = match tokio::try_join!(self.kv.get(&key), self.remaining(claim.lease)) {
             Ok((Some(found), remaining)) => (found, remaining),
             // The owner is leaving, or has just left.
             Ok((None, _)) | Err(KvError::NoLease) => return Ok(None),
@@ -74,6 +76,12 @@ impl Shared {
         let is_own = self.state.lock().address.as_ref() == Some(&record.address);
         // A client that is sent to a dead broker doubles its backoff, and so overshoots the lease's end.
         Ok((!is_own && !is_overdue(remaining, record.lease_time())).then_some(Owner::Other(record.address)))
+    }
+
+    /// Returns the time until a lease expires. The lookups of thousands of topics share their requests.
+    async fn remaining(&self, lease: LeaseId) -> Result<Duration, KvError> {
+        let period = self.started_at.elapsed().as_millis() / SHARED_TIME.as_millis();
+        self.remaining.get_or_insert_async(&(lease, period), self.kv.remaining(lease)).await
     }
 
     /// Reads the claim on `bundle`. A free bundle is claimed for the preferred broker, if `only` allows it.
@@ -87,13 +95,13 @@ impl Shared {
         let Some(member) = preferred.filter(|member| only.is_none_or(|lease| lease == member.lease)) else {
             return Ok(Claimed::NotWanted);
         };
-        let value = encode(&OwnerRecord { is_moving: false });
+        let record = OwnerRecord::default();
         let txn = Txn {
             when: vec![
                 Compare::Revision(key.clone(), 0),
                 Compare::Revision(broker_key(member.lease), member.revision),
             ],
-            then: vec![Op::Put(key.clone(), value, Some(member.lease))],
+            then: vec![Op::Put(key.clone(), encode(&record), Some(member.lease))],
             otherwise: vec![Op::Get(key)],
         };
         let mut reply = match self.kv.txn(txn).await {
@@ -101,7 +109,7 @@ impl Shared {
             reply => reply?,
         };
         if reply.succeeded {
-            let claim = Claim { bundle, lease: member.lease, revision: reply.revision, is_moving: false };
+            let claim = Claim { bundle, lease: member.lease, revision: reply.revision, record };
             return Ok(Claimed::By(claim));
         }
         reply.take_one(0).map_or(Ok(Claimed::Interrupted), |found| Claim::decode(&found).map(Claimed::By))

@@ -32,6 +32,7 @@ pub struct JoinOptions {
     address: String,
     cluster_name: String,
     lease: Duration,
+    sheds_load: bool,
 }
 
 impl JoinOptions {
@@ -40,7 +41,7 @@ impl JoinOptions {
     /// The address can be any text that no other live broker uses. It also decides which topics the broker
     /// gets, so it should stay the same across restarts.
     pub fn new(address: impl Into<String>) -> Self {
-        Self { address: address.into(), cluster_name: String::new(), lease: DEFAULT_LEASE }
+        Self { address: address.into(), cluster_name: String::new(), lease: DEFAULT_LEASE, sheds_load: true }
     }
 
     /// Sets a name that all live brokers must agree on. Defaults to the empty name.
@@ -54,6 +55,13 @@ impl JoinOptions {
     /// time. A lease that is shorter than an etcd election makes all brokers lose their topics during one.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
+    }
+
+    /// Sets whether the broker transfers topics to others if it is much busier. Defaults to `true`.
+    ///
+    /// It does so once its [load](TopicHost::loads) has for 30 seconds exceeded another's by half, and by 200.
+    pub fn shed_load(self, sheds_load: bool) -> Self {
+        Self { sheds_load, ..self }
     }
 }
 
@@ -89,7 +97,8 @@ impl Ownership {
     /// Makes `host` one of the brokers that topics are assigned to.
     ///
     /// From then on, topics are unloaded from `host` when they should move to a new broker. If the lease
-    /// cannot be renewed in time, all topics are unloaded, and the broker joins again when etcd is back.
+    /// cannot be renewed in time, all topics are unloaded, and the broker joins again when etcd is back. The
+    /// same happens while it cannot write to the bucket, unless no other broker can.
     ///
     /// If a broker with the same address has died, this waits until its lease has expired.
     ///
@@ -97,7 +106,7 @@ impl Ownership {
     /// Fails if etcd is unavailable, if the options are invalid, if a live broker has the same address or
     /// another cluster name, or if this has already been called.
     pub async fn join(&self, options: JoinOptions, host: impl TopicHost) -> Result<Membership, Error> {
-        let JoinOptions { address, cluster_name, lease } = options;
+        let JoinOptions { address, cluster_name, lease, sheds_load } = options;
         if lease.is_zero() || lease > MAX_LEASE || lease.subsec_nanos() > 0 {
             let max = MAX_LEASE.as_secs();
             return Err(Error::Config(format!(
@@ -111,8 +120,9 @@ impl Ownership {
             }
             state.address = Some(address.clone());
         }
-        let record = BrokerRecord { address, cluster_name, lease_seconds: lease.as_secs() };
-        let task = Task { shared: Arc::clone(&self.shared), host, record };
+        let record =
+            BrokerRecord { address, cluster_name, lease_seconds: lease.as_secs(), can_transfer: true };
+        let task = Task { shared: Arc::clone(&self.shared), host, record, sheds_load };
         let ((leave, asked_to_leave), (report, left)) = (oneshot::channel(), oneshot::channel());
         let joined = self.threads.run(async move {
             let granted = task.register().await.inspect_err(|_| task.shared.state.lock().address = None)?;
@@ -136,6 +146,7 @@ pub(super) struct Task<H> {
     pub(super) shared: Arc<Shared>,
     pub(super) host: H,
     pub(super) record: BrokerRecord,
+    pub(super) sheds_load: bool,
 }
 
 impl<H: TopicHost> Task<H> {
@@ -150,6 +161,7 @@ impl<H: TopicHost> Task<H> {
 
     async fn run(&self, mut lease: Lease, mut stop: oneshot::Receiver<()>) -> Result<(), Error> {
         loop {
+            let mut lacks_bucket = false;
             let cause = {
                 let mut renewing = pin!(self.renew(lease));
                 let lost = tokio::select! {
@@ -157,7 +169,12 @@ impl<H: TopicHost> Task<H> {
                     cause = &mut renewing => Ok(cause),
                     asked = &mut stop => Err(asked),
                     cause = self.follow_members(lease.0) => Ok(cause),
+                    cause = self.watch_bucket(lease.0) => {
+                        lacks_bucket = true;
+                        Ok(cause)
+                    }
                     never = self.rebalance(lease.0) => match never {},
+                    never = self.shed(lease.0) => match never {},
                 };
                 match lost {
                     Ok(cause) => cause,
@@ -181,7 +198,7 @@ impl<H: TopicHost> Task<H> {
             self.abandon_topics();
             self.host.lease_lost();
             lease = tokio::select! {
-                lease = self.rejoin(lease.0) => lease,
+                lease = self.rejoin(lease.0, lacks_bucket) => lease,
                 _ = &mut stop => return Err(Error::Etcd(format!("the lease was lost: {cause}"))),
             };
             tracing::warn!("this broker has rejoined its cluster");
@@ -255,12 +272,15 @@ impl<H: TopicHost> Task<H> {
         }
     }
 
-    async fn rejoin(&self, previous: LeaseId) -> Lease {
+    async fn rejoin(&self, previous: LeaseId, lacks_bucket: bool) -> Lease {
         let mut reported = None;
         loop {
             // The previous lease may still run, and would keep its bundles unavailable.
             let joined = async {
                 self.shared.kv.revoke(previous).await?;
+                if lacks_bucket {
+                    self.wait_for_bucket().await;
+                }
                 self.register().await
             };
             match joined.await {

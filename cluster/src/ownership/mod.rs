@@ -3,7 +3,8 @@
 //! Each broker holds an etcd lease. Topics hash into 4,096 bundles, and a bundle is owned by the broker whose
 //! lease its key is attached to. The first [`lookup`] of a free bundle claims it for the broker that
 //! rendezvous hashing prefers, which learns of that when it is asked to open a topic. When a broker joins,
-//! the others [hand over](handover) the bundles that now prefer it.
+//! the others [hand over](handover) the bundles that now prefer it. Bundles can also be [transferred](transfer),
+//! on request or [by load](shed), and a broker that cannot [reach] the bucket gives up all of its own.
 //!
 //! Ownership only keeps brokers from competing. If two of them do open a topic, the stores fence the first.
 
@@ -12,22 +13,29 @@ mod handover;
 mod host;
 mod lookup;
 mod membership;
+mod reach;
 mod record;
+mod shed;
 mod state;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use folio_sync::Mutex;
+use quick_cache::sync::Cache;
+use tokio::time::Instant;
 
 use self::bundle::Bundle;
 use self::record::Member;
 use self::state::State;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::kv::Kv;
+use crate::kv::{Kv, LeaseId};
+use crate::log::Log;
 use crate::threads::Threads;
 
 pub use self::host::TopicHost;
@@ -46,7 +54,11 @@ pub enum Owner {
 /// The part of an [`Ownership`] that its tasks may keep.
 struct Shared {
     kv: Arc<dyn Kv>,
+    log: Arc<Log>,
     state: Mutex<State>,
+    started_at: Instant,
+    /// The remaining time of each lease, by the period since `started_at` in which it was read.
+    remaining: Cache<(LeaseId, u128), Duration>,
 }
 
 /// One broker's view of the topics' owners. Clones share it, and any executor can await its futures.
@@ -98,7 +110,13 @@ pub struct Ownership {
 impl Cluster {
     /// Returns a new view of the topics' owners, for one broker. It owns nothing until it has joined.
     pub fn ownership(&self) -> Ownership {
-        let shared = Arc::new(Shared { kv: Arc::clone(&self.kv), state: Mutex::default() });
+        let shared = Arc::new(Shared {
+            kv: Arc::clone(&self.kv),
+            log: Arc::clone(&self.log),
+            state: Mutex::default(),
+            started_at: Instant::now(),
+            remaining: Cache::new(1_024),
+        });
         Ownership { shared, threads: Arc::clone(&self.threads) }
     }
 }

@@ -1,11 +1,14 @@
-//! The keys of brokers and owners in etcd. The first two have the broker's lease, which identifies it.
+//! The keys of brokers and owners in etcd. All but the last have a broker's lease, which identifies it.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | `broker/LEASE`, in 16 hexadecimal digits | [`BrokerRecord`] |
 //! | `owner/BUNDLE`, in 3 hexadecimal digits | [`OwnerRecord`] |
-//! | `owners-changed` | Empty. It is written again when a broker joins or finishes handing over bundles. |
+//! | `load/LEASE` | The broker's load, as a big-endian 64-bit integer. 0 if the key is absent. |
+//! | `bucket-check/LEASE` | A [question](super::reach), which is empty until it is answered |
+//! | `owners-changed` | Empty. It is written again when a broker joins, or bundles are to move or have moved. |
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,14 +16,36 @@ use prost::Message;
 
 use super::bundle::Bundle;
 use crate::error::Error;
-use crate::kv::{KeyValue, Kv, LeaseId, Op, Txn};
+use crate::kv::{Compare, KeyValue, Kv, LeaseId, Op, Txn};
 
 const BROKERS: &str = "broker/";
-pub(super) const OWNERS: &str = "owner/";
+const OWNERS: &str = "owner/";
+const LOADS: &str = "load/";
+pub(super) const QUESTIONS: &str = "bucket-check/";
 const CHANGED: &str = "owners-changed";
 
 pub(super) fn broker_key(lease: LeaseId) -> String {
     format!("{BROKERS}{:016x}", lease.0)
+}
+
+pub(super) fn question_key(lease: LeaseId) -> String {
+    format!("{QUESTIONS}{:016x}", lease.0)
+}
+
+pub(super) fn store_load(lease: LeaseId, load: u64) -> Op {
+    Op::Put(format!("{LOADS}{:016x}", lease.0), Bytes::copy_from_slice(&load.to_be_bytes()), Some(lease))
+}
+
+/// Returns the load of each of `members` that bundles can be transferred to.
+pub(super) async fn read_loads(kv: &dyn Kv, members: &[Member]) -> Result<BTreeMap<LeaseId, u64>, Error> {
+    let stored = kv.scan(LOADS, false).await?;
+    let load = |lease| {
+        Some(u64::from_be_bytes(
+            *stored.iter().find(|found| found.lease == Some(lease))?.value.first_chunk()?,
+        ))
+    };
+    let capable = members.iter().filter(|member| member.record.can_transfer);
+    Ok(capable.map(|member| (member.lease, load(member.lease).unwrap_or(0))).collect())
 }
 
 pub(super) fn owner_key(bundle: Bundle) -> String {
@@ -35,6 +60,9 @@ pub(super) struct BrokerRecord {
     pub(super) cluster_name: String,
     #[prost(uint64, tag = "3")]
     pub(super) lease_seconds: u64,
+    /// Unset by the releases that would hand a transferred bundle back.
+    #[prost(bool, tag = "4")]
+    pub(super) can_transfer: bool,
 }
 
 impl BrokerRecord {
@@ -43,11 +71,21 @@ impl BrokerRecord {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct OwnerRecord {
-    /// Whether the owner is unloading the bundle's topics, and will then delete the key.
+    /// Whether the owner is unloading the bundle's topics, and will then delete or pass on the key.
     #[prost(bool, tag = "1")]
     pub(super) is_moving: bool,
+    /// Whether the bundle was transferred, and so stays although its hash prefers another broker.
+    #[prost(bool, tag = "2")]
+    pub(super) is_pinned: bool,
+    /// The lease of the broker that the owner is asked to transfer the bundle to.
+    #[prost(int64, optional, tag = "3")]
+    pub(super) move_to: Option<i64>,
+}
+
+impl OwnerRecord {
+    pub(super) const PINNED: Self = Self { is_moving: false, is_pinned: true, move_to: None };
 }
 
 pub(super) fn encode(record: &impl Message) -> Bytes {
@@ -95,6 +133,11 @@ pub(super) struct View {
 }
 
 impl View {
+    /// Returns the condition that no change has been announced since this view was read.
+    pub(super) fn is_unchanged(&self) -> Compare {
+        Compare::Revision(CHANGED.to_owned(), self.changed_at.unwrap_or(0))
+    }
+
     /// Applies `writes`, and reads the view in the same transaction.
     pub(super) async fn read_after(kv: &dyn Kv, writes: Vec<Op>) -> Result<Self, Error> {
         let (first_read, mut operations) = (writes.len(), writes);
@@ -111,14 +154,19 @@ pub(super) struct Claim {
     pub(super) bundle: Bundle,
     pub(super) lease: LeaseId,
     pub(super) revision: i64,
-    pub(super) is_moving: bool,
+    pub(super) record: OwnerRecord,
 }
 
 impl Claim {
     pub(super) fn decode(found: &KeyValue) -> Result<Self, Error> {
-        let (OwnerRecord { is_moving }, lease) = decode(found)?;
+        let (record, lease) = decode(found)?;
         let number = found.key.strip_prefix(OWNERS).and_then(|digits| u16::from_str_radix(digits, 16).ok());
         let bundle = Bundle(number.ok_or_else(|| malformed(&found.key))?);
-        Ok(Self { bundle, lease, revision: found.revision, is_moving })
+        Ok(Self { bundle, lease, revision: found.revision, record })
+    }
+
+    pub(super) async fn read_all(kv: &dyn Kv) -> Result<BTreeMap<Bundle, Self>, Error> {
+        let claims = kv.scan(OWNERS, false).await?;
+        claims.iter().map(|found| Self::decode(found).map(|claim| (claim.bundle, claim))).collect()
     }
 }

@@ -1,6 +1,7 @@
 //! What one broker knows about its lease, its bundles and the other brokers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -25,7 +26,9 @@ pub(super) struct State {
     /// This broker's address, once it has started to join.
     pub(super) address: Option<String>,
     pub(super) view: View,
-    /// The number of times that `view` has changed.
+    /// The owner of each pinned bundle, and when this broker first saw that.
+    pinned: BTreeMap<Bundle, (LeaseId, Instant)>,
+    /// The number of times that `view` or `pinned` has changed.
     pub(super) generation: u64,
 }
 
@@ -55,14 +58,37 @@ impl State {
         self.session.as_ref().filter(|session| Instant::now() < session.deadline).map(|session| session.lease)
     }
 
-    pub(super) fn owns(&self, bundle: Bundle) -> bool {
-        let claim = self.session.as_ref().and_then(|session| session.claims.get(&bundle));
-        claim.is_some_and(|claim| !claim.is_moving) && self.lease().is_some()
+    /// Returns this broker's claim on `bundle`, unless it is moving or may have expired.
+    pub(super) fn claim(&self, bundle: Bundle) -> Option<Claim> {
+        let claim = self.session.as_ref()?.claims.get(&bundle)?;
+        self.lease().and(Some(*claim)).filter(|claim| !claim.record.is_moving)
     }
 
+    pub(super) fn owns(&self, bundle: Bundle) -> bool {
+        self.claim(bundle).is_some()
+    }
+
+    /// Returns `true` if `bundle` was transferred to this broker, or else if its hash prefers this one.
     pub(super) fn is_preferred(&self, bundle: Bundle) -> bool {
-        self.lease()
-            .is_some_and(|lease| bundle.preferred(&self.view.members).is_some_and(|m| m.lease == lease))
+        let pinned = self.pinned.get(&bundle).map(|(lease, _)| *lease);
+        let preferred = pinned.or_else(|| Some(bundle.preferred(&self.view.members)?.lease));
+        self.lease().is_some_and(|lease| preferred == Some(lease))
+    }
+
+    /// Returns how long ago `bundle` was transferred, if it was.
+    pub(super) fn pinned_for(&self, bundle: Bundle) -> Option<Duration> {
+        self.pinned.get(&bundle).map(|(_, since)| since.elapsed())
+    }
+
+    /// Records which of all `claims` are pinned.
+    pub(super) fn set_pinned(&mut self, claims: &BTreeMap<Bundle, Claim>) {
+        let pinned = claims.values().filter(|claim| claim.record.is_pinned).map(|claim| {
+            let known = self.pinned.get(&claim.bundle).copied().filter(|(lease, _)| *lease == claim.lease);
+            (claim.bundle, known.unwrap_or((claim.lease, Instant::now())))
+        });
+        let pinned = pinned.collect();
+        self.generation += u64::from(pinned != self.pinned);
+        self.pinned = pinned;
     }
 
     /// Records a claim that was read from etcd. Returns `true` if this broker then owns its bundle.
@@ -80,7 +106,7 @@ impl State {
     /// Stops owning `bundle`, until there is a newer claim.
     pub(super) fn release(&mut self, bundle: Bundle) {
         if let Some(claim) = self.session.as_mut().and_then(|session| session.claims.get_mut(&bundle)) {
-            claim.is_moving = true;
+            claim.record.is_moving = true;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests ownership with paused time, on hosts that only record which topics they have open.
 
+mod balance;
 mod faults;
 mod formats;
 mod moves;
@@ -27,6 +28,8 @@ struct Topics {
     /// While this is set, unloading does not finish, and its callbacks are stored here.
     hung: Option<Vec<Done<(), LedgerError>>>,
     lost_leases: usize,
+    /// The load of each open topic.
+    load: u64,
 }
 
 #[derive(Clone, Default)]
@@ -46,6 +49,11 @@ impl TopicHost for Host {
             Some(hung) => hung.push(done),
             None => done.complete(Ok(())),
         }
+    }
+
+    fn loads(&self) -> Vec<(String, u64)> {
+        let topics = self.0.lock();
+        topics.open.iter().map(|topic| (topic.clone(), topics.load)).collect()
     }
 
     fn lease_lost(&self) {

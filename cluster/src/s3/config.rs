@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
-use object_store::{Certificate, ClientOptions, RetryConfig};
+use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 
+use super::credentials::LastCredential;
+use super::http::Connector;
 use crate::error::{Error, root_cause};
-use crate::options::{S3Options, Url, read_pem};
+use crate::options::{S3Options, Url};
 
 /// Leaves room for the names of objects within S3's limit of 1,024 bytes.
 const MAX_PREFIX_BYTES: usize = 768;
@@ -67,12 +70,34 @@ fn is_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
 }
 
-/// Returns the client's builder, and the name of its server for errors.
-pub(super) fn configure(
+/// Returns the client, and the name of its server for errors.
+pub(super) fn open(
     location: &Location,
     options: &S3Options,
     variables: &Variables,
-) -> Result<(AmazonS3Builder, String), Error> {
+) -> Result<(AmazonS3, String), Error> {
+    let build = |builder: AmazonS3Builder| {
+        let invalid = |error| Error::Config(format!("the S3 settings are invalid: {}", root_cause(&error)));
+        builder.build().map_err(invalid)
+    };
+    let Configured { mut builder, client, connector, server } = configure(location, options, variables)?;
+    // The service that issues credentials may have a public certificate, even if the bucket does not.
+    let for_credentials = connector.add_trust(client.clone())?;
+    if builder.get_config_value(&Key::AccessKeyId).is_none() {
+        let source = build(builder.clone().with_client_options(for_credentials))?;
+        builder = builder.with_credentials(Arc::new(LastCredential::new(Arc::clone(source.credentials()))));
+    }
+    Ok((build(builder.with_client_options(client).with_http_connector(connector))?, server))
+}
+
+struct Configured {
+    builder: AmazonS3Builder,
+    client: ClientOptions,
+    connector: Connector,
+    server: String,
+}
+
+fn configure(location: &Location, options: &S3Options, variables: &Variables) -> Result<Configured, Error> {
     let mut variables = variables.clone();
     if let Some((key_id, secret)) = &options.credentials {
         // The environment's token belongs to the environment's key.
@@ -80,10 +105,13 @@ pub(super) fn configure(
         variables.extend([(KEY_ID.to_owned(), key_id.clone()), (SECRET.to_owned(), secret.0.clone())]);
     }
     check_credentials(&variables, options.instance_credentials)?;
-    let (mut builder, mut client) = (AmazonS3Builder::new(), ClientOptions::new());
+    let (mut builder, mut client, mut is_customized) = (AmazonS3Builder::new(), ClientOptions::new(), false);
     for (name, value) in &variables {
         match name.to_ascii_lowercase().parse() {
-            Ok(Key::Client(key)) => client = client.with_config(key, value),
+            Ok(Key::Client(key)) => {
+                is_customized |= key != ClientConfigKey::AllowHttp;
+                client = client.with_config(key, value);
+            }
             Ok(key) => builder = builder.with_config(key, value),
             Err(_) => {}
         }
@@ -112,24 +140,17 @@ pub(super) fn configure(
         return Err(Error::Config(format!("the S3 endpoint {server:?} {problem}")));
     }
     let bundle = || variables.get("AWS_CA_BUNDLE").map(PathBuf::from);
-    if let Some(path) = options.trusted_certificates.clone().or_else(bundle) {
-        let certificates = Certificate::from_pem_bundle(read_pem(&path, "CERTIFICATE")?.as_bytes());
-        let invalid = |error| Error::Config(format!("cannot use {}: {}", path.display(), root_cause(&error)));
-        client =
-            certificates.map_err(invalid)?.into_iter().fold(client, ClientOptions::with_root_certificate);
-    }
     // Without TLS, the client also starts on a system that has no CA certificates.
-    if is_plain && variables.contains_key(KEY_ID) {
-        client = client.with_no_system_certificates(true);
-    }
+    let trusts_system = !is_plain && options.system_certificates;
+    let trust = options.trusted_certificates.clone().or_else(bundle);
 
-    // `S3` sets deadlines by payload size and repeats requests. The client would log every retry.
+    // `S3` sets deadlines and repeats requests. The client would log every retry.
     let builder = builder
         .with_bucket_name(&location.bucket)
         .with_region(region)
-        .with_client_options(client.with_allow_http(is_plain).with_timeout_disabled())
         .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-    Ok((builder, server))
+    let client = client.with_allow_http(is_plain).with_timeout_disabled();
+    Ok(Configured { builder, client, connector: Connector { trust, trusts_system, is_customized }, server })
 }
 
 /// Checks that the client has a source of credentials. Without one, it would ask the instance metadata service.

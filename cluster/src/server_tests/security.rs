@@ -12,14 +12,19 @@ use crate::kv::{KvError, Txn};
 use crate::s3::Variables;
 use crate::threads::Threads;
 
-#[test]
-#[ignore = "needs servers"]
-fn etcd_verifies_and_is_verified_by_certificates() {
-    let (pki, other) = (Pki::new(), Pki::new());
+fn etcd_with_tls(pki: &Pki) -> Server {
     let files = [("cert-file", "server.pem"), ("key-file", "server.key"), ("trusted-ca-file", "ca.pem")];
     let mut arguments = files.map(|(flag, file)| format!("--{flag}={}", pki.path(file).display())).to_vec();
     arguments.push("--client-cert-auth".to_owned());
     let [member] = start_etcd("https", &arguments);
+    member
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn etcd_verifies_and_is_verified_by_certificates() {
+    let (pki, other) = (Pki::new(), Pki::new());
+    let member = etcd_with_tls(&pki);
     let at =
         |url: &str, ca: &Pki| builder_with(&fresh_prefix(), url).etcd_trusted_certificates(ca.path("ca.pem"));
     let with = |url: &str, ca: &Pki, client: &Pki| {
@@ -41,6 +46,21 @@ fn etcd_verifies_and_is_verified_by_certificates() {
         (builder_with(&fresh_prefix(), &member.url.replace("https", "http")), &["https://"]),
         (mismatched, &["cannot use the TLS certificates", "KeyMismatch"]),
     ]);
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn renewed_etcd_certificates_are_used_without_a_restart() {
+    let (pki, renewed) = (Pki::new(), Pki::new());
+    let mut member = etcd_with_tls(&pki);
+    let builder = builder_with(&fresh_prefix(), &member.url).etcd_trusted_certificates(pki.path("ca.pem"));
+    let builder = builder.etcd_client_certificate(pki.path("client.pem"), pki.path("client.key"));
+    let cluster = builder.connect().unwrap();
+    for file in ["ca.pem", "server.pem", "server.key", "client.pem", "client.key"] {
+        std::fs::copy(renewed.path(file), pki.path(file)).unwrap();
+    }
+    member.restart();
+    cluster.threads.handle.block_on(retry(|| cluster.kv.txn(Txn::always(vec![put("key", "")])))).unwrap();
 }
 
 /// Starts etcd with the users `root`, `writer` and `reader`. Each one's password is its name followed by `-pw`.

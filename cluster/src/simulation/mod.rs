@@ -14,7 +14,7 @@ use folio_test_support::{count, env_number};
 
 use crate::test_util::Faults;
 
-fn seeds(quick: u64, long: u64) -> Range<u64> {
+pub(crate) fn seeds(quick: u64, long: u64) -> Range<u64> {
     env_number::<u64>("FOLIO_SEED")
         .map_or_else(|| 0..count("FOLIO_SEEDS", quick, long), |seed| seed..seed + 1)
 }

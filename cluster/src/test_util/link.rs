@@ -68,8 +68,20 @@ enum Fate {
     Late(Duration),
 }
 
+/// What has been sent over a link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Requests {
+    /// The transactions, and the keys that they have read.
+    pub(crate) etcd: usize,
+    pub(crate) keys: usize,
+    /// The downloads, and the names that listings have returned.
+    pub(crate) gets: usize,
+    pub(crate) listed: usize,
+}
+
 #[derive(Default)]
 struct State {
+    requests: Requests,
     is_etcd_cut: bool,
     is_bucket_cut: bool,
     faults: Faults,
@@ -118,6 +130,12 @@ impl Link {
     #[cfg(test)]
     pub(crate) fn set_faults(&self, faults: Faults) {
         self.state.lock().faults = faults;
+    }
+
+    /// Returns the requests since the last call.
+    #[cfg(test)]
+    pub(crate) fn requests(&self) -> Requests {
+        std::mem::take(&mut self.state.lock().requests)
     }
 
     /// Sends a request. Returns `None` if no reply arrives.
@@ -183,7 +201,13 @@ async fn delay(time: Duration) {
 
 impl Kv for Link {
     fn txn(&self, txn: Txn) -> KvFuture<'_, Reply> {
-        self.call_kv(|kv| kv.txn(txn))
+        Box::pin(async {
+            let reply = self.call_kv(|kv| kv.txn(txn)).await?;
+            let requests = &mut self.state.lock().requests;
+            requests.etcd += 1;
+            requests.keys += reply.results.iter().map(Vec::len).sum::<usize>();
+            Ok(reply)
+        })
     }
 
     fn grant(&self, ttl: Duration) -> KvFuture<'_, LeaseId> {
@@ -211,7 +235,13 @@ impl Objects for Link {
 
     fn get(&self, name: &str, range: Range<u64>) -> ObjectFuture<'_, Bytes> {
         let name = name.to_owned();
+        self.state.lock().requests.gets += 1;
         self.call_objects(move |objects| objects.get(&name, range))
+    }
+
+    fn exists(&self, name: &str) -> ObjectFuture<'_, bool> {
+        let name = name.to_owned();
+        self.call_objects(move |objects| objects.exists(&name))
     }
 
     fn delete(&self, names: Vec<String>) -> ObjectFuture<'_, ()> {
@@ -220,7 +250,11 @@ impl Objects for Link {
 
     fn list(&self, folder: &str) -> ObjectFuture<'_, Vec<String>> {
         let folder = folder.to_owned();
-        self.call_objects(move |objects| objects.list(&folder))
+        Box::pin(async {
+            let names = self.call_objects(move |objects| objects.list(&folder)).await?;
+            self.state.lock().requests.listed += names.len();
+            Ok(names)
+        })
     }
 }
 

@@ -26,6 +26,24 @@ struct State {
     last_lease: i64,
 }
 
+/// The branch that a transaction takes.
+struct Decided {
+    succeeded: bool,
+    operations: Vec<Op>,
+    nested: Vec<Decided>,
+}
+
+/// Returns the size of the keys and values that `txn` writes, or `None` if it has too many operations.
+fn size(txn: &Txn, max_operations: usize) -> Option<usize> {
+    let left = max_operations.checked_sub(txn.when.len().max(txn.then.len()).max(txn.otherwise.len()))?;
+    let bytes = |op: &Op| match op {
+        Op::Put(key, value, _) => Some(key.len() + value.len()),
+        Op::Txn(nested) => size(nested, left),
+        _ => Some(0),
+    };
+    txn.then.iter().chain(&txn.otherwise).map(bytes).sum()
+}
+
 impl MemoryKv {
     pub(crate) fn with_contents(contents: Vec<KeyValue>) -> Self {
         let writes = contents.iter().map(|stored| stored.revision - 1).max().unwrap_or(0);
@@ -98,6 +116,9 @@ impl State {
             Compare::Revision(key, revision) => self.get(key).map_or(0, |found| found.revision) == *revision,
             Compare::Exists(key) => self.get(key).is_some(),
             Compare::NoKeys(prefix) => self.keys(prefix).is_empty(),
+            Compare::UnchangedSince(prefix, since) => {
+                self.keys(prefix).iter().all(|found| found.revision <= *since)
+            }
             Compare::ValueLess(key, value) => self.get(key).is_some_and(|found| found.value < value),
             Compare::ValueGreater(key, value) => self.get(key).is_some_and(|found| found.value > value),
         }
@@ -112,23 +133,34 @@ impl State {
     }
 
     fn txn(&mut self, txn: Txn) -> Result<Reply, KvError> {
-        let size = |op: &Op| if let Op::Put(key, value, _) = op { key.len() + value.len() } else { 0 };
-        if txn.when.len().max(txn.then.len()).max(txn.otherwise.len()) > MAX_OPERATIONS
-            || txn.then.iter().chain(&txn.otherwise).map(size).sum::<usize>() > MAX_REQUEST_BYTES
-        {
+        if size(&txn, MAX_OPERATIONS).is_none_or(|bytes| bytes > MAX_REQUEST_BYTES) {
             return Err(KvError::TooLarge);
         }
+        let (txn, revision) = (self.decide(txn)?, self.revision() + 1);
+        let reply = self.run(revision, txn);
+        Ok(Reply { revision: self.revision(), ..reply })
+    }
+
+    /// Evaluates all comparisons, also those of nested transactions, before anything is applied.
+    fn decide(&self, txn: Txn) -> Result<Decided, KvError> {
         let succeeded = txn.when.iter().all(|compare| self.holds(compare));
-        let branch = if succeeded { txn.then } else { txn.otherwise };
-        if branch
-            .iter()
-            .any(|op| matches!(op, Op::Put(.., Some(lease)) if !self.leases.contains_key(&lease.0)))
-        {
-            return Err(KvError::NoLease);
+        let mut decided = Decided { succeeded, operations: Vec::new(), nested: Vec::new() };
+        for op in if succeeded { txn.then } else { txn.otherwise } {
+            match op {
+                Op::Put(.., Some(lease)) if !self.leases.contains_key(&lease.0) => {
+                    return Err(KvError::NoLease);
+                }
+                Op::Txn(nested) => decided.nested.push(self.decide(nested)?),
+                op => decided.operations.push(op),
+            }
         }
-        let revision = self.revision() + 1;
-        let results = branch.into_iter().map(|op| self.apply(revision, op)).collect();
-        Ok(Reply { succeeded, revision: self.revision(), results })
+        Ok(decided)
+    }
+
+    fn run(&mut self, revision: i64, Decided { succeeded, operations, nested }: Decided) -> Reply {
+        let results = operations.into_iter().map(|op| self.apply(revision, op)).collect();
+        let nested = nested.into_iter().map(|nested| self.run(revision, nested)).collect();
+        Reply { succeeded, revision: 0, results, nested }
     }
 
     fn apply(&mut self, revision: i64, op: Op) -> Vec<KeyValue> {
@@ -144,6 +176,7 @@ impl State {
                     self.write(revision, found.key, None);
                 }
             }
+            Op::Txn(_) => unreachable!("`decide` separates the nested transactions"),
         }
         Vec::new()
     }

@@ -43,6 +43,11 @@ impl Objects for MemoryObjects {
         })
     }
 
+    fn exists(&self, name: &str) -> ObjectFuture<'_, bool> {
+        let name = name.to_owned();
+        Box::pin(async move { Ok(self.0.lock().contains_key(&name)) })
+    }
+
     fn delete(&self, names: Vec<String>) -> ObjectFuture<'_, ()> {
         Box::pin(async move {
             let mut objects = self.0.lock();

@@ -1,7 +1,7 @@
 //! Opens a log that was written in each format version. Never regenerate one; add a file instead:
 //!
 //! ```sh
-//! FOLIO_STORE=$PWD/cluster/src/log/tests/format-N.bin cargo test -p folio-cluster --lib write_log -- --ignored
+//! FOLIO_STORE=$PWD/cluster/src/log/tests/NAME.bin cargo test -p folio-cluster --lib write_log -- --ignored
 //! ```
 
 use super::*;
@@ -27,27 +27,41 @@ async fn a_log_in_format_1_opens_whole_and_is_collected() {
     assert_eq!(objects(&engines), []);
 }
 
+/// This log also has the optional parts of format 1: copies of etcd and of small objects, and a sealed writer.
+#[tokio::test(start_paused = true)]
+async fn a_log_with_copies_of_etcd_opens_whole_with_or_without_etcd() {
+    for has_etcd in [true, false] {
+        let engines = MemoryEngines::load(include_bytes!("format-1-copies.bin")).unwrap();
+        if has_etcd {
+            let node = Node::start(&engines);
+            assert_eq!(node.recover(3).await, Ok(19));
+            node.cluster.close().await.unwrap();
+        } else {
+            engines.kv.restore(&crate::test_util::MemoryKv::default());
+            assert_eq!(repair::repaired(&engines).await.lost_entries, []);
+        }
+        let expected = [(0, 3), (2, 2), (3, 20)].map(|(ledger, count)| repair::entries(ledger, 0..count));
+        assert_eq!(repair::contents(&engines, "group").await, expected.concat());
+    }
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "writes a new log to the file FOLIO_STORE"]
 async fn write_log() {
-    let engines = MemoryEngines::new();
-    let (writer, other) = (Node::start(&engines), Node::start(&engines));
-    for ledger in 0..8 {
+    let engines = repair::identified().await;
+    let dead = Node::start(&engines);
+    for ledger in 0..2 {
+        dead.create(ledger).await;
+    }
+    dead.fill(0..2, 0..3).await;
+    dead.set_reachable(false);
+    let writer = Node::start(&engines);
+    writer.delete(1).await;
+    collections(3).await;
+    for (ledger, count) in [(2, 2), (3, 20)] {
         writer.create(ledger).await;
+        writer.fill(ledger..ledger + 1, 0..count).await;
     }
-    writer.fill(0..8, 0..3).await;
-    for ledger in 3..8 {
-        writer.delete(ledger).await;
-    }
-    collections(2).await;
-    writer.fill(0..3, 3..5).await;
-    writer.close(0).await.unwrap();
-    collections(1).await;
-    writer.fill(1..3, 5..7).await;
-    other.link.set_bucket_reachable(false);
-    other.recover(2).await.unwrap_err();
-    let kinds: Vec<_> = objects(&engines).into_iter().map(|(_, kind)| kind).collect();
-    let data = [256, 257, 512, 513].map(ObjectName::Data);
-    assert_eq!(kinds, [&data[..], &[ObjectName::Pack(0), ObjectName::Index(1)]].concat());
+    writer.close(2).await.unwrap();
     std::fs::write(std::env::var("FOLIO_STORE").unwrap(), engines.save()).unwrap();
 }

@@ -5,16 +5,16 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::log::table::{Extent, ObjectBuilder, SLICE_BYTES, Slice, Table};
+use crate::log::table::{Extent, ObjectBuilder, SLICE_BYTES, START_BYTES, Slice, Table};
 
 fn build(ledgers: &[Vec<Vec<u8>>]) -> (Bytes, Table) {
     let mut scratch = Vec::new();
     let mut builder = ObjectBuilder::new(&mut scratch);
     for (tag, entries) in (1..).zip(ledgers) {
-        builder.section(tag, Extent::default());
+        builder.section(tag, Extent::default(), None);
         (5..).zip(entries).for_each(|(id, entry)| builder.entry(id, entry));
     }
-    builder.finish(ObjectName::Data(9), 0)
+    builder.finish(ObjectName::Data(9), 0, &[])
 }
 
 fn entries(object: &Bytes, slice: &Slice) -> Vec<Bytes> {
@@ -51,10 +51,12 @@ fn a_slice_exceeds_its_size_only_for_one_large_entry() {
 async fn a_table_longer_than_the_first_request_is_read() {
     let engines = MemoryEngines::new();
     let writer = Node::start(&engines);
-    for ledger in 0..3_000 {
+    for ledger in 0..10_000 {
         writer.create(ledger).await;
     }
-    writer.fill(0..3_000, 0..1).await;
-    assert!(Table::stored_bytes(&engines.objects.contents().pop_first().unwrap().1) > Some(64 << 10));
-    Node::start(&engines).assert_holds(2_999, 1).await;
+    writer.fill(0..10_000, 0..1).await;
+    assert!(
+        Table::stored_bytes(&engines.objects.contents().pop_first().unwrap().1) > Some(START_BYTES as u64)
+    );
+    Node::start(&engines).assert_holds(9_999, 1).await;
 }

@@ -7,7 +7,15 @@ use crate::objects::Objects;
 
 /// Starts a node that has written 300 entries to each of 10 ledgers. All objects are shared.
 async fn filled(engines: &MemoryEngines) -> Node {
-    let node = Node::start(engines);
+    fill(Node::start(engines)).await
+}
+
+/// Like [`filled`], but the node does not collect, so its spans keep their data objects and indexes.
+async fn filled_without_packs(engines: &MemoryEngines) -> Node {
+    fill(Node::with_options(engines, LogOptions { is_repairing: true, ..LogOptions::default() })).await
+}
+
+async fn fill(node: Node) -> Node {
     for ledger in 0..10 {
         node.create(ledger).await;
     }
@@ -75,16 +83,17 @@ async fn an_abandoned_recovery_is_finished_before_its_objects_are_collected() {
 #[tokio::test(start_paused = true)]
 async fn a_late_copy_of_an_index_does_not_hide_its_pack() {
     let engines = MemoryEngines::new();
-    let writer = filled(&engines).await;
+    filled_without_packs(&engines).await.set_reachable(false);
+    let heir = Node::start(&engines);
     let (index, _) = objects(&engines).into_iter().find(|(_, kind)| *kind == ObjectName::Index(0)).unwrap();
     let contents = engines.objects.contents()[&index].clone();
     for ledger in 0..8 {
-        writer.delete(ledger).await;
+        heir.delete(ledger).await;
     }
     collections(2).await;
     engines.objects.put(&index, contents).await.unwrap();
     Node::start(&engines).assert_holds(9, 300).await;
-    writer.delete(8).await;
+    heir.delete(8).await;
     collections(1).await;
     assert!(!engines.objects.contents().contains_key(&index));
     Node::start(&engines).assert_holds(9, 300).await;
@@ -93,11 +102,12 @@ async fn a_late_copy_of_an_index_does_not_hide_its_pack() {
 #[tokio::test(start_paused = true)]
 async fn a_damaged_span_is_kept_and_the_others_are_collected() {
     let engines = MemoryEngines::new();
-    let writer = filled(&engines).await;
+    filled_without_packs(&engines).await.set_reachable(false);
+    let heir = Node::start(&engines);
     let (name, contents) = engines.objects.contents().pop_first().unwrap();
     engines.objects.put(&name, contents.slice(..contents.len() - 1)).await.unwrap();
     for ledger in 0..9 {
-        writer.delete(ledger).await;
+        heir.delete(ledger).await;
     }
     collections(2).await;
     let kinds: Vec<_> = objects(&engines).into_iter().map(|(_, kind)| kind).collect();
@@ -153,7 +163,7 @@ async fn writer_retired_while_disconnected_starts_again() {
 #[tokio::test(start_paused = true)]
 async fn a_recovery_that_cannot_be_finished_keeps_only_the_spans_that_it_needs() {
     let engines = MemoryEngines::new();
-    let writer = filled(&engines).await;
+    let writer = filled_without_packs(&engines).await;
     writer.fill(0..10, 300..530).await;
     let (name, contents) =
         engines.objects.contents().into_iter().rfind(|(name, _)| name.contains("/data/")).unwrap();
@@ -175,7 +185,7 @@ async fn a_recovery_that_cannot_be_finished_keeps_only_the_spans_that_it_needs()
     assert_eq!(tables(), [ObjectName::Pack(0), ObjectName::Index(1)]);
     engines.objects.put(&name, contents).await.unwrap();
     collections(1).await;
-    assert_eq!(tables(), [ObjectName::Pack(0), ObjectName::Pack(1)]);
+    assert_eq!(tables(), [0, 1, 2].map(ObjectName::Pack));
     other.assert_holds(9, 530).await;
 }
 
@@ -195,4 +205,39 @@ async fn a_writer_forgets_a_ledger_whose_close_seemed_to_fail() {
     assert!(is_known().await);
     collections(1).await;
     assert!(!is_known().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_ledger_does_not_keep_the_unfinished_span_of_a_dead_writer() {
+    let engines = MemoryEngines::new();
+    let (dead, heir) = (Node::start(&engines), Node::start(&engines));
+    for ledger in 0..2 {
+        dead.create(ledger).await;
+    }
+    dead.append(0, 0..1_000).await.unwrap();
+    dead.append(1, 0..1).await.unwrap();
+    dead.set_reachable(false);
+    heir.delete(0).await;
+    collections(3).await;
+    assert!(engines.bucket_bytes() < 2_000, "{}", engines.bucket_bytes());
+    assert_eq!(heir.recover(1).await, Ok(0));
+    heir.assert_holds(1, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_was_sealed_while_disconnected_commits_nothing_more() {
+    let engines = MemoryEngines::new();
+    let (paused, other) = (Node::start(&engines), Node::start(&engines));
+    paused.create(0).await;
+    paused.fill(0..1, 0..3).await;
+    paused.set_reachable(false);
+    let held = paused.append(0, 3..4);
+    collections(3).await;
+    paused.set_reachable(true);
+    held.await.unwrap_err();
+    paused.create(1).await;
+    paused.fill(1..2, 0..2).await;
+    collections(GRACE_COLLECTIONS + 2).await;
+    other.assert_holds(0, 3).await;
+    other.assert_holds(1, 2).await;
 }

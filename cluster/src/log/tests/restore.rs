@@ -78,7 +78,7 @@ async fn an_append_to_a_ledger_that_the_restored_etcd_lacks_is_not_acknowledged(
 }
 
 #[tokio::test(start_paused = true)]
-async fn recovery_skips_objects_that_were_collected_after_the_snapshot_only_on_request() {
+async fn recovery_uses_the_pack_that_has_replaced_objects_after_the_snapshot() {
     let engines = MemoryEngines::new();
     let writer = Node::start(&engines);
     for ledger in 0..3 {
@@ -94,9 +94,7 @@ async fn recovery_skips_objects_that_were_collected_after_the_snapshot_only_on_r
     engines.kv.restore(&snapshot);
 
     let strict = Node::start(&engines);
-    assert!(matches!(strict.recover(2).await, Err(StoreError::Damaged(_))));
-    let lenient = lenient(&engines);
-    assert_eq!([lenient.recover(0).await, lenient.recover(2).await], [Ok(-1), Ok(19)]);
+    assert_eq!([strict.recover(0).await, strict.recover(2).await], [Ok(-1), Ok(19)]);
     strict.delete(1).await;
     collections(ENOUGH).await;
     Node::start(&engines).assert_holds(2, 20).await;
@@ -124,9 +122,7 @@ async fn a_ledger_that_was_idle_at_the_snapshot_and_closed_later_keeps_its_entri
         writer.set_reachable(false);
         engines.kv.restore(&snapshot);
 
-        let strict = Node::start(&engines).recover(0).await;
-        assert!(if is_deleted { matches!(strict, Err(StoreError::Damaged(_))) } else { strict == Ok(2) });
-        let node = lenient(&engines);
+        let node = Node::start(&engines);
         assert_eq!(node.recover(0).await, Ok(2));
         node.assert_holds(0, 3).await;
     }
@@ -140,6 +136,7 @@ async fn a_lenient_recovery_keeps_the_entries_before_a_gap() {
     writer.fill(0..1, 0..10).await;
     writer.set_reachable(false);
     engines.objects.delete(vec![objects(&engines).remove(9).0]).await.unwrap();
+    assert!(matches!(Node::start(&engines).recover(0).await, Err(StoreError::Damaged(_))));
     let node = lenient(&engines);
     assert_eq!(node.recover(0).await, Ok(8));
     node.assert_holds(0, 9).await;

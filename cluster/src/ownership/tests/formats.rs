@@ -9,7 +9,12 @@ use super::super::record::{
 use crate::kv::{LeaseId, Op};
 
 fn record(address: &str) -> BrokerRecord {
-    BrokerRecord { address: address.to_owned(), cluster_name: "eu".to_owned(), lease_seconds: 5 }
+    BrokerRecord {
+        address: address.to_owned(),
+        cluster_name: "eu".to_owned(),
+        lease_seconds: 5,
+        can_transfer: false,
+    }
 }
 
 fn members(addresses: &[&str]) -> Vec<Member> {
@@ -32,7 +37,11 @@ fn keys_and_values_are_stable() {
         matches!(announce_change(), Op::Put(key, value, None) if key == "owners-changed" && value.is_empty())
     );
     assert_eq!(&*encode(&record("a:1")), b"\x0a\x03a:1\x12\x02eu\x18\x05");
-    assert_eq!([false, true].map(|is_moving| encode(&OwnerRecord { is_moving })), [&b""[..], b"\x08\x01"]);
+    assert_eq!(
+        [false, true].map(|is_moving| encode(&OwnerRecord { is_moving, ..OwnerRecord::default() })),
+        [&b""[..], b"\x08\x01"]
+    );
+    assert_eq!(&*encode(&OwnerRecord { move_to: Some(7), ..OwnerRecord::PINNED }), b"\x10\x01\x18\x07");
 }
 
 #[test]

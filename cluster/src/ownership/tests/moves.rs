@@ -3,7 +3,7 @@
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::bundle::Bundle;
-use super::super::record::{Claim, View};
+use super::super::record::{Claim, OwnerRecord, View};
 use super::super::state::State;
 use super::{Node, SECOND, other};
 use crate::kv::{Kv, LeaseId, Op, Txn};
@@ -157,7 +157,7 @@ async fn a_broker_rejoins_if_its_key_is_deleted() {
 #[tokio::test(start_paused = true)]
 async fn a_delayed_reply_does_not_restore_a_claim() {
     let (mut state, lease) = (State::default(), LeaseId(1));
-    let claim = Claim { bundle: Bundle(7), lease, revision: 10, is_moving: false };
+    let claim = Claim { bundle: Bundle(7), lease, revision: 10, record: OwnerRecord::default() };
     state.start_session(lease, Instant::now() + SECOND, View::default());
     assert!(state.adopt(claim));
     state.release(claim.bundle);

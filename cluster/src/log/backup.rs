@@ -1,0 +1,165 @@
+//! Copies what etcd stores to the bucket, so that the bucket alone is enough to rebuild the cluster.
+//!
+//! A *copy* has the keys of one revision. It consists of the objects `backups/NUMBER-WRITER.PART`, each of which
+//! is a [`Part`] with a checksum.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::time::{Instant, sleep};
+
+use super::Log;
+use super::collect::{Failure, alive_writers};
+use super::names::{HEADS, LEDGERS, RETIRED, SEALED, WriterId, parse_hex};
+use super::outage::Outage;
+use super::reader::Fault;
+use crate::kv::{Op, Pages, Txn};
+use crate::metadata;
+use crate::objects::{WHOLE, checked, with_checksum};
+
+const FOLDER: &str = "backups";
+/// The other keys are leased, matter only to running writers, or repeat the rows.
+const PREFIXES: [&str; 5] = [HEADS, SEALED, RETIRED, LEDGERS, metadata::PREFIX];
+/// Running servers create these keys again. One of them is a secret.
+const TRANSIENT: &str = "m/server/";
+const PART_BYTES: usize = 4 << 20;
+const KEPT_COPIES: usize = 3;
+/// The time until a process first makes a copy, unless the interval is shorter.
+const FIRST_DELAY: Duration = Duration::from_secs(5);
+/// The pause after a copy is at least this many times as long as reading it took, up to [`MAX_PAUSE`].
+const REST_FACTOR: u32 = 50;
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+#[derive(Message)]
+pub(super) struct Part {
+    #[prost(btree_map = "string, bytes", tag = "1")]
+    pub(super) keys: BTreeMap<String, Bytes>,
+    #[prost(bool, tag = "2")]
+    is_last: bool,
+    #[prost(uint64, tag = "3")]
+    pub(super) unix_seconds: u64,
+}
+
+/// Makes a copy at each interval in which etcd has changed, while this writer has the lowest ID.
+pub(super) async fn run(log: &Log) {
+    let interval = log.options.backup_interval;
+    let (outage, mut copied_revision, mut pause) =
+        (Outage::new("copying etcd to the bucket"), 0, FIRST_DELAY.min(interval));
+    loop {
+        sleep(pause).await;
+        pause = interval;
+        match copy(log, &mut copied_revision).await {
+            Ok(reading) => {
+                pause = interval.max((reading * REST_FACTOR).min(MAX_PAUSE));
+                outage.succeeded();
+            }
+            Err(error) => outage.failed(&error),
+        }
+    }
+}
+
+/// Returns the time that was spent reading etcd.
+async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Duration, Failure> {
+    let first = alive_writers(log).await?.into_iter().find(|(_, is_current)| *is_current).map(|(id, _)| id);
+    let Some(own) = log.current_writer().filter(|own| Some(own.id) == first) else {
+        return Ok(Duration::ZERO);
+    };
+    let mut reply = log
+        .kv
+        .txn(Txn::always(vec![Op::Get(own.id.head_key()), Op::Get(crate::identity::NAME.to_owned())]))
+        .await?;
+    // An etcd that has been emptied must not displace the copies that are needed to rebuild it.
+    if reply.take_one(0).and(reply.take_one(1)).is_none() || reply.revision == *copied_revision {
+        return Ok(Duration::ZERO);
+    }
+    let copies = list(log).await?;
+    let mut upload = Upload::new(copies.keys().last().map_or(0, |(number, _)| number + 1), own.id);
+    let mut reading = Duration::ZERO;
+    for prefix in PREFIXES {
+        let (mut pages, mut started) = (Pages::new(prefix, false, reply.revision), Instant::now());
+        while let Some(page) = pages.next(&*log.kv).await? {
+            reading += started.elapsed();
+            for found in page.into_iter().filter(|found| !found.key.starts_with(TRANSIENT)) {
+                upload.bytes += found.key.len() + found.value.len();
+                upload.part.keys.insert(found.key, found.value);
+                if upload.bytes >= PART_BYTES {
+                    upload.flush(log).await?;
+                }
+            }
+            started = Instant::now();
+        }
+    }
+    upload.part.is_last = true;
+    upload.flush(log).await?;
+    *copied_revision = reply.revision;
+    let obsolete: Vec<_> = copies.into_values().rev().skip(KEPT_COPIES - 1).flatten().collect();
+    if !obsolete.is_empty() {
+        log.objects.delete(obsolete).await?;
+    }
+    Ok(reading)
+}
+
+/// The number of a copy, and the writer that has made it.
+type CopyId = (u64, WriterId);
+
+fn part_name((number, writer): CopyId, part: u64) -> String {
+    format!("{FOLDER}/{number:016x}-{writer}.{part}")
+}
+
+/// Returns the objects of each copy.
+async fn list(log: &Log) -> Result<BTreeMap<CopyId, BTreeSet<String>>, Failure> {
+    let parse = |name: &str| {
+        let (number, writer) = name.split_once('.')?.0.split_once('-')?;
+        parse_hex(number).zip(WriterId::parse(writer))
+    };
+    let mut copies = BTreeMap::<_, BTreeSet<_>>::new();
+    for name in log.objects.list(FOLDER).await? {
+        if let Some(id) = parse(&name) {
+            copies.entry(id).or_default().insert(format!("{FOLDER}/{name}"));
+        }
+    }
+    Ok(copies)
+}
+
+struct Upload {
+    id: CopyId,
+    parts: u64,
+    part: Part,
+    bytes: usize,
+}
+
+impl Upload {
+    fn new(number: u64, writer: WriterId) -> Self {
+        let unix_seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        Self { id: (number, writer), parts: 0, part: Part { unix_seconds, ..Part::default() }, bytes: 0 }
+    }
+
+    async fn flush(&mut self, log: &Log) -> Result<(), Failure> {
+        log.objects.put(&part_name(self.id, self.parts), with_checksum(&self.part.encode_to_vec())).await?;
+        self.part.keys.clear();
+        (self.parts, self.bytes) = (self.parts + 1, 0);
+        Ok(())
+    }
+}
+
+/// Returns all keys of the newest copy that is complete and intact, if there is one.
+pub(super) async fn load_newest(log: &Log) -> Result<Option<Part>, Failure> {
+    'copies: for id in list(log).await?.into_keys().rev() {
+        let mut whole = Part::default();
+        for number in 0.. {
+            let stored = match log.reader.download(&part_name(id, number), WHOLE).await {
+                Err(Fault::Missing(_)) => continue 'copies,
+                stored => stored?,
+            };
+            if checked(&stored).is_none_or(|part| whole.merge(part).is_err()) {
+                continue 'copies;
+            }
+            if whole.is_last {
+                return Ok(Some(whole));
+            }
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,316 @@
+//! Makes the rows in etcd describe what the bucket has, after etcd has been restored from an earlier state.
+//!
+//! No broker may run. Each step can be repeated, and all writers are sealed at the end, so that their objects
+//! count as committed from then on.
+
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use folio_ledger::storage::{Append, LogStorage, StoreError};
+use folio_ledger::{Position, RepairReport, ask};
+use folio_sync::Mutex;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use self::survey::{Found, Survey};
+use super::Log;
+use super::backup::load_newest;
+use super::collect::{Failure, alive_writers, writers};
+use super::deleted::DeletedTags;
+use super::names::{HEADS, LEDGERS, SEALED, SPAN_OBJECTS, WriterId, first_object_of};
+use super::outage::Backoff;
+use super::reader::{Fault, View};
+use super::row::{Row, StoredRow, head_of};
+use super::seal::{is_debris, list_objects, sealing_operations};
+use crate::kv::{KeyValue, Op};
+
+const PARALLEL_GROUPS: usize = 16;
+/// The limits at which the entries that are being copied are appended.
+const COPY_BYTES: usize = 4 << 20;
+const COPY_ENTRIES: usize = 50_000;
+
+/// Entries that etcd does not know.
+struct Addition {
+    /// The ledger as it was written, with the extent of what is added.
+    row: Row,
+    /// If set, the entries from this ID on are copied to a new ledger. Otherwise the row is stored.
+    copy_from: Option<i64>,
+    /// Whether the entries may be those of a crash, which were never acknowledged.
+    may_be_debris: bool,
+}
+
+/// The changes of a repair. An addition without a group goes to a topic of its own.
+#[derive(Default)]
+pub(crate) struct Plan {
+    updates: Vec<Op>,
+    additions: BTreeMap<String, Vec<Addition>>,
+    seals: Vec<Op>,
+    /// The groups of all ledgers, and the greatest ID in each.
+    groups: BTreeMap<String, i64>,
+    used_ids: BTreeSet<i64>,
+    report: RepairReport,
+    /// Whether the bucket shows changes that etcd lacks.
+    pub(crate) is_outdated: bool,
+}
+
+impl Log {
+    /// Stores the keys of the newest copy in the bucket. Returns its time in Unix seconds, if there is one.
+    pub(crate) async fn restore_copy(&self) -> Result<Option<u64>, Failure> {
+        let Some(copy) = load_newest(self).await? else { return Ok(None) };
+        let mut operations = Vec::new();
+        for (key, value) in copy.keys {
+            if key.starts_with(LEDGERS) {
+                let stored = StoredRow::decode(&KeyValue { key, value, revision: 0, lease: None })?;
+                operations.extend(stored.row.put(&stored.unknown));
+            } else {
+                operations.push(Op::Put(key, value, None));
+            }
+        }
+        self.kv.apply(operations).await?;
+        Ok(Some(copy.unix_seconds))
+    }
+
+    /// Compares the bucket with etcd. `progress` gets the number of spans that are done, and their total.
+    pub(crate) async fn plan_repair(
+        &self,
+        progress: &(dyn Fn(usize, usize) + Sync),
+    ) -> Result<Plan, Failure> {
+        let folders = self.objects.list("").await?;
+        let mut departed: BTreeSet<_> = folders.iter().filter_map(|name| WriterId::parse(name)).collect();
+        departed.extend([writers(self, HEADS).await?, writers(self, SEALED).await?].concat());
+        let (alive, mut surveys) = (alive_writers(self).await?, Vec::new());
+        for writer in departed.into_iter().filter(|writer| !alive.contains_key(writer)) {
+            let mut head = 0;
+            for key in [writer.head_key(), writer.sealed_key(), writer.retired_key()] {
+                head = self.kv.get(&key).await?.as_ref().map_or(Ok(head), head_of)?;
+            }
+            let objects = list_objects(self, writer).await?.into_iter().collect();
+            surveys.push(Survey { log: self, writer, head, objects });
+        }
+        let (total, done) = (surveys.iter().map(|survey| survey.spans().len()).sum(), Mutex::new(0));
+        let mut plan = Plan::default();
+        for survey in surveys {
+            let count_span = || {
+                let mut done = done.lock();
+                *done += 1;
+                progress(*done, total);
+            };
+            plan.add_writer(&survey, survey.run(&count_span).await?).await?;
+        }
+        Ok(plan)
+    }
+
+    /// Applies `plan`, with `store` as this log's interface. Returns the report, and the names of all groups.
+    pub(crate) async fn apply_repair(
+        &self,
+        plan: Plan,
+        store: &dyn LogStorage,
+    ) -> Result<(RepairReport, BTreeSet<String>), Failure> {
+        let Plan { updates, additions, seals, mut groups, mut used_ids, mut report, .. } = plan;
+        self.kv.apply(updates).await?;
+        let mut next_id = additions
+            .values()
+            .flatten()
+            .map(|added| added.row.ledger)
+            .chain(used_ids.last().copied())
+            .max()
+            .unwrap_or(0);
+        let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        for (group, mut additions) in additions {
+            additions.sort_by_key(|added| added.row.ledger);
+            for mut added in additions {
+                let last = groups.get(&group).copied().unwrap_or(-1);
+                // A topic's ledgers are read in the order of their IDs, which brokers may have used again.
+                if added.copy_from.is_some()
+                    || group.is_empty()
+                    || added.row.ledger <= last
+                    || !used_ids.insert(added.row.ledger)
+                {
+                    next_id += 1;
+                    added.row.ledger = next_id;
+                }
+                if group.is_empty() {
+                    let name = format!("lost+found-{next_id}");
+                    let source = if added.row.group.is_empty() {
+                        "an unknown topic".to_owned()
+                    } else {
+                        format!("{:?}", added.row.group)
+                    };
+                    report
+                        .other_losses
+                        .push(format!("the place of some entries of {source}; they are now in {name:?}"));
+                    added.row.group = name;
+                }
+                let last = groups.entry(added.row.group.clone()).or_insert(-1);
+                if !added.may_be_debris {
+                    *last = added.row.ledger;
+                }
+                by_group.entry(added.row.group.clone()).or_default().push(added);
+            }
+        }
+        let stored = stream::iter(by_group.into_values()).map(|additions| self.add_all(additions, store));
+        let sizes: Vec<_> = stored.buffer_unordered(PARALLEL_GROUPS).try_collect().await?;
+        report.entries += sizes.iter().sum::<i64>().cast_unsigned();
+        self.kv.apply(seals).await?;
+        Ok((report, groups.into_keys().collect()))
+    }
+
+    /// Stores the additions of one group, in order. Returns their number of entries.
+    async fn add_all(&self, additions: Vec<Addition>, store: &dyn LogStorage) -> Result<i64, Failure> {
+        let mut total = 0;
+        for Addition { row, copy_from, .. } in additions {
+            total += match copy_from {
+                Some(first) => self.copy(&row, first, store).await?,
+                None => self.kv.apply(row.put(&[])).await.map(|()| row.end.map_or(0, |end| end.entries))?,
+            };
+        }
+        Ok(total)
+    }
+
+    /// Copies the intact entries from `first` on to a new ledger with the ID of `row`, and returns their number.
+    async fn copy(&self, row: &Row, first: i64, store: &dyn LogStorage) -> Result<i64, Failure> {
+        let view = View { writer: row.writer(), tag: row.tag, extent: row.end.unwrap_or_default() };
+        let (ledger, epoch) = (row.ledger, row.epoch);
+        ask(|done| store.create(&row.group, ledger, epoch, done)).await?;
+        let (mut batch, mut bytes) = (Append { ledger, epoch, first: 0, entries: Vec::new() }, 0);
+        for span in view.extent.spans() {
+            let Some(table) = if_intact(self.reader.span_table(view.writer, span).await)? else { continue };
+            let slices = table.section(row.tag).map(|section| section.slices.clone()).unwrap_or_default();
+            for slice in slices.into_iter().filter(|slice| slice.end() > first) {
+                let entries = if_intact(self.reader.entries(view, span, slice).await)?.unwrap_or_default();
+                let skipped = usize::try_from(first - slice.first).unwrap_or(0);
+                for entry in entries.get(skipped..).unwrap_or_default() {
+                    if bytes + entry.len() > COPY_BYTES || batch.entries.len() == COPY_ENTRIES {
+                        append(store, &mut batch).await?;
+                        bytes = 0;
+                    }
+                    bytes += entry.len();
+                    batch.entries.push(Bytes::clone(entry));
+                }
+            }
+        }
+        append(store, &mut batch).await?;
+        Ok(ask(|done| store.close(ledger, epoch, done)).await? + 1)
+    }
+}
+
+fn if_intact<T>(read: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match read {
+        Err(Fault::Missing(_) | Fault::Corrupt(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Appends the entries of `batch`, if it has any, and leaves it empty and ready for the next ones.
+async fn append(store: &dyn LogStorage, batch: &mut Append) -> Result<(), StoreError> {
+    let mut backoff = Backoff::default();
+    while !batch.entries.is_empty() {
+        match ask(|done| store.append(batch.clone(), done)).await {
+            Err(StoreError::Busy) => backoff.wait().await,
+            appended => (batch.first, batch.entries) = (appended?.last + 1, Vec::new()),
+        }
+    }
+    Ok(())
+}
+
+impl Plan {
+    async fn add_writer(
+        &mut self,
+        survey: &Survey<'_>,
+        mut ledgers: BTreeMap<u64, Found>,
+    ) -> Result<(), Failure> {
+        let Survey { log, writer, head, objects } = survey;
+        let deleted = DeletedTags::load(log, *writer).await?;
+        let may_be_debris = is_debris(objects.iter().copied().filter(|name| !name.is_below(*head)));
+        for stored in log.kv.scan(&writer.rows_prefix(), false).await? {
+            let stored = StoredRow::decode(&stored)?;
+            let (row, found) = (&stored.row, ledgers.remove(&stored.row.tag).unwrap_or_default());
+            self.used_ids.insert(row.ledger);
+            let last = self.groups.entry(row.group.clone()).or_default();
+            *last = row.ledger.max(*last);
+            let length = row.end.map_or(found.written.entries, |end| end.entries);
+            if found.readable.entries < length && deleted.contains(row.tag) {
+                self.is_outdated = true;
+                self.updates.extend(row.delete());
+            } else {
+                self.update(&stored, &found, *head, may_be_debris);
+            }
+        }
+        // The others were deleted before etcd's state, or after it.
+        for (tag, found) in ledgers.into_iter().filter(|(_, found)| found.written.first_object >= *head) {
+            self.is_outdated = true;
+            if !deleted.contains(tag) {
+                self.restore(Row { writer: writer.0, tag, ..Row::default() }, &found);
+            }
+        }
+        let end = survey.spans().last().map_or(0, |span| span + 1).max(head.div_ceil(SPAN_OBJECTS));
+        self.seals.extend(sealing_operations(*writer, first_object_of(end)));
+        self.seals.extend([Op::Delete(writer.retired_key()), Op::Delete(writer.mark_key())]);
+        Ok(())
+    }
+
+    /// Closes a known ledger with the entries that can be read, and plans to copy any others.
+    fn update(&mut self, stored: &StoredRow, found: &Found, head: u64, may_be_debris: bool) {
+        let row = &stored.row;
+        let is_newer = found.written.entries > 0 && found.written.last_object >= head;
+        match row.end {
+            Some(end) if end.entries <= found.readable.entries => {
+                // Brokers may have closed it after the restore, at the head that etcd then had.
+                if is_newer && found.end > end.entries && row.cut.is_some() {
+                    self.is_outdated |= !may_be_debris;
+                    self.report_gaps(row, found, found.written.entries);
+                    let row = Row { end: Some(found.written), ..row.clone() };
+                    let added = Addition { row, copy_from: Some(end.entries), may_be_debris };
+                    self.additions.entry(added.row.group.clone()).or_default().push(added);
+                }
+            }
+            end => {
+                self.is_outdated |= is_newer;
+                self.report.entries += if end.is_none() { found.readable.entries.cast_unsigned() } else { 0 };
+                self.updates.extend(Row { end: Some(found.readable), ..row.clone() }.put(&stored.unknown));
+                self.salvage_rest(row, found, end.unwrap_or(found.written).entries);
+            }
+        }
+    }
+
+    /// Plans the row of a ledger that etcd does not know.
+    fn restore(&mut self, mut row: Row, found: &Found) {
+        if let Some(origin) = &found.origin {
+            (row.ledger, row.group) = (origin.ledger, origin.group.clone());
+            (row.created_epoch, row.epoch) = (origin.epoch, origin.epoch);
+        }
+        self.salvage_rest(&row, found, found.written.entries);
+        if found.readable.entries > 0 {
+            let row = Row { start: found.readable.first_object, end: Some(found.readable), ..row };
+            self.additions.entry(row.group.clone()).or_default().push(Addition {
+                row,
+                copy_from: None,
+                may_be_debris: false,
+            });
+        }
+    }
+
+    /// Reports the gaps of a ledger of `length`, and plans to copy the entries after the first to a new topic.
+    fn salvage_rest(&mut self, row: &Row, found: &Found, length: i64) {
+        self.report_gaps(row, found, length);
+        if found.end > found.readable.entries {
+            let row = Row { end: Some(found.written), ..row.clone() };
+            let added = Addition { row, copy_from: Some(found.readable.entries), may_be_debris: false };
+            self.additions.entry(String::new()).or_default().push(added);
+        }
+    }
+
+    fn report_gaps(&mut self, row: &Row, found: &Found, length: i64) {
+        let at = |entry| Position { ledger: row.ledger, entry };
+        let gaps = found.gaps.iter().cloned().chain([found.end..length]);
+        for Range { start, end } in gaps.filter(|gap| !gap.is_empty()) {
+            if row.group.is_empty() {
+                self.report.other_losses.push(format!("{} entries of an unknown topic", end - start));
+            } else {
+                self.report.lost_entries.push((row.group.clone(), at(start)..=at(end - 1)));
+            }
+        }
+    }
+}
