@@ -55,6 +55,12 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Makes a subscription that is not durable start after the entry `id`, instead of at its initial position.
+    pub fn start_after(mut self, id: MessageId) -> Self {
+        self.request.start_message_id = Some(MessageId::new(id.ledger, id.entry.saturating_add(1)).to_wire());
+        self
+    }
+
     /// Sets whether the subscription outlives its consumers. Defaults to `true`.
     pub fn durable(mut self, durable: bool) -> Self {
         self.request.durable = Some(durable);
@@ -185,6 +191,30 @@ impl Consumer {
             Command::CloseConsumer(_) => Err(Error::Closed),
             _ => Ok(None),
         })
+    }
+
+    /// Returns the last entry up to which the subscription has acknowledged everything, if the server tells.
+    ///
+    /// Call this before granting permits, because it discards the entries that arrive meanwhile.
+    ///
+    /// # Errors
+    /// Fails if the connection is lost or the server does not answer in time.
+    pub async fn position(&mut self) -> Result<Option<MessageId>, Error> {
+        let build = |request_id| {
+            Command::GetLastMessageId(message!(command::ConsumerRequest {
+                consumer_id: CONSUMER_ID,
+                request_id
+            }))
+        };
+        let accept = |reply, id| match reply {
+            Command::GetLastMessageIdResponse(reply) if reply.request_id == id => {
+                Some(Ok(reply.mark_delete_position))
+            }
+            Command::CloseConsumer(_) => Some(Err(Error::Closed)),
+            _ => None,
+        };
+        let position = self.connection.request("the request for the position", build, accept).await??;
+        Ok(position.map(|id| MessageId::new(id.ledger, id.entry)))
     }
 
     /// Writes queued commands to the socket, without reading. It is cancel safe.

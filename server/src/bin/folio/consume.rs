@@ -12,18 +12,20 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use folio_client::{Consumer, Delivery, InitialPosition, SubscriptionType};
+use folio_client::{
+    Client, Consumer, ConsumerBuilder, Delivery, Error, InitialPosition, MessageId, SubscriptionType,
+};
 use tokio::time::{sleep, timeout};
 
 use self::decode::{Acknowledgement, Decoder, Output};
 use crate::output::Failure;
-use crate::shell::{self, Endpoint, parse_seconds};
+use crate::shell::{self, Endpoint, Servers, may_have_moved, parse_seconds};
 
 /// Help text that lists the exit codes.
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0  the count was reached, the output was closed, or without a count, the command was idle or interrupted
-  1  the count was not reached, a message could not be decoded, or the connection was lost
+  1  the count was not reached, a message could not be decoded, or the server was lost
   2  the command could not start or could not write its output";
 
 /// The permits of a partition until the size of its messages is known.
@@ -80,20 +82,48 @@ impl Consume {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let stop = crate::perf::stop()?;
         shell::block_on(async {
-            let partitions = tokio::select! {
-                partitions = self.subscribe() => partitions?,
+            let name = format!("folio-consume-{}-{}", shell::unix_time().as_micros(), std::process::id());
+            let (servers, partitions) = tokio::select! {
+                subscribed = self.subscribe_all(&name) => subscribed?,
                 () = stopped(&stop) => return Err(Failure::begin("interrupted while connecting")),
             };
-            let mut reader = Reader { options: &self, stop: &stop, partitions, next: 0, printed: 0 };
+            let mut reader =
+                Reader { options: &self, stop: &stop, servers, name, partitions, next: 0, printed: 0 };
             let result = reader.read().await;
             let closed = reader.close().await;
             result.and(closed)
         })
     }
 
-    async fn subscribe(&self) -> Result<Vec<Partition>, Failure> {
-        let (client, topics) = self.endpoint.resolve().await?;
-        let name = format!("folio-consume-{}-{}", shell::unix_time().as_micros(), std::process::id());
+    async fn subscribe_all(&self, name: &str) -> Result<(Servers, Vec<Partition>), Failure> {
+        let ((servers, topics), mut partitions) = (self.endpoint.resolve().await?, Vec::new());
+        for topic in topics {
+            let subscribed =
+                servers.create(async |client| self.subscribe(client, &topic, name, None).await).await;
+            let (consumer, received) = subscribed
+                .map_err(|error| Failure::Begin(format!("cannot subscribe to {topic}: {error}")))?;
+            let decoder = Decoder::new(topic);
+            partitions.push(Partition {
+                consumer,
+                decoder,
+                queue: Vec::new(),
+                permits: 0,
+                message_bytes: 0,
+                received,
+                failure: None,
+            });
+        }
+        Ok((servers, partitions))
+    }
+
+    /// Creates the consumer `name`. For a temporary subscription, also returns the entry `after` which it starts.
+    async fn subscribe(
+        &self,
+        client: &Client,
+        topic: &str,
+        name: &str,
+        after: Option<MessageId>,
+    ) -> Result<(Consumer, Option<MessageId>), Error> {
         let subscription_type = match self.kind {
             Type::Exclusive => SubscriptionType::Exclusive,
             Type::Failover => SubscriptionType::Failover,
@@ -104,20 +134,31 @@ impl Consume {
             Start::Earliest => InitialPosition::Earliest,
             Start::Latest => InitialPosition::Latest,
         };
-        let mut partitions = Vec::new();
-        for topic in topics {
-            let builder = client
-                .consumer(&topic, self.subscription.as_ref().unwrap_or(&name))
-                .name(&name)
-                .subscription_type(subscription_type)
-                .initial_position(position)
-                .durable(self.subscription.is_some());
-            let refused = |error| Failure::Begin(format!("cannot subscribe to {topic}: {error}"));
-            let consumer = builder.subscribe().await.map_err(refused)?;
-            let decoder = Decoder::new(topic);
-            partitions.push(Partition { consumer, decoder, queue: Vec::new(), permits: 0, message_bytes: 0 });
+        let builder = client
+            .consumer(topic, self.subscription.as_deref().unwrap_or(name))
+            .name(name)
+            .subscription_type(subscription_type)
+            .initial_position(position)
+            .durable(self.subscription.is_some());
+        let mut consumer = after.into_iter().fold(builder, ConsumerBuilder::start_after).subscribe().await?;
+        if after.is_some() || self.subscription.is_some() || topic.starts_with("non-persistent:") {
+            return Ok((consumer, after));
         }
-        Ok(partitions)
+        // A server that cannot tell still delivers. The command then fails if the topic moves.
+        let position = match consumer.position().await {
+            Err(Error::Server { .. }) => None,
+            position => position?,
+        };
+        Ok((consumer, position))
+    }
+
+    /// Returns `true` if a new consumer can continue where that of `partition` has stopped.
+    fn can_resume(&self, partition: &Partition) -> bool {
+        // The other types deliver delayed messages out of order.
+        let is_in_order = matches!(self.kind, Type::Exclusive | Type::Failover);
+        self.subscription.is_some()
+            || partition.decoder.topic.starts_with("non-persistent:")
+            || is_in_order && partition.received.is_some()
     }
 }
 
@@ -138,6 +179,10 @@ struct Partition {
     permits: i64,
     /// The largest size per message of the entries so far, or 0 before the first.
     message_bytes: usize,
+    /// The entry after which a temporary subscription continues.
+    received: Option<MessageId>,
+    /// Why the consumer has stopped, until it is replaced.
+    failure: Option<Error>,
 }
 
 impl Partition {
@@ -178,6 +223,9 @@ impl Partition {
 struct Reader<'a> {
     options: &'a Consume,
     stop: &'a AtomicBool,
+    servers: Servers,
+    /// The name of the consumers, and of a temporary subscription.
+    name: String,
     partitions: Vec<Partition>,
     /// The index of the partition that is printed next if it has entries.
     next: usize,
@@ -188,6 +236,7 @@ impl Reader<'_> {
     /// Prints and acknowledges messages until the count is reached or the command must stop.
     async fn read(&mut self) -> Result<(), Failure> {
         let idle_timeout = self.options.idle_timeout.unwrap_or(Duration::MAX);
+        let mut failure = None;
         loop {
             let room = self.options.count.map_or(u64::MAX, |count| count - self.printed);
             if room == 0 {
@@ -195,6 +244,13 @@ impl Reader<'_> {
             }
             if self.stop.load(Ordering::Relaxed) {
                 return self.end_early("interrupted");
+            }
+            if failure.is_none() {
+                let stop = self.stop;
+                tokio::select! {
+                    result = self.reconnect() => failure = result.err(),
+                    () = stopped(stop) => continue,
+                }
             }
             let count = self.partitions.len();
             for partition in &mut self.partitions {
@@ -206,13 +262,37 @@ impl Reader<'_> {
                 self.print(index, room).await?;
                 continue;
             }
+            failure.take().map_or(Ok(()), Err)?;
             tokio::select! {
                 biased;
-                received = receive(&mut self.partitions) => received?,
+                () = receive(&mut self.partitions) => {}
                 () = stopped(self.stop) => {}
                 () = sleep(idle_timeout) => return self.end_early("timed out"),
             }
         }
+    }
+
+    /// Replaces the consumers that have stopped because their topic has moved.
+    async fn reconnect(&mut self) -> Result<(), Failure> {
+        for partition in &mut self.partitions {
+            let (Some(cause), topic) = (&partition.failure, &partition.decoder.topic) else { continue };
+            if !may_have_moved(cause) || !self.options.can_resume(partition) {
+                return Err(Failure::Wrong(format!("{topic}: {cause}")));
+            }
+            let subscribe = async |client: &Client| {
+                self.options.subscribe(client, topic, &self.name, partition.received).await
+            };
+            let lost = |error| Failure::Wrong(format!("{topic}: {cause}; cannot reconnect: {error}"));
+            (partition.consumer, _) = self.servers.reconnect(subscribe).await.map_err(lost)?;
+            if self.options.subscription.is_some() {
+                // What has not been acknowledged is delivered again.
+                partition.decoder = Decoder::new(topic.clone());
+                partition.queue.clear();
+            }
+            partition.permits = partition.queue.iter().map(|delivery| i64::from(delivery.permits())).sum();
+            partition.failure = None;
+        }
+        Ok(())
     }
 
     /// Returns the result of a command that ends for the reason `why`, before any count was reached.
@@ -233,7 +313,6 @@ impl Reader<'_> {
             entries.iter().try_for_each(|entry| entry.write(&topic, is_json, &mut out))?;
             out.flush()
         });
-        let mut is_connected = true;
         let written = loop {
             tokio::select! {
                 biased;
@@ -242,8 +321,7 @@ impl Reader<'_> {
                     Ok(written) => break written,
                     Err(_) => return Ok(()),
                 },
-                // A failed consumer repeats its error once its queue has been printed.
-                received = receive(&mut self.partitions), if is_connected => is_connected = received.is_ok(),
+                () = receive(&mut self.partitions) => {}
             }
         };
         written.map_err(io::Error::other)??;
@@ -263,20 +341,19 @@ impl Reader<'_> {
     }
 }
 
-/// Serves all connections until at least one has queued more entries.
-async fn receive(partitions: &mut [Partition]) -> Result<(), Failure> {
+/// Serves all connections until at least one has queued more entries, or has failed.
+async fn receive(partitions: &mut [Partition]) {
     poll_fn(|cx| {
         let mut progress = Poll::Pending;
-        for Partition { consumer, queue, decoder, .. } in &mut *partitions {
-            match consumer.poll_receive(cx, queue) {
-                Poll::Ready(Ok(())) => progress = Poll::Ready(Ok(())),
-                Poll::Ready(Err(error)) => {
-                    return Poll::Ready(Err(Failure::Wrong(format!("{}: {error}", decoder.topic))));
-                }
-                Poll::Pending => {}
-            }
+        for partition in partitions.iter_mut().filter(|partition| partition.failure.is_none()) {
+            let Poll::Ready(result) = partition.consumer.poll_receive(cx, &mut partition.queue) else {
+                continue;
+            };
+            let newest = partition.queue.last().map(|delivery| delivery.id);
+            partition.received = partition.received.map(|received| newest.unwrap_or(received).max(received));
+            (partition.failure, progress) = (result.err(), Poll::Ready(()));
         }
         progress
     })
-    .await
+    .await;
 }

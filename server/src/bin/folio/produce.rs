@@ -1,18 +1,19 @@
 //! `folio produce`.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::io::{self, BufRead, BufReader, Read};
 use std::task::Poll;
 
 use clap::Args;
-use folio_client::{Client, Producer, Receipt};
+use folio_client::{Client, Error, Producer, Receipt};
 use folio_wire::{Entry, Metadata};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::output::Failure;
-use crate::shell::{self, Endpoint};
+use crate::shell::{self, Endpoint, Servers, may_have_moved};
 
 /// Help text that lists the exit codes.
 pub(crate) const EXIT_CODES: &str = "\
@@ -21,9 +22,9 @@ Exit codes:
   1  a message was refused or not acknowledged
   2  the command could not start";
 
-/// Input pauses at this many unacknowledged messages, or this many bytes that the sockets have not accepted.
+/// Input pauses at this many unacknowledged messages, or bytes.
 const MAX_IN_FLIGHT: u64 = 10_000;
-const MAX_BUFFERED_BYTES: usize = 8 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 32 << 20;
 /// The size of a read from standard input.
 const READ_BYTES: usize = 64 << 10;
 
@@ -112,11 +113,16 @@ fn partition_of(key: &str, partitions: usize) -> usize {
 struct Publisher<'a> {
     options: &'a Produce,
     properties: Vec<(&'a str, &'a str)>,
-    client: Client,
+    servers: Servers,
     /// The partitions that receive messages in turn.
     partitions: Vec<String>,
     /// The producers of the first partitions. Each is created for its first message.
     producers: Vec<Producer>,
+    /// The sequence IDs and entries of each producer that have no receipt, to be sent again after a move.
+    in_flight: Vec<VecDeque<(u64, Vec<u8>)>>,
+    in_flight_bytes: usize,
+    /// When the last receipt arrived, or else the first message in flight was sent.
+    waiting_since: Instant,
     /// The index of the next message's partition.
     next: usize,
     receipts: Vec<Receipt>,
@@ -127,20 +133,23 @@ struct Publisher<'a> {
 impl<'a> Publisher<'a> {
     /// Selects the partitions and creates the first producer.
     async fn connect(options: &'a Produce) -> Result<Self, Failure> {
-        let (client, mut partitions) = options.endpoint.resolve().await?;
+        let (servers, mut partitions) = options.endpoint.resolve().await?;
         let count = partitions.len();
         match &options.key {
             Some(key) => partitions = vec![partitions.swap_remove(partition_of(key, count))],
             // Vary the first partition, so that commands with one message each use all of them.
             None => partitions.rotate_left(shell::unix_time().subsec_micros() as usize % count),
         }
-        let producers = vec![create(&client, &partitions[0]).await.map_err(Failure::Begin)?];
+        let producers = vec![create(&servers, &partitions[0]).await.map_err(Failure::Begin)?];
         let properties = options.properties.iter().map(|(name, value)| (&**name, &**value)).collect();
         let receipts = Vec::new();
         Ok(Self {
             options,
             properties,
-            client,
+            servers,
+            in_flight: vec![VecDeque::new(); partitions.len()],
+            in_flight_bytes: 0,
+            waiting_since: Instant::now(),
             partitions,
             producers,
             next: 0,
@@ -154,11 +163,13 @@ impl<'a> Publisher<'a> {
     async fn publish_all(&mut self, mut input: Input) -> Result<(), String> {
         let (mut is_reading, mut result) = (true, Ok(()));
         while is_reading || self.acknowledged < self.sent {
-            let buffered: usize = self.producers.iter().map(Producer::buffered_bytes).sum();
-            let has_room = self.sent - self.acknowledged < MAX_IN_FLIGHT && buffered < MAX_BUFFERED_BYTES;
+            let has_room =
+                self.sent - self.acknowledged < MAX_IN_FLIGHT && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES;
             tokio::select! {
                 biased;
-                received = self.receive_receipts() => received?,
+                received = self.receive_receipts() => if let Some((index, cause)) = received? {
+                    self.reconnect(index, &cause).await?;
+                },
                 messages = input.recv(), if is_reading && has_room => match messages {
                     Some(messages) => {
                         result = self.send_all(messages).await;
@@ -174,7 +185,7 @@ impl<'a> Publisher<'a> {
     async fn send_all(&mut self, messages: io::Result<Vec<Vec<u8>>>) -> Result<(), String> {
         for payload in messages.map_err(|error| format!("cannot read standard input: {error}"))? {
             if self.next == self.producers.len() {
-                self.producers.push(create(&self.client, &self.partitions[self.next]).await?);
+                self.producers.push(create(&self.servers, &self.partitions[self.next]).await?);
             }
             self.send(&payload).map_err(|why| format!("message {} {why}", self.sent + 1))?;
             self.sent += 1;
@@ -195,30 +206,68 @@ impl<'a> Publisher<'a> {
         if entry.len() > max {
             return Err(format!("is too large: the server accepts at most {max} bytes, including metadata"));
         }
-        producer.send(self.sent, &entry).map_err(|error| format!("cannot be sent: {error}"))
+        producer.send(self.sent, &entry).map_err(|error| format!("cannot be sent: {error}"))?;
+        if self.acknowledged == self.sent {
+            self.waiting_since = Instant::now();
+        }
+        self.in_flight_bytes += entry.len();
+        self.in_flight[self.next].push_back((self.sent, entry.into()));
+        Ok(())
     }
 
-    /// Serves all connections until a receipt arrives. Times out only if messages are in flight.
-    async fn receive_receipts(&mut self) -> Result<(), String> {
+    /// Serves all connections until a receipt arrives, or returns the producer whose topic may have moved.
+    ///
+    /// Times out only if messages are in flight.
+    async fn receive_receipts(&mut self) -> Result<Option<(usize, Error)>, String> {
         let (is_waiting, limit) = (self.acknowledged < self.sent, self.options.endpoint.timeout);
+        let deadline = self.waiting_since + limit;
         let receive = poll_fn(|cx| {
-            for producer in &mut self.producers {
-                if let Poll::Ready(result) = producer.poll_receipts(cx, &mut self.receipts) {
-                    self.acknowledged += self.receipts.drain(..).len() as u64;
-                    return Poll::Ready(result.map_err(|error| error.to_string()));
+            for (index, producer) in self.producers.iter_mut().enumerate() {
+                let Poll::Ready(result) = producer.poll_receipts(cx, &mut self.receipts) else { continue };
+                for (_, (_, entry)) in
+                    self.receipts.drain(..).zip(std::iter::from_fn(|| self.in_flight[index].pop_front()))
+                {
+                    self.in_flight_bytes -= entry.len();
+                    (self.acknowledged, self.waiting_since) = (self.acknowledged + 1, Instant::now());
                 }
+                return Poll::Ready(match result {
+                    Ok(()) => Ok(None),
+                    // A topic that cannot store anything closes each new producer too.
+                    Err(error) if may_have_moved(&error) && (!is_waiting || Instant::now() < deadline) => {
+                        Ok(Some((index, error)))
+                    }
+                    Err(error) => Err(error.to_string()),
+                });
             }
             Poll::Pending
         });
         if !is_waiting {
             return receive.await;
         }
-        timeout(limit, receive).await.unwrap_or_else(|_| Err(format!("no acknowledgement within {limit:?}")))
+        timeout_at(deadline, receive)
+            .await
+            .unwrap_or_else(|_| Err(format!("no acknowledgement within {limit:?}")))
+    }
+
+    /// Replaces a producer with one of the same name, by which a topic deduplicates, and resends its messages.
+    async fn reconnect(&mut self, index: usize, cause: &Error) -> Result<(), String> {
+        let (topic, name) = (&self.partitions[index], self.producers[index].name());
+        let created =
+            self.servers.reconnect(async |client| client.producer(topic).name(name).create().await).await;
+        let mut producer = created.map_err(|error| format!("{cause}; cannot reconnect: {error}"))?;
+        for (sequence_id, entry) in &self.in_flight[index] {
+            producer
+                .send(*sequence_id, entry)
+                .map_err(|error| format!("cannot resend a message: {error}"))?;
+        }
+        self.producers[index] = producer;
+        Ok(())
     }
 }
 
-async fn create(client: &Client, topic: &str) -> Result<Producer, String> {
-    client.producer(topic).create().await.map_err(|error| format!("cannot publish to {topic}: {error}"))
+async fn create(servers: &Servers, topic: &str) -> Result<Producer, String> {
+    let create = async |client: &Client| client.producer(topic).create().await;
+    servers.create(create).await.map_err(|error| format!("cannot publish to {topic}: {error}"))
 }
 
 #[cfg(test)]

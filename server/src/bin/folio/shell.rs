@@ -4,13 +4,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use folio_client::Client;
+use folio_client::{Client, Error, ErrorCode};
+use tokio::time::{Instant, sleep};
 
 use crate::credentials::{Credentials, explain};
 use crate::output::Failure;
 
 /// The longest time that an option accepts, which is about a year.
 const MAX_SECONDS: f64 = 32e6;
+
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 /// A topic and its server.
 #[derive(Debug, Args)]
@@ -19,7 +22,8 @@ pub(crate) struct Endpoint {
     /// The topic: NAME (in public/default), TENANT/NAMESPACE/NAME, or persistent://TENANT/NAMESPACE/NAME.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(crate) topic: String,
-    /// The server's URL: pulsar://HOST:PORT, or pulsar+ssl://HOST:PORT for TLS.
+    /// The server's URL: pulsar://HOST:PORT, or pulsar+ssl://HOST:PORT for TLS. For a cluster, list
+    /// several brokers as in pulsar://HOST:PORT,HOST:PORT.
     #[arg(long, default_value = "pulsar://127.0.0.1:6650")]
     url: String,
     #[command(flatten)]
@@ -30,11 +34,83 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Returns a client, and the full names of the topic's partitions or of the topic itself.
-    pub(crate) async fn resolve(&self) -> Result<(Client, Vec<String>), Failure> {
-        let client = self.credentials.client(&self.url)?.timeout(self.timeout);
-        let partitions = client.partitions(&self.topic).await.map_err(|error| explain(&error))?;
-        Ok((client, partitions))
+    /// Returns the servers, and the full names of the topic's partitions or of the topic itself.
+    pub(crate) async fn resolve(&self) -> Result<(Servers, Vec<String>), Failure> {
+        let (scheme, hosts) = self.url.split_at(self.url.find("://").map_or(0, |index| index + 3));
+        let client = |host| Ok(self.credentials.client(&format!("{scheme}{host}"))?.timeout(self.timeout));
+        let clients = hosts.split(',').map(client).collect::<Result<_, Failure>>()?;
+        let servers = Servers { clients, timeout: self.timeout };
+        let partitions = servers.try_each(async |client| client.partitions(&self.topic).await).await;
+        Ok((servers, partitions.map_err(|error| explain(&error))?))
+    }
+}
+
+/// A client for each server in the URL.
+pub(crate) struct Servers {
+    clients: Vec<Client>,
+    timeout: Duration,
+}
+
+/// Returns `true` if `error` may mean that the topic has moved to another broker, or is about to.
+pub(crate) fn may_have_moved(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Closed
+            | Error::Disconnected { .. }
+            | Error::Timeout { .. }
+            | Error::Server { code: ErrorCode::ServiceNotReady, .. }
+    )
+}
+
+impl Servers {
+    /// Sends `request` through the first server that can be reached.
+    pub(crate) async fn try_each<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut result = request(&self.clients[0]).await;
+        for client in &self.clients[1..] {
+            if result
+                .as_ref()
+                .is_err_and(|error| matches!(error, Error::Connect { .. }) || may_have_moved(error))
+            {
+                // A server that is down must not hide one that only asks for a retry.
+                result = match (result, request(client).await) {
+                    (Err(earlier), Err(Error::Connect { .. })) => Err(earlier),
+                    (_, later) => later,
+                };
+            }
+        }
+        result
+    }
+
+    /// Like [`try_each`](Self::try_each), but also waits for a topic that is moving.
+    pub(crate) async fn create<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        match self.try_each(&request).await {
+            Err(Error::Server { code: ErrorCode::ServiceNotReady, .. }) => self.reconnect(request).await,
+            result => result,
+        }
+    }
+
+    /// Repeats `request` until the topic has a new owner, the timeout has passed, or no server can be reached.
+    pub(crate) async fn reconnect<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            match self.try_each(&request).await {
+                // The server may not have noticed yet that the previous connection is gone.
+                Err(Error::Server { code: ErrorCode::ProducerBusy | ErrorCode::ConsumerBusy, .. })
+                    if Instant::now() < deadline => {}
+                Err(error) if may_have_moved(&error) && Instant::now() < deadline => {}
+                result => return result,
+            }
+            sleep(RECONNECT_PAUSE).await;
+        }
     }
 }
 
