@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use folio_broker::BrokerBuilder;
-use folio_cluster::Cluster;
+use folio_cluster::{Cluster, ClusterBuilder};
 
 use crate::cluster;
 use crate::config::{Config, Settings, Store};
@@ -143,6 +143,14 @@ impl ServerBuilder {
         let settings = self.config.finish(Store::ConfiguredCluster).map_err(Error::Config)?;
         let cluster = cluster::connect(&settings)?;
         start_in(cluster, settings)
+    }
+
+    /// Returns a builder for the stores of the configured cluster.
+    pub(crate) fn into_cluster_builder(self) -> Result<ClusterBuilder, Error> {
+        self.config
+            .finish(Store::ConfiguredCluster)
+            .and_then(|settings| settings.storage.builder())
+            .map_err(Error::Config)
     }
 
     /// Like [`connect`](Self::connect), for a `cluster` that is already connected. The server closes it.

@@ -93,8 +93,10 @@ impl Member {
         host: impl TopicHost,
     ) -> Result<Option<Membership>, Error> {
         let Some(Clustered { ownership, urls, .. }) = self.clustered() else { return Ok(None) };
-        let options =
-            JoinOptions::new(urls.encode()).cluster_name(&settings.cluster).lease(settings.storage.lease);
+        let options = JoinOptions::new(urls.encode())
+            .cluster_name(&settings.cluster)
+            .lease(settings.storage.lease)
+            .shed_load(settings.storage.balances_load && settings.storage.sheds_load);
         match folio_broker::wait(ownership.join(options, host)) {
             Err(folio_cluster::Error::Config(cause)) => Err(Error::Config(format!(
                 "{cause}; the brokers of a cluster need the same `clusterName`, and each its own \
@@ -132,6 +134,28 @@ impl Member {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Moves the bundles of `topics` to the broker with the ID `destination`, or else to the least loaded others.
+    pub(crate) async fn transfer(
+        &self,
+        topics: &[TopicName],
+        destination: Option<&str>,
+    ) -> Result<(), Refusal> {
+        let Some(Clustered { ownership, urls, .. }) = self.clustered() else { return Ok(()) };
+        let failed = |error| match error {
+            folio_cluster::Error::Mismatch(_) => Refusal::permanent(error),
+            _ => Refusal::temporary(format!("cannot move the topics: {error}")),
+        };
+        let mut addresses =
+            ownership.other_brokers().await.map_err(failed)?.into_iter().chain([urls.encode()]);
+        let address = destination.map(|id| {
+            let found =
+                addresses.find(|address| Urls::decode(address).is_ok_and(|urls| urls.id() == Some(id)));
+            found.ok_or_else(|| Refusal::temporary(format!("the broker {id:?} has left the cluster")))
+        });
+        let topics: Vec<_> = topics.iter().map(TopicName::stored).collect();
+        ownership.transfer(&topics, address.transpose()?.as_deref()).await.map_err(failed)
     }
 
     /// Returns a number that changes soon after topics may have been assigned to this broker.

@@ -1,5 +1,7 @@
 //! Repairs a data directory, and limits what the loss of a setting can lead to.
 
+mod cluster;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 

@@ -109,7 +109,10 @@ impl Server {
             return Err(Error::Config("the binary protocol and the admin API each need a port".to_owned()));
         };
         let service = Service::start(settings, security, cluster, open)?;
-        let membership = service.topics.join()?;
+        let stats = Arc::downgrade(&service.stats);
+        let membership = service
+            .topics
+            .join(Box::new(move || stats.upgrade().map(|stats| stats.loads()).unwrap_or_default()))?;
         let (broker, (stop, stopped)) = (service.topics.broker.clone(), oneshot::channel::<()>());
         let run = move || {
             if let Some(tls) = service.security.tls.clone() {

@@ -29,6 +29,7 @@ use folio_wire::protocol::command::ErrorCode;
 use self::admission::Admission;
 use self::blocking::Blocks;
 pub(crate) use self::expiry::expire;
+pub(crate) use self::fields::is_valid as is_valid_field;
 use self::peers::Peers;
 use self::watchers::Watchers;
 use crate::catalog::Catalog;

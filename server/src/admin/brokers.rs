@@ -83,8 +83,8 @@ async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure
     Ok(bare("ok"))
 }
 
-/// Returns the admin URL of each live broker by its ID, which in Pulsar is its host and HTTP port.
-async fn brokers(admin: &Admin, client: &Client) -> Result<BTreeMap<String, String>, Failure> {
+/// Returns the admin URL of each live broker by its ID.
+pub(super) async fn brokers(admin: &Admin, client: &Client) -> Result<BTreeMap<String, String>, Failure> {
     let (service, address) = (&admin.service, client.server_address);
     let Some(own) = service.member.own_urls() else {
         let id = match &service.settings.advertised_host {
@@ -97,9 +97,8 @@ async fn brokers(admin: &Admin, client: &Client) -> Result<BTreeMap<String, Stri
     let live =
         service.member.other_brokers().await?.into_iter().chain(service.member.has_lease().then_some(own));
     let identified = live.filter_map(|urls| {
-        let usual = urls.http.or_else(|| urls.https.clone())?;
-        let id = usual.split_once("://")?.1.to_owned();
-        Some((id, urls.https.filter(|_| client.has_tls).unwrap_or(usual)))
+        let id = urls.id()?.to_owned();
+        Some((id, urls.https.clone().filter(|_| client.has_tls).or(urls.http).or(urls.https)?))
     });
     Ok(identified.collect())
 }

@@ -1,6 +1,7 @@
 //! The admin API, with the paths, bodies and status codes of Pulsar's REST API.
 
 mod brokers;
+mod bundles;
 mod clusters;
 mod failure;
 mod guard;
@@ -60,6 +61,7 @@ impl Admin {
 fn routes() -> Routes {
     let mut routes = Routes::default();
     brokers::add_routes(&mut routes);
+    bundles::add_routes(&mut routes);
     clusters::add_routes(&mut routes);
     messages::add_routes(&mut routes);
     monitoring::add_routes(&mut routes);

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::call::{Call, Failure};
 use super::print;
@@ -83,7 +83,17 @@ pub(super) fn commands() -> Vec<Spec> {
             .show("GET {N}/topics?mode={mode}&includeSystemTopic={include-system-topic}", Show::Lines),
         Namespace.command("policies", "Print all policies").show("GET {N}", Show::Json),
         Namespace.command("bundles", "Print the bundles").show("GET {N}/bundles", Show::Json),
-        Namespace.command("unload", "Close all topics; clients reconnect").send("PUT {N}/unload", &[]),
+        Namespace
+            .command("unload", "Close all topics, or move a bundle; clients reconnect")
+            .options(&[
+                Opt::new("--bundle -b", TEXT, "Move only this range, as `topics bundle-range` prints it"),
+                Opt::new(
+                    "--destinationBroker -d",
+                    TEXT,
+                    "The broker to move it to, as `brokers list` prints it",
+                ),
+            ])
+            .handler(unload),
         Namespace
             .command("clear-backlog", "Acknowledge the backlogs of all topics")
             .options(&[
@@ -104,6 +114,15 @@ pub(super) fn commands() -> Vec<Spec> {
     ];
     commands.extend(permissions().into_iter().chain(properties()));
     commands
+}
+
+fn unload(call: &Call) -> Result<(), Failure> {
+    let template = match (call.arguments.text("bundle"), call.arguments.text("destinationBroker")) {
+        (Some(_), _) => "PUT {N}/{bundle}/unload?destinationBroker={destinationBroker}",
+        (None, None) => "PUT {N}/unload",
+        (None, Some(_)) => return Err("--destinationBroker needs --bundle".to_owned().into()),
+    };
+    call.send(template, &Value::Null).map(drop)
 }
 
 fn permissions() -> Vec<Spec> {
@@ -162,7 +181,7 @@ fn properties() -> Vec<Spec> {
 
 fn create(call: &Call) -> Result<(), Failure> {
     let mut policies = json!({});
-    if let clusters @ serde_json::Value::Array(_) = call.arguments.get("clusters") {
+    if let clusters @ Value::Array(_) = call.arguments.get("clusters") {
         policies["replication_clusters"] = clusters.clone();
     }
     match call.arguments.get("bundles").as_i64() {

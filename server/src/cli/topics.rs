@@ -145,6 +145,9 @@ fn descriptions() -> Vec<Spec> {
             .command("lookup", "Print the URL of the topic's broker")
             .handler(|call| print::line(look_up(call, &call.arguments)?)),
         Topic
+            .command("bundle-range", "Print the topic's bundle")
+            .show("GET /lookup/v2/topic/{T}/bundle", Show::Text),
+        Topic
             .command("partitioned-lookup", "Print the URL of each partition's broker")
             .options(&[Opt::new("--sort-by-broker -s", FLAG, "List the partitions of each broker")])
             .handler(look_up_partitions),

@@ -94,6 +94,11 @@ impl Urls {
         Ok(Self { binary, binary_tls, ..self })
     }
 
+    /// Returns the broker's ID, which in Pulsar is its host and HTTP port.
+    pub(crate) fn id(&self) -> Option<&str> {
+        Some(self.http.as_ref().or(self.https.as_ref())?.split_once("://")?.1)
+    }
+
     pub(super) fn encode(&self) -> String {
         serde_json::json!(self).to_string()
     }

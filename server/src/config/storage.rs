@@ -9,6 +9,7 @@ use crate::security::Secret;
 
 /// Each field is the setting that its doc names.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent setting")]
 pub(crate) struct StorageSettings {
     /// `storageUrl`
     pub(super) url: Option<String>,
@@ -40,10 +41,16 @@ pub(crate) struct StorageSettings {
     pub(crate) object_bytes: usize,
     /// `storageCollectIntervalSeconds`
     pub(super) collect_interval: Duration,
+    /// `storageBackupIntervalSeconds`
+    pub(super) backup_interval: Duration,
     /// `storageRecoverWithMissingObjects`
     pub(super) recovers_with_missing_objects: bool,
     /// `brokerLeaseSeconds`
     pub(crate) lease: Duration,
+    /// `loadBalancerEnabled`
+    pub(crate) balances_load: bool,
+    /// `loadBalancerSheddingEnabled`
+    pub(crate) sheds_load: bool,
 }
 
 impl Default for StorageSettings {
@@ -64,6 +71,9 @@ impl Default for StorageSettings {
             flush_interval: Duration::from_millis(100),
             object_bytes: 8 << 20,
             collect_interval: Duration::from_secs(60),
+            backup_interval: Duration::from_secs(60),
+            balances_load: true,
+            sheds_load: true,
             recovers_with_missing_objects: false,
             lease: Duration::from_secs(5),
         }
@@ -99,10 +109,17 @@ impl StorageSettings {
             .flush_interval(self.flush_interval)
             .object_bytes(self.object_bytes)
             .collect_interval(self.collect_interval)
+            .backup_interval(self.backup_interval)
+            .s3_system_certificates(self.s3_trust.is_none())
             .recover_with_missing_objects(self.recovers_with_missing_objects);
         let credentials = (self.etcd_user.as_ref(), self.etcd_password.as_ref());
         if let Some((user, password)) = pair(credentials, ["`etcdUser`", "`etcdPassword`"])? {
             builder = builder.etcd_credentials(user, &read_password(password)?);
+            builder = password
+                .0
+                .strip_prefix("file://")
+                .into_iter()
+                .fold(builder, ClusterBuilder::etcd_password_file);
         }
         let identity = (self.etcd_certificate.as_ref(), self.etcd_key.as_ref());
         if let Some((certificate, key)) = pair(identity, ["`etcdCertificateFilePath`", "`etcdKeyFilePath`"])?

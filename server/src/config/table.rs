@@ -262,6 +262,9 @@ const GENERAL: &[Setting] = &[
         |settings| settings.completion_depth.unwrap_or(folio_completer::DEFAULT_DEPTH_LIMIT).cast_signed(),
         |depth| settings.completion_depth = Some(depth.max(1).cast_unsigned())
     ),
+    // Pulsar's files for a single server have these too.
+    field!("loadBalancerEnabled", Flag, storage.balances_load).default_if(""),
+    field!("loadBalancerSheddingEnabled", Flag, storage.sheds_load).default_if(""),
     field!("replicationMaxReadProcessingStepsPerTurn", Range(1, i32::MAX as u32), replication_steps),
 ];
 
@@ -342,6 +345,7 @@ pub(super) const CLUSTER: &[Setting] = &[
     field!("storageFlushIntervalMillis", MILLISECONDS.min(1).max(10_000), storage.flush_interval),
     field!("storageObjectSizeBytes", COUNT.min(1).max(256 << 20), storage.object_bytes),
     field!("storageCollectIntervalSeconds", SECONDS.min(1).max(DAY), storage.collect_interval),
+    field!("storageBackupIntervalSeconds", SECONDS.max(DAY), storage.backup_interval),
     field!("storageRecoverWithMissingObjects", Flag, storage.recovers_with_missing_objects),
     field!("brokerLeaseSeconds", SECONDS.min(1).max(600), storage.lease),
 ];

@@ -17,7 +17,7 @@ fn is<T: DeserializeOwned>(value: &Value) -> bool {
 
 /// Accepts unknown fields, which a later release may have added, and the broker's policies, which are
 /// [lifted](policy::for_broker) if they cannot be decoded.
-pub(super) fn is_valid(key: &Key, field: &str, value: &Value) -> bool {
+pub(crate) fn is_valid(key: &Key, field: &str, value: &Value) -> bool {
     match (key.kind(), field) {
         (Kind::Cluster, CLUSTER_DATA) => is::<Cluster>(value),
         (Kind::Tenant, ADMIN_ROLES | ALLOWED_CLUSTERS) | (Kind::Namespace | Kind::Topic, CLUSTERS) => {

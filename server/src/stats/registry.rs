@@ -229,6 +229,22 @@ impl Stats {
         }
     }
 
+    /// Returns the messages and the KiB that each busy topic has received and delivered per second, in one sum.
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "rates are positive, and saturate"
+    )]
+    pub(crate) fn loads(&self) -> Vec<(String, u64)> {
+        let topics = self.topics.lock().clone().into_iter().map(|(name, entry)| {
+            let entry = entry.lock();
+            let rates = [&entry.inbound, &entry.outbound]
+                .map(|tally| tally.traffic.message_rate + tally.traffic.byte_rate / 1024.0);
+            (name, (rates[0] + rates[1]).round() as u64)
+        });
+        topics.filter(|(_, load)| *load > 0).collect()
+    }
+
     /// Computes the storage activity of the open topics of `broker`, for a period that has lasted for `elapsed`.
     pub(super) fn update_storage(&self, broker: &Broker, elapsed: Duration) {
         broker.visit_open_topics(|topic| {

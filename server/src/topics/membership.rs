@@ -16,7 +16,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// The server's two brokers, as the cluster sees them.
-struct Host(Weak<Topics>);
+struct Host(Weak<Topics>, Box<Loads>);
+
+/// Returns the load of each busy topic.
+type Loads = dyn Fn() -> Vec<(String, u64)> + Send + Sync;
 
 impl TopicHost for Host {
     type Error = TopicError;
@@ -33,6 +36,10 @@ impl TopicHost for Host {
         non_persistent.as_ref().unwrap_or(&topics.broker).unload(topic, done);
     }
 
+    fn loads(&self) -> Vec<(String, u64)> {
+        self.1()
+    }
+
     fn lease_lost(&self) {
         if let Some(topics) = self.0.upgrade() {
             topics.member.notify_lease_lost();
@@ -42,8 +49,8 @@ impl TopicHost for Host {
 
 impl Topics {
     /// Joins the server's cluster, if it has one. Blocks until topics can be assigned to it.
-    pub(crate) fn join(self: &Arc<Self>) -> Result<Option<Membership>, Error> {
-        self.member.join(&self.settings, Host(Arc::downgrade(self)))
+    pub(crate) fn join(self: &Arc<Self>, loads: Box<Loads>) -> Result<Option<Membership>, Error> {
+        self.member.join(&self.settings, Host(Arc::downgrade(self), loads))
     }
 
     /// Closes the stores of a server that has no more connections. `left` is the result of leaving its cluster.

@@ -11,6 +11,7 @@ mod produce;
 mod repair;
 mod serve;
 mod shell;
+mod sources;
 mod token;
 
 use std::path::{Path, PathBuf};
@@ -84,7 +85,7 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Copy everything intact from a damaged store into a new one, and report what was lost.
+    /// Copy everything intact from a damaged store into a new one, or repair a cluster, and report what was lost.
     Repair(repair::Repair),
     /// Allow entries that `repair` rescued to be deleted without being consumed.
     ///

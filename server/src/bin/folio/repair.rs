@@ -4,15 +4,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folio::repair;
-use folio_ledger::release_rescued;
+use folio::{Server, ServerBuilder, repair};
+use folio_ledger::{RepairReport, release_rescued};
 
 use crate::output::{Failure, print, tell};
+use crate::sources::Sources;
 
 const HELP: &str = "\
 Missing or outdated metadata is rebuilt from the log. Entries whose subscriptions may be lost are kept until they
 are consumed, or released with `folio release`. Topics whose policies may be lost keep all their entries until
 they are released.
+
+For a cluster whose etcd has been restored or lost, stop all brokers and pass s3://BUCKET/PREFIX with --etcd. It is
+repaired in place, with the settings and variables of `folio serve`. See docs/server/cluster.md.
 
 Exit codes:
   0  the new store is complete, and nothing was lost
@@ -24,6 +28,10 @@ const HELD_ADVICE: &str = "\
 The topics that keep even consumed entries may have lost their retention, TTL or other policies. Serve the
 repaired store and set the policies again before clients connect. Then stop the server, and run
 `folio release` on the store. Until then, these topics delete and expire nothing.";
+
+const CLUSTER_ADVICE: &str = "\
+They delete and expire nothing, because their policies and subscriptions may have lost changes. Start the brokers,
+check those, and then run `folio release` with the same options and --all.";
 
 /// Returns `true` if `path` looks like `s3://bucket`, which would otherwise name a folder `s3:`.
 pub(crate) fn is_url(path: &Path) -> bool {
@@ -42,14 +50,30 @@ pub(crate) fn check_local(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the settings of the cluster that `store` names, or `None` if it is a directory.
+fn cluster(store: &Path, sources: &Sources) -> Result<Option<ServerBuilder>, Failure> {
+    if is_url(store) {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(tracing::Level::WARN).init();
+        return sources.apply(Server::builder(), store.to_str(), false).map(Some).map_err(Failure::begin);
+    }
+    if sources.is_empty() {
+        return Ok(None);
+    }
+    Err(Failure::begin(
+        "--etcd, --config and --set apply only to a cluster, which is named as s3://BUCKET/PREFIX",
+    ))
+}
+
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct Repair {
-    /// The damaged store. It must not be open, and is not changed.
+    /// The damaged store, which must not be open and is not changed, or a cluster's `s3://BUCKET/PREFIX`.
     dir: PathBuf,
-    /// A new or empty directory for the repaired store.
+    /// A new or empty directory for the repaired store. Required unless it is a cluster.
     #[arg(long, value_name = "NEW")]
-    into: PathBuf,
+    into: Option<PathBuf>,
+    #[command(flatten)]
+    sources: Sources,
     /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
@@ -57,8 +81,6 @@ pub(crate) struct Repair {
 
 impl Repair {
     pub(crate) fn run(&self, good: &mut bool) -> Result<(), Failure> {
-        check_local(&self.dir)?;
-        check_local(&self.into)?;
         let mut last: Option<(Instant, u64)> = None;
         let progress = |percent| {
             let is_due =
@@ -68,16 +90,51 @@ impl Repair {
                 last = Some((Instant::now(), percent));
             }
         };
-        let report = repair(&self.dir, &self.into, progress).map_err(Failure::begin)?;
+        let into = match (cluster(&self.dir, &self.sources)?, &self.into) {
+            (None, Some(into)) => into,
+            (None, None) => {
+                return Err(Failure::begin("pass --into NEW, a directory for the repaired store"));
+            }
+            (Some(_), Some(_)) => return Err(Failure::begin("a cluster is repaired in place; omit --into")),
+            (Some(cluster), None) => {
+                let report = cluster.repair_cluster(progress).map_err(Failure::begin)?;
+                *good = report.is_lossless();
+                return print_for_cluster(&report);
+            }
+        };
+        check_local(into)?;
+        let report = repair(&self.dir, into, progress).map_err(Failure::begin)?;
         *good = report.is_lossless();
-        print(&format_args!("{report}\nthe repaired store is in {}", self.into.display()))?;
+        print(&format_args!("{report}\nthe repaired store is in {}", into.display()))?;
         if report.held.is_empty() { Ok(()) } else { print(&HELD_ADVICE) }
+    }
+}
+
+fn print_for_cluster(report: &RepairReport) -> Result<(), Failure> {
+    for (name, range) in &report.lost_entries {
+        print(&format_args!("LOST: entries {} to {} of {name:?}", range.start(), range.end()))?;
+    }
+    for loss in &report.other_losses {
+        print(&format_args!("LOST: {loss}"))?;
+    }
+    for name in &report.rebuilt {
+        print(&format_args!("created: {name:?}, without subscriptions"))?;
+    }
+    let losses = if report.lost_entries.is_empty() {
+        "no entry of a topic is known to be lost"
+    } else {
+        "others are lost"
+    };
+    print(&format_args!("recovered {} entries of open and unknown ledgers; {losses}", report.entries))?;
+    match report.held.len() {
+        0 => Ok(()),
+        count => print(&format_args!("topics that are held: {count}\n{CLUSTER_ADVICE}")),
     }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Release {
-    /// The repaired store. It must not be open.
+    /// The repaired store, which must not be open, or a cluster's `s3://BUCKET/PREFIX`.
     dir: PathBuf,
     /// The topics or managed ledgers to release.
     #[arg(required_unless_present = "all", value_name = "TOPIC")]
@@ -85,13 +142,17 @@ pub(crate) struct Release {
     /// Release all of them.
     #[arg(long, conflicts_with = "names")]
     all: bool,
+    #[command(flatten)]
+    sources: Sources,
 }
 
 impl Release {
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        check_local(&self.dir)?;
         let select = |name: &str| self.all || self.names.iter().any(|wanted| wanted == name);
-        let released = release_rescued(&self.dir, select).map_err(Failure::begin)?;
+        let released = match cluster(&self.dir, &self.sources)? {
+            Some(cluster) => cluster.release_in_cluster(select).map_err(Failure::begin)?,
+            None => release_rescued(&self.dir, select).map_err(Failure::begin)?,
+        };
         for name in &released {
             print(&format_args!("released {name:?}"))?;
         }

@@ -1,6 +1,6 @@
 //! `folio serve`: runs a server until the process is asked to stop.
 
-mod image;
+pub(crate) mod image;
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -13,6 +13,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::output::{Failure, print};
 use crate::repair::is_url;
+use crate::sources::Sources;
 
 /// The file descriptors that are left for the store and the admin routes.
 const RESERVED_FILES: usize = 512;
@@ -42,9 +43,8 @@ pub(crate) struct Serve {
     /// Run as a broker of the cluster that stores its messages at `s3://BUCKET/PREFIX`. Needs --etcd.
     #[arg(long, value_name = "URL")]
     storage: Option<String>,
-    /// The etcd servers of that cluster, such as `http://127.0.0.1:2379`.
-    #[arg(long, value_name = "URL[,URL]")]
-    etcd: Vec<String>,
+    #[command(flatten)]
+    sources: Sources,
     /// The address for Pulsar clients, as HOST:PORT or PORT. Defaults to the settings, or 127.0.0.1:6650.
     #[arg(long, value_name = "ADDR", value_parser = parse_address)]
     listen: Option<SocketAddr>,
@@ -59,12 +59,6 @@ pub(crate) struct Serve {
     /// missing authentication, and print the lines that its launchers wait for.
     #[arg(long)]
     pulsar_image: bool,
-    /// Read settings from a file, such as Pulsar's standalone.conf. Can be repeated.
-    #[arg(long, value_name = "FILE")]
-    config: Vec<PathBuf>,
-    /// Change a setting. Can be repeated.
-    #[arg(long, value_name = "KEY=VALUE")]
-    set: Vec<String>,
     /// The lowest level to log to standard error: off, error, warn, info or debug.
     #[arg(long, value_name = "LEVEL", default_value = "warn")]
     log: LevelFilter,
@@ -169,42 +163,8 @@ fn urls(schemes: [&str; 2], first: SocketAddr, tls: Option<SocketAddr>) -> Strin
 impl Serve {
     /// Applies the sources of settings, in the order of [`HELP`].
     fn configure(&self) -> Result<ServerBuilder, Error> {
-        let mut builder =
-            Server::builder().set("brokerServicePort", "6650")?.set("webServicePort", "8080")?;
-        // Every source is read even if one fails, so that all errors are reported at once.
-        let mut errors = Vec::new();
-        let mut apply =
-            |prefix: &str, source: &dyn Fn(ServerBuilder) -> Result<ServerBuilder, Error>| match source(
-                builder.clone(),
-            ) {
-                Ok(changed) => builder = changed,
-                Err(Error::Config(cause)) => errors.push(format!("{prefix}{cause}")),
-                Err(other) => errors.push(other.to_string()),
-            };
-        for path in &self.config {
-            apply("", &|builder| builder.config_file(path));
-        }
-        let (unprefixed, variables): (Vec<_>, Vec<_>) =
-            std::env::vars_os().partition(|(name, _)| self.pulsar_image && image::is_unprefixed(name));
-        for (name, value) in &unprefixed {
-            let (name, value) = (name.to_string_lossy(), value.to_str());
-            apply(&format!("environment variable {name}: "), &|builder| image::apply(builder, &name, value));
-        }
-        apply("", &|builder| builder.environment(variables.clone()));
-        for pair in &self.set {
-            // An empty key is reported without showing the argument, which may be a secret.
-            let (key, value) = pair.split_once('=').unwrap_or_default();
-            apply("--set: ", &|builder| builder.set(key, value));
-        }
-        if !errors.is_empty() {
-            return Err(Error::Config(errors.join("\n")));
-        }
-        if let Some(url) = &self.storage {
-            builder = builder.set("storageUrl", url)?;
-        }
-        if !self.etcd.is_empty() {
-            builder = builder.set("etcdEndpoints", &self.etcd.join(","))?;
-        }
+        let builder = Server::builder().set("brokerServicePort", "6650")?.set("webServicePort", "8080")?;
+        let mut builder = self.sources.apply(builder, self.storage.as_deref(), self.pulsar_image)?;
         if let Some(address) = self.listen {
             builder = builder.listen(address);
         }
@@ -221,8 +181,9 @@ impl Serve {
         let builder = self.configure().map_err(Failure::begin)?;
         let [storage, etcd] = ["storageUrl", "etcdEndpoints"].map(|key| builder.get(key).unwrap_or_default());
         // An empty flag, as from an unset variable, must not select a local directory.
-        let wants_cluster =
-            self.storage.is_some() || !self.etcd.is_empty() || !(storage.is_empty() && etcd.is_empty());
+        let wants_cluster = self.storage.is_some()
+            || !self.sources.etcd.is_empty()
+            || !(storage.is_empty() && etcd.is_empty());
         let mut is_new_store = false;
         let (started, store) = if wants_cluster && self.data.is_none() {
             (builder.clone().connect(), format!("storage  {storage}\n  etcd     {etcd}"))

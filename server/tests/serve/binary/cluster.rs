@@ -19,8 +19,10 @@ fn incomplete_and_conflicting_stores_are_refused_and_create_nothing() {
         ("serve --storage s3://key:hunter2@bucket", "credentials have their own settings"),
         ("serve --data s3://bucket", "use --storage and --etcd"),
         ("inspect s3://bucket", "only on a local data directory"),
-        ("release s3://bucket --all", "only on a local data directory"),
-        ("repair s3://bucket --into new", "only on a local data directory"),
+        ("release s3://bucket --all", "also needs `etcdEndpoints`"),
+        ("repair s3://bucket --into new", "repaired in place"),
+        ("repair . --into new --etcd http://127.0.0.1:1", "apply only to a cluster"),
+        ("repair .", "pass --into"),
         ("repair . --into s3://bucket", "only on a local data directory"),
     ] {
         let error = refusal(&mut folio(folder.path(), arguments));

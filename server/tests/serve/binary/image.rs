@@ -58,7 +58,7 @@ fn unprefixed_variables_are_checked_or_reported() {
         assert!(error.contains(&format!("variable {name}: ")) && error.contains(expected), "{error}");
     }
     let variables =
-        [("authenticationRefreshCheckSeconds", "5"), ("authParams", "a"), ("loadBalancerEnabled", "false")];
+        [("authenticationRefreshCheckSeconds", "5"), ("authParams", "a"), ("numIOThreads", "false")];
     let (_, log) = output(serve(&folder).envs(variables));
-    assert!(log.contains("Folio does not have: authParams, loadBalancerEnabled"), "{log}");
+    assert!(log.contains("Folio does not have: authParams, numIOThreads"), "{log}");
 }

@@ -28,7 +28,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let folder = TempDir::new("serve-sources");
     let mut command = serve(&folder, "--listen 0 --http 0 --set maxMessageSize=3000");
     command.env("FOLIO_SET_MAX_MESSAGE_SIZE", "2000").env("PULSAR_PREFIX_keepAliveIntervalSeconds", "22");
-    command.env("PULSAR_PREFIX_loadBalancerEnabled", "false");
+    command.env("PULSAR_PREFIX_managedLedgerDefaultAckQuorum", "false");
     command
         .env("FOLIO_MAX_COMPLETION_DEPTH", "5")
         .env("PULSAR_PREFIX_pulsar.managedLedger.maxReadCompletionDepth", "0");
@@ -44,7 +44,8 @@ fn flags_override_the_environment_which_overrides_the_file() {
         assert_eq!(runtime[key], value, "{key}");
     }
     let log = process.stop();
-    let ignored = ": dbStorage_rocksDB_blockSize, journalSyncData, loadBalancerEnabled, numIOThreads\n";
+    let ignored =
+        ": dbStorage_rocksDB_blockSize, journalSyncData, managedLedgerDefaultAckQuorum, numIOThreads\n";
     assert!(log.lines().count() == 1 && log.contains("WARN") && log.ends_with(ignored), "{log}");
 }
 

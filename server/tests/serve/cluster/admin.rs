@@ -1,5 +1,6 @@
 //! The admin API on the brokers of a cluster.
 
+mod bundles;
 mod comparison;
 mod locking;
 mod monitoring;

@@ -12,12 +12,12 @@ fn is_camel_case(name: &str) -> bool {
 }
 
 /// Returns `true` if the variable `name` may be a setting without a prefix.
-pub(super) fn is_unprefixed(name: &OsString) -> bool {
+pub(crate) fn is_unprefixed(name: &OsString) -> bool {
     name.to_str().is_some_and(is_camel_case)
 }
 
 /// Applies a variable without a prefix, or adds it to the warning about ignored settings.
-pub(super) fn apply(builder: ServerBuilder, name: &str, value: Option<&str>) -> Result<ServerBuilder, Error> {
+pub(crate) fn apply(builder: ServerBuilder, name: &str, value: Option<&str>) -> Result<ServerBuilder, Error> {
     // The settings that are only checked cannot be read, but all of them accept an empty value.
     if builder.get(name).is_some() || builder.clone().set(name, "").is_ok() {
         return builder.set(name, value.ok_or_else(|| Error::Config("the value must be UTF-8".to_owned()))?);
@@ -29,7 +29,7 @@ pub(super) fn apply(builder: ServerBuilder, name: &str, value: Option<&str>) -> 
 }
 
 /// Logs a warning if other machines can use `server` without credentials.
-pub(super) fn warn_if_open(server: &Server, builder: &ServerBuilder) {
+pub(crate) fn warn_if_open(server: &Server, builder: &ServerBuilder) {
     let get = |key| builder.get(key).unwrap_or_default();
     let anonymous = get("anonymousUserRole");
     let is_superuser = get("authorizationEnabled") != "true"
@@ -46,7 +46,7 @@ pub(super) fn warn_if_open(server: &Server, builder: &ServerBuilder) {
 /// Returns the lines of Pulsar's log that launchers wait for, in Pulsar's order.
 ///
 /// As in Pulsar, those about the default namespace appear only on the start that creates it.
-pub(super) fn readiness(admin_urls: &str, is_new_store: bool) -> String {
+pub(crate) fn readiness(admin_urls: &str, is_new_store: bool) -> String {
     let namespace = "\n  Created namespace public/default\
                      \n  Successfully updated the policies on namespace public/default";
     format!(

@@ -1,0 +1,118 @@
+//! Repairs a cluster whose etcd has been restored or lost, and releases the topics that this holds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_broker::ledger::{HELD_PROPERTY, LedgerFactory, LedgerOptions, ask};
+use folio_broker::{Broker, wait};
+use folio_cluster::Cluster;
+use folio_ledger::RepairReport;
+
+use crate::builder::ServerBuilder;
+use crate::catalog::{Catalog, Key};
+use crate::error::Error;
+use crate::names::TopicName;
+use crate::service::is_valid_field;
+use crate::topics::partitions::PARTITIONS;
+use crate::util::concurrently;
+
+/// How often releasing a topic is tried, because its owner may open it again at the same time.
+const RELEASE_ATTEMPTS: usize = 5;
+
+impl ServerBuilder {
+    /// Repairs the cluster that `storageUrl` and `etcdEndpoints` name, as `folio repair` does.
+    ///
+    /// In addition to [`ClusterBuilder::repair`](folio_cluster::ClusterBuilder::repair), it gives partitioned
+    /// topics the partitions that were added after etcd's state. No broker may be running.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid or missing, or like that method.
+    pub fn repair_cluster(self, progress: impl FnMut(u64)) -> Result<RepairReport, Error> {
+        let builder = self.into_cluster_builder()?;
+        let mut report = builder.clone().repair(progress)?;
+        let cluster = builder.backup_interval(Duration::ZERO).connect()?;
+        let restored = restore_partitions(&cluster, &mut report);
+        wait(cluster.close())?;
+        restored.map(|()| report)
+    }
+
+    /// Releases the held topics of that cluster whose names `select` accepts, and returns those names.
+    ///
+    /// The brokers may be running. The clients of each released topic then reconnect.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid or missing, or if etcd or the bucket cannot be used. It can be repeated.
+    pub fn release_in_cluster(self, select: impl FnMut(&str) -> bool) -> Result<Vec<String>, Error> {
+        let cluster = self.into_cluster_builder()?.backup_interval(Duration::ZERO).connect()?;
+        let released = release(&cluster, select);
+        wait(cluster.close())?;
+        released
+    }
+}
+
+/// Raises the partition counts that would hide a rebuilt partition, or let a client create a plain topic.
+fn restore_partitions(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Error> {
+    let mut counts = BTreeMap::new();
+    for (parent, index) in report.rebuilt.iter().filter_map(|stored| TopicName::from_stored(stored)?.parent())
+    {
+        // A topic that is stored under its own name is not partitioned.
+        if report.held.binary_search(&parent.stored()).is_err() {
+            let count = counts.entry(parent).or_insert(0);
+            *count = index.saturating_add(1).max(*count);
+        }
+    }
+    let broker = Broker::builder().threads(1).with_stores(cluster.log(), cluster.metadata())?;
+    let catalog = Arc::new(Catalog::new(Some(cluster), is_valid_field));
+    wait(catalog.load(&broker))?;
+    for (name, count) in counts {
+        let key = Key::topic(&name);
+        if catalog.get(&key, PARTITIONS).unwrap_or(0) < count {
+            wait(catalog.set(&key, PARTITIONS, count))
+                .map_err(|refusal| folio_cluster::Error::Etcd(refusal.message))?;
+            report.other_losses.push(format!(
+                "the partition count of {name}; it now has the {count} partitions that the bucket shows, so raise \
+                 that number if it had more"
+            ));
+        }
+    }
+    Ok(wait(broker.close())?)
+}
+
+fn release(cluster: &Cluster, mut select: impl FnMut(&str) -> bool) -> Result<Vec<String>, Error> {
+    // The owner applies the real retention when it opens the topic again.
+    let options = LedgerOptions {
+        retention_time: None,
+        retention_bytes: None,
+        create: false,
+        ..LedgerOptions::default()
+    };
+    let failed = |error: &dyn std::fmt::Display| Error::from(folio_cluster::Error::Etcd(error.to_string()));
+    let factory = LedgerFactory::builder().options(options).with_stores(cluster.log(), cluster.metadata());
+    let factory = factory.map_err(|error| failed(&error))?;
+    let stored = wait(factory.list()).map_err(|error| failed(&error))?.into_iter();
+    let names: Vec<_> = stored
+        .filter(|ledger| ledger.properties.contains_key(HELD_PROPERTY) && select(&ledger.name))
+        .map(|ledger| ledger.name)
+        .collect();
+    let releases = names.iter().map(|name| async {
+        let mut result = release_one(&factory, name).await;
+        for _ in 1..RELEASE_ATTEMPTS {
+            if result.is_err() {
+                result = release_one(&factory, name).await;
+            }
+        }
+        result.map_err(|cause| failed(&format_args!("cannot release {:?}: {cause}", *name)))
+    });
+    let released = wait(concurrently(releases.collect()));
+    let _nothing_is_open = wait(factory.close());
+    released.map(|_| names)
+}
+
+/// Takes a topic over from its owner, and releases it.
+async fn release_one(factory: &LedgerFactory, name: &str) -> Result<(), String> {
+    let ledger = factory.ledger(name).await.map_err(|error| error.to_string())?;
+    let released = ask(|done| ledger.release_rescued(done)).await;
+    let _may_be_fenced = ask(|done| ledger.close(done)).await;
+    released.map_err(|error| error.to_string())
+}
