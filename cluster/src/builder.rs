@@ -32,11 +32,23 @@ pub struct ClusterBuilder {
     pub(crate) s3: S3Options,
     pub(crate) etcd: EtcdOptions,
     pub(crate) log: LogOptions,
+    may_create: bool,
 }
 
 impl ClusterBuilder {
     pub(crate) fn new(storage: &str, etcd: Vec<String>) -> Self {
-        Self { s3: S3Options::new(storage), etcd: EtcdOptions::new(etcd), log: LogOptions::default() }
+        Self {
+            s3: S3Options::new(storage),
+            etcd: EtcdOptions::new(etcd),
+            log: LogOptions::default(),
+            may_create: true,
+        }
+    }
+
+    /// Sets whether [`connect`](Self::connect) creates the cluster if it does not exist. The default is `true`.
+    pub const fn create(mut self, may_create: bool) -> Self {
+        self.may_create = may_create;
+        self
     }
 
     /// Sets the `http://` or `https://` URL of the S3 server.
@@ -192,11 +204,14 @@ impl ClusterBuilder {
     /// Returns the verified engines. The objects are those in the cluster's own folder.
     pub(crate) fn open(&self, threads: &Threads, variables: &Variables) -> Result<Engines, Error> {
         let bucket = S3::new(&self.s3, variables)?;
-        let (etcd, (sender, receiver)) = (self.etcd.clone(), mpsc::channel());
+        let (etcd, may_create, (sender, receiver)) = (self.etcd.clone(), self.may_create, mpsc::channel());
         let open = async move {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&etcd)?);
-            let place = Place { storage: bucket.url(), etcd_prefix: &etcd.prefix };
-            let id = identity::establish(&*kv, &bucket, place).await?;
+            let place = || Place { storage: bucket.url(), etcd_prefix: &etcd.prefix };
+            if !may_create {
+                identity::of_bucket(&*kv, &bucket, place()).await?;
+            }
+            let id = identity::establish(&*kv, &bucket, place()).await?;
             Ok((kv, Arc::new(bucket.within(&id)) as _))
         };
         // Unlike `block_on`, waiting on a channel is allowed on a thread of another runtime.

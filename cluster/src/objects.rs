@@ -5,8 +5,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// The size above which an upload may take long because of the link alone.
+/// The sizes above which many uploads together, and a single one, may take long because of the link alone.
+pub(crate) const SMALL_BYTES: usize = 64 << 10;
 pub(crate) const LARGE_BYTES: usize = 512 << 10;
+
+/// An empty object that a repair writes, and that any running broker deletes.
+pub(crate) const ROLL_CALL: &str = "roll-call";
 
 /// The range of a whole object.
 pub(crate) const WHOLE: Range<u64> = 0..u64::MAX;

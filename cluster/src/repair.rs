@@ -13,12 +13,15 @@ use crate::error::Error;
 use crate::etcd::Etcd;
 use crate::identity::{self, Place, REPAIRING};
 use crate::kv::{Compare, Kv, Op, Txn};
-use crate::log::{ALIVE, LogOptions};
+use crate::log::{ALIVE, LogOptions, NOTES};
+use crate::objects::{ObjectError, Objects, ROLL_CALL};
 use crate::s3::{S3, aws_variables};
 use crate::threads::Threads;
 
 /// How long a repair waits for the leases of stopped brokers, which a snapshot also contains.
 const LEASE_WAIT: Duration = Duration::from_secs(25);
+/// Long enough for every broker to look for the [`ROLL_CALL`] twice.
+const ROLL_CALL_TIME: Duration = Duration::from_secs(5);
 /// The value of [`REPAIRING`] once the repair knows that etcd lacks changes.
 const OUTDATED: Bytes = Bytes::from_static(b"outdated");
 
@@ -44,9 +47,10 @@ impl ClusterBuilder {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&self.etcd)?);
             let place = Place { storage: bucket.url(), etcd_prefix: &self.etcd.prefix };
             let id = identity::of_bucket(&*kv, &bucket, place).await?;
+            let objects = Arc::new(bucket.within(&id));
+            call_roll(&*objects).await?;
             begin(&*kv).await?;
-            let cluster =
-                Cluster::start(Threads::borrowed(handle), kv, Arc::new(bucket.within(&id)), options);
+            let cluster = Cluster::start(Threads::borrowed(handle), kv, objects, options);
             let repaired = run(&cluster, &id, &|percent| _ = sender.send(percent)).await;
             cluster.close().await.and(repaired)
         });
@@ -58,6 +62,19 @@ impl ClusterBuilder {
 pub(crate) fn repair_options() -> LogOptions {
     let (flush_interval, max_entry_bytes) = (Duration::from_millis(5), crate::builder::MAX_OBJECT_BYTES);
     LogOptions { is_repairing: true, flush_interval, max_entry_bytes, ..LogOptions::default() }
+}
+
+/// Fails if a broker uses the bucket, even one that has another etcd.
+pub(crate) async fn call_roll(objects: &dyn Objects) -> Result<(), Error> {
+    let failed = |error: ObjectError| Error::Storage(error.to_string());
+    objects.put(ROLL_CALL, Bytes::new()).await.map_err(failed)?;
+    sleep(ROLL_CALL_TIME).await;
+    if objects.exists(ROLL_CALL).await.map_err(failed)? {
+        return objects.delete(vec![ROLL_CALL.to_owned()]).await.map_err(failed);
+    }
+    Err(Error::Config(
+        "a broker is using the bucket; stop all brokers first, and check the etcd settings".to_owned(),
+    ))
 }
 
 /// Waits until no process uses the cluster, and keeps brokers from starting.
@@ -90,7 +107,8 @@ pub(crate) async fn run(
     let set_outdated = || kv.apply([Op::Put(REPAIRING.to_owned(), OUTDATED, None)]);
     let mut since = "etcd's snapshot".to_owned();
     progress(0);
-    if kv.get(identity::NAME).await?.is_none() {
+    let mut reply = kv.txn(Txn::always(vec![Op::Get(identity::NAME.to_owned())])).await?;
+    if reply.take_one(0).is_none() {
         set_outdated().await?;
         since = match log.restore_copy().await? {
             Some(seconds) => {
@@ -100,6 +118,8 @@ pub(crate) async fn run(
             None => "the cluster was created: the bucket has no intact copy of etcd".to_owned(),
         };
         kv.apply([Op::Put(identity::NAME.to_owned(), identity::encode(id), None)]).await?;
+    } else if log.has_newer_copy(reply.revision).await? {
+        set_outdated().await?;
     }
     let plan = log.plan_repair(&|done, total| progress(5 + 75 * done as u64 / total as u64)).await?;
     if plan.is_outdated {
@@ -117,7 +137,7 @@ pub(crate) async fn run(
         report.rescued.clone_from(&report.held);
         report.other_losses.push(format!("any changes to subscriptions, settings and schemas since {since}"));
     }
-    kv.apply([Op::Delete(REPAIRING.to_owned())]).await?;
+    kv.apply([Op::DeletePrefix(NOTES.to_owned()), Op::Delete(REPAIRING.to_owned())]).await?;
     progress(100);
     Ok(report)
 }

@@ -26,8 +26,9 @@ const PREFIXES: [&str; 5] = [HEADS, SEALED, RETIRED, LEDGERS, metadata::PREFIX];
 const TRANSIENT: &str = "m/server/";
 const PART_BYTES: usize = 4 << 20;
 const KEPT_COPIES: usize = 3;
-/// The time until a process first makes a copy, unless the interval is shorter.
-const FIRST_DELAY: Duration = Duration::from_secs(5);
+/// How often the other processes check whether it is their turn, and a failed copy is repeated.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a copy is at least this many times as long as reading it took, up to [`MAX_PAUSE`].
 const REST_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(600);
@@ -40,42 +41,44 @@ pub(super) struct Part {
     is_last: bool,
     #[prost(uint64, tag = "3")]
     pub(super) unix_seconds: u64,
+    #[prost(int64, tag = "4")]
+    pub(super) revision: i64,
 }
 
 /// Makes a copy at each interval in which etcd has changed, while this writer has the lowest ID.
 pub(super) async fn run(log: &Log) {
-    let interval = log.options.backup_interval;
-    let (outage, mut copied_revision, mut pause) =
-        (Outage::new("copying etcd to the bucket"), 0, FIRST_DELAY.min(interval));
+    let (interval, outage) = (log.options.backup_interval, Outage::new("copying etcd to the bucket"));
+    let (mut copied_revision, mut pause) = (0, CHECK_INTERVAL.min(interval));
     loop {
         sleep(pause).await;
-        pause = interval;
-        match copy(log, &mut copied_revision).await {
-            Ok(reading) => {
-                pause = interval.max((reading * REST_FACTOR).min(MAX_PAUSE));
-                outage.succeeded();
-            }
+        let copied = copy(log, &mut copied_revision).await;
+        pause = match copied {
+            Ok(Some(reading)) => interval.max((reading * REST_FACTOR).min(MAX_PAUSE)),
+            Ok(None) => CHECK_INTERVAL.min(interval),
+            Err(_) => RETRY_INTERVAL.min(interval),
+        };
+        match copied {
+            Ok(_) => outage.succeeded(),
             Err(error) => outage.failed(&error),
         }
     }
 }
 
-/// Returns the time that was spent reading etcd.
-async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Duration, Failure> {
+/// Returns the time that was spent reading etcd, or `None` if this is not the writer that copies it.
+async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, Failure> {
     let first = alive_writers(log).await?.into_iter().find(|(_, is_current)| *is_current).map(|(id, _)| id);
-    let Some(own) = log.current_writer().filter(|own| Some(own.id) == first) else {
-        return Ok(Duration::ZERO);
-    };
+    let Some(own) = log.current_writer().filter(|own| Some(own.id) == first) else { return Ok(None) };
     let mut reply = log
         .kv
         .txn(Txn::always(vec![Op::Get(own.id.head_key()), Op::Get(crate::identity::NAME.to_owned())]))
         .await?;
     // An etcd that has been emptied must not displace the copies that are needed to rebuild it.
     if reply.take_one(0).and(reply.take_one(1)).is_none() || reply.revision == *copied_revision {
-        return Ok(Duration::ZERO);
+        return Ok(Some(Duration::ZERO));
     }
     let copies = list(log).await?;
     let mut upload = Upload::new(copies.keys().last().map_or(0, |(number, _)| number + 1), own.id);
+    upload.part.revision = reply.revision;
     let mut reading = Duration::ZERO;
     for prefix in PREFIXES {
         let (mut pages, mut started) = (Pages::new(prefix, false, reply.revision), Instant::now());
@@ -98,7 +101,7 @@ async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Duration, Failure>
     if !obsolete.is_empty() {
         log.objects.delete(obsolete).await?;
     }
-    Ok(reading)
+    Ok(Some(reading))
 }
 
 /// The number of a copy, and the writer that has made it.

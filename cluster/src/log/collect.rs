@@ -16,8 +16,9 @@ use super::outage::Outage;
 use super::progress::Progress;
 use super::reader::Fault;
 use super::retire::Retired;
+use super::seal::list_objects;
 use crate::error::Error;
-use crate::kv::KvError;
+use crate::kv::{KvError, Op};
 use crate::objects::ObjectError;
 
 /// The number of collections after which all rows are read again, in case a change was not recorded.
@@ -155,12 +156,20 @@ async fn warn_of_strangers(log: &Log) -> Result<(), Failure> {
     let folders = log.objects.list("").await?;
     let known =
         [writers(log, HEADS).await?, writers(log, SEALED).await?, writers(log, RETIRED).await?].concat();
-    let strangers =
-        folders.iter().filter(|name| WriterId::parse(name).is_some_and(|id| !known.contains(&id)));
-    let folders: Vec<_> = strangers.collect();
-    if !folders.is_empty() {
+    let mut strangers = Vec::new();
+    for writer in folders.iter().filter_map(|name| WriterId::parse(name)).filter(|id| !known.contains(id)) {
+        if list_objects(log, writer).await?.is_empty() {
+            // An earlier release has retired it, and does not know these.
+            let keys = [Op::Delete(writer.mark_key()), Op::DeletePrefix(writer.changes_prefix())];
+            log.kv.apply(writer.deletions_of_running_state().into_iter().chain(keys)).await?;
+            log.objects.delete(vec![writer.deleted_object()]).await?;
+        } else {
+            strangers.push(writer.to_string());
+        }
+    }
+    if !strangers.is_empty() {
         tracing::warn!(
-            ?folders,
+            folders = ?strangers,
             "keeping objects that etcd does not know; if it was restored from a snapshot, run `folio repair`"
         );
     }

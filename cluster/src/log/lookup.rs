@@ -150,7 +150,7 @@ impl Log {
                     .filter(has_entry)
                     .ok_or(StoreError::NoSuchEntry(position))?,
             };
-            let fault = match self.reader.read(view, first, limits).await {
+            let fault = match self.reader.read(view, first, limits, failures > 0).await {
                 Ok(entries) => return Ok(entries),
                 Err(fault) => fault,
             };

@@ -44,6 +44,7 @@ pub(crate) use self::names::ALIVE;
 pub(crate) use self::options::LogOptions;
 use self::outage::Outage;
 use self::reader::{Reader, View};
+pub(crate) use self::repair::NOTES;
 pub(crate) use self::store::ObjectLog;
 use self::window::Window;
 use self::writer::Writer;

@@ -69,6 +69,8 @@ pub(super) struct Progress {
     writer: WriterId,
     first_seen_at: Instant,
     needs_scan: bool,
+    /// Whether to look for spans that no row needs, because an earlier release records no changes.
+    needs_listing: bool,
     /// Whether the bucket has more of the writer than etcd has committed.
     is_ahead_of_etcd: bool,
     /// The spans that each ledger needs, by tag.
@@ -94,6 +96,7 @@ impl Progress {
             writer,
             first_seen_at: Instant::now(),
             needs_scan: true,
+            needs_listing: true,
             is_ahead_of_etcd: false,
             needed: BTreeMap::new(),
             scanned_spans: 0,
@@ -108,7 +111,7 @@ impl Progress {
     }
 
     pub(super) const fn request_scan(&mut self) {
-        self.needs_scan = true;
+        (self.needs_scan, self.needs_listing) = (true, true);
     }
 
     /// Collects the writer's garbage. `own` is the writer if it runs in this process.
@@ -133,7 +136,10 @@ impl Progress {
             status = sealed;
         }
         self.add_new_spans(log, &status).await?;
-        self.deleted.store(log, self.writer).await?;
+        // Otherwise etcd may be outdated, and a deleted ledger may have newer entries that a repair must restore.
+        if own.is_some() || status.is_sealed {
+            self.deleted.store(log, self.writer).await?;
+        }
         let result = result.and(self.examine_due(log, &status, &kept, credit).await);
         self.store_progress(log, &status, changes).await?;
         result
@@ -238,15 +244,15 @@ impl Progress {
             self.needed.entry(tag).and_modify(|spans| *spans = needed.clone());
             needed.end..u64::MAX
         };
+        if is_deleted && !released.is_empty() {
+            self.deleted.insert(tag);
+        }
         self.release(released.clone(), is_deleted.then_some(tag));
         (key, released)
     }
 
     /// Records that a ledger no longer needs `spans`, because it was closed before them or has been `deleted`.
     fn release(&mut self, spans: Range<u64>, deleted: Option<u64>) {
-        if let Some(tag) = deleted.filter(|_| !spans.is_empty()) {
-            self.deleted.insert(tag);
-        }
         for span in spans.start..spans.end.min(self.seen_spans.unwrap_or(0)) {
             if self.usage.get_mut(&span).is_none_or(|usage| usage.release(deleted)) {
                 self.due.insert(span);
@@ -257,12 +263,17 @@ impl Progress {
     async fn add_new_spans(&mut self, log: &Log, status: &Status) -> Result<(), Failure> {
         let seen = self.seen_spans.unwrap_or(0);
         let mut new: BTreeSet<_> = (seen..status.spans()).collect();
-        if new.len() as u64 > MAX_UNLISTED_SPANS {
+        if new.len() as u64 > MAX_UNLISTED_SPANS || self.needs_listing && seen > 0 {
             let listed = log.objects.list(&self.writer.spans_folder()).await?;
-            let listed: BTreeSet<_> =
+            let mut listed: BTreeSet<_> =
                 listed.iter().filter_map(|name| Some(ObjectName::parse(name)?.span())).collect();
             new.retain(|span| listed.contains(span) || *span == span_of(status.head));
+            for spans in self.needed.values().filter(|spans| !spans.is_empty()) {
+                listed.extract_if(spans.clone(), |_| true).for_each(drop);
+            }
+            self.due.extend(listed.range(..seen));
         }
+        self.needs_listing = false;
         // The previous newest span was kept for recoveries.
         let previous = seen.checked_sub(1).filter(|_| !new.is_empty());
         self.due.extend(previous.filter(|span| self.usage.get(span).is_none_or(Usage::is_unused)));
@@ -318,7 +329,8 @@ impl Progress {
         if number >= self.scanned_spans && !self.usage.contains_key(&number) {
             self.learn_tags(log, span.table(), number).await?;
         }
-        let is_newest = !status.is_sealed && number + 1 == status.spans();
+        // Without its pack, an unfinished span would look damaged until the mark has passed it.
+        let is_newest = is_unfinished || !status.is_sealed && number + 1 == status.spans();
         match span.collect(log, &self.needed, is_newest, credit).await? {
             Outcome::Deleted => _ = self.usage.remove(&number),
             Outcome::Kept { usage, fragmented_bytes } => {

@@ -323,13 +323,14 @@ impl Reader {
     }
 
     /// Returns all slices of a ledger in `span`.
-    async fn find_slices(&self, view: View, span: u64) -> Result<Vec<Slice>, Fault> {
+    async fn find_slices(&self, view: View, span: u64, is_retry: bool) -> Result<Vec<Slice>, Fault> {
         let View { writer, tag, extent } = view;
         let slices_of =
             |table: Arc<Table>| table.section(tag).map(|section| section.slices.clone()).unwrap_or_default();
         // The ledger's last span may have no index yet. If its data objects are in use, do not look for one.
         let is_last = span == span_of(extent.last_object);
         let skips_index = is_last
+            && !is_retry
             && !self.tables.contains_key(&TableKey::Span(writer, span))
             && self.tables.contains_key(&TableKey::Data(writer, extent.last_object));
         if !skips_index {
@@ -364,24 +365,29 @@ impl Reader {
         view: View,
         first: i64,
         limits: ReadLimits,
+        is_retry: bool,
     ) -> Result<Vec<Bytes>, Fault> {
         let span = self.find_span(view, first).await?;
-        let read = self.read_span(view, span, first, limits).await;
+        let read = match self.find_slices(view, span, is_retry).await {
+            Ok(slices) => self.read_slices(view, span, slices, first, limits).await,
+            Err(fault) => Err(fault),
+        };
         if read.is_err() {
             self.tables.remove(&TableKey::Span(view.writer, span));
-            self.tables.remove(&TableKey::Data(view.writer, view.extent.last_object));
+            self.forget(view.writer, view.extent.last_object);
         }
         read
     }
 
-    async fn read_span(
+    async fn read_slices(
         self: &Arc<Self>,
         view: View,
         span: u64,
+        mut slices: Vec<Slice>,
         first: i64,
         limits: ReadLimits,
     ) -> Result<Vec<Bytes>, Fault> {
-        let (mut slices, mut window) = (self.find_slices(view, span).await?, 0);
+        let mut window = 0;
         slices.retain(|slice| first < slice.end() && slice.first < view.extent.entries);
         if slices.first().is_none_or(|slice| slice.first > first) {
             return Err(missing_entries(view, span));

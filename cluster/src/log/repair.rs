@@ -1,7 +1,8 @@
 //! Makes the rows in etcd describe what the bucket has, after etcd has been restored from an earlier state.
 //!
 //! No broker may run. Each step can be repeated, and all writers are sealed at the end, so that their objects
-//! count as committed from then on.
+//! count as committed from then on. Until the repair has succeeded, keys under [`NOTES`] record which ledgers it has
+//! copied and what is lost, because a repetition could not find that out.
 
 mod survey;
 
@@ -19,12 +20,18 @@ use super::Log;
 use super::backup::load_newest;
 use super::collect::{Failure, alive_writers, writers};
 use super::deleted::DeletedTags;
-use super::names::{HEADS, LEDGERS, SEALED, SPAN_OBJECTS, WriterId, first_object_of};
+use super::names::{HEADS, LEDGERS, SEALED, SPAN_OBJECTS, WriterId, encode_head, first_object_of};
 use super::outage::Backoff;
 use super::reader::{Fault, View};
 use super::row::{Row, StoredRow, head_of};
 use super::seal::{is_debris, list_objects, sealing_operations};
 use crate::kv::{KeyValue, Op};
+
+pub(crate) const NOTES: &str = "repair/";
+/// Followed by the writer and the tag of a ledger. The value is the ID of its copy.
+const COPIES: &str = "repair/copy/";
+/// Followed by a description.
+const LOSSES: &str = "repair/lost/";
 
 const PARALLEL_GROUPS: usize = 16;
 /// The limits at which the entries that are being copied are appended.
@@ -50,6 +57,8 @@ pub(crate) struct Plan {
     /// The groups of all ledgers, and the greatest ID in each.
     groups: BTreeMap<String, i64>,
     used_ids: BTreeSet<i64>,
+    /// The notes of the copies that an earlier attempt has completed.
+    copied: BTreeSet<String>,
     report: RepairReport,
     /// Whether the bucket shows changes that etcd lacks.
     pub(crate) is_outdated: bool,
@@ -72,6 +81,48 @@ impl Log {
         Ok(Some(copy.unix_seconds))
     }
 
+    /// Returns `true` if the newest copy in the bucket is from after etcd's `revision`.
+    pub(crate) async fn has_newer_copy(&self, revision: i64) -> Result<bool, Failure> {
+        Ok(load_newest(self).await?.is_some_and(|copy| copy.revision > revision))
+    }
+
+    /// Deletes the copies that an earlier attempt has left unfinished. Returns the notes of the others.
+    async fn finished_copies(&self) -> Result<BTreeSet<String>, Failure> {
+        let mut finished = BTreeSet::new();
+        for note in self.kv.scan(COPIES, false).await? {
+            let mut undo = match self.row(head_of(&note)?.cast_signed()).await {
+                Ok(StoredRow { row, .. }) if row.end.is_some() && row.cut.is_none() => {
+                    finished.insert(note.key);
+                    continue;
+                }
+                Ok(StoredRow { row, .. }) => {
+                    // Otherwise its uncommitted objects would be restored.
+                    let mut deleted = DeletedTags::default();
+                    deleted.insert(row.tag);
+                    deleted.store(self, row.writer()).await?;
+                    row.delete()
+                }
+                Err(StoreError::NoSuchLedger(_)) => Vec::new(),
+                Err(error) => return Err(error.into()),
+            };
+            undo.push(Op::Delete(note.key));
+            self.kv.apply(undo).await?;
+        }
+        Ok(finished)
+    }
+
+    /// Stores the losses of `report`, and adds those that only an earlier attempt has found.
+    async fn remember_losses(&self, report: &mut RepairReport) -> Result<(), Failure> {
+        let entries = report.lost_entries.iter();
+        let entries =
+            entries.map(|(name, ids)| format!("entries {} to {} of {name:?}", ids.start(), ids.end()));
+        let keys: BTreeSet<_> =
+            entries.chain(report.other_losses.clone()).map(|loss| format!("{LOSSES}{loss}")).collect();
+        let earlier = self.kv.scan(LOSSES, true).await?.into_iter().filter(|note| !keys.contains(&note.key));
+        report.other_losses.extend(earlier.map(|note| note.key[LOSSES.len()..].to_owned()));
+        Ok(self.kv.apply(keys.into_iter().map(|key| Op::Put(key, Bytes::new(), None))).await?)
+    }
+
     /// Compares the bucket with etcd. `progress` gets the number of spans that are done, and their total.
     pub(crate) async fn plan_repair(
         &self,
@@ -90,7 +141,7 @@ impl Log {
             surveys.push(Survey { log: self, writer, head, objects });
         }
         let (total, done) = (surveys.iter().map(|survey| survey.spans().len()).sum(), Mutex::new(0));
-        let mut plan = Plan::default();
+        let mut plan = Plan { copied: self.finished_copies().await?, ..Plan::default() };
         for survey in surveys {
             let count_span = || {
                 let mut done = done.lock();
@@ -108,8 +159,7 @@ impl Log {
         plan: Plan,
         store: &dyn LogStorage,
     ) -> Result<(RepairReport, BTreeSet<String>), Failure> {
-        let Plan { updates, additions, seals, mut groups, mut used_ids, mut report, .. } = plan;
-        self.kv.apply(updates).await?;
+        let Plan { updates, additions, seals, mut groups, mut used_ids, copied, mut report, .. } = plan;
         let mut next_id = additions
             .values()
             .flatten()
@@ -118,7 +168,9 @@ impl Log {
             .max()
             .unwrap_or(0);
         let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        let mut salvages = Vec::new();
         for (group, mut additions) in additions {
+            additions.retain(|added| added.copy_from.is_none() || !copied.contains(&copy_note(&added.row)));
             additions.sort_by_key(|added| added.row.ledger);
             for mut added in additions {
                 let last = groups.get(&group).copied().unwrap_or(-1);
@@ -147,13 +199,21 @@ impl Log {
                 if !added.may_be_debris {
                     *last = added.row.ledger;
                 }
-                by_group.entry(added.row.group.clone()).or_default().push(added);
+                if group.is_empty() && added.copy_from.is_some() {
+                    salvages.push(vec![added]);
+                } else {
+                    by_group.entry(added.row.group.clone()).or_default().push(added);
+                }
             }
         }
-        let stored = stream::iter(by_group.into_values()).map(|additions| self.add_all(additions, store));
-        let sizes: Vec<_> = stored.buffer_unordered(PARALLEL_GROUPS).try_collect().await?;
-        report.entries += sizes.iter().sum::<i64>().cast_unsigned();
-        self.kv.apply(seals).await?;
+        self.remember_losses(&mut report).await?;
+        // A row that ends before a gap hides what follows it from a repetition, so that is copied first.
+        for stage in [salvages, by_group.into_values().collect()] {
+            let stored = stream::iter(stage).map(|additions| self.add_all(additions, store));
+            let sizes: Vec<_> = stored.buffer_unordered(PARALLEL_GROUPS).try_collect().await?;
+            report.entries += sizes.iter().sum::<i64>().cast_unsigned();
+        }
+        self.kv.apply(updates.into_iter().chain(seals)).await?;
         Ok((report, groups.into_keys().collect()))
     }
 
@@ -173,6 +233,7 @@ impl Log {
     async fn copy(&self, row: &Row, first: i64, store: &dyn LogStorage) -> Result<i64, Failure> {
         let view = View { writer: row.writer(), tag: row.tag, extent: row.end.unwrap_or_default() };
         let (ledger, epoch) = (row.ledger, row.epoch);
+        self.kv.apply([Op::Put(copy_note(row), encode_head(ledger.cast_unsigned()), None)]).await?;
         ask(|done| store.create(&row.group, ledger, epoch, done)).await?;
         let (mut batch, mut bytes) = (Append { ledger, epoch, first: 0, entries: Vec::new() }, 0);
         for span in view.extent.spans() {
@@ -194,6 +255,10 @@ impl Log {
         append(store, &mut batch).await?;
         Ok(ask(|done| store.close(ledger, epoch, done)).await? + 1)
     }
+}
+
+fn copy_note(source: &Row) -> String {
+    format!("{COPIES}{}/{:016x}", source.writer(), source.tag)
 }
 
 fn if_intact<T>(read: Result<T, Fault>) -> Result<Option<T>, Fault> {
@@ -234,20 +299,37 @@ impl Plan {
             if found.readable.entries < length && deleted.contains(row.tag) {
                 self.is_outdated = true;
                 self.updates.extend(row.delete());
+            } else if objects.is_empty() && length > 0 {
+                // The list of deleted ledgers goes with a writer's last objects.
+                self.is_outdated = true;
+                self.updates.extend(row.delete());
+                let loss =
+                    format!("ledger {} of {:?}, unless it was consumed or deleted", row.ledger, row.group);
+                self.report.other_losses.push(loss);
             } else {
                 self.update(&stored, &found, *head, may_be_debris);
             }
         }
-        // The others were deleted before etcd's state, or after it.
-        for (tag, found) in ledgers.into_iter().filter(|(_, found)| found.written.first_object >= *head) {
-            self.is_outdated = true;
-            if !deleted.contains(tag) {
-                self.restore(Row { writer: writer.0, tag, ..Row::default() }, &found);
+        for (tag, found) in ledgers {
+            let row = Row { writer: writer.0, tag, ..Row::default() };
+            if found.written.first_object >= *head {
+                self.is_outdated = true;
+                if !deleted.contains(tag) {
+                    self.restore(found.with_origin(row), &found);
+                }
+            } else if found.first_uncommitted.is_some() && !may_be_debris {
+                // Brokers have deleted it after the restore, without knowing of its newer entries.
+                self.is_outdated = true;
+                let row = Row { end: Some(found.written), ..found.with_origin(row) };
+                let added = Addition { row, copy_from: found.first_uncommitted, may_be_debris };
+                self.additions.entry(added.row.group.clone()).or_default().push(added);
             }
         }
         let end = survey.spans().last().map_or(0, |span| span + 1).max(head.div_ceil(SPAN_OBJECTS));
         self.seals.extend(sealing_operations(*writer, first_object_of(end)));
         self.seals.extend([Op::Delete(writer.retired_key()), Op::Delete(writer.mark_key())]);
+        // A tag that an outdated etcd has deleted may be back.
+        self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
         Ok(())
     }
 
@@ -276,11 +358,7 @@ impl Plan {
     }
 
     /// Plans the row of a ledger that etcd does not know.
-    fn restore(&mut self, mut row: Row, found: &Found) {
-        if let Some(origin) = &found.origin {
-            (row.ledger, row.group) = (origin.ledger, origin.group.clone());
-            (row.created_epoch, row.epoch) = (origin.epoch, origin.epoch);
-        }
+    fn restore(&mut self, row: Row, found: &Found) {
         self.salvage_rest(&row, found, found.written.entries);
         if found.readable.entries > 0 {
             let row = Row { start: found.readable.first_object, end: Some(found.readable), ..row };

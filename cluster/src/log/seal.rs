@@ -32,8 +32,10 @@ pub(super) async fn list_objects(log: &Log, writer: WriterId) -> Result<Vec<Obje
 }
 
 /// Returns `true` if objects that etcd has not committed may be the uploads of a writer that died.
+///
+/// An index does not count, because a writer that stops normally also ends with one.
 pub(super) fn is_debris(uncommitted: impl Iterator<Item = ObjectName>) -> bool {
-    uncommitted.enumerate().all(|(index, name)| index < MAX_UPLOADS && !matches!(name, ObjectName::Pack(_)))
+    uncommitted.enumerate().all(|(index, name)| index < MAX_UPLOADS && matches!(name, ObjectName::Data(_)))
 }
 
 /// Returns the operations that replace a writer's head with the record that it is sealed at `head`.

@@ -1,4 +1,4 @@
-//! Limits the number of large uploads in flight to what the link carries in a few seconds.
+//! Limits the number of uploads in flight to what the link carries in a few seconds. Small ones are exempt.
 //!
 //! Objects are committed in order. Uploads that share a slow link all finish late, whereas one after the other
 //! they yield the first receipts early and take no longer in total.
@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::upload::MAX_UPLOADS;
-use crate::objects::LARGE_BYTES;
+use crate::objects::SMALL_BYTES;
 
 const INITIAL_SIZE: usize = 2;
 /// The window grows after an upload that took less than this per 8 MiB, and shrinks after twice as long.
@@ -32,7 +32,7 @@ impl Window {
         bytes: usize,
         upload: impl Future<Output = Result<(), E>>,
     ) -> Result<(), E> {
-        if bytes <= LARGE_BYTES {
+        if bytes <= SMALL_BYTES {
             return upload.await;
         }
         let (slot, started) = (self.slots.acquire().await, Instant::now());

@@ -13,7 +13,7 @@ use super::host::TopicHost;
 use super::membership::Task;
 use super::record::{Member, QUESTIONS, question_key};
 use crate::kv::{Compare, KvError, LeaseId, Op, Txn};
-use crate::objects::ObjectError;
+use crate::objects::{ObjectError, ROLL_CALL};
 
 /// The name of an empty object.
 const PROBE: &str = "probe";
@@ -32,8 +32,11 @@ impl<H: TopicHost> Task<H> {
         loop {
             sleep(CHECK_INTERVAL).await;
             // Unlike a write, this is almost free.
-            let is_reached = matches!(timeout(CHECK_INTERVAL, log.objects().exists(PROBE)).await, Ok(Ok(_)));
-            if !is_reached || log.are_uploads_failing() {
+            let found = timeout(CHECK_INTERVAL, log.objects().exists(ROLL_CALL)).await;
+            if matches!(found, Ok(Ok(true))) {
+                let _repeated = timeout(PROBE_TIME, log.objects().delete(vec![ROLL_CALL.to_owned()])).await;
+            }
+            if !matches!(found, Ok(Ok(_))) || log.are_uploads_failing() {
                 has_asked = true;
                 if let Some(cause) = self.ask(lease).await {
                     return cause;
@@ -84,14 +87,12 @@ impl<H: TopicHost> Task<H> {
 
     /// Waits until the bucket works again, or no other broker is left to serve the topics.
     pub(super) async fn wait_for_bucket(&self) {
-        let mut failed_at = Instant::now();
-        while failed_at.elapsed() < RECOVERY_TIME
+        let mut working_since = None;
+        while working_since.is_none_or(|since: Instant| since.elapsed() < RECOVERY_TIME)
             && !Member::read_all(&*self.shared.kv).await.is_ok_and(|members| members.is_empty())
         {
             sleep(PROBE_PAUSE).await;
-            if self.probe().await.is_err() {
-                failed_at = Instant::now();
-            }
+            working_since = self.probe().await.ok().map(|()| working_since.unwrap_or_else(Instant::now));
         }
     }
 }

@@ -63,7 +63,9 @@ fn check_release(member: &Member) -> Result<(), Error> {
     if member.record.can_transfer {
         return Ok(());
     }
-    Err(Error::Mismatch(format!("the broker {} cannot transfer topics; upgrade it", member.record.address)))
+    Err(Error::Mismatch(
+        "a broker has an earlier release, which cannot transfer topics; upgrade it".to_owned(),
+    ))
 }
 
 impl Shared {
@@ -119,6 +121,9 @@ impl Shared {
             return Ok(bundles.into_iter().map(|bundle| (bundle, member.lease)).collect());
         }
         let (claims, loads) = (Claim::read_all(&*self.kv).await?, read_loads(&*self.kv, &members).await?);
+        if loads.len() < 2 {
+            members.iter().try_for_each(check_release)?;
+        }
         let mut by_load: Vec<_> = loads.into_iter().map(|(lease, load)| (load, lease)).collect();
         by_load.sort_unstable();
         // The load of each bundle is known only to its owner, so many are spread evenly.

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
-use crate::objects::LARGE_BYTES;
+use crate::objects::{LARGE_BYTES, SMALL_BYTES};
 
 /// How long a request without a payload may be silent.
 pub(super) const SILENCE: Duration = Duration::from_secs(15);
@@ -19,7 +19,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(300);
 /// The silence after which a small request is hedged, and the time between two of its copies.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 const MAX_COPIES: usize = 3;
-/// The bytes per second that copies may add, so that they do not overload a link that is merely slow.
+/// The bytes per second that the copies of each size may add, so that they do not overload a link that is merely slow.
 const HEDGE_RATE: u64 = 128 << 10;
 const HEDGE_BURST: Duration = Duration::from_secs(8);
 const MIN_HEDGE_BYTES: u64 = 16 << 10;
@@ -38,13 +38,18 @@ impl Progress {
     }
 }
 
+/// What is known about the requests of one size.
 #[derive(Default)]
-pub(super) struct Transfers {
-    /// How long the latest large upload was silent before it ended. Buffers can hold a whole object.
-    large_silence: Mutex<Option<Duration>>,
+struct History {
+    /// How long the latest was silent before it ended. Buffers can hold a whole object.
+    silence: Mutex<Option<Duration>>,
     /// When the copies so far will have been paid for.
     hedged_until: Mutex<Option<Instant>>,
 }
+
+/// The histories of the small, the medium and the large requests.
+#[derive(Default)]
+pub(super) struct Transfers([History; 3]);
 
 impl Transfers {
     /// Sends a request with a payload of `bytes`, and returns the first result that `is_final` accepts, or the last.
@@ -56,11 +61,16 @@ impl Transfers {
         request: impl Fn(Progress) -> F,
         is_final: impl Fn(&T) -> bool,
     ) -> Result<T, Duration> {
-        let is_large = bytes > LARGE_BYTES as u64;
-        let usual = if is_large { *self.large_silence.lock() } else { Some(Duration::ZERO) };
+        let size = [SMALL_BYTES, LARGE_BYTES].partition_point(|limit| bytes > *limit as u64);
+        let (history, usual) = (&self.0[size], *self.0[size].silence.lock());
         let learned = (2 * usual.unwrap_or_default()).min(MAX_SILENCE);
-        let limit = (SILENCE + Duration::from_secs(bytes >> 20)).max(learned);
-        let hedge_delay = usual.map_or(limit, |usual| HEDGE_DELAY + 2 * usual);
+        let limit =
+            (SILENCE + Duration::from_secs(bytes >> 20)).max(if bytes > 0 { learned } else { SILENCE });
+        let hedge_delay = match (size, usual) {
+            (0, _) | (1, None) => HEDGE_DELAY,
+            (_, Some(usual)) => HEDGE_DELAY + 2 * usual,
+            (_, None) => limit,
+        };
         let progress = Progress(Arc::new(Mutex::new(Instant::now())));
         let (mut copies, mut hedged_at) =
             (FuturesUnordered::from_iter([request(progress.clone())]), Instant::now());
@@ -72,7 +82,7 @@ impl Transfers {
             }
             if hedge_at <= Instant::now() {
                 hedged_at = Instant::now();
-                if copies.len() < MAX_COPIES && self.may_hedge(bytes) {
+                if copies.len() < MAX_COPIES && history.may_hedge(bytes) {
                     copies.push(request(progress.clone()));
                 }
                 continue;
@@ -88,12 +98,14 @@ impl Transfers {
                 () = sleep_until(deadline.min(hedge_at)) => {}
             }
         };
-        if is_large {
-            *self.large_silence.lock() = Some(progress.last().elapsed());
+        if bytes > 0 {
+            *history.silence.lock() = Some(progress.last().elapsed());
         }
         result
     }
+}
 
+impl History {
     fn may_hedge(&self, bytes: u64) -> bool {
         let (mut hedged_until, now) = (self.hedged_until.lock(), Instant::now());
         let paid_at = hedged_until.unwrap_or(now).max(now);
@@ -141,6 +153,18 @@ mod tests {
         assert_eq!(send(&transfers, 8 << 20, &[60, 0]).await, (true, 60));
         assert_eq!(send(&transfers, 8 << 20, &[1]).await, (true, 1));
         assert_eq!(send(&transfers, 8 << 20, &[NEVER, 1]).await, (true, 4));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_size_adapts_to_a_slow_link_by_itself() {
+        let transfers = Transfers::default();
+        assert_eq!(send(&transfers, 8 << 20, &[0]).await, (true, 0));
+        assert_eq!(send(&transfers, 8 << 20, &[NEVER, 0]).await, (true, 1));
+        for bytes in [100, 400 << 10] {
+            assert_eq!(send(&transfers, bytes, &[NEVER, 0]).await, (true, 1));
+            assert_eq!(send(&transfers, bytes, &[20]).await, (false, 15));
+            assert_eq!(send(&transfers, bytes, &[20]).await, (true, 20));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -55,8 +55,13 @@ fn parse(name: &str) -> Option<Range<u16>> {
 }
 
 async fn find(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<impl IntoResponse, Failure> {
-    let bundle = Ownership::bundle_of(&path.name()?.stored());
-    let bundles = if admin.service.member.is_single() { 0..Ownership::BUNDLES } else { bundle..bundle + 1 };
+    let (topic, service) = (path.name()?, &admin.service);
+    if !service.member.is_single() && service.topics.partitions(&topic) > 0 {
+        let reason = format!("each partition has its own bundle; name one, such as {}", topic.partition(0));
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    }
+    let bundle = Ownership::bundle_of(&topic.stored());
+    let bundles = if service.member.is_single() { 0..Ownership::BUNDLES } else { bundle..bundle + 1 };
     // Pulsar labels it as JSON, but sends no quotes.
     Ok(([(header::CONTENT_TYPE, "application/json")], name(bundles)))
 }

@@ -1,8 +1,8 @@
 //! Repairs a cluster whose etcd has been restored or lost, and releases the topics that this holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::ledger::{HELD_PROPERTY, LedgerFactory, LedgerOptions, ask};
 use folio_broker::{Broker, wait};
@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::names::TopicName;
 use crate::service::is_valid_field;
 use crate::topics::partitions::PARTITIONS;
+use crate::topics::stored::release_record;
 use crate::util::concurrently;
 
 /// How often releasing a topic is tried, because its owner may open it again at the same time.
@@ -32,7 +33,8 @@ impl ServerBuilder {
         let builder = self.into_cluster_builder()?;
         let mut report = builder.clone().repair(progress)?;
         let cluster = builder.backup_interval(Duration::ZERO).connect()?;
-        let restored = restore_partitions(&cluster, &mut report);
+        let restored =
+            with_catalog(&cluster, |broker, catalog| restore_partitions(broker, catalog, &mut report));
         wait(cluster.close())?;
         restored.map(|()| report)
     }
@@ -44,39 +46,77 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid or missing, or if etcd or the bucket cannot be used. It can be repeated.
     pub fn release_in_cluster(self, select: impl FnMut(&str) -> bool) -> Result<Vec<String>, Error> {
-        let cluster = self.into_cluster_builder()?.backup_interval(Duration::ZERO).connect()?;
+        let cluster = self.into_cluster_builder()?.create(false).backup_interval(Duration::ZERO).connect()?;
         let released = release(&cluster, select);
+        // Also after a failure, because some topics may have been released.
+        let announced = with_catalog(&cluster, |_, catalog| {
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string();
+            set(catalog, &release_record(), "time", now)
+        });
         wait(cluster.close())?;
-        released
+        released.and_then(|names| announced.map(|()| names))
     }
 }
 
-/// Raises the partition counts that would hide a rebuilt partition, or let a client create a plain topic.
-fn restore_partitions(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Error> {
-    let mut counts = BTreeMap::new();
-    for (parent, index) in report.rebuilt.iter().filter_map(|stored| TopicName::from_stored(stored)?.parent())
-    {
-        // A topic that is stored under its own name is not partitioned.
-        if report.held.binary_search(&parent.stored()).is_err() {
-            let count = counts.entry(parent).or_insert(0);
-            *count = index.saturating_add(1).max(*count);
-        }
-    }
+fn with_catalog(
+    cluster: &Cluster,
+    work: impl FnOnce(&Broker, &Arc<Catalog>) -> Result<(), Error>,
+) -> Result<(), Error> {
     let broker = Broker::builder().threads(1).with_stores(cluster.log(), cluster.metadata())?;
     let catalog = Arc::new(Catalog::new(Some(cluster), is_valid_field));
     wait(catalog.load(&broker))?;
-    for (name, count) in counts {
-        let key = Key::topic(&name);
-        if catalog.get(&key, PARTITIONS).unwrap_or(0) < count {
-            wait(catalog.set(&key, PARTITIONS, count))
-                .map_err(|refusal| folio_cluster::Error::Etcd(refusal.message))?;
-            report.other_losses.push(format!(
+    work(&broker, &catalog)?;
+    Ok(wait(broker.close())?)
+}
+
+fn set(catalog: &Arc<Catalog>, key: &Key, field: &str, value: impl serde::Serialize) -> Result<(), Error> {
+    Ok(wait(catalog.set(key, field, value)).map_err(|refusal| folio_cluster::Error::Etcd(refusal.message))?)
+}
+
+/// Corrects the partition counts that would hide a restored topic or partition.
+fn restore_partitions(
+    broker: &Broker,
+    catalog: &Arc<Catalog>,
+    report: &mut RepairReport,
+) -> Result<(), Error> {
+    // An interrupted repair may have restored and held them.
+    let stored = wait(broker.ledger_factory().list());
+    let stored = stored.map_err(|error| folio_cluster::Error::Etcd(error.to_string()))?.into_iter();
+    let held: BTreeSet<_> = stored
+        .filter(|ledger| ledger.properties.contains_key(HELD_PROPERTY))
+        .map(|ledger| ledger.name)
+        .collect();
+    let is_rebuilt = |stored: &String| report.rebuilt.binary_search(stored).is_ok();
+    let mut parents = BTreeMap::<_, (u32, bool)>::new();
+    for stored in &held {
+        if let Some((parent, index)) = TopicName::from_stored(stored).and_then(|name| name.parent()) {
+            let (count, is_new) = parents.entry(parent).or_default();
+            (*count, *is_new) = (index.saturating_add(1).max(*count), *is_new || is_rebuilt(stored));
+        }
+    }
+    let mut losses = Vec::new();
+    for (name, (count, is_new)) in parents {
+        let (key, plain) = (Key::topic(&name), name.stored());
+        let known: u32 = catalog.get(&key, PARTITIONS).unwrap_or(0);
+        // A topic that was created again as the other kind replaces its predecessor.
+        let is_plain = held.contains(&plain) && !is_new && (known == 0 || is_rebuilt(&plain));
+        if held.contains(&plain) {
+            let (used, hidden) = if is_plain { ("plain", "partitioned") } else { ("partitioned", "plain") };
+            losses
+                .push(format!("the kind of {name}; it is {used}, which hides a {hidden} topic of that name"));
+        }
+        if is_plain {
+            set(catalog, &key, PARTITIONS, None::<u32>)?;
+        } else if known < count {
+            set(catalog, &key, PARTITIONS, count)?;
+            losses.push(format!(
                 "the partition count of {name}; it now has the {count} partitions that the bucket shows, so raise \
                  that number if it had more"
             ));
         }
     }
-    Ok(wait(broker.close())?)
+    report.other_losses.append(&mut losses);
+    Ok(())
 }
 
 fn release(cluster: &Cluster, mut select: impl FnMut(&str) -> bool) -> Result<Vec<String>, Error> {

@@ -16,6 +16,7 @@ use crate::names::{Prefix, TopicName};
 use crate::policy;
 use crate::refusal::Refusal;
 use crate::replication;
+use crate::topics::stored::release_record;
 
 /// The interval at which the catalogue is refreshed, and at which effects that have failed are retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,12 +32,15 @@ enum Effect {
     Cluster(String),
     /// The remotes of the topics of a namespace, or of a topic with its partitions.
     Replication(Key),
+    /// The open topics that `folio release` has taken over.
+    Release,
 }
 
 impl Effect {
     /// Returns the effect of changing `field` of the record `key`, if it has one.
     fn of(key: &Key, field: &str) -> Option<Self> {
         match key.kind() {
+            Kind::Server if *key == release_record() => Some(Self::Release),
             Kind::Server => (*key == dynamic::record()).then_some(Self::Settings),
             Kind::Cluster => Some(Self::Cluster(key.name().to_owned())),
             _ if field == replication::CLUSTERS => Some(Self::Replication(key.clone())),
@@ -47,8 +51,8 @@ impl Effect {
         }
     }
 
-    fn is_replication(&self) -> bool {
-        matches!(self, Self::Cluster(_) | Self::Replication(_))
+    fn waits_for_storage(&self) -> bool {
+        matches!(self, Self::Cluster(_) | Self::Replication(_) | Self::Release)
     }
 
     async fn apply(&self, service: &Service) -> Result<(), Refusal> {
@@ -62,6 +66,7 @@ impl Effect {
             Self::Policies(key) => service.topics.refresh_policies(&Prefix::of(key.name())).await?,
             Self::Cluster(name) => service.replication.register(name).await,
             Self::Replication(key) => service.replication.update(key).await?,
+            Self::Release => service.topics.unload_released().await?,
         }
         Ok(())
     }
@@ -108,8 +113,8 @@ async fn poll(service: &Service) {
     }
 }
 
-/// Applies the changes that affect replication, or else all others, as they arrive. Retries those that fail.
-async fn apply_changes(service: &Service, of_replication: bool) {
+/// Applies the changes that wait for storage, or else all others, as they arrive. Retries those that fail.
+async fn apply_changes(service: &Service, is_slow: bool) {
     let (mut changes, mut failed) = (service.catalog.changes(), BTreeSet::new());
     loop {
         let mut by_effect = BTreeMap::<_, Vec<_>>::new();
@@ -119,7 +124,7 @@ async fn apply_changes(service: &Service, of_replication: bool) {
                 None => service.catalog.unapplied.remove(change),
             }
         }
-        by_effect.retain(|effect, _| effect.is_replication() == of_replication);
+        by_effect.retain(|effect, _| effect.waits_for_storage() == is_slow);
         for (effect, causes) in by_effect {
             if let Err(refusal) = effect.apply(service).await {
                 if failed.insert(effect.clone()) {

@@ -3,7 +3,7 @@
 mod membership;
 pub(crate) mod partitions;
 mod settings;
-mod stored;
+pub(crate) mod stored;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,12 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use folio_broker::ledger::StoredLedger;
+use folio_broker::ledger::{HELD_PROPERTY, StoredLedger};
 
 use super::Topics;
+use crate::catalog::{Key, Kind};
 use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::util::concurrently;
+
+/// Returns the key of the record that changes when topics of a cluster have been released.
+pub(crate) fn release_record() -> Key {
+    Key::new(Kind::Server, "release")
+}
 
 impl Topics {
     /// Returns the selected persistent topics that have a key, even if they are half created or half deleted.
@@ -27,6 +33,24 @@ impl Topics {
         let names: Vec<_> = self.candidates(prefix).await?.iter().map(TopicName::stored).collect();
         let found = concurrently(names.iter().map(|name| self.broker.ledger_factory().find(name)).collect());
         Ok(found.await?.into_iter().flatten().collect())
+    }
+
+    /// Unloads the open topics that are held here, but no longer in their stored record.
+    pub(crate) async fn unload_released(&self) -> Result<(), Refusal> {
+        let mut held = Vec::new();
+        self.broker.visit_open_topics(|topic| {
+            held.extend(
+                topic.ledger().properties().contains_key(HELD_PROPERTY).then(|| topic.name().to_owned()),
+            );
+        });
+        let unloads = held.iter().map(|name| async {
+            let stored = self.broker.ledger_factory().find(name).await?;
+            if stored.is_none_or(|stored| !stored.properties.contains_key(HELD_PROPERTY)) {
+                let _is_fenced = self.broker.unload_topic(name).await;
+            }
+            Ok::<_, Refusal>(())
+        });
+        concurrently(unloads.collect()).await.map(drop)
     }
 
     /// Returns the selected persistent topics and partitions that are stored.

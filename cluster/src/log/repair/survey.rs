@@ -10,6 +10,7 @@ use crate::log::collect::Failure;
 use crate::log::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of};
 use crate::log::pack::build_pack;
 use crate::log::reader::Fault;
+use crate::log::row::Row;
 use crate::log::seal::is_debris;
 use crate::log::table::{Extent, Origin, Section, Table};
 
@@ -18,7 +19,7 @@ const PARALLEL_SPANS: usize = 8;
 /// What the objects have of one ledger.
 #[derive(Default)]
 pub(super) struct Found {
-    pub(super) origin: Option<Box<Origin>>,
+    origin: Option<Box<Origin>>,
     /// The entries from the first one on that a reader can find.
     pub(super) readable: Extent,
     /// All entries that the ledger had, according to the newest table that names it.
@@ -27,13 +28,21 @@ pub(super) struct Found {
     pub(super) end: i64,
     /// The entries before that which are missing.
     pub(super) gaps: Vec<Range<i64>>,
+    /// The first entry that may be in an object which etcd has not committed.
+    pub(super) first_uncommitted: Option<i64>,
     /// The newest span whose table names the ledger.
     span: Option<u64>,
     is_interrupted: bool,
 }
 
 impl Found {
-    fn add(&mut self, span: u64, section: &Section) {
+    /// Returns `row` with the ledger's ID, group and epoch, if an object has them.
+    pub(super) fn with_origin(&self, row: Row) -> Row {
+        let Some(Origin { ledger, group, epoch }) = self.origin.as_deref().cloned() else { return row };
+        Row { ledger, group, created_epoch: epoch, epoch, ..row }
+    }
+
+    fn add(&mut self, span: u64, section: &Section, head: u64) {
         self.origin = self.origin.take().or_else(|| section.origin.clone());
         // The search for an entry needs the table of every span in between.
         self.is_interrupted |= self.span.replace(span).is_some_and(|previous| previous + 1 != span);
@@ -43,6 +52,9 @@ impl Found {
                 self.is_interrupted = true;
             }
             self.end = slice.end();
+            if slice.object.unwrap_or(section.extent.last_object) >= head {
+                self.first_uncommitted.get_or_insert(slice.first);
+            }
             if !self.is_interrupted {
                 self.readable.extend(
                     slice.object.unwrap_or(first_object_of(span)),
@@ -78,7 +90,7 @@ impl Survey<'_> {
         let mut tables = tables.buffered(PARALLEL_SPANS);
         while let Some((span, table)) = tables.next().await {
             for section in &table?.sections {
-                ledgers.entry(section.tag).or_default().add(span, section);
+                ledgers.entry(section.tag).or_default().add(span, section, self.head);
             }
             progress();
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use folio_ledger::RepairReport;
 use folio_ledger::storage::Seed;
+use tokio::time::timeout;
 
 use super::*;
 use crate::kv::{Kv, Op, Txn};
@@ -95,6 +96,101 @@ async fn entries_that_brokers_have_cut_off_after_a_restore_follow_their_newer_on
     for _ in 0..2 {
         assert_eq!(repaired(&engines).await.lost_entries, []);
         assert_eq!(contents(&engines, "group").await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn newer_entries_return_although_brokers_have_deleted_their_ledger_after_the_restore() {
+    for (known, collected) in [(0, 0), (0, 2), (3, 0), (3, 2)] {
+        let engines = identified().await;
+        let before = Node::start(&engines);
+        before.create(0).await;
+        before.create(1).await;
+        before.fill(0..1, 0..1).await;
+        before.fill(1..2, 0..known).await;
+        let snapshot = engines.kv.snapshot();
+        before.fill(1..2, known..8).await;
+        before.cluster.close().await.unwrap();
+        engines.kv.restore(&snapshot);
+        let after = Node::start(&engines);
+        assert_eq!(after.recover(1).await, Ok(known - 1));
+        after.delete(1).await;
+        collections(collected).await;
+        after.set_reachable(false);
+
+        assert!(!repaired(&engines).await.held.is_empty());
+        let collector = Node::start(&engines);
+        collections(3).await;
+        collector.set_reachable(false);
+        assert_eq!(contents(&engines, "group").await, [entries(0, 0..1), entries(1, known..8)].concat());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broker_that_runs_across_the_restore_does_not_take_newer_ledgers_for_deleted() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    node.create(0).await;
+    node.fill(0..1, 0..1).await;
+    let snapshot = engines.kv.snapshot();
+    node.create(1).await;
+    node.fill(1..2, 0..30).await;
+    collections(2).await;
+    engines.kv.restore(&snapshot);
+    node.append(1, 30..31).await.unwrap_err();
+    collections(4).await;
+    node.set_reachable(false);
+    repaired(&engines).await;
+    assert!(contents(&engines, "group").await.starts_with(&[entries(0, 0..1), entries(1, 0..30)].concat()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_lacks_only_metadata_is_outdated() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    let snapshot = engines.kv.snapshot();
+    for _ in 0..10 {
+        node.cluster.kv.apply([Op::Put("m/key".to_owned(), Bytes::new(), None)]).await.unwrap();
+    }
+    collections(1).await;
+    node.set_reachable(false);
+    engines.kv.restore(&snapshot);
+    assert!(!repaired(&engines).await.is_lossless());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_that_is_interrupted_anywhere_can_be_repeated() {
+    let start = identified().await;
+    let before = Node::start(&start);
+    before.create(0).await;
+    before.create(1).await;
+    before.fill(0..1, 0..2).await;
+    let snapshot = start.kv.snapshot();
+    before.fill(1..2, 0..3).await;
+    before.fill(0..1, 2..20).await;
+    before.set_reachable(false);
+    start.objects.delete(vec![objects(&start)[3].0.clone()]).await.unwrap();
+    start.kv.restore(&snapshot);
+    let after = Node::start(&start);
+    assert_eq!(after.recover(0).await, Ok(1));
+    after.cluster.close().await.unwrap();
+
+    for millis in (0..).step_by(10) {
+        let engines = MemoryEngines::load(&start.save()).unwrap();
+        repair::begin(&*engines.kv).await.unwrap();
+        let node = Node::with_options(&engines, repair::repair_options());
+        node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
+        let first = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
+        node.set_reachable(false);
+        if first.is_ok() {
+            break;
+        }
+        let report = repaired(&engines).await;
+        let mut found = contents(&engines, "group").await;
+        found.sort_unstable();
+        assert_eq!(found, [entries(0, 0..20), entries(1, 0..1)].concat(), "after {millis} ms: {report:?}");
+        let salvaged = contents(&engines, "lost+found-2").await;
+        assert_eq!(salvaged, entries(1, 2..3), "after {millis} ms: {report:?}");
     }
 }
 

@@ -116,3 +116,12 @@ async fn nothing_moves_while_no_broker_reaches_the_bucket() {
     }
     assert_eq!(nodes.map(|node| node.host.0.lock().lost_leases), [0; 3]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_finds_a_running_broker_through_the_bucket() {
+    let engines = MemoryEngines::new();
+    let mut node = Node::join(&engines, "a").await;
+    crate::repair::call_roll(&*engines.objects).await.unwrap_err();
+    node.leave().await.unwrap();
+    crate::repair::call_roll(&*engines.objects).await.unwrap();
+}

@@ -123,6 +123,8 @@ struct Publisher<'a> {
     in_flight_bytes: usize,
     /// When the last receipt arrived, or else the first message in flight was sent.
     waiting_since: Instant,
+    /// Whether a producer has been replaced since then. Only the first replacement restarts the wait.
+    has_reconnected: bool,
     /// The index of the next message's partition.
     next: usize,
     receipts: Vec<Receipt>,
@@ -150,6 +152,7 @@ impl<'a> Publisher<'a> {
             in_flight: vec![VecDeque::new(); partitions.len()],
             in_flight_bytes: 0,
             waiting_since: Instant::now(),
+            has_reconnected: false,
             partitions,
             producers,
             next: 0,
@@ -229,6 +232,7 @@ impl<'a> Publisher<'a> {
                 {
                     self.in_flight_bytes -= entry.len();
                     (self.acknowledged, self.waiting_since) = (self.acknowledged + 1, Instant::now());
+                    self.has_reconnected = false;
                 }
                 return Poll::Ready(match result {
                     Ok(()) => Ok(None),
@@ -261,6 +265,9 @@ impl<'a> Publisher<'a> {
                 .map_err(|error| format!("cannot resend a message: {error}"))?;
         }
         self.producers[index] = producer;
+        if !std::mem::replace(&mut self.has_reconnected, true) {
+            self.waiting_since = Instant::now();
+        }
         Ok(())
     }
 }

@@ -31,7 +31,8 @@ repaired store and set the policies again before clients connect. Then stop the 
 
 const CLUSTER_ADVICE: &str = "\
 They delete and expire nothing, because their policies and subscriptions may have lost changes. Start the brokers,
-check those, and then run `folio release` with the same options and --all.";
+and check those before clients connect: create missing subscriptions at the earliest position, and upload missing
+schemas in their order. Then run `folio release` with the same options and --all.";
 
 /// Returns `true` if `path` looks like `s3://bucket`, which would otherwise name a folder `s3:`.
 pub(crate) fn is_url(path: &Path) -> bool {
@@ -146,9 +147,15 @@ pub(crate) struct Release {
     sources: Sources,
 }
 
+/// Returns `true` if `wanted` is the name `stored`, or a longer form of that topic name.
+fn is_named(stored: &str, wanted: &str) -> bool {
+    let short = wanted.strip_prefix("persistent://").unwrap_or(wanted);
+    [wanted, short].contains(&stored) || short.strip_prefix("public/default/") == Some(stored)
+}
+
 impl Release {
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        let select = |name: &str| self.all || self.names.iter().any(|wanted| wanted == name);
+        let select = |name: &str| self.all || self.names.iter().any(|wanted| is_named(name, wanted));
         let released = match cluster(&self.dir, &self.sources)? {
             Some(cluster) => cluster.release_in_cluster(select).map_err(Failure::begin)?,
             None => release_rescued(&self.dir, select).map_err(Failure::begin)?,
@@ -159,7 +166,7 @@ impl Release {
         let others: Vec<_> = self
             .names
             .iter()
-            .filter(|name| !released.contains(name))
+            .filter(|wanted| !released.iter().any(|name| is_named(name, wanted)))
             .map(|name| format!("{name:?}"))
             .collect();
         if !others.is_empty() {

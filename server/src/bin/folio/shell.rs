@@ -14,6 +14,9 @@ use crate::output::Failure;
 const MAX_SECONDS: f64 = 32e6;
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// The time that each of several servers gets to answer, unless the timeout is shorter.
+const TURN_TIME: Duration = Duration::from_secs(10);
+const MIN_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// A topic and its server.
 #[derive(Debug, Args)]
@@ -37,9 +40,14 @@ impl Endpoint {
     /// Returns the servers, and the full names of the topic's partitions or of the topic itself.
     pub(crate) async fn resolve(&self) -> Result<(Servers, Vec<String>), Failure> {
         let (scheme, hosts) = self.url.split_at(self.url.find("://").map_or(0, |index| index + 3));
-        let client = |host| Ok(self.credentials.client(&format!("{scheme}{host}"))?.timeout(self.timeout));
+        let timeout = if hosts.contains(',') { self.timeout.min(TURN_TIME) } else { self.timeout };
+        // A silent owner is then noticed after half the timeout.
+        let keep_alive = (self.timeout / 4).max(MIN_KEEP_ALIVE);
+        let client = |host| {
+            Ok(self.credentials.client(&format!("{scheme}{host}"))?.timeout(timeout).keep_alive(keep_alive))
+        };
         let clients = hosts.split(',').map(client).collect::<Result<_, Failure>>()?;
-        let servers = Servers { clients, timeout: self.timeout };
+        let servers = Servers { clients, topic: self.topic.clone(), timeout: self.timeout };
         let partitions = servers.try_each(async |client| client.partitions(&self.topic).await).await;
         Ok((servers, partitions.map_err(|error| explain(&error))?))
     }
@@ -48,6 +56,7 @@ impl Endpoint {
 /// A client for each server in the URL.
 pub(crate) struct Servers {
     clients: Vec<Client>,
+    topic: String,
     timeout: Duration,
 }
 
@@ -107,10 +116,17 @@ impl Servers {
                 Err(Error::Server { code: ErrorCode::ProducerBusy | ErrorCode::ConsumerBusy, .. })
                     if Instant::now() < deadline => {}
                 Err(error) if may_have_moved(&error) && Instant::now() < deadline => {}
+                // A lookup names a dead owner until its lease has expired.
+                Err(Error::Connect { .. }) if Instant::now() < deadline && self.is_any_up().await => {}
                 result => return result,
             }
             sleep(RECONNECT_PAUSE).await;
         }
+    }
+
+    async fn is_any_up(&self) -> bool {
+        let answer = self.try_each(async |client| client.partitions(&self.topic).await).await;
+        !matches!(answer, Err(Error::Connect { .. }))
     }
 }
 

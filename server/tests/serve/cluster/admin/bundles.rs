@@ -45,6 +45,8 @@ fn invalid_requests_are_refused_and_a_lone_broker_only_unloads() {
         let (found, body) = request(brokers.server(0), "PUT", &path, "");
         assert!(found == status && body.contains(cause), "{path}: {found} {body}");
     }
+    change(brokers.server(0), "PUT", &format!("{}/events/partitions", super::TOPICS), "2");
+    assert!(bundle(&brokers, "events").contains("events-partition-0"));
     change(brokers.server(0), "PUT", &format!("{NAMESPACE}/{all}"), "");
     assert!(matches!(producer.response(), Command::CloseProducer(_)));
 }
