@@ -23,6 +23,24 @@ def verify_from_bucket(cluster: Cluster, stream: Stream) -> None:
         stream.verify(client)
 
 
+def test_a_small_message_does_not_keep_the_last_span_of_a_killed_broker(servers: Servers) -> None:
+    large, small = Stream("large", size=1_000_000), Stream("small", size=16)
+    with run_cluster(servers, "space-last", 1, *SETTINGS) as cluster:
+        [broker] = cluster.brokers
+        broker.stop()
+        # With the default interval, this span is still unfinished when the broker is killed.
+        broker.start("storageCollectIntervalSeconds=60")
+        subscribe(cluster, large, small)
+        with cluster.client() as client:
+            publish(client, {large: 40, small: 1}, rounds=1)
+        broker.kill()
+        broker.start()
+        assert cluster.bucket_bytes() > 40_000_000
+        cluster.admin("DELETE", large.name)
+        wait_until_smaller(cluster, 100_000)
+        verify_from_bucket(cluster, small)
+
+
 @pytest.mark.parametrize("writer", ["alive", "killed"])
 def test_bucket_shrinks(servers: Servers, writer: str) -> None:
     consumed, deleted, kept = (Stream(name, size=MESSAGE_BYTES) for name in ("consumed", "deleted", "kept"))
@@ -33,10 +51,7 @@ def test_bucket_shrinks(servers: Servers, writer: str) -> None:
         second.stop()
         subscribe(cluster, *percent)
         with cluster.client() as client:
-            publish(client, percent, rounds=39)
-            # A killed broker's unfinished span is freed only with its last ledger, so keep that span small.
-            time.sleep(3 * COLLECT_SECONDS)
-            publish(client, percent, rounds=1)
+            publish(client, percent, rounds=40)
         full = cluster.bucket_bytes()
         assert full >= 40 * 100 * MESSAGE_BYTES
         if writer == "killed":

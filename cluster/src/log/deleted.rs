@@ -19,6 +19,10 @@ impl DeletedTags {
         self.0.insert(tag);
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the stored tags. The object is a portable roaring bitmap with a checksum.
     pub(super) async fn load(log: &Log, writer: WriterId) -> Result<RoaringTreemap, ObjectError> {
         let stored = match log.reader.download(&writer.deleted_object(), WHOLE).await {
@@ -29,7 +33,7 @@ impl DeletedTags {
     }
 
     pub(super) async fn store(&mut self, log: &Log, writer: WriterId) -> Result<(), ObjectError> {
-        if self.0.is_empty() {
+        if self.is_empty() {
             return Ok(());
         }
         let stored = Self::load(log, writer).await?;

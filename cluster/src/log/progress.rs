@@ -22,7 +22,7 @@ use super::pack::{Outcome, Span};
 use super::reader::Fault;
 use super::retire::retire;
 use super::row::{Change, Row, StoredRow, head_of};
-use super::seal::{Sealing, seal};
+use super::seal::{Sealing, is_ahead_of_etcd, seal};
 use super::table::Table;
 use super::usage::Usage;
 use super::writer::Writer;
@@ -136,8 +136,11 @@ impl Progress {
             status = sealed;
         }
         self.add_new_spans(log, &status).await?;
-        // Otherwise etcd may be outdated, and a deleted ledger may have newer entries that a repair must restore.
-        if own.is_some() || status.is_sealed {
+        if own.is_none() && !status.is_sealed && !self.deleted.is_empty() && !self.is_ahead_of_etcd {
+            self.is_ahead_of_etcd = is_ahead_of_etcd(log, self.writer, status.head).await?;
+        }
+        // A ledger that an outdated etcd has deleted may have newer entries, which a repair must restore.
+        if !self.is_ahead_of_etcd {
             self.deleted.store(log, self.writer).await?;
         }
         let result = result.and(self.examine_due(log, &status, &kept, credit).await);

@@ -213,7 +213,8 @@ impl Log {
             let sizes: Vec<_> = stored.buffer_unordered(PARALLEL_GROUPS).try_collect().await?;
             report.entries += sizes.iter().sum::<i64>().cast_unsigned();
         }
-        self.kv.apply(updates.into_iter().chain(seals)).await?;
+        self.kv.apply(updates).await?;
+        self.kv.apply(seals).await?;
         Ok((report, groups.into_keys().collect()))
     }
 

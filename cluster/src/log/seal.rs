@@ -38,6 +38,11 @@ pub(super) fn is_debris(uncommitted: impl Iterator<Item = ObjectName>) -> bool {
     uncommitted.enumerate().all(|(index, name)| index < MAX_UPLOADS && matches!(name, ObjectName::Data(_)))
 }
 
+/// Returns `true` if a departed writer has more objects from its `head` on than a crash leaves.
+pub(super) async fn is_ahead_of_etcd(log: &Log, writer: WriterId, head: u64) -> Result<bool, Failure> {
+    Ok(!is_debris(list_objects(log, writer).await?.into_iter().filter(|name| !name.is_below(head))))
+}
+
 /// Returns the operations that replace a writer's head with the record that it is sealed at `head`.
 pub(super) fn sealing_operations(writer: WriterId, head: u64) -> Vec<Op> {
     let mut operations = writer.deletions_of_running_state();
@@ -47,7 +52,7 @@ pub(super) fn sealing_operations(writer: WriterId, head: u64) -> Vec<Op> {
 
 pub(super) async fn seal(log: &Log, writer: WriterId, head: &KeyValue) -> Result<Sealing, Failure> {
     let cut = head_of(head)?;
-    if !is_debris(list_objects(log, writer).await?.into_iter().filter(|name| !name.is_below(cut))) {
+    if is_ahead_of_etcd(log, writer, cut).await? {
         tracing::warn!(%writer, "etcd is older than the bucket; if it was restored from a snapshot, run `folio repair`");
         return Ok(Sealing::AheadOfEtcd);
     }

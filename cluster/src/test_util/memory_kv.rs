@@ -44,6 +44,16 @@ fn size(txn: &Txn, max_operations: usize) -> Option<usize> {
     txn.then.iter().chain(&txn.otherwise).map(bytes).sum()
 }
 
+fn writes_a_key_twice(operations: &[Op]) -> bool {
+    let writes = |op: &&Op, key: &str| match op {
+        Op::Put(other, ..) | Op::Delete(other) => other == key,
+        Op::DeletePrefix(prefix) => key.starts_with(prefix),
+        _ => false,
+    };
+    let count = |key| operations.iter().filter(|op| writes(op, key)).count();
+    operations.iter().any(|op| matches!(op, Op::Put(key, ..) if count(key) > 1))
+}
+
 impl MemoryKv {
     pub(crate) fn with_contents(contents: Vec<KeyValue>) -> Self {
         let writes = contents.iter().map(|stored| stored.revision - 1).max().unwrap_or(0);
@@ -154,6 +164,7 @@ impl State {
                 op => decided.operations.push(op),
             }
         }
+        assert!(!writes_a_key_twice(&decided.operations), "etcd refuses {:?}", decided.operations);
         Ok(decided)
     }
 

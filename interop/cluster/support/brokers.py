@@ -7,13 +7,14 @@ import re
 import signal
 import socket
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pulsar
 
+from support.network import Host
 from support.servers import Servers
 from support.waiting import PATIENCE_SECONDS, wait_for
 
@@ -52,12 +53,15 @@ def _free_ports() -> Iterator[int]:
 class Broker:
     """A `folio serve` process. Every start uses the same ports."""
 
-    def __init__(self, name: str, arguments: list[str], ports: Iterator[int], directory: Path) -> None:
-        self.name = name
-        self.address, http_address = f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}"
-        self.url, self.http_url = f"pulsar://{self.address}", f"http://{http_address}"
+    def __init__(self, name: str, arguments: list[str], ports: Iterator[int], directory: Path, host: Host) -> None:
+        self.name, self.host, self.binary = name, host, os.environ["FOLIO_BIN"]
+        self.address, self.id = f"{host.address}:{next(ports)}", f"{host.address}:{next(ports)}"
+        self.url, self.http_url = f"pulsar://{self.address}", f"http://{self.id}"
         self.log = directory / f"{name}.log"
-        self._command = [os.environ["FOLIO_BIN"], "serve", *arguments, "--listen", self.address, "--http", http_address]
+        self._arguments = ["serve", *arguments, "--listen", self.address, "--http", self.id]
+        if host.enter:
+            # Nothing outside the test's own namespaces can reach it.
+            self._arguments.append("--allow-unauthenticated")
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -72,7 +76,7 @@ class Broker:
     def spawn(self, *settings: str) -> None:
         """Starts the process with additional `KEY=VALUE` settings."""
         assert self._process is None
-        command = [*self._command, *(f"--set={setting}" for setting in settings)]
+        command = [*self.host.enter, self.binary, *self._arguments, *(f"--set={setting}" for setting in settings)]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.log.parent
@@ -128,13 +132,27 @@ class Broker:
 class Cluster:
     """Brokers that share a prefix in the bucket and in etcd. Topics are named within `public/default`."""
 
-    def __init__(self, servers: Servers, prefix: str, count: int, settings: tuple[str, ...]) -> None:
+    def __init__(self, servers: Servers, prefix: str, hosts: Sequence[Host], settings: tuple[str, ...]) -> None:
         self.servers = servers
         self.prefix = prefix
-        arguments = ["--storage", f"s3://{servers.bucket}/{prefix}", "--etcd", servers.etcd, "--log", "info"]
-        arguments += [f"--set={setting}" for setting in (f"etcdPrefix=/{prefix}/", *settings)]
+        self._store = [f"s3://{servers.bucket}/{prefix}", "--etcd", servers.etcd, f"--set=etcdPrefix=/{prefix}/"]
+        arguments = ["--storage", *self._store, "--log", "info", *(f"--set={setting}" for setting in settings)]
         ports = _free_ports()
-        self.brokers = [Broker(f"{prefix}-{index}", arguments, ports, servers.directory) for index in range(count)]
+        self.brokers = [
+            Broker(f"{prefix}-{index}", arguments, ports, servers.directory, host) for index, host in enumerate(hosts)
+        ]
+
+    def start(self, *settings: str) -> None:
+        """Starts all brokers at once, and waits until they are healthy."""
+        for broker in self.brokers:
+            broker.spawn(*settings)
+        for broker in self.brokers:
+            wait_for(broker.is_healthy, f"{broker.name} to become healthy")
+
+    def run_tool(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs `folio repair` or `folio release` on the cluster."""
+        line = [os.environ["FOLIO_BIN"], command, *self._store, *arguments]
+        return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
 
     def started(self) -> list[Broker]:
         return [broker for broker in self.brokers if broker.is_started]
@@ -177,19 +195,26 @@ class Cluster:
         status, text = request(method, url, body)
         assert status in (200, 204), f"{method} {url}: {status} {text}"
 
+    def move(self, topic: str, to: Broker) -> None:
+        """Transfers the bundle of a topic that exists."""
+        _, bundle = request("GET", f"{to.http_url}/lookup/v2/topic/persistent/public/default/{topic}/bundle")
+        url = f"{to.http_url}/admin/v2/namespaces/public/default/{bundle}/unload?destinationBroker={to.id}"
+        assert request("PUT", url) == (204, "")
+
     def bucket_bytes(self) -> int:
         return sum(item.size for item in self.servers.objects(self.prefix).values())
 
 
 @contextmanager
-def run_cluster(servers: Servers, prefix: str, count: int, *settings: str) -> Iterator[Cluster]:
+def run_cluster(
+    servers: Servers, prefix: str, hosts: int | Sequence[Host], *settings: str, binary: str | None = None
+) -> Iterator[Cluster]:
     """Runs a new cluster for the duration of a `with` block. Fails if a broker panics or exits on its own."""
-    cluster = Cluster(servers, prefix, count, settings)
+    cluster = Cluster(servers, prefix, [Host()] * hosts if isinstance(hosts, int) else hosts, settings)
     try:
         for broker in cluster.brokers:
-            broker.spawn()
-        for broker in cluster.brokers:
-            wait_for(broker.is_healthy, f"{broker.name} to become healthy")
+            broker.binary = binary or broker.binary
+        cluster.start()
         yield cluster
         for broker in cluster.started():
             broker.assert_running()

@@ -1,4 +1,4 @@
-"""A loopback proxy that counts HTTP requests and delays each one.
+"""A loopback proxy that counts HTTP requests, delays each one, and can leave some unanswered.
 
 Bodies are moved with `splice`, so they stay in the kernel and cost little CPU time.
 """
@@ -29,6 +29,16 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         # The arrival time and method of each request.
         self.requests: list[tuple[float, str]] = []
+        # For each of these patterns, the next request whose head matches it is discarded without a response.
+        self.to_ignore: list[bytes] = []
+
+    def ignores(self, head: bytes) -> bool:
+        for pattern in self.to_ignore:
+            if re.match(pattern, head):
+                with suppress(ValueError):
+                    self.to_ignore.remove(pattern)
+                    return True
+        return False
 
     def count(self, method: str, start: float = 0, end: float = float("inf")) -> int:
         """Returns the number of requests that arrived between two values of `time.monotonic`."""
@@ -47,6 +57,10 @@ class _Connection(socketserver.BaseRequestHandler):
             with _forwarding_to(upstream) as pipe:
                 while head := _read_head(self.request):
                     self.server.requests.append((time.monotonic(), head.split(b" ", 1)[0].decode()))
+                    if self.server.ignores(head):
+                        while self.request.recv(PIPE_BYTES):
+                            pass
+                        break
                     assert b"\r\ntransfer-encoding:" not in head.lower(), "chunked requests are not supported"
                     length = re.search(rb"\r\ncontent-length: *(\d+)", head, re.IGNORECASE)
                     time.sleep(self.server.delay)

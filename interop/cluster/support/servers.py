@@ -1,11 +1,13 @@
 """Controls the etcd members and the S3 server that `ci/cluster-servers` has started."""
 
+import http.client
 import os
+import re
 import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -74,6 +76,15 @@ class Servers:
         for name in ETCD_MEMBERS:
             shutil.rmtree(self.directory / name)
 
+    def etcd_counter(self, name: str) -> float:
+        """Returns a metric of the first member."""
+        connection = http.client.HTTPConnection(urlsplit(self.etcd.split(",")[0]).netloc, timeout=60)
+        with closing(connection):
+            connection.request("GET", "/metrics")
+            match = re.search(rf"^{name} (\S+)$", connection.getresponse().read().decode(), re.MULTILINE)
+        assert match, f"etcd has no metric {name}"
+        return float(match[1])
+
     def save_snapshot(self, file: Path) -> None:
         """Backs etcd up as docs/server/cluster.md describes."""
         self._etcdctl("--endpoints", self.etcd.split(",")[0], "snapshot", "save", str(file))
@@ -93,6 +104,9 @@ class Servers:
         """Lists the objects below a prefix."""
         listing = self._s3.list_objects(self.bucket, f"{prefix}/", recursive=True)
         return {str(item.object_name): StoredObject(item.size or 0, str(item.etag)) for item in listing}
+
+    def delete_object(self, name: str) -> None:
+        self._s3.remove_object(self.bucket, name)
 
     def erase_objects(self, prefix: str) -> None:
         """Frees the disk space of the objects below a prefix at once. After a DELETE, MinIO takes minutes."""

@@ -1,4 +1,5 @@
-//! Applies random operations to a `folio serve` process, and compares it with a [model](state::Model).
+//! Applies random operations to one `folio serve` process or a cluster of two, and compares that with
+//! a [model](state::Model).
 //!
 //! The test checks that:
 //!
@@ -7,7 +8,7 @@
 //! - an acknowledged message is redelivered only after a crash or a seek;
 //! - after any history, a consumer with permits receives a new message;
 //! - the catalogue equals the model;
-//! - after everything is deleted, the store has no topic and no entry.
+//! - after everything is deleted, a data directory has no topic and no entry.
 //!
 //! To add an operation, write a function and list it in [`OPERATIONS`]. It changes the server and the model
 //! alike, and returns `None` if it does not apply to the current state.
@@ -19,6 +20,7 @@
 
 mod admission;
 mod catalog;
+mod cluster;
 mod consumer;
 mod consuming;
 mod delivery;
@@ -90,12 +92,22 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("check catalogue", 2, catalog::check),
     ("stop", 2, lifecycle::stop),
     ("crash", 3, lifecycle::crash),
+    ("stop remote", 2, replication::stop_remote),
+    ("check remote", 2, replication::check_remote),
+];
+
+/// On a cluster, these replace the operations on a data directory.
+const CLUSTER_OPERATIONS: &[(&str, usize, Operation)] = &[
+    ("move bundle", 8, cluster::move_bundle),
+    ("fail over", 3, cluster::fail_over),
+    ("repair cluster", 2, cluster::repair),
+];
+
+const DIRECTORY_OPERATIONS: &[(&str, usize, Operation)] = &[
     ("repair", 2, lifecycle::repair),
     ("damage a record", 1, lifecycle::damage_record),
     ("back up", 2, lifecycle::back_up),
     ("restore", 2, lifecycle::restore),
-    ("stop remote", 2, replication::stop_remote),
-    ("check remote", 2, replication::check_remote),
 ];
 
 const STEPS: u64 = 200;
@@ -103,11 +115,12 @@ const STEPS: u64 = 200;
 /// How often each operation was applied.
 type Counts = BTreeMap<&'static str, u64>;
 
-fn run(world: &mut World, counts: &mut Counts) {
+fn run(world: &mut World, operations: &[(&'static str, usize, Operation)], counts: &mut Counts) {
     // Each seed omits some of the rarer operations, so that states which they would reset can build up.
-    let enabled = OPERATIONS.iter().filter(|(_, weight, _)| *weight > 5 || !world.random.one_in(5));
+    let enabled = operations.iter().filter(|(_, weight, _)| *weight > 5 || !world.random.one_in(5));
     let enabled: Vec<_> = enabled.flat_map(|operation| vec![operation; operation.1]).collect();
     let omitted = std::env::var("FOLIO_OMIT").unwrap_or_default();
+    cluster::start_peer(world);
     catalog::set_up(world);
     for _ in 0..STEPS {
         world.next_step();
@@ -124,19 +137,33 @@ fn run(world: &mut World, counts: &mut Counts) {
     }
     replication::check_remote(world);
     catalog::delete_all(world);
-    lifecycle::check_store_is_empty(world);
+    if world.cluster.is_none() {
+        lifecycle::check_store_is_empty(world);
+    }
 }
 
 #[test]
 fn the_server_matches_the_model() {
+    run_seeds(false);
+}
+
+#[test]
+#[ignore = "needs servers; run it with `ci/cluster model`"]
+fn a_cluster_matches_the_model() {
+    run_seeds(true);
+}
+
+fn run_seeds(is_cluster: bool) {
+    let operations =
+        [OPERATIONS, if is_cluster { CLUSTER_OPERATIONS } else { DIRECTORY_OPERATIONS }].concat();
     let seeds = match env_number::<u64>("FOLIO_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..count("FOLIO_SEEDS", 4, 20),
     };
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
     for seed in seeds.clone() {
-        let mut world = World::new(seed);
-        if catch_unwind(AssertUnwindSafe(|| run(&mut world, &mut counts))).is_err() {
+        let mut world = World::new(seed, is_cluster);
+        if catch_unwind(AssertUnwindSafe(|| run(&mut world, &operations, &mut counts))).is_err() {
             println!("{}\nreplay it with FOLIO_SEED={seed}\n", world.report());
             failed.push(seed);
         }
@@ -144,7 +171,7 @@ fn the_server_matches_the_model() {
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     println!("{counts:?}");
     let minimum = (seeds.end - seeds.start) / 20;
-    for (name, ..) in OPERATIONS {
+    for (name, ..) in operations {
         assert!(counts.get(name).copied().unwrap_or(0) >= minimum, "`{name}` ran fewer than {minimum} times");
     }
 }

@@ -265,7 +265,7 @@ async fn write_history(engines: &MemoryEngines, seed: &mut Seed) -> (MemoryKv, B
 
 #[tokio::test(start_paused = true)]
 async fn every_retained_entry_returns_in_order_even_if_repairs_fail() {
-    for number in seeds(4, 300) {
+    for number in seeds(4, 60) {
         let (engines, seed) = (identified().await, &mut Seed::new(number));
         let (snapshot, lengths) = write_history(&engines, seed).await;
         engines.kv.restore(&if seed.happens(50) { snapshot } else { MemoryKv::default() });

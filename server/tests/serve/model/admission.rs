@@ -84,7 +84,7 @@ pub(super) fn reach_limits(world: &mut World) -> Option<()> {
     let (consumers, producers) = (limit(world, &log, CONSUMERS), limit(world, &log, PRODUCERS));
     consumers.or(producers)?;
     world.note(format_args!("reach the limits of {log}"));
-    let mut link = Link::connect(world.server.address);
+    let mut link = Link::connect(world.owner(&log));
     if let Some(max) = consumers {
         fill(&mut link, max, ErrorCode::ConsumerBusy, |id| {
             let Command::Subscribe(mut request) = client::subscribe(&log, "limit", id) else {

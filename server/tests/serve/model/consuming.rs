@@ -35,7 +35,7 @@ fn join(world: &mut World, log: &str, name: &str) -> Option<()> {
     }
     let start = if is_earliest { InitialPosition::Earliest } else { InitialPosition::Latest };
     world.note(format_args!("subscribe to {name} of {log} as {kind:?}, at {start:?}"));
-    let mut link = Link::connect(world.server.address);
+    let mut link = Link::connect(world.owner(log));
     let request = message!(command::Subscribe {
         topic: log.to_owned(),
         subscription: name.to_owned(),
@@ -78,7 +78,7 @@ fn pick_entry(world: &mut World, log: &str) -> Option<usize> {
 pub(super) fn open_reader(world: &mut World) -> Option<()> {
     let log = world.pick_log(|model, log| !model.logs[log].subscriptions.contains_key(READER))?;
     let start = pick_entry(world, &log).filter(|_| world.random.one_in(2));
-    start_reader(world, Link::connect(world.server.address), &log, start);
+    start_reader(world, Link::connect(world.owner(&log)), &log, start);
     Some(())
 }
 
@@ -176,7 +176,7 @@ pub(super) fn seek(world: &mut World) -> Option<()> {
     } else {
         world.note("the reader does not reconnect, and its connection stays open");
         let start = pick_entry(world, &log);
-        start_reader(world, Link::connect(world.server.address), &log, start);
+        start_reader(world, Link::connect(world.owner(&log)), &log, start);
     }
     Some(())
 }

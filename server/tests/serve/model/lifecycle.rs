@@ -8,25 +8,30 @@ use serde_json::Value;
 
 use super::process::{Process, folio};
 use super::world::World;
-use super::{catalog, replication};
+use super::{catalog, cluster, replication};
 
 const METADATA: &str = "metadata.redb";
 
 /// Ends the server with SIGTERM or SIGKILL while its clients are connected.
-fn shut_down(world: &mut World, is_clean: bool) {
+pub(super) fn shut_down(world: &mut World, is_clean: bool) {
     world.note(if is_clean { "stop the server" } else { "kill the server" });
     let clients = (std::mem::take(&mut world.producers), std::mem::take(&mut world.consumers));
+    let peer = world.cluster.as_mut().and_then(|cluster| cluster.peer.take());
     if is_clean {
         world.server.stop(|| drop(clients));
+        peer.into_iter().for_each(|mut peer| peer.stop(|| ()));
     } else {
+        drop(peer);
         world.server.kill();
     }
     world.model.close("", is_clean);
 }
 
-fn start(world: &mut World) {
-    let started = Process::start(&world.path("data"), &world.settings, &world.path("log"));
+pub(super) fn start(world: &mut World) {
+    let data = world.cluster.is_none().then(|| world.path("data"));
+    let started = Process::start(data.as_deref(), &world.settings, &world.path("log"));
     world.server = started.expect("the server did not start");
+    cluster::start_peer(world);
 }
 
 pub(super) fn stop(world: &mut World) -> Option<()> {
@@ -89,7 +94,10 @@ pub(super) fn damage_record(world: &mut World) -> Option<()> {
         }
     }
     fs::write(copy.join(METADATA), metadata).unwrap();
-    assert!(Process::start(&copy, &world.settings, &log).is_none(), "the server ignored a damaged record");
+    assert!(
+        Process::start(Some(&copy), &world.settings, &log).is_none(),
+        "the server ignored a damaged record"
+    );
     assert!(fs::read_to_string(&log).unwrap().contains("folio repair"), "{:?}", fs::read_to_string(&log));
     fs::remove_file(log).unwrap();
     start(world);

@@ -25,10 +25,11 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Serves the store `data` on free ports, and appends to the file `log`. Returns `None` if it exits.
-    pub(super) fn start(data: &Path, settings: &[String], log: &Path) -> Option<Self> {
+    /// Serves `data`, or else a cluster, on free ports, and appends to the file `log`. Returns `None` if it exits.
+    pub(super) fn start(data: Option<&Path>, settings: &[String], log: &Path) -> Option<Self> {
         let mut command = folio("serve");
-        command.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data"]).arg(data);
+        command.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+        command.args(data.iter().flat_map(|data| ["--data".as_ref(), data.as_os_str()]));
         command.args(settings.iter().flat_map(|setting| ["--set", setting]));
         let log = File::options().create(true).append(true).open(log).unwrap();
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();

@@ -37,11 +37,12 @@ fn compose(world: &mut World) -> Vec<Message> {
 
 /// Sends `messages` with the producer of `log`, which is created if necessary.
 fn send(world: &mut World, log: &str, messages: &[Message]) {
-    let producer = world.producers.entry(log.to_owned()).or_insert_with(|| {
-        let mut link = Link::connect(world.server.address);
+    if !world.producers.contains_key(log) {
+        let mut link = Link::connect(world.owner(log));
         link.try_request(&link::producer(log)).unwrap();
-        link
-    });
+        world.producers.insert(log.to_owned(), link);
+    }
+    let producer = world.producers.get_mut(log).unwrap();
     producer.client.write(&messages.iter().flat_map(Message::frame).collect::<Vec<_>>());
 }
 
@@ -74,7 +75,7 @@ pub(super) fn publish(world: &mut World) -> Option<()> {
     let log = world.pick_log(|_, _| true)?;
     if world.model.logs[&log].is_terminated {
         world.note(format_args!("connect a producer to the terminated {log}"));
-        let refusal = Link::connect(world.server.address).try_request(&link::producer(&log)).unwrap_err();
+        let refusal = Link::connect(world.owner(&log)).try_request(&link::producer(&log)).unwrap_err();
         assert_eq!(refusal.error(), ErrorCode::TopicTerminated);
     } else {
         publish_to(world, &log);
@@ -154,7 +155,7 @@ pub(super) fn publish_interrupted(world: &mut World) -> Option<()> {
 /// Reads the entries of `log` that the model does not have yet. Each must be one of `messages`.
 fn read_new_entries(world: &World, log: &str, messages: &[Message]) -> Vec<(Id, Message)> {
     let last_known = world.model.logs[log].entries.last().map(|(id, _)| *id);
-    let mut reader = Link::connect(world.server.address);
+    let mut reader = Link::connect(world.owner(log));
     reader.try_request(&link::reader(log, "inspector", last_known)).unwrap();
     let last = reader.client.last_message_id();
     reader.send(&link::flow(1_000));
@@ -182,7 +183,7 @@ pub(super) fn publish_over_quota(world: &mut World) -> Option<()> {
     close_producer(world, &log);
     let path = format!("persistent/{log}/backlogQuota");
     world.change("POST", &path, r#"{"limitSize":100,"policy":"producer_request_hold"}"#);
-    let mut producer = Link::connect(world.server.address);
+    let mut producer = Link::connect(world.owner(&log));
     producer.send(&link::producer(&log));
     subscriptions::skip_backlogs(world, &log);
     let response = producer.response();

@@ -34,7 +34,7 @@ impl Remote {
     fn start(&mut self) -> &Process {
         self.server.get_or_insert_with(|| {
             let (data, log) = (self.directory.join("remote"), self.directory.join("log"));
-            let server = Process::start(&data, &SETTINGS.map(str::to_owned), &log).unwrap();
+            let server = Process::start(Some(&data), &SETTINGS.map(str::to_owned), &log).unwrap();
             self.forwarder.state().target = Some(server.address);
             server
         })

@@ -60,7 +60,7 @@ pub(super) fn reconnect_to_deleted(world: &mut World, logs: &[String]) {
         world.note(format_args!("a client of {log} reconnects"));
         let request =
             if world.random.one_in(2) { link::producer(log) } else { client::subscribe(log, "audit", ID) };
-        let result = Link::connect(world.server.address).try_request(&request);
+        let result = Link::connect(world.owner(log)).try_request(&request);
         assert!(result.is_err(), "{log} was created without its partitioned topic");
     }
 }
@@ -143,8 +143,7 @@ pub(super) fn use_non_persistent(world: &mut World) -> Option<()> {
     let (name, path) =
         (format!("non-persistent://{namespace}/ticks"), format!("non-persistent/{namespace}/ticks"));
     world.change("PUT", &path, "");
-    let (mut consumer, mut producer) =
-        (Link::connect(world.server.address), Link::connect(world.server.address));
+    let (mut consumer, mut producer) = (Link::connect(world.owner(&name)), Link::connect(world.owner(&name)));
     consumer.try_request(&client::subscribe(&name, "audit", ID)).unwrap();
     consumer.send(&link::flow(1));
     producer.try_request(&link::producer(&name)).unwrap();

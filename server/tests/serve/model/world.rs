@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use folio_test_support::{TempDir, wait_until};
 use serde_json::Value;
 
+use super::cluster::Cluster;
 use super::consumer::Consumer;
 use super::link::Link;
 use super::process::Process;
@@ -53,6 +54,7 @@ const SETTINGS: &[&str] = &[
 
 pub(super) struct World {
     pub(super) server: Process,
+    pub(super) cluster: Option<Cluster>,
     pub(super) remote: Remote,
     pub(super) model: Model,
     /// The model at the time of the last backup.
@@ -71,7 +73,7 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, is_cluster: bool) -> Self {
         let (mut random, directory) = (Random(seed << 32), TempDir::new("serve-model"));
         let model = Model { retains_by_default: random.one_in(3), ..Model::default() };
         let retention = if model.retains_by_default { -1 } else { 0 };
@@ -86,10 +88,13 @@ impl World {
         ];
         let history = vec![format!("seed {seed}: {}", settings.join(" "))];
         settings.extend(SETTINGS.iter().map(ToString::to_string));
+        let cluster = is_cluster.then(|| Cluster::new(seed));
+        settings.extend(cluster.iter().flat_map(Cluster::settings));
         let (data, log) = (directory.path().join("data"), directory.path().join("log"));
-        let server = Process::start(&data, &settings, &log);
+        let server = Process::start((!is_cluster).then_some(&data), &settings, &log);
         Self {
             server: server.unwrap_or_else(|| panic!("{:?}", std::fs::read_to_string(log))),
+            cluster,
             remote: Remote::new(directory.path()),
             model,
             backup: None,
@@ -128,11 +133,20 @@ impl World {
         format!("{}\nthe server's log:\n{log}", self.history.join("\n"))
     }
 
+    /// Sends an admin request, and follows a redirect to the other broker.
+    fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let peer = self.cluster.as_ref().and_then(|cluster| cluster.peer.as_ref());
+        match (http_at(self.server.http_address, method, path, "", body), peer) {
+            ((307, _), Some(peer)) => http_at(peer.http_address, method, path, "", body),
+            (response, _) => response,
+        }
+    }
+
     /// Sends an admin request that must have the response `status`.
     #[track_caller]
     pub(super) fn expect(&mut self, status: u16, method: &str, path: &str, body: &str) {
         self.note(format_args!("{method} {path} {body}"));
-        let (found, response) = http_at(self.server.http_address, method, path, "", body);
+        let (found, response) = self.request(method, path, body);
         assert_eq!(found, status, "{method} {path}: {response}");
     }
 
@@ -145,7 +159,7 @@ impl World {
     /// Returns the body of a GET request, or `null` if it is empty or the status is 404.
     #[track_caller]
     pub(super) fn get(&self, path: &str) -> Value {
-        match http_at(self.server.http_address, "GET", path, "", "") {
+        match self.request("GET", path, "") {
             (200, body) if !body.is_empty() => serde_json::from_str(&body).unwrap(),
             (200 | 204 | 404, _) => Value::Null,
             other => panic!("GET {path}: {other:?}"),

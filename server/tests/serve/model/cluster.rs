@@ -1,0 +1,181 @@
+//! The second broker of a run on a cluster, and the operations that only a cluster has.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command as Program;
+
+use folio_cluster::Ownership;
+use folio_test_support::wait_until;
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, LookupOutcome};
+
+use super::link::Link;
+use super::process::{Process, folio};
+use super::state::namespace_of;
+use super::world::World;
+use super::{catalog, lifecycle};
+
+fn variable(name: &str) -> String {
+    std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set; run this test with `ci/cluster model`"))
+}
+
+pub(super) struct Cluster {
+    prefix: String,
+    /// `None` from a failover until all brokers are restarted.
+    pub(super) peer: Option<Process>,
+}
+
+impl Cluster {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { prefix: format!("model-{}-{seed}", std::process::id()), peer: None }
+    }
+
+    fn url(&self) -> String {
+        format!("s3://{}/{}", variable("FOLIO_BUCKET"), self.prefix)
+    }
+
+    pub(super) fn settings(&self) -> [String; 7] {
+        [
+            format!("storageUrl={}", self.url()),
+            format!("etcdEndpoints={}", variable("FOLIO_ETCD")),
+            format!("etcdPrefix=/{}", self.prefix),
+            "brokerLeaseSeconds=3".to_owned(),
+            "storageFlushIntervalMillis=2".to_owned(),
+            "storageCollectIntervalSeconds=1".to_owned(),
+            "storageBackupIntervalSeconds=1".to_owned(),
+        ]
+    }
+
+    /// Runs an etcdctl command on a key of this cluster.
+    fn etcdctl(&self, command: &str, key: &str, argument: &str) {
+        let mut program = Program::new(Path::new(&variable("FOLIO_CLUSTER_BIN")).join("etcdctl"));
+        let key = format!("/{}/{key}", self.prefix);
+        let output = program.args(["--endpoints", &variable("FOLIO_ETCD"), command, &key, argument]).output();
+        assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+    }
+
+    /// Returns the names in the folder of etcd's copies. `MinIO` stores each object as a folder.
+    fn copies(&self) -> Vec<std::ffi::OsString> {
+        let root = Path::new(&variable("FOLIO_SERVERS")).join("s3").join(variable("FOLIO_BUCKET"));
+        let folders = root.join(&self.prefix).read_dir().unwrap();
+        let copies = folders.flat_map(|folder| folder.unwrap().path().join("backups").read_dir());
+        copies.flatten().map(|copy| copy.unwrap().file_name()).collect()
+    }
+}
+
+impl World {
+    fn peer(&self) -> Option<&Process> {
+        self.cluster.as_ref()?.peer.as_ref()
+    }
+
+    /// Returns the address of the broker that serves `topic`.
+    pub(super) fn owner(&self, topic: &str) -> SocketAddr {
+        let Some(peer) = self.peer() else { return self.server.address };
+        let lookup = Command::Lookup(message!(command::Lookup { topic: topic.to_owned() }));
+        match Link::connect(self.server.address).request(&lookup) {
+            Command::LookupResponse(found)
+                if found.outcome() == LookupOutcome::Connect
+                    && found.broker_url == Some(format!("pulsar://{}", peer.address)) =>
+            {
+                peer.address
+            }
+            _ => self.server.address,
+        }
+    }
+
+    /// Waits until the leases of the brokers that have ended are gone.
+    fn await_members(&self) {
+        let count = 1 + usize::from(self.peer().is_some());
+        wait_until("only the running brokers are listed", || {
+            self.get("brokers/local").as_array().unwrap().len() == count
+        });
+    }
+}
+
+fn transfer(world: &mut World, log: &str, destination: SocketAddr) {
+    let start = u64::from(Ownership::bundle_of(log.strip_prefix("public/default/").unwrap_or(log))) << 20;
+    let bundle = format!("{start:#010x}_{:#010x}", (start + (1 << 20)).min(u32::MAX.into()));
+    let path = format!("namespaces/{}/{bundle}/unload?destinationBroker={destination}", namespace_of(log));
+    world.change("PUT", &path, "");
+}
+
+/// Starts the second broker, if this is a cluster, and pins each log, so that none moves later by itself.
+pub(super) fn start_peer(world: &mut World) {
+    let log = world.path("log");
+    let Some(cluster) = &mut world.cluster else { return };
+    let peer = cluster.peer.insert(Process::start(None, &world.settings, &log).unwrap());
+    let brokers = [world.server.http_address, peer.http_address];
+    world.await_members();
+    for log in world.model.logs.keys().cloned().collect::<Vec<_>>() {
+        let destination = brokers[world.random.below(2)];
+        transfer(world, &log, destination);
+    }
+}
+
+pub(super) fn move_bundle(world: &mut World) -> Option<()> {
+    // A partition is stored only once it has been used.
+    let log = world.pick_log(|model, log| !model.logs[log].entries.is_empty())?;
+    let peer = world.peer()?;
+    let to = if world.owner(&log) == peer.address { &world.server } else { peer };
+    let address = to.address;
+    transfer(world, &log, to.http_address);
+    world.await_closed_clients(&log);
+    world.model.close(&log, true);
+    assert_eq!(world.owner(&log), address);
+    Some(())
+}
+
+/// Stops or kills one broker. The other takes its topics over, and keeps its own clients.
+pub(super) fn fail_over(world: &mut World) -> Option<()> {
+    let peer = world.cluster.as_mut()?.peer.as_mut()?;
+    if world.random.one_in(2) {
+        std::mem::swap(peer, &mut world.server);
+    }
+    let (address, is_clean) = (peer.address, world.random.one_in(3));
+    let logs: BTreeSet<_> =
+        world.model.logs.keys().filter(|log| world.owner(log) == address).cloned().collect();
+    world.note(format_args!("{} the broker of {logs:?}", if is_clean { "stop" } else { "kill" }));
+    let mut peer = world.cluster.as_mut()?.peer.take()?;
+    let consumers: Vec<_> = world.consumers.extract_if(.., |consumer| logs.contains(&consumer.log)).collect();
+    let producers: Vec<_> = logs.iter().filter_map(|log| world.producers.remove(log)).collect();
+    if is_clean {
+        peer.stop(|| drop((consumers, producers)));
+    } else {
+        peer.kill();
+    }
+    logs.iter().for_each(|log| world.model.close(log, is_clean));
+    world.await_members();
+    catalog::check(world)
+}
+
+/// Kills the brokers, erases etcd or keeps it, and repairs the cluster.
+pub(super) fn repair(world: &mut World) -> Option<()> {
+    let (cluster, is_lost) = (world.cluster.as_ref()?, world.random.one_in(2));
+    // The first new copy may have been begun before the last change.
+    for _ in 0..2 * u8::from(is_lost) {
+        let newest = cluster.copies().into_iter().max();
+        wait_until("etcd has been copied", || {
+            cluster.etcdctl("put", "unrelated", "change");
+            cluster.copies().into_iter().max() > newest
+        });
+    }
+    lifecycle::shut_down(world, false);
+    let cluster = world.cluster.as_ref()?;
+    let run = |command: &str, arguments: &[&str], code: u8| {
+        let settings = cluster.settings().map(|setting| format!("--set={setting}"));
+        let output = folio(command).arg(cluster.url()).args(settings).args(arguments).output().unwrap();
+        assert_eq!(output.status.code(), Some(code.into()), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    if is_lost {
+        cluster.etcdctl("del", "", "--prefix");
+    }
+    let report = run("repair", &[], is_lost.into());
+    assert!(!report.contains("LOST: entries"), "{report}");
+    run("release", &["--all"], 0);
+    world.note(format_args!("repair, with etcd lost: {is_lost}: {report}"));
+    lifecycle::start(world);
+    catalog::check(world)
+}
