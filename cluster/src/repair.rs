@@ -1,7 +1,7 @@
 //! Rebuilds a cluster's state in etcd from its bucket.
 
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use folio_ledger::{RepairReport, relist};
@@ -112,8 +112,8 @@ pub(crate) async fn run(
         set_outdated().await?;
         since = match log.restore_copy().await? {
             Some(seconds) => {
-                let age = SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_secs(seconds));
-                format!("the copy of etcd, which was made {} seconds ago", age.unwrap_or_default().as_secs())
+                let age = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(seconds);
+                format!("the copy of etcd, which was made {age} seconds ago")
             }
             None => "the cluster was created: the bucket has no intact copy of etcd".to_owned(),
         };

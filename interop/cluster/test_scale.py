@@ -49,37 +49,42 @@ def test_a_slow_topic_is_replayed_with_few_requests(servers: Servers) -> None:
 
 def test_recovering_topics_share_their_requests(servers: Servers) -> None:
     streams = [Stream(f"slow-{index}", size=100) for index in range(20)]
-    with run_proxy(servers.s3_url, 0.02) as proxy:
-        with run_cluster(servers, "takeover", 2, f"s3Endpoint={proxy.url}", DEDUPLICATION) as cluster:
-            first, second = cluster.brokers
-            second.stop()
-            subscribe(cluster, *streams)
-            with cluster.client() as client:
-                publish(client, dict.fromkeys(streams, 1), rounds=160)
-            first.kill()
-            began = time.monotonic()
-            second.start()
-            with cluster.client() as client:
-                with ThreadPoolExecutor(len(streams)) as pool:
-                    list(pool.map(lambda stream: publish(client, {stream: 1}, rounds=1, name="after"), streams))
-                seconds, gets = time.monotonic() - began, proxy.count("GET", began) / len(streams)
-                print(f"\nThe takeover took {seconds:.1f} s and {gets:.1f} GETs a topic.")
-                assert gets <= 10
-                for stream in streams:
-                    stream.verify(client)
+    with (
+        run_proxy(servers.s3_url, 0.02) as proxy,
+        run_cluster(servers, "takeover", 2, f"s3Endpoint={proxy.url}", DEDUPLICATION) as cluster,
+    ):
+        first, second = cluster.brokers
+        second.stop()
+        subscribe(cluster, *streams)
+        with cluster.client() as client:
+            publish(client, dict.fromkeys(streams, 1), rounds=160)
+        first.kill()
+        began = time.monotonic()
+        second.start()
+        with cluster.client() as client:
+            with ThreadPoolExecutor(len(streams)) as pool:
+                list(pool.map(lambda stream: publish(client, {stream: 1}, rounds=1, name="after"), streams))
+            seconds, gets = time.monotonic() - began, proxy.count("GET", began) / len(streams)
+            print(f"\nThe takeover took {seconds:.1f} s and {gets:.1f} GETs a topic.")
+            assert gets <= 10
+            for stream in streams:
+                stream.verify(client)
 
 
 def test_an_unanswered_upload_is_sent_again(servers: Servers) -> None:
     stream = Stream("steady")
-    with run_proxy(servers.s3_url, 0) as proxy:
-        with run_cluster(servers, "hedge", 1, f"s3Endpoint={proxy.url}") as cluster, cluster.client() as client:
-            publish(client, {stream: 1}, rounds=3)
-            proxy.to_ignore.append(rb"PUT \S+/data/")
-            began = time.monotonic()
-            publish(client, {stream: 1}, rounds=1, name="stalled")
-            print(f"\nThe receipt took {time.monotonic() - began:.1f} s.")
-            assert not proxy.to_ignore
-            stream.verify(client)
+    with (
+        run_proxy(servers.s3_url, 0) as proxy,
+        run_cluster(servers, "hedge", 1, f"s3Endpoint={proxy.url}") as cluster,
+        cluster.client() as client,
+    ):
+        publish(client, {stream: 1}, rounds=3)
+        proxy.to_ignore.append(rb"PUT \S+/data/")
+        began = time.monotonic()
+        publish(client, {stream: 1}, rounds=1, name="stalled")
+        print(f"\nThe receipt took {time.monotonic() - began:.1f} s.")
+        assert not proxy.to_ignore
+        stream.verify(client)
 
 
 def test_writes_of_a_large_cursor_follow_its_changes(servers: Servers) -> None:

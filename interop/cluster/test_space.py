@@ -1,11 +1,9 @@
 """The bucket shrinks after topics are consumed or deleted, and the topics that share their objects stay readable."""
 
-import time
-
 import pytest
 
 from support.brokers import Cluster, run_cluster
-from support.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
+from support.collection import SETTINGS, subscribe, wait_until_smaller
 from support.servers import Servers
 from support.traffic import Stream, consume, publish
 

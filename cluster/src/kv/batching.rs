@@ -119,8 +119,12 @@ impl Queue {
         let (mut batch, mut deferred, mut written, mut size) = (Vec::new(), Vec::new(), HashSet::new(), 0);
         let limit = if self.is_for_reads { MAX_OPERATIONS } else { MAX_WRITES };
         let size_of = |txn: &Txn| if self.is_for_reads { txn.then.len() } else { 1 };
-        while let Some(next) =
-            state.waiting.pop_front_if(|next| size == 0 || size + size_of(&next.txn) <= limit)
+        while let Some(next) = state
+            .waiting
+            .front()
+            .is_some_and(|next| size == 0 || size + size_of(&next.txn) <= limit)
+            .then(|| state.waiting.pop_front())
+            .flatten()
         {
             if next.reply.is_closed() {
                 continue;

@@ -4,7 +4,7 @@
 //! is a [`Part`] with a checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
@@ -135,7 +135,7 @@ struct Upload {
 
 impl Upload {
     fn new(number: u64, writer: WriterId) -> Self {
-        let unix_seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let unix_seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         Self { id: (number, writer), parts: 0, part: Part { unix_seconds, ..Part::default() }, bytes: 0 }
     }
 

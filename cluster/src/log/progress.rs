@@ -201,7 +201,7 @@ impl Progress {
         own: Option<&Writer>,
     ) -> Result<(BTreeSet<u64>, Result<(), Failure>), Failure> {
         let (tags, mut kept, mut result) =
-            (Vec::from_iter(self.recovering.iter().copied()), BTreeSet::new(), Ok(()));
+            (self.recovering.iter().copied().collect::<Vec<_>>(), BTreeSet::new(), Ok(()));
         let mut ended = self.recovering.clone();
         for stored in self.rows(log, &tags, 0).await? {
             let Row { tag, cut, end, .. } = stored.row;
@@ -272,7 +272,9 @@ impl Progress {
                 listed.iter().filter_map(|name| Some(ObjectName::parse(name)?.span())).collect();
             new.retain(|span| listed.contains(span) || *span == span_of(status.head));
             for spans in self.needed.values().filter(|spans| !spans.is_empty()) {
-                listed.extract_if(spans.clone(), |_| true).for_each(drop);
+                while let Some(&span) = listed.range(spans.clone()).next() {
+                    listed.remove(&span);
+                }
             }
             self.due.extend(listed.range(..seen));
         }
@@ -294,7 +296,7 @@ impl Progress {
         credit: &mut u64,
     ) -> Result<(), Failure> {
         // The smallest spans save the most requests for their cost.
-        let (mut fragmented, mut left) = (Vec::from_iter(self.fragmented.iter()), Some(*credit));
+        let (mut fragmented, mut left) = (self.fragmented.iter().collect::<Vec<_>>(), Some(*credit));
         fragmented.sort_unstable_by_key(|(_, bytes)| **bytes);
         let affordable = fragmented.into_iter().take_while(|(_, bytes)| {
             left = left.and_then(|left| left.checked_sub(**bytes));

@@ -4,27 +4,28 @@
 //! count as committed from then on. Until the repair has succeeded, keys under [`NOTES`] record which ledgers it has
 //! copied and what is lost, because a repetition could not find that out.
 
+mod plan;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use bytes::Bytes;
 use folio_ledger::storage::{Append, LogStorage, StoreError};
-use folio_ledger::{Position, RepairReport, ask};
+use folio_ledger::{RepairReport, ask};
 use folio_sync::Mutex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use self::survey::{Found, Survey};
+use self::plan::{Addition, Plan};
+use self::survey::Survey;
 use super::Log;
 use super::backup::load_newest;
 use super::collect::{Failure, alive_writers, writers};
 use super::deleted::DeletedTags;
-use super::names::{HEADS, LEDGERS, SEALED, SPAN_OBJECTS, WriterId, encode_head, first_object_of};
+use super::names::{HEADS, LEDGERS, SEALED, WriterId, encode_head};
 use super::outage::Backoff;
 use super::reader::{Fault, View};
 use super::row::{Row, StoredRow, head_of};
-use super::seal::{is_debris, list_objects, sealing_operations};
+use super::seal::list_objects;
 use crate::kv::{KeyValue, Op};
 
 pub(crate) const NOTES: &str = "repair/";
@@ -37,32 +38,6 @@ const PARALLEL_GROUPS: usize = 16;
 /// The limits at which the entries that are being copied are appended.
 const COPY_BYTES: usize = 4 << 20;
 const COPY_ENTRIES: usize = 50_000;
-
-/// Entries that etcd does not know.
-struct Addition {
-    /// The ledger as it was written, with the extent of what is added.
-    row: Row,
-    /// If set, the entries from this ID on are copied to a new ledger. Otherwise the row is stored.
-    copy_from: Option<i64>,
-    /// Whether the entries may be those of a crash, which were never acknowledged.
-    may_be_debris: bool,
-}
-
-/// The changes of a repair. An addition without a group goes to a topic of its own.
-#[derive(Default)]
-pub(crate) struct Plan {
-    updates: Vec<Op>,
-    additions: BTreeMap<String, Vec<Addition>>,
-    seals: Vec<Op>,
-    /// The groups of all ledgers, and the greatest ID in each.
-    groups: BTreeMap<String, i64>,
-    used_ids: BTreeSet<i64>,
-    /// The notes of the copies that an earlier attempt has completed.
-    copied: BTreeSet<String>,
-    report: RepairReport,
-    /// Whether the bucket shows changes that etcd lacks.
-    pub(crate) is_outdated: bool,
-}
 
 impl Log {
     /// Stores the keys of the newest copy in the bucket. Returns its time in Unix seconds, if there is one.
@@ -279,117 +254,4 @@ async fn append(store: &dyn LogStorage, batch: &mut Append) -> Result<(), StoreE
         }
     }
     Ok(())
-}
-
-impl Plan {
-    async fn add_writer(
-        &mut self,
-        survey: &Survey<'_>,
-        mut ledgers: BTreeMap<u64, Found>,
-    ) -> Result<(), Failure> {
-        let Survey { log, writer, head, objects } = survey;
-        let deleted = DeletedTags::load(log, *writer).await?;
-        let may_be_debris = is_debris(objects.iter().copied().filter(|name| !name.is_below(*head)));
-        for stored in log.kv.scan(&writer.rows_prefix(), false).await? {
-            let stored = StoredRow::decode(&stored)?;
-            let (row, found) = (&stored.row, ledgers.remove(&stored.row.tag).unwrap_or_default());
-            self.used_ids.insert(row.ledger);
-            let last = self.groups.entry(row.group.clone()).or_default();
-            *last = row.ledger.max(*last);
-            let length = row.end.map_or(found.written.entries, |end| end.entries);
-            if found.readable.entries < length && deleted.contains(row.tag) {
-                self.is_outdated = true;
-                self.updates.extend(row.delete());
-            } else if objects.is_empty() && length > 0 {
-                // The list of deleted ledgers goes with a writer's last objects.
-                self.is_outdated = true;
-                self.updates.extend(row.delete());
-                let loss =
-                    format!("ledger {} of {:?}, unless it was consumed or deleted", row.ledger, row.group);
-                self.report.other_losses.push(loss);
-            } else {
-                self.update(&stored, &found, *head, may_be_debris);
-            }
-        }
-        for (tag, found) in ledgers {
-            let row = Row { writer: writer.0, tag, ..Row::default() };
-            if found.written.first_object >= *head {
-                self.is_outdated = true;
-                if !deleted.contains(tag) {
-                    self.restore(found.with_origin(row), &found);
-                }
-            } else if found.first_uncommitted.is_some() && !may_be_debris {
-                // Brokers have deleted it after the restore, without knowing of its newer entries.
-                self.is_outdated = true;
-                let row = Row { end: Some(found.written), ..found.with_origin(row) };
-                let added = Addition { row, copy_from: found.first_uncommitted, may_be_debris };
-                self.additions.entry(added.row.group.clone()).or_default().push(added);
-            }
-        }
-        let end = survey.spans().last().map_or(0, |span| span + 1).max(head.div_ceil(SPAN_OBJECTS));
-        self.seals.extend(sealing_operations(*writer, first_object_of(end)));
-        self.seals.extend([Op::Delete(writer.retired_key()), Op::Delete(writer.mark_key())]);
-        // A tag that an outdated etcd has deleted may be back.
-        self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
-        Ok(())
-    }
-
-    /// Closes a known ledger with the entries that can be read, and plans to copy any others.
-    fn update(&mut self, stored: &StoredRow, found: &Found, head: u64, may_be_debris: bool) {
-        let row = &stored.row;
-        let is_newer = found.written.entries > 0 && found.written.last_object >= head;
-        match row.end {
-            Some(end) if end.entries <= found.readable.entries => {
-                // Brokers may have closed it after the restore, at the head that etcd then had.
-                if is_newer && found.end > end.entries && row.cut.is_some() {
-                    self.is_outdated |= !may_be_debris;
-                    self.report_gaps(row, found, found.written.entries);
-                    let row = Row { end: Some(found.written), ..row.clone() };
-                    let added = Addition { row, copy_from: Some(end.entries), may_be_debris };
-                    self.additions.entry(added.row.group.clone()).or_default().push(added);
-                }
-            }
-            end => {
-                self.is_outdated |= is_newer;
-                self.report.entries += if end.is_none() { found.readable.entries.cast_unsigned() } else { 0 };
-                self.updates.extend(Row { end: Some(found.readable), ..row.clone() }.put(&stored.unknown));
-                self.salvage_rest(row, found, end.unwrap_or(found.written).entries);
-            }
-        }
-    }
-
-    /// Plans the row of a ledger that etcd does not know.
-    fn restore(&mut self, row: Row, found: &Found) {
-        self.salvage_rest(&row, found, found.written.entries);
-        if found.readable.entries > 0 {
-            let row = Row { start: found.readable.first_object, end: Some(found.readable), ..row };
-            self.additions.entry(row.group.clone()).or_default().push(Addition {
-                row,
-                copy_from: None,
-                may_be_debris: false,
-            });
-        }
-    }
-
-    /// Reports the gaps of a ledger of `length`, and plans to copy the entries after the first to a new topic.
-    fn salvage_rest(&mut self, row: &Row, found: &Found, length: i64) {
-        self.report_gaps(row, found, length);
-        if found.end > found.readable.entries {
-            let row = Row { end: Some(found.written), ..row.clone() };
-            let added = Addition { row, copy_from: Some(found.readable.entries), may_be_debris: false };
-            self.additions.entry(String::new()).or_default().push(added);
-        }
-    }
-
-    fn report_gaps(&mut self, row: &Row, found: &Found, length: i64) {
-        let at = |entry| Position { ledger: row.ledger, entry };
-        let gaps = found.gaps.iter().cloned().chain([found.end..length]);
-        for Range { start, end } in gaps.filter(|gap| !gap.is_empty()) {
-            if row.group.is_empty() {
-                self.report.other_losses.push(format!("{} entries of an unknown topic", end - start));
-            } else {
-                self.report.lost_entries.push((row.group.clone(), at(start)..=at(end - 1)));
-            }
-        }
-    }
 }

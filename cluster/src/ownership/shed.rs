@@ -141,7 +141,9 @@ mod tests {
             let moves = plan(load(&bundles, own), movable.collect(), others.collect());
             assert!(moves.is_empty() || round < 10 * brokers, "bundles keep moving");
             total += moves.len();
-            moves.into_iter().for_each(|(bundle, to)| bundles[usize::from(bundle.0)].1 = to.0);
+            for (bundle, to) in moves {
+                bundles[usize::from(bundle.0)].1 = to.0;
+            }
         }
         ((0..brokers).map(|broker| load(&bundles, broker)).collect(), total)
     }

@@ -72,16 +72,16 @@ impl Transfers {
             (_, None) => limit,
         };
         let progress = Progress(Arc::new(Mutex::new(Instant::now())));
-        let (mut copies, mut hedged_at) =
+        let (mut copies, mut copied_at) =
             (FuturesUnordered::from_iter([request(progress.clone())]), Instant::now());
         let result = loop {
             let (deadline, hedge_at) =
-                (progress.last() + limit, hedged_at.max(progress.last()) + hedge_delay);
+                (progress.last() + limit, copied_at.max(progress.last()) + hedge_delay);
             if deadline <= Instant::now() {
                 break Err(limit);
             }
             if hedge_at <= Instant::now() {
-                hedged_at = Instant::now();
+                copied_at = Instant::now();
                 if copies.len() < MAX_COPIES && history.may_hedge(bytes) {
                     copies.push(request(progress.clone()));
                 }

@@ -17,3 +17,10 @@ fn log_store_conforms() {
 fn metadata_store_conforms() {
     conformance::metadata_store(&|| builder().connect().unwrap().metadata());
 }
+
+#[test]
+#[ignore = "needs servers"]
+fn batched_transactions_behave_as_if_sent_alone() {
+    let (threads, kv, _) = super::engines();
+    threads.handle.block_on(crate::kv::batching::tests::check_concurrent_transactions(kv));
+}

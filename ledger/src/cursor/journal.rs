@@ -115,7 +115,7 @@ fn difference(older: &[u8], newer: &[u8]) -> Option<[Section<Vec<u8>>; 2]> {
     let (mut old_bitmaps, mut old_ack_sets) = (BTreeMap::new(), Vec::new());
     decode_acks(older, |ack| match ack {
         StoredAck::Entries(ledger, high_bits, entries) => {
-            _ = old_bitmaps.insert((ledger, high_bits), entries)
+            old_bitmaps.insert((ledger, high_bits), entries);
         }
         StoredAck::BatchIndexes(position, ack_set) => old_ack_sets.push((position, ack_set)),
     })?;
@@ -183,7 +183,7 @@ mod tests {
                 None => head.build_changes((7, "c"), Expected::Any, &encoded, pieces),
             };
             for change in &changes {
-                let (_, piece, _) = parse_cursor_key(&change.key).unwrap();
+                let (_, piece, _) = parse_cursor_key(&change.key).expect("it is a cursor's key");
                 self.values.remove(&piece);
                 self.values.extend(change.value.clone().map(|value| (piece, value)));
             }
@@ -191,7 +191,7 @@ mod tests {
         }
 
         fn assert_restores(&self) {
-            let (head, inline) = CursorHead::decode(&self.values[&0]).unwrap();
+            let (head, inline) = CursorHead::decode(&self.values[&0]).expect("the head is valid");
             assert!(self.values.keys().copied().eq(0..=head.pieces));
             let pieces = self.values.values().skip(1).flatten();
             let encoded: Vec<_> = inline.iter().chain(pieces).copied().collect();

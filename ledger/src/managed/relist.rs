@@ -44,31 +44,31 @@ pub async fn relist(
         spawn(Stored::read(stores.clone(), name.clone()))
     });
     let (mut all, mut changed) = (Vec::new(), BTreeMap::new());
-    while let Some((_, stored)) = reads.next().await {
-        all.extend(stored?);
+    while let Some((_, found)) = reads.next().await {
+        all.extend(found?);
     }
-    let newest = all.iter().filter_map(|stored| stored.ledgers.last()).map(|info| info.ledger).max();
-    all.retain(|stored| must_hold || !stored.is_current());
+    let newest = all.iter().filter_map(|found| found.ledgers.last()).map(|info| info.ledger).max();
+    all.retain(|found| must_hold || !found.is_current());
     if all.is_empty() {
         return Ok(changed);
     }
     let first_id = reserve_ids(&stores, newest.unwrap_or(0), all.len()).await?;
     let all: Vec<_> = (first_id..).zip(all.into_iter().map(Arc::new)).collect();
-    let mut writes = Pipeline::new(all, |(id, stored): &(i64, Arc<Stored>)| {
-        let (stores, id, stored) = (stores.clone(), *id, Arc::clone(stored));
-        spawn(async move { stored.update(&stores, id, must_hold).await })
+    let mut writes = Pipeline::new(all, |(id, found): &(i64, Arc<Stored>)| {
+        let (stores, id, found) = (stores.clone(), *id, Arc::clone(found));
+        spawn(async move { found.update(&stores, id, must_hold).await })
     });
-    while let Some(((_, stored), written)) = writes.next().await {
+    while let Some(((_, found), written)) = writes.next().await {
         written?;
-        changed.insert(stored.name.clone(), stored.record.is_none());
+        changed.insert(found.name.clone(), found.record.is_none());
     }
     Ok(changed)
 }
 
 /// Returns the first of `count` ledger IDs that are greater than `newest` and than all that have been used.
 async fn reserve_ids(stores: &Stores, newest: i64, count: usize) -> Result<i64, StoreError> {
-    let stored = ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?;
-    let next = stored.and_then(|stored| Some(i64::from_le_bytes(*stored.value.first_chunk()?)));
+    let found = ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?;
+    let next = found.and_then(|found| Some(i64::from_le_bytes(*found.value.first_chunk()?)));
     let first = next.unwrap_or(0).max(newest).saturating_add(ID_MARGIN);
     let end = first.saturating_add(count.try_into().unwrap_or(i64::MAX));
     let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
@@ -127,15 +127,15 @@ impl Stored {
     async fn update(&self, stores: &Stores, unused_id: i64, must_hold: bool) -> Result<(), LedgerOpenError> {
         let (epoch, now) = (unused_id.cast_unsigned() + 1, wall_millis(&SystemClock::new()));
         let mut list = Vec::new();
-        for &LedgerInfo { ledger, last, .. } in self.ledgers.iter().filter(|info| info.last >= 0) {
-            list.push(match self.listed(ledger).filter(|listed| listed.closed_at > 0) {
+        for info in self.ledgers.iter().filter(|info| info.last >= 0) {
+            let (ledger, entries) = (info.ledger, info.last + 1);
+            if let Some(listed) = self.listed(ledger).filter(|listed| listed.closed_at > 0) {
                 // Entries after the listed end were never acknowledged.
-                Some(listed) => ListedLedger { entries: listed.entries.min(last + 1), ..listed },
-                None => {
-                    let bytes = ask(|done| stores.log.payload_bytes(ledger, done)).await?.unwrap_or(0);
-                    ListedLedger { ledger, entries: last + 1, bytes, closed_at: now }
-                }
-            });
+                list.push(ListedLedger { entries: listed.entries.min(entries), ..listed });
+            } else {
+                let bytes = ask(|done| stores.log.payload_bytes(ledger, done)).await?.unwrap_or(0);
+                list.push(ListedLedger { ledger, entries, bytes, closed_at: now });
+            }
         }
         list.retain(|listed| listed.entries > 0);
         if list.is_empty() {
@@ -152,8 +152,8 @@ impl Stored {
             None => VecDeque::new(),
         };
         // Entries after the recorded end belong to a later managed ledger of this name.
-        let last = list.last().filter(|_| record.terminated.is_some() && first_added.is_none());
-        record.terminated = last.map(|last| Position { ledger: last.ledger, entry: last.entries - 1 });
+        let end = list.last().filter(|_| record.terminated.is_some() && first_added.is_none());
+        record.terminated = end.map(|end| Position { ledger: end.ledger, entry: end.entries - 1 });
         (record.epoch, record.revision, record.garbage) = (epoch, record.revision + 1, self.garbage.clone());
         let is_dropped = |ledger: &i64| list.binary_search_by_key(ledger, |listed| listed.ledger).is_err();
         record.garbage.extend(self.ledgers.iter().map(|info| info.ledger).filter(is_dropped));

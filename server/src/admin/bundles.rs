@@ -82,7 +82,7 @@ async fn unload(
     let destination = Some(destination.trim_end_matches('/')).filter(|id| !id.is_empty());
     let live = super::brokers::brokers(&admin, &client).await?;
     if let Some(id) = destination.filter(|id| !live.contains_key(*id)) {
-        let ids = Vec::from_iter(live.into_keys()).join(", ");
+        let ids = live.into_keys().collect::<Vec<_>>().join(", ");
         let reason = format!("{id:?} is not a live broker; the brokers are: {ids}");
         return Err(Failure::new(StatusCode::CONFLICT, reason));
     }

@@ -143,7 +143,7 @@ const GENERAL: &[Setting] = &[
         .default_if("NON_PARTITIONED"),
     setting!(
         "defaultNumPartitions",
-        ZeroIsNone(COUNT.max(MAX_PARTITIONS as u64)),
+        ZeroIsNone(COUNT.max(u64::from(MAX_PARTITIONS))),
         |settings| Some(u64::from(settings.topic_creation.partitions)),
         |count| settings.topic_creation.partitions =
             count.and_then(|count: u64| count.try_into().ok()).unwrap_or(1)

@@ -135,7 +135,7 @@ fn release(cluster: &Cluster, mut select: impl FnMut(&str) -> bool) -> Result<Ve
         .filter(|ledger| ledger.properties.contains_key(HELD_PROPERTY) && select(&ledger.name))
         .map(|ledger| ledger.name)
         .collect();
-    let releases = names.iter().map(|name| async {
+    let attempts = names.iter().map(|name| async {
         let mut result = release_one(&factory, name).await;
         for _ in 1..RELEASE_ATTEMPTS {
             if result.is_err() {
@@ -144,7 +144,7 @@ fn release(cluster: &Cluster, mut select: impl FnMut(&str) -> bool) -> Result<Ve
         }
         result.map_err(|cause| failed(&format_args!("cannot release {:?}: {cause}", *name)))
     });
-    let released = wait(concurrently(releases.collect()));
+    let released = wait(concurrently(attempts.collect()));
     let _nothing_is_open = wait(factory.close());
     released.map(|_| names)
 }

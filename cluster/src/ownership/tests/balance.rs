@@ -41,9 +41,9 @@ async fn the_destination_gets_a_topic_only_after_it_has_been_unloaded() {
     let finish_unloading = async {
         sleep(3 * SECOND).await;
         assert!(!b.open(&moved[0]).await);
-        let hung = a.host.0.lock().hung.take().unwrap();
-        assert_eq!(hung.len(), 1);
-        hung.into_iter().for_each(|done| done.complete(Ok(())));
+        let mut hung = a.host.0.lock().hung.take().unwrap();
+        hung.pop().unwrap().complete(Ok(()));
+        assert!(hung.is_empty());
     };
     tokio::join!(b.ownership.transfer(&moved[..1], Some("b")), finish_unloading).0.unwrap();
     assert!(b.open(&moved[0]).await);
@@ -63,7 +63,9 @@ async fn serve(nodes: &[Node], busy: &[String], seconds: u32) -> (Vec<usize>, us
         sleep(5 * SECOND).await;
     }
     let mut counts = vec![0; nodes.len()];
-    owners.into_iter().for_each(|owner| counts[owner] += 1);
+    for owner in owners {
+        counts[owner] += 1;
+    }
     (counts, moves)
 }
 

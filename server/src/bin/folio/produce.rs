@@ -214,7 +214,7 @@ impl<'a> Publisher<'a> {
             self.waiting_since = Instant::now();
         }
         self.in_flight_bytes += entry.len();
-        self.in_flight[self.next].push_back((self.sent, entry.into()));
+        self.in_flight[self.next].push_back((self.sent, entry));
         Ok(())
     }
 

@@ -145,7 +145,9 @@ pub(super) fn fail_over(world: &mut World) -> Option<()> {
     } else {
         peer.kill();
     }
-    logs.iter().for_each(|log| world.model.close(log, is_clean));
+    for log in &logs {
+        world.model.close(log, is_clean);
+    }
     world.await_members();
     catalog::check(world)
 }

@@ -19,7 +19,9 @@ pub(super) fn shut_down(world: &mut World, is_clean: bool) {
     let peer = world.cluster.as_mut().and_then(|cluster| cluster.peer.take());
     if is_clean {
         world.server.stop(|| drop(clients));
-        peer.into_iter().for_each(|mut peer| peer.stop(|| ()));
+        if let Some(mut peer) = peer {
+            peer.stop(|| ());
+        }
     } else {
         drop(peer);
         world.server.kill();
