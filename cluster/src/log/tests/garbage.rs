@@ -87,14 +87,15 @@ async fn a_late_copy_of_an_index_does_not_hide_its_pack() {
     let heir = Node::start(&engines);
     let (index, _) = objects(&engines).into_iter().find(|(_, kind)| *kind == ObjectName::Index(0)).unwrap();
     let contents = engines.objects.contents()[&index].clone();
-    for ledger in 0..8 {
+    for ledger in 0..7 {
         heir.delete(ledger).await;
     }
     collections(2).await;
     engines.objects.put(&index, contents).await.unwrap();
     Node::start(&engines).assert_holds(9, 300).await;
+    heir.delete(7).await;
     heir.delete(8).await;
-    collections(1).await;
+    collections(2).await;
     assert!(!engines.objects.contents().contains_key(&index));
     Node::start(&engines).assert_holds(9, 300).await;
 }
