@@ -1,7 +1,9 @@
 """Clients keep working when the owner of their topic is killed."""
 
 import os
+import signal
 import subprocess
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -36,19 +38,24 @@ def test_stock_client(cluster: Cluster, language: str) -> None:
 def test_shell_commands(cluster: Cluster) -> None:
     owner = cluster.owner("lines")
     [other] = (broker for broker in cluster.brokers if broker is not owner)
-    folio, url = os.environ["FOLIO_BIN"], f"--url={owner.url},{other.address}"
-    consume = [folio, "consume", "lines", url, "--from=earliest", "--count=3"]
+    folio, url = os.environ["FOLIO_BIN"], f"--url={other.url}, {owner.url}"
+    consume = [folio, "consume", "lines", url, "--from=earliest", "--count=4"]
     with (
         subprocess.Popen([folio, "produce", "lines", url], stdin=subprocess.PIPE, text=True) as producer,
         subprocess.Popen(consume, stdout=subprocess.PIPE, text=True) as consumer,
     ):
         assert producer.stdin and consumer.stdout
         try:
-            for line in ("first", "moved", "killed"):
+            for line in ("first", "moved", "killed", "paused"):
                 if line == "moved":
                     cluster.move("lines", other)
                 elif line == "killed":
                     other.kill()
+                elif line == "paused":
+                    other.start()
+                    cluster.move("lines", other)
+                    time.sleep(2)
+                    other.send(signal.SIGSTOP)
                 print(line, file=producer.stdin, flush=True)
                 assert consumer.stdout.readline() == f"{line}\n"
             producer.stdin.close()

@@ -43,7 +43,8 @@ impl Endpoint {
         let timeout = if hosts.contains(',') { self.timeout.min(TURN_TIME) } else { self.timeout };
         // A silent owner is then noticed after half the timeout.
         let keep_alive = (self.timeout / 4).max(MIN_KEEP_ALIVE);
-        let client = |host| {
+        let client = |host: &str| {
+            let host = host.trim().trim_start_matches(scheme);
             Ok(self.credentials.client(&format!("{scheme}{host}"))?.timeout(timeout).keep_alive(keep_alive))
         };
         let clients = hosts.split(',').map(client).collect::<Result<_, Failure>>()?;
