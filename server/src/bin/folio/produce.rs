@@ -211,7 +211,7 @@ impl<'a> Publisher<'a> {
         }
         producer.send(self.sent, &entry).map_err(|error| format!("cannot be sent: {error}"))?;
         if self.acknowledged == self.sent {
-            self.waiting_since = Instant::now();
+            (self.waiting_since, self.has_reconnected) = (Instant::now(), false);
         }
         self.in_flight_bytes += entry.len();
         self.in_flight[self.next].push_back((self.sent, entry));

@@ -9,7 +9,7 @@ use folio_cluster::Ownership;
 use folio_test_support::wait_until;
 use folio_wire::message;
 use folio_wire::protocol::Command;
-use folio_wire::protocol::command::{self, LookupOutcome};
+use folio_wire::protocol::command::{self, ErrorCode};
 
 use super::link::Link;
 use super::process::{Process, folio};
@@ -70,19 +70,24 @@ impl World {
         self.cluster.as_ref()?.peer.as_ref()
     }
 
-    /// Returns the address of the broker that serves `topic`.
-    pub(super) fn owner(&self, topic: &str) -> SocketAddr {
-        let Some(peer) = self.peer() else { return self.server.address };
-        let lookup = Command::Lookup(message!(command::Lookup { topic: topic.to_owned() }));
-        match Link::connect(self.server.address).request(&lookup) {
-            Command::LookupResponse(found)
-                if found.outcome() == LookupOutcome::Connect
-                    && found.broker_url == Some(format!("pulsar://{}", peer.address)) =>
-            {
-                peer.address
-            }
-            _ => self.server.address,
+    /// Returns the address of the broker that serves `topic`, or `None` if the lookup is refused for good.
+    pub(super) fn find_owner(&self, topic: &str) -> Option<SocketAddr> {
+        if self.peer().is_none() {
+            return Some(self.server.address);
         }
+        let (lookup, mut url) =
+            (Command::Lookup(message!(command::Lookup { topic: topic.to_owned() })), None);
+        wait_until("the lookup is answered", || {
+            let response = Link::connect(self.server.address).request(&lookup);
+            let Command::LookupResponse(found) = response else { panic!("{response:?}") };
+            url.clone_from(&found.broker_url);
+            found.error != Some(ErrorCode::ServiceNotReady.into())
+        });
+        Some(url?.strip_prefix("pulsar://").unwrap().parse().unwrap())
+    }
+
+    pub(super) fn owner(&self, topic: &str) -> SocketAddr {
+        self.find_owner(topic).unwrap_or_else(|| panic!("the lookup of {topic} was refused"))
     }
 
     /// Waits until the leases of the brokers that have ended are gone.

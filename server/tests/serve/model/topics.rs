@@ -60,7 +60,8 @@ pub(super) fn reconnect_to_deleted(world: &mut World, logs: &[String]) {
         world.note(format_args!("a client of {log} reconnects"));
         let request =
             if world.random.one_in(2) { link::producer(log) } else { client::subscribe(log, "audit", ID) };
-        let result = Link::connect(world.owner(log)).try_request(&request);
+        let Some(owner) = world.find_owner(log) else { continue };
+        let result = Link::connect(owner).try_request(&request);
         assert!(result.is_err(), "{log} was created without its partitioned topic");
     }
 }
