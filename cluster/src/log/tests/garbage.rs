@@ -69,6 +69,8 @@ async fn an_abandoned_recovery_is_finished_before_its_objects_are_collected() {
     let (writer, abandoning) = (filled(&engines).await, Node::start(&engines));
     abandoning.link.set_bucket_reachable(false);
     assert!(matches!(abandoning.recover(9).await, Err(StoreError::ReadFailed(_))));
+    // This entry is in the bucket, but beyond the cut. A pack could not tell.
+    writer.append(9, 300..301).await.unwrap_err();
     writer.fill(0..1, 300..900).await;
     for ledger in 0..9 {
         writer.delete(ledger).await;

@@ -29,9 +29,10 @@ async fn an_empty_etcd_deletes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn objects_written_after_a_snapshot_survive_its_restoration() {
-    for keeps_running in [false, true] {
+    // A writer that does not collect leaves data objects, and one that does leaves packs.
+    for (keeps_running, is_repairing) in [(false, true), (false, false), (true, false)] {
         let engines = MemoryEngines::new();
-        let known = Node::start(&engines);
+        let known = Node::with_options(&engines, LogOptions { is_repairing, ..LogOptions::default() });
         known.create(0).await;
         known.fill(0..1, 0..10).await;
         let (snapshot, old) = (engines.kv.snapshot(), engines.objects.contents());
