@@ -5,6 +5,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pulsar
+import pytest
 
 from support.brokers import Broker, Cluster, request, run_cluster
 from support.collection import subscribe
@@ -137,10 +138,11 @@ def loaded_topics(broker: Broker) -> int:
     return sum(line.startswith("pulsar_producers_count{") and line.endswith(" 1") for line in text.splitlines())
 
 
-def test_thousands_of_topics_are_taken_over(servers: Servers) -> None:
-    count = 5_000
-    # Like a load balancer, the client's list lacks the dead broker. Each attempt on that would double a backoff.
-    with run_cluster(servers, "thousands", 3) as cluster, cluster.client(*cluster.brokers[1:]) as client:
+# Behind a load balancer, a client does not try the dead broker. With a list, each such attempt doubles a backoff.
+@pytest.mark.parametrize("first_listed", [0, 1], ids=["all-listed", "survivors-listed"])
+def test_thousands_of_topics_are_taken_over(servers: Servers, first_listed: int) -> None:
+    count, prefix = 5_000, f"thousands-{first_listed}"
+    with run_cluster(servers, prefix, 3) as cluster, cluster.client(*cluster.brokers[first_listed:]) as client:
         streams = [Stream(f"topic-{index}", size=64) for index in range(count)]
         with ThreadPoolExecutor(64) as pool:
             producers = list(pool.map(lambda stream: create_producer(client, stream.name, "main"), streams))
