@@ -36,6 +36,8 @@ pub(crate) enum CursorKind {
     Sequences,
     /// Retains the entries that are not compacted yet.
     Compaction,
+    /// Stores the open transactions that publish to the topic, or aborted ones.
+    Transactions,
 }
 
 impl CursorKind {
@@ -45,6 +47,7 @@ impl CursorKind {
             Self::Sources => "sources",
             Self::Sequences => "sequences",
             Self::Compaction => "compaction",
+            Self::Transactions => "transactions",
         }
     }
 

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use folio_ledger::Position;
+use folio_ledger::{Entry, ManagedCursor, Position};
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
+use folio_sync::unwind::drop_all;
 use folio_sync::{Arc, Mutex};
 
 use crate::compacted::Snapshots;
 use crate::options::{DeliveryPolicies, DispatchRates, TopicPolicies};
+use crate::transaction::Participants;
 use crate::util::time::{millis, unix_millis};
 
 /// The stored form of "no TTL".
@@ -16,7 +18,7 @@ const NEVER: u64 = u64::MAX;
 /// A published message counts towards a relative rate for the rest of its window, and for the next one.
 const METER_WINDOW: Duration = Duration::from_secs(1);
 
-/// The maximum read position, dispatch policies, message TTL and snapshots of a topic. All can change.
+/// The maximum read position, dispatch policies, message TTL, snapshots and transactions of a topic. All can change.
 pub(crate) struct DeliveryLimits {
     /// Allocated when a limit is first set, because most topics have none.
     optional: Mutex<Option<Box<Optional>>>,
@@ -29,12 +31,13 @@ struct Optional {
     policies: DeliveryPolicies,
     meter: PublishMeter,
     snapshots: Option<Arc<Snapshots>>,
+    participants: Option<Arc<Participants>>,
 }
 
 /// The limits that a dispatcher checks before each read.
 #[derive(Clone)]
 pub(crate) struct ReadLimits {
-    /// No entry after this position is delivered.
+    /// No entry after this position is delivered. A transaction can lower it during a read.
     pub(crate) max_position: Position,
     /// Replaced whenever the rates change. `None` if they are unlimited.
     pub(crate) rates: Option<Arc<SharedRates>>,
@@ -115,7 +118,44 @@ impl DeliveryLimits {
 
     #[inline]
     pub(crate) fn reads(&self) -> ReadLimits {
-        self.optional.lock().as_ref().map(|optional| optional.reads.clone()).unwrap_or_default()
+        let optional = self.optional.lock();
+        let Some(optional) = optional.as_ref() else { return ReadLimits::default() };
+        let mut reads = optional.reads.clone();
+        if let Some(participants) = &optional.participants {
+            reads.max_position = reads.max_position.min(participants.stable());
+        }
+        reads
+    }
+
+    /// Returns the topic's transactions, or `None` if it has never used any.
+    #[inline]
+    pub(crate) fn participants(&self) -> Option<Arc<Participants>> {
+        self.optional.lock().as_ref()?.participants.clone()
+    }
+
+    pub(crate) fn set_participants(&self, participants: Arc<Participants>) {
+        self.optional.lock().get_or_insert_default().participants = Some(participants);
+    }
+
+    /// Removes the uncommitted entries from a read of `cursor`, and returns the positions of the aborted ones.
+    ///
+    /// The cursor is moved back to the first entry that an open transaction withholds.
+    #[inline]
+    pub(crate) fn remove_uncommitted(
+        &self,
+        cursor: &ManagedCursor,
+        entries: &mut Vec<Entry>,
+    ) -> Vec<Position> {
+        let Some(participants) = self.participants() else { return Vec::new() };
+        let (stable, aborted) = participants.check(entries);
+        if let Some(withheld) = entries.get(stable) {
+            cursor.seek(withheld.position);
+            drop_all(entries.drain(stable..));
+        }
+        if !aborted.is_empty() {
+            drop_all(entries.extract_if(.., |entry| aborted.binary_search(&entry.position).is_ok()));
+        }
+        aborted
     }
 
     pub(crate) fn set_max_position(&self, position: Position) {

@@ -43,6 +43,7 @@
 //! | Subscribe | [`Broker::consumer`], [`Broker::reader`] | [`Topic::subscribe`], [`Subscription::consumer`] |
 //! | Receive | [`client::Consumer::next`] | [`ConsumerHandle::flow`], [`Consumer::deliver`] |
 //! | Acknowledge | [`client::Consumer::acknowledge`] | [`ConsumerHandle::acknowledge`] |
+//! | Begin a transaction | [`Broker::transaction`] | [`Broker::coordinator`] |
 //!
 //! # Message flow
 //!
@@ -63,6 +64,10 @@
 //!
 //! [`Topic::compact`] keeps the last value of each key, however little the topic retains.
 //! [Compacted consumers](client::ConsumerBuilder::compacted) and [`Broker::table_view`] read those values.
+//!
+//! # Transactions
+//!
+//! A [`Transaction`](client::Transaction) publishes and acknowledges messages on any topics, all or none.
 //!
 //! # Errors
 //!
@@ -104,6 +109,7 @@ mod publish;
 mod replicate;
 mod subscription;
 mod topic;
+mod transaction;
 mod util;
 
 pub use bytes::Bytes;
@@ -117,10 +123,11 @@ pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position
 
 #[cfg(not(any(loom, shuttle)))]
 pub use broker::BrokerBuilder;
-pub use broker::{Broker, BrokerParts, StoredTopic};
+pub use broker::{Broker, BrokerParts, StoredTopic, TransactionCoordinator};
 pub use compact::CompactionStatus;
 pub use compacted::StoredSnapshots;
 pub use consumer::{Batch, Consumer, Filter, Filtered, Message, WriteStatus};
+pub use dispatch::Acknowledgement;
 pub use error::{
     AckError, CloseReason, Error, ErrorKind, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError,
     PublishError, RemoteError, ReplicationError, SubscribeError, TopicError,
@@ -128,7 +135,7 @@ pub use error::{
 pub use options::{
     BacklogQuota, BacklogQuotaPolicy, BrokerOptions, CompactionOptions, ConsumerOptions, Deduplication,
     DelayedDelivery, DispatchRate, InitialPosition, KeyOf, KeyShared, PayloadFormat, PublishRate,
-    RemoteOptions, SubscriptionOptions, SubscriptionType, TopicOptions, TopicPolicies,
+    RemoteOptions, SubscriptionOptions, SubscriptionType, TopicOptions, TopicPolicies, TransactionOptions,
 };
 pub use publish::{
     AccessMode, Backpressure, PendingPublish, Producer, ProducerListener, ProducerOptions, Publish,
@@ -139,6 +146,7 @@ pub use replicate::{
 };
 pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
 pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};
+pub use transaction::{TransactionGuard, TransactionInfo, TransactionState, TransactionStatus};
 
 // Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
 #[doc(no_inline)]

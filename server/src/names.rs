@@ -9,6 +9,9 @@ use crate::refusal::Refusal;
 /// The maximum length of a topic's full name, in bytes.
 const MAX_NAME_BYTES: usize = 450;
 
+/// The topic whose partitions clients look up to find the transaction coordinators. It is not stored.
+pub(crate) const COORDINATOR_TOPIC: &str = "persistent://pulsar/system/transaction_coordinator_assign";
+
 const DEFAULT_NAMESPACE: &str = "public/default";
 const PERSISTENT: &str = "persistent";
 const NON_PERSISTENT: &str = "non-persistent";

@@ -50,6 +50,9 @@ impl From<folio_broker::Error> for Refusal {
     fn from(error: folio_broker::Error) -> Self {
         match error.kind() {
             ErrorKind::NotFound => Self::new(ErrorCode::TopicNotFound, error),
+            ErrorKind::TransactionNotFound => Self::new(ErrorCode::TransactionNotFound, error),
+            ErrorKind::TransactionEnded => Self::new(ErrorCode::InvalidTransactionStatus, error),
+            ErrorKind::TransactionConflict => Self::new(ErrorCode::TransactionConflict, error),
             // The server is stopping, and may be started again.
             ErrorKind::Closed => Self::temporary(error),
             _ => Self::retry_if(error.is_retryable(), error),

@@ -5,7 +5,7 @@ mod cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use folio_broker::StoredSnapshots;
+use folio_broker::{StoredSnapshots, TransactionCoordinator};
 use folio_ledger::{RepairError, RepairReport, SalvagedLedger, repair_with_values};
 use serde_json::Value;
 
@@ -15,6 +15,8 @@ use crate::policy::table::SCHEMA_AUTO_UPDATE;
 use crate::policy::topic_key;
 use crate::replication::{CLUSTERS, MANAGED, MANAGED_FOR_TOPIC};
 use crate::topics::partitions::PARTITIONS;
+
+const LOST_TRANSACTIONS: &str = "possibly the state of transactions; topics that have used any may deliver aborted or uncommitted messages";
 
 /// Copies everything intact from the data directory `source` to a new one, as `folio repair` does.
 ///
@@ -31,10 +33,17 @@ pub fn repair(
     into: impl AsRef<Path>,
     progress: impl FnMut(u64),
 ) -> Result<RepairReport, RepairError> {
-    let mut losses = Vec::new();
-    let mut report =
-        repair_with_values(source, into, progress, |ledgers, values| losses = protect(ledgers, values))?;
+    let (mut losses, mut transactional, mut lost_transactions) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut report = repair_with_values(source, into, progress, |ledgers, values| {
+        (transactional, lost_transactions) = TransactionCoordinator::prepare_repair(ledgers, values);
+        losses = protect(ledgers, values);
+        // The evidence of transactions may be lost with their state.
+        if transactional.is_empty() && ledgers.values().any(|ledger| ledger.may_have_lost_properties) {
+            losses.push(LOST_TRANSACTIONS.to_owned());
+        }
+    })?;
     report.other_losses.append(&mut losses);
+    describe_lost_transactions(&mut report, &transactional, &lost_transactions);
     describe_lost_blocks(&mut report);
     Ok(report)
 }
@@ -123,6 +132,21 @@ fn describe_lost_blocks(report: &mut RepairReport) {
              delete its subscription `{COMPACTION_SUBSCRIPTION}` and compact it again"
         )
     }));
+}
+
+/// Describes the `lost` records of transactions, and those of `topics` that may have lost cursors or changes to them.
+fn describe_lost_transactions(report: &mut RepairReport, topics: &BTreeSet<String>, lost: &[u64]) {
+    let affected =
+        topics.iter().filter(|topic| report.rescued.contains(topic) || report.held.contains(topic));
+    let mut losses: Vec<_> = affected
+        .map(|topic| {
+            format!("possibly the state of the transactions of {topic:?}; it may deliver aborted or uncommitted messages")
+        })
+        .collect();
+    losses.extend(lost.iter().map(|id| {
+        format!("the outcome of transaction {id}; the topics that have not applied it yet will abort it")
+    }));
+    report.other_losses.append(&mut losses);
 }
 
 fn lost_snapshot(topic: &str) -> String {

@@ -17,6 +17,7 @@ pub(crate) mod subscriptions;
 pub(crate) mod tenancy;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transactions;
 pub(crate) mod watchers;
 
 use std::sync::Arc;
@@ -111,7 +112,7 @@ impl Service {
             Replication::new(Arc::clone(&topics), Arc::clone(&schemas)).map_err(Error::Config)?;
         topics.apply_settings()?;
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
-        Ok(Arc::new(Self {
+        let service = Arc::new(Self {
             limits: settings.limits,
             settings,
             security,
@@ -130,7 +131,11 @@ impl Service {
             producers: Total::default(),
             consumers: Total::default(),
             next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),
-        }))
+        });
+        if !service.member.is_single() {
+            service.resolve_transactions_on_owners();
+        }
+        Ok(service)
     }
 
     /// Returns a number that no other call returns.

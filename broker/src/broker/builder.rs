@@ -9,7 +9,9 @@ use folio_sync::{Arc, Mutex};
 
 use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies, OwnershipCheck};
 use crate::error::Error;
-use crate::options::{BrokerOptions, CompactionOptions, Deduplication, TopicOptions, TopicPolicies};
+use crate::options::{
+    BrokerOptions, CompactionOptions, Deduplication, TopicOptions, TopicPolicies, TransactionOptions,
+};
 use crate::topic::Dispatchers;
 
 /// Configures and starts a [`Broker`].
@@ -34,6 +36,7 @@ pub struct BrokerBuilder {
     policies: TopicPolicies,
     deduplication: Option<Deduplication>,
     compaction: CompactionOptions,
+    transactions: TransactionOptions,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
     unload_idle_after: Option<Duration>,
@@ -79,6 +82,11 @@ impl BrokerBuilder {
     /// Sets the settings of the topics that are compacted, without enabling that for any.
     pub fn compaction(self, compaction: CompactionOptions) -> Self {
         Self { compaction, ..self }
+    }
+
+    /// Sets the limits on transactions.
+    pub fn transactions(self, transactions: TransactionOptions) -> Self {
+        Self { transactions, ..self }
     }
 
     /// Sets whether `Key_Shared` subscriptions split hash ranges, instead of using consistent hashing.
@@ -239,6 +247,7 @@ impl BrokerBuilder {
             policies: self.policies,
             deduplication: self.deduplication,
             compaction: self.compaction,
+            transactions: self.transactions,
             sweep: Mutex::default(),
         };
         let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
@@ -275,6 +284,7 @@ impl Broker {
             policies: TopicPolicies::new(),
             deduplication: None,
             compaction: CompactionOptions::default(),
+            transactions: TransactionOptions::default(),
             inherited: None,
             ownership: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),

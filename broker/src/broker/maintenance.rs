@@ -56,7 +56,11 @@ impl Broker {
             }
         }
         self.sweep_if_due();
-        if self.0.housekeeping.is_some() || topics.iter().any(|topic| topic.0.needs_maintenance()) {
+        let has_records = self.0.housekeeping.is_some() || self.records().needs_sweep();
+        if has_records {
+            self.sweep_transactions();
+        }
+        if has_records || topics.iter().any(|topic| topic.0.needs_maintenance()) {
             self.schedule_maintenance();
         }
     }

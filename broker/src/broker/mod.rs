@@ -10,8 +10,11 @@ mod maintenance;
 mod ownership;
 mod parts;
 mod registry;
+#[cfg(not(any(loom, shuttle)))]
+mod salvage;
 mod senders;
 mod sweep;
+mod transactions;
 
 use std::fmt;
 use std::time::Duration;
@@ -20,18 +23,20 @@ use folio_ledger::LedgerFactory;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Executor, Mutex};
+use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
 use self::inherited::InheritedPolicies;
 use self::ownership::OwnershipCheck;
 use self::registry::TopicRegistry;
 use self::sweep::Sweep;
+use self::transactions::Resolver;
 use crate::compact;
 use crate::dispatch::UnackedLimiter;
 use crate::error::OptionsError;
-use crate::options::{BrokerOptions, CompactionOptions, Deduplication, TopicPolicies};
+use crate::options::{BrokerOptions, CompactionOptions, Deduplication, TopicPolicies, TransactionOptions};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::topic::{Dispatchers, SharedOptions, TopicContext};
+use crate::transaction::Records;
 use crate::util::StdArc;
 use crate::util::lock::AsyncLock;
 use crate::util::serial::SerialQueue;
@@ -41,6 +46,7 @@ pub use self::builder::BrokerBuilder;
 pub use self::inspect::StoredTopic;
 pub use self::parts::BrokerParts;
 pub(crate) use self::senders::{ActiveSenders, SenderGuard};
+pub use self::transactions::TransactionCoordinator;
 
 /// The background work of a broker that is the only user of its stores, or knows which topics are its own.
 struct Housekeeping {
@@ -56,6 +62,7 @@ struct Housekeeping {
     /// The settings that apply if a policy enables deduplication.
     deduplication: Option<Deduplication>,
     compaction: CompactionOptions,
+    transactions: TransactionOptions,
     sweep: Mutex<Sweep>,
 }
 
@@ -65,6 +72,7 @@ struct Inner {
     options: Mutex<Options>,
     registry: Mutex<TopicRegistry>,
     senders: Arc<ActiveSenders>,
+    resolver: OnceLock<Resolver>,
     /// The ID of the most recently created client producer.
     last_client_id: AtomicU64,
 }
@@ -118,7 +126,14 @@ impl Broker {
             is_store_remote: factory.parts().log.capabilities().max_in_flight_bytes != usize::MAX,
             turn: AsyncLock::default(),
         });
+        let records = Arc::new(Records::new(
+            Arc::clone(&factory.parts().metadata),
+            Arc::clone(&clock),
+            housekeeping.as_ref().map(|housekeeping| housekeeping.transactions).unwrap_or_default(),
+            housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.ownership.is_none()),
+        ));
         let context = TopicContext {
+            records,
             compaction,
             factory,
             dispatchers,
@@ -137,6 +152,7 @@ impl Broker {
             options: Mutex::new(Options::new(options)),
             registry: Mutex::default(),
             senders: Arc::default(),
+            resolver: OnceLock::new(),
             last_client_id: AtomicU64::new(0),
         })))
     }

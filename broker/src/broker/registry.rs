@@ -70,6 +70,10 @@ impl TopicRegistry {
         names.take_while(|name| name.starts_with(prefix)).cloned().collect()
     }
 
+    pub(super) fn is_open(&self, name: &str) -> bool {
+        matches!(self.by_name.get(name), Some(TopicSlot::Open(topic)) if topic.is_usable())
+    }
+
     /// Returns `true` if the topic is open, or is being opened or closed.
     pub(super) fn contains(&self, name: &str) -> bool {
         self.by_name.contains_key(name)

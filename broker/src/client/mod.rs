@@ -5,6 +5,7 @@
 //!   message is stored only once.
 //! - A [`Consumer`] prefetches messages into a receiver queue, and resubscribes after a seek or a topic
 //!   unload.
+//! - A [`Transaction`] makes sends and acknowledgements take effect together.
 //!
 //! Their futures work with any executor. Without one, [`wait`] blocks the current thread on a future or a
 //! builder. [`ask`] turns a call that takes a [`Done`](folio_ledger::Done) callback into a future.
@@ -29,6 +30,7 @@
 mod consumer;
 mod producer;
 mod reconnect;
+mod transaction;
 mod wait_list;
 
 #[cfg(not(any(loom, shuttle)))]
@@ -42,3 +44,4 @@ pub use self::producer::{
     Full, MessageBuilder, Outgoing, Producer, ProducerBuilder, ProducerSettings, Receipt, Room, SendError,
     Sent,
 };
+pub use self::transaction::Transaction;

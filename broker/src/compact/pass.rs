@@ -74,8 +74,15 @@ impl<'a> Pass<'a> {
             let Some(mut step) = entries.first().map(|first| Step::new(first.position, start)) else { break };
             let max_bytes =
                 options.max_key_bytes.min(MAX_KEY_BYTES).saturating_sub(pass.steps.len() * size_of::<Step>());
+            let participants = compactor.delivery_limits.participants();
+            let (_, aborted) =
+                participants.map(|participants| participants.check(&entries)).unwrap_or_default();
             for entry in entries {
-                pass.range.add(&entry.payload);
+                if aborted.binary_search(&entry.position).is_ok() {
+                    pass.range.skip();
+                } else {
+                    pass.range.add(&entry.payload);
+                }
                 (step.last, step.numbers.end) = (entry.position, pass.range.count);
                 pass.is_partial = pass.range.bytes() >= max_bytes;
                 if pass.is_partial {

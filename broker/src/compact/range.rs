@@ -57,11 +57,16 @@ impl Range {
         self.keys.bytes() + (self.live.capacity() + self.starts.capacity()) * 8 + self.chunks * CHUNK_BYTES
     }
 
+    /// Counts the next entry, without making any of it live.
+    pub(super) fn skip(&mut self) {
+        mask::insert(&mut self.starts, self.count);
+        self.count += 1;
+    }
+
     /// Adds the next entry.
     pub(super) fn add(&mut self, entry: &[u8]) {
         let first = self.count;
-        mask::insert(&mut self.starts, first);
-        self.count += 1;
+        self.skip();
         decode(entry, |decoded| match decoded {
             Decoded::Marker => {}
             Decoded::Single(message) => self.add_message(message.key, &[first]),

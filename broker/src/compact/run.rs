@@ -48,6 +48,7 @@ impl Run<'_> {
         self.pause().await?;
         // A drop that was requested before this run has removed the cursor since.
         compactor.store_missing().await?;
+        // In this order, so that each transaction with an entry up to `last` has ended.
         let last = compactor.ledger.last_confirmed().min(compactor.delivery_limits.reads().max_position);
         let mut removed = 0;
         loop {

@@ -14,6 +14,7 @@
 //! | Consumers that joined or left | [`DispatchState::membership`] | [`MEMBERSHIP`] |
 //! | Acks of shared consumers | [`DispatchState::events`] | [`ACKED`] |
 //! | Redelivery requests of shared consumers | [`DispatchState::events`] | [`REDELIVER`] |
+//! | Messages that a transaction has released | [`DispatchState::events`] | [`ACKED`], [`REDELIVER`] |
 //! | The topic's policies | [`DispatchState::delivery_limits`] | [`POLICIES`] |
 //! | The result of a read | [`DispatchState::read_result`] | [`READ_DONE`] |
 //!
@@ -52,6 +53,7 @@ mod compacted;
 mod consumer_state;
 mod expiry;
 mod flow;
+mod holds;
 mod membership;
 mod notifier;
 mod priority;
@@ -74,6 +76,8 @@ pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::compacted::start_property;
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::expiry::EntryAge;
+pub use self::holds::Acknowledgement;
+pub(crate) use self::holds::{Released, stored_holders};
 pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
 pub(crate) use self::priority::has_callback_debt;

@@ -190,14 +190,17 @@ impl Reader {
 
     /// Starts a read of up to `max_entries` new entries, which may complete before this returns.
     ///
-    /// Returns `false` without reading if the cursor is past the topic's maximum read position, or the
-    /// dispatch rate is exhausted.
+    /// Returns `false` without reading if the cursor is past the topic's maximum read position, a
+    /// transaction holds the next entry cumulatively, or the dispatch rate is exhausted.
     pub(super) fn read(&mut self, turn: &Turn<Dispatcher>, max_entries: usize) -> bool {
         let (start, snapshots) = match self.compacted.as_mut().map(|source| source.prepare(&self.state)) {
             Some((start, Some(snapshots))) => (start, Some(snapshots)),
             _ => (self.state.cursor.position(), None),
         };
-        let Some(bounds) = self.bounds(max_entries).filter(|bounds| start <= bounds.max_position) else {
+        let may_read = |bounds: &ReadBounds| start <= bounds.max_position;
+        let Some(bounds) =
+            self.bounds(max_entries).filter(may_read).filter(|_| !self.state.is_paused_at(start))
+        else {
             return false;
         };
         if let Some((source, snapshots)) = self.compacted.as_mut().zip(snapshots) {
@@ -262,7 +265,7 @@ impl Reader {
                 self.backoff.halve();
                 self.batch_size = self.batch_size.saturating_mul(2);
                 if !is_stale {
-                    let outcome = self.without_expired(outcome);
+                    let outcome = self.without_expired(self.without_uncommitted(outcome));
                     if let Some(throttle) = &mut self.throttle {
                         throttle.charge(&self.state, &self.options, self.is_delay_enabled, &outcome);
                     }
@@ -292,6 +295,18 @@ impl Reader {
                 ReadOutcome::Failed(error)
             }
         }
+    }
+
+    /// Removes the entries that are aborted or withheld. A replay has none, because it repeats an earlier read.
+    #[inline]
+    fn without_uncommitted(&self, mut outcome: ReadOutcome) -> ReadOutcome {
+        if let ReadOutcome::Messages(messages) = &mut outcome {
+            let aborted = self.state.delivery_limits.remove_uncommitted(&self.state.cursor, messages);
+            if !aborted.is_empty() {
+                self.state.skip_markers(&aborted);
+            }
+        }
+        outcome
     }
 
     /// Removes the entries that have exceeded the message TTL, which applies to durable subscriptions.

@@ -85,6 +85,10 @@ impl SingleActiveDispatcher {
     /// Delivers the entries of a read of the log.
     fn deliver_from_log(&mut self, reader: &mut Reader, messages: &mut Vec<Message>) {
         let end = messages.last().map(|last| last.position.next());
+        // A compacted consumer would count the entries that it skips as acknowledged.
+        if reader.compacted.is_none() {
+            reader.state.remove_held(messages);
+        }
         let used = reader.state.remove_markers_and_count(messages);
         if let Some((source, end)) = reader.compacted.as_mut().zip(end) {
             source.accept_log(&reader.state, messages, end);

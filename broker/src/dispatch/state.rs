@@ -10,6 +10,7 @@ use folio_sync::{Arc, Counter, Executor, Mutex, OnceLock};
 use super::ConsumerState;
 use super::compacted::Tracking;
 use super::expiry::ExpiryLog;
+use super::holds::{Holds, Released};
 use super::membership::Membership;
 use super::notifier::Notifier;
 use super::reader::ReadResult;
@@ -72,6 +73,8 @@ pub(crate) struct ConsumerEvents {
     pub(crate) partially_acked: Vec<(Position, u32)>,
     /// Redelivery requests. `None` requests all of the consumer's pending entries.
     pub(crate) redeliver: Vec<(Arc<ConsumerState>, Option<Vec<Position>>)>,
+    /// Entries that an aborted transaction has held.
+    pub(crate) aborted: Vec<Position>,
     /// Whether the next acknowledgement must wake the dispatcher.
     pub(crate) wake_on_ack: bool,
 }
@@ -82,6 +85,7 @@ impl ConsumerEvents {
         self.acked.shrink_to_fit();
         self.partially_acked.shrink_to_fit();
         self.redeliver.shrink_to_fit();
+        self.aborted.shrink_to_fit();
     }
 }
 
@@ -111,6 +115,7 @@ pub(crate) struct DispatchState {
     pub(super) events: Mutex<ConsumerEvents>,
     pub(super) expiry_log: Mutex<ExpiryLog>,
     pub(super) compacted: OnceLock<Box<Mutex<Tracking>>>,
+    pub(super) holds: OnceLock<Box<Mutex<Holds>>>,
     pub(crate) counters: DispatchCounters,
 }
 
@@ -164,6 +169,7 @@ impl DispatchState {
             events: Mutex::default(),
             expiry_log: Mutex::default(),
             compacted: OnceLock::new(),
+            holds: OnceLock::new(),
             counters: DispatchCounters::default(),
         }
     }
@@ -232,7 +238,7 @@ impl DispatchState {
         permits
     }
 
-    /// Acknowledges markers, which are for brokers and are never delivered.
+    /// Acknowledges entries that are never delivered: markers, which are for brokers, and aborted entries.
     #[cold]
     pub(super) fn skip_markers(&self, markers: &[Position]) {
         // If this fails, the markers are skipped again when they are next read.
@@ -241,7 +247,7 @@ impl DispatchState {
 
     /// Returns the number of unacknowledged messages in an entry that contains `messages` in total.
     pub(super) fn unacked_messages(&self, message: &Message, messages: u32) -> u32 {
-        let ack_set = self.cursor.ack_set(message.position);
+        let ack_set = self.ack_set(message.position);
         ack_set.map_or(messages, |ack_set| {
             ack_set.iter().map(|word| word.count_ones()).sum::<u32>().min(messages)
         })
@@ -262,6 +268,14 @@ impl DispatchState {
         if !consumer.is_closed() {
             events.redeliver.push((Arc::clone(consumer), positions));
         }
+    }
+
+    /// Records what the end of a transaction means for a shared dispatcher.
+    pub(crate) fn push_released(&self, mut released: Released) {
+        let mut events = self.events.lock();
+        events.acked.append(&mut released.acked);
+        events.partially_acked.append(&mut released.partially_acked);
+        events.aborted.append(&mut released.to_redeliver);
     }
 
     /// Records full and partial acknowledgements. Returns `true` if the caller must wake the dispatcher.

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod replication;
+mod transaction;
 mod unified;
 
 use std::fmt;
@@ -14,6 +15,7 @@ use folio_ledger::{
 
 pub(crate) use self::compaction::CompactionError;
 pub use self::replication::{RemoteError, ReplicationError};
+pub(crate) use self::transaction::TransactionError;
 pub(crate) use self::unified::Cause;
 pub use self::unified::{Error, ErrorKind};
 
@@ -327,6 +329,11 @@ pub enum TopicError {
     /// The broker's ownership check has refused the topic.
     #[error("this broker does not own the topic; look up its owner")]
     NotOwned,
+    /// The state of the topic's transactions is damaged. The topic stays closed, to avoid delivering aborted messages.
+    #[error(
+        "the state of the topic's transactions is damaged, or is from a later release; run `folio repair`"
+    )]
+    Transactions,
 }
 
 impl TopicError {
@@ -338,7 +345,7 @@ impl TopicError {
             Self::Ledger(error) => *error == LedgerError::Closed || error.is_retryable(),
             Self::Cursor(error) => is_retryable_after_reopen(error),
             Self::InUse | Self::Unanswered | Self::NotOwned => true,
-            Self::Shut => false,
+            Self::Shut | Self::Transactions => false,
         }
     }
 }

@@ -17,7 +17,7 @@ pub enum ErrorKind {
     InUse,
     /// A name, setting or message is invalid or too large.
     InvalidInput,
-    /// The backlog quota is exceeded, or the topic has too many producers.
+    /// The backlog quota is exceeded, the topic has too many producers, or a limit on transactions is reached.
     LimitExceeded,
     /// The topic is terminated.
     Terminated,
@@ -29,6 +29,12 @@ pub enum ErrorKind {
     Interrupted,
     /// The topic belongs to another broker that shares the stores, or is moving to one.
     NotOwned,
+    /// The transaction never existed, or ended more than two minutes ago.
+    TransactionNotFound,
+    /// The transaction has been committed or aborted, or has timed out.
+    TransactionEnded,
+    /// A transaction cannot acknowledge a message, because it is acknowledged or another transaction holds it.
+    TransactionConflict,
 }
 
 /// An error that names the topic and subscription where it occurred.
@@ -222,7 +228,7 @@ impl Cause for TopicError {
         let kind = match self {
             Self::Open(error) => error.classify().0,
             Self::Ledger(error) => error.classify().0,
-            Self::Deduplication(_) | Self::Cursor(_) => ErrorKind::Storage,
+            Self::Deduplication(_) | Self::Cursor(_) | Self::Transactions => ErrorKind::Storage,
             Self::InUse => ErrorKind::InUse,
             Self::NotOwned => ErrorKind::NotOwned,
             Self::Shut => ErrorKind::Closed,

@@ -6,6 +6,7 @@ mod dispatch_rate;
 mod policies;
 mod remote;
 mod subscription;
+mod transaction;
 
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub use self::remote::RemoteOptions;
 pub use self::subscription::{
     ConsumerOptions, InitialPosition, KeyOf, KeyShared, SubscriptionOptions, SubscriptionType,
 };
+pub use self::transaction::TransactionOptions;
 
 /// The format of a topic's payloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

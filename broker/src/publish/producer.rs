@@ -15,6 +15,7 @@ use super::limits::RateLimiter;
 use super::listener::{Backpressure, NoopListener, ProducerListener, Published};
 use super::sink::PendingPublish;
 use crate::error::{CloseReason, ProducerError, PublishError};
+use crate::transaction::{Participants, TransactionGuard};
 use crate::util::gate::{Gate, LeaveOutcome};
 
 /// Determines whether other producers may publish to the topic at the same time.
@@ -241,6 +242,15 @@ impl Producer {
     /// Returns the number of publishes in flight. A batch counts as one.
     pub fn pending(&self) -> u64 {
         self.0.gate.count()
+    }
+
+    /// Returns a guard with which to publish messages in the transaction `id`, or `None` if it is not open or has
+    /// not [joined](crate::Topic::join_transaction) the topic.
+    ///
+    /// Each of those entries must have `id` as its [`txn_least_bits`](folio_wire::Metadata::txn_least_bits). No entry
+    /// may have the ID of a transaction unless it is published with such a guard.
+    pub fn enter_transaction(&self, id: u64) -> Option<TransactionGuard> {
+        Participants::enter(&self.0.publisher.delivery_limits.participants()?, id)
     }
 
     /// Publishes a message, and returns whether the producer should pause before the next one.

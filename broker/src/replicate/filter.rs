@@ -1,7 +1,8 @@
 //! Selects the entries that are sent to a remote.
 
-use folio_wire::Metadata;
+use folio_wire::{Entry, Metadata};
 
+use crate::consumer::Message;
 use crate::options::RemoteOptions;
 use crate::util::stamp::SHADOW_PROPERTY;
 
@@ -51,4 +52,14 @@ impl EntryFilter {
             }
         }
     }
+}
+
+/// Returns a committed entry without its transaction ID, for whose end a remote would otherwise wait.
+#[cold]
+pub(super) fn without_transaction(message: Message) -> Message {
+    let stripped = Entry::parse_trusted(&message.payload).and_then(|mut entry| {
+        (entry.metadata.txn_least_bits, entry.metadata.txn_most_bits) = (None, None);
+        entry.encode()
+    });
+    stripped.map_or_else(|_| message.clone().detach(), |entry| Message::new(message.position, entry.into()))
 }

@@ -9,7 +9,7 @@ use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Mutex};
 use folio_turn::Next;
 
-use super::filter::EntryFilter;
+use super::filter::{EntryFilter, without_transaction};
 use super::mailbox::Events;
 use super::priority::Priority;
 use super::throttle::Throttle;
@@ -351,8 +351,10 @@ impl Pump {
     }
 
     /// Sends the entries that the remote receives, and skips the others.
-    fn send(&mut self, entries: Vec<Message>) -> Fatal {
-        let Some(last) = entries.last().map(|entry| entry.position) else { return Ok(()) };
+    fn send(&mut self, mut entries: Vec<Message>) -> Fatal {
+        let aborted = self.context.delivery_limits.remove_uncommitted(&self.cursor, &mut entries);
+        let last = entries.last().map(|entry| entry.position).max(aborted.last().copied());
+        let Some(last) = last else { return Ok(()) };
         let expiry = self.context.delivery_limits.expiry(&*self.context.clock);
         let expired_before_ms = expiry.map_or(0, |expiry| expiry.cutoff_ms);
         let (mut messages, mut malformed, bytes_before) = (0, 0_u64, self.window.bytes());
@@ -363,6 +365,9 @@ impl Pump {
                 {
                     messages += u64::from(metadata.messages());
                     self.window.push(entry.position, entry.payload.len());
+                    if metadata.txn_least_bits.is_some() {
+                        return Some(without_transaction(entry));
+                    }
                     // A slow remote must not hold the read permits that consumers need.
                     return Some(entry.detach());
                 }

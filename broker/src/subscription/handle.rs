@@ -112,7 +112,7 @@ impl ConsumerHandle {
         if is_fully_acked {
             self.report_acks(&[position], None);
         } else if self.consumer.is_shared
-            && let Some(remaining) = self.ack_set(position)
+            && let Some(remaining) = self.cursor().ack_set(position)
         {
             self.report_acks(&[], Some((position, remaining.iter().map(|word| word.count_ones()).sum())));
         }
@@ -136,10 +136,10 @@ impl ConsumerHandle {
 
     /// Returns the ack set of the batch entry at `position`, in which set bits are unacknowledged messages.
     ///
-    /// Returns `None` unless the entry is partially acknowledged. See
+    /// Messages that a transaction holds count as acknowledged. Returns `None` if the entry has none of either. See
     /// [`acknowledge_batch_indexes`](Self::acknowledge_batch_indexes) for the layout.
     pub fn ack_set(&self, position: Position) -> Option<Vec<u64>> {
-        self.cursor().ack_set(position)
+        self.state().ack_set(position)
     }
 
     /// Requests redelivery of all messages that this consumer has not acknowledged.

@@ -4,6 +4,7 @@ mod admin;
 mod compacted;
 mod expiry;
 mod handle;
+mod holds;
 mod position;
 mod properties;
 mod statistics;
@@ -65,6 +66,7 @@ impl Subscription {
         let executor = Arc::clone(&context.executor);
         let state = Arc::new(DispatchState::new(context, cursor, options, Arc::clone(&notifier)));
         state.load_progress();
+        state.load_holds();
         let turn =
             Turn::builder(Dispatcher::new(Arc::clone(&state), options)).yield_to(Arc::clone(&executor));
         notifier.attach(turn.clone(), executor);
@@ -157,8 +159,8 @@ impl Subscription {
 
     /// Resets the subscription so that exactly the entries before `position` are acknowledged.
     ///
-    /// All consumers are closed with [`CloseReason::Moved`], and may reconnect after the seek. `done`
-    /// completes when the new position is persisted.
+    /// All consumers are closed with [`CloseReason::Moved`], and may reconnect after the seek. Open
+    /// transactions that hold its messages are aborted. `done` completes when the new position is persisted.
     pub fn seek(&self, position: Position, done: Done<(), SubscribeError>) {
         self.0.seek_with(done, move |state, done| reset(&state, position, done));
     }
@@ -229,7 +231,7 @@ impl Subscription {
     /// Returns the total size in bytes of the [ack sets](ConsumerHandle::ack_set) of partially acknowledged
     /// entries.
     pub fn ack_set_bytes(&self) -> usize {
-        self.0.state.cursor.ack_set_bytes()
+        self.0.state.cursor.ack_set_bytes() + self.0.state.held_index_bytes()
     }
 
     /// Persists the acknowledgements made so far, then completes `done`.
@@ -397,10 +399,13 @@ impl Inner {
             drop(membership);
             done.complete(result.map_err(SubscribeError::Cursor));
         });
-        let state = Arc::clone(&self.state);
+        let (inner, state) = (StdArc::clone(self), Arc::clone(&self.state));
         let deferred_seek = Arc::new(DeferredSeek::new(move || {
             state.await_progress();
-            reset_cursor(state, on_reset);
+            inner.settle_holds(Done::new(move |settled| match settled {
+                Ok(()) => reset_cursor(state, on_reset),
+                Err(error) => on_reset.complete(Err(error)),
+            }));
         }));
         for consumer in closed {
             consumer.ack_gate.close(&deferred_seek);

@@ -13,6 +13,7 @@ use crate::dispatch::UnackedLimiter;
 use crate::options::{Deduplication, TopicOptions, TopicPolicies};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::replicate::Clusters;
+use crate::transaction::Records;
 use crate::util::serial::SerialQueue;
 
 /// Selects, by topic name, the executor that runs a topic's dispatchers and replicators.
@@ -78,6 +79,7 @@ pub(crate) struct TopicContext {
     /// Applies policy changes one at a time, so that the last of several concurrent changes takes effect.
     pub(crate) policy_changes: SerialQueue,
     pub(crate) compaction: Arc<compact::Shared>,
+    pub(crate) records: Arc<Records>,
 }
 
 /// Topic and ledger options, reference-counted so that topics can share them.

@@ -3,6 +3,7 @@
 use folio_sync::OnceLock;
 
 use super::replication::InboundStreams;
+use super::transactions::Transactions;
 use crate::compact::Compactor;
 use crate::util::StdArc;
 
@@ -13,6 +14,7 @@ pub(super) struct Slots {
     /// The streams that are replicated to the topic.
     pub(super) inbound: OnceLock<Box<InboundStreams>>,
     pub(super) compactor: OnceLock<StdArc<Compactor>>,
+    pub(super) transactions: OnceLock<Transactions>,
 }
 
 impl Features {
@@ -22,7 +24,13 @@ impl Features {
 
     /// Returns the slots, and allocates them if necessary.
     pub(super) fn slots(&self) -> &Slots {
-        self.0.get_or_init(|| Box::new(Slots { inbound: OnceLock::new(), compactor: OnceLock::new() }))
+        self.0.get_or_init(|| {
+            Box::new(Slots {
+                inbound: OnceLock::new(),
+                compactor: OnceLock::new(),
+                transactions: OnceLock::new(),
+            })
+        })
     }
 
     pub(super) fn inbound(&self) -> Option<&InboundStreams> {
@@ -31,5 +39,9 @@ impl Features {
 
     pub(super) fn compactor(&self) -> Option<&StdArc<Compactor>> {
         self.0.get()?.compactor.get()
+    }
+
+    pub(super) fn transactions(&self) -> Option<&Transactions> {
+        self.0.get()?.transactions.get()
     }
 }

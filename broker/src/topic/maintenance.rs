@@ -21,6 +21,7 @@ impl TopicState {
         self.publisher.dedup().is_some()
             || self.has_sources()
             || limits_backlog
+            || self.features.transactions().is_some()
             || self.publisher.has_stale_dedup_cursors()
     }
 
@@ -38,6 +39,7 @@ impl TopicState {
             Publisher::enforce_quota(&this.publisher);
         }
         Self::maintain_sources(this);
+        Self::maintain_transactions(this);
         let subscriptions = this.subscriptions.lock().all_open();
         subscriptions.iter().for_each(Subscription::shrink);
         if !this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
@@ -94,6 +96,7 @@ impl TopicState {
             || withholds_entries
             || self.publisher.registry.lock().is_in_use()
             || self.has_readers()
+            || self.features.transactions().is_some_and(|transactions| !transactions.is_idle())
             || self.features.compactor().is_some_and(|compactor| !Compactor::is_idle(compactor))
         {
             return false;

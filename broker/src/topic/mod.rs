@@ -8,6 +8,7 @@ mod policies;
 mod replication;
 mod statistics;
 mod subscriptions;
+mod transactions;
 
 use std::fmt;
 
@@ -17,6 +18,7 @@ use folio_sync::{Arc, Executor, Mutex, OnceLock};
 use self::features::Features;
 use self::replication::Remotes;
 use self::subscriptions::SubscriptionRegistry;
+use self::transactions::Transactions;
 use crate::compacted::Manifest;
 use crate::error::{CloseReason, ProducerError, TopicError};
 use crate::options::{TopicOptions, TopicPolicies};
@@ -32,6 +34,7 @@ pub(crate) use self::context::{SharedOptions, TopicContext};
 pub(crate) use self::replication::StreamRequest;
 pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
+pub(crate) use self::transactions::Confirmation;
 
 /// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {
@@ -92,16 +95,18 @@ impl Topic {
         if !uses_compaction {
             ledger.set_retention(time, bytes);
         }
-        let dedup = async {
+        let recovered = async {
             replication::unchecked::mark(&ledger).await.map_err(TopicError::Ledger)?;
-            let Some(deduplication) = options.deduplication else { return Ok(None) };
-            Dedup::recover(deduplication, &ledger, context.clock.now()).await.map(Some)
+            let transactions = Transactions::load(&ledger, &context.records)?;
+            let Some(deduplication) = options.deduplication else { return Ok((None, transactions)) };
+            Ok((Some(Dedup::recover(deduplication, &ledger, context.clock.now()).await?), transactions))
         };
-        match dedup.await {
-            Ok(dedup) => {
-                let topic = Self::new(context, ledger, producers, options, dedup);
+        match recovered.await {
+            Ok(recovered) => {
+                let topic = Self::new(context, ledger, producers, options, recovered);
                 topic.0.publisher.set_delivery_policies(&policies.or(defaults.policies));
                 Publisher::recover_unfinished(Arc::clone(&topic.0.publisher)).await;
+                TopicState::resume_transactions(&topic.0).await;
                 if uses_compaction && topic.0.resume_compaction(threshold).await {
                     topic.0.ledger.set_retention(time, bytes);
                 }
@@ -117,7 +122,7 @@ impl Topic {
         ledger: Arc<ManagedLedger<PendingPublish>>,
         producers: ProducerTable,
         options: Arc<TopicOptions>,
-        dedup: Option<Dedup>,
+        (dedup, transactions): (Option<Dedup>, Option<Transactions>),
     ) -> Self {
         let limiters = PublishLimiters {
             buffer: context.buffer_limiter.clone(),
@@ -141,6 +146,10 @@ impl Topic {
             context,
             ledger,
         }));
+        if let Some(transactions) = transactions {
+            // Before anything reads the log.
+            topic.0.install_transactions(|| transactions);
+        }
         TopicState::apply_limits(&topic.0, &topic.0.publisher.options);
         Publisher::delete_stale_dedup_cursors(&topic.0.publisher);
         TopicState::recover_stored_sources(&topic.0);
@@ -192,7 +201,9 @@ impl Topic {
     /// under a briefly held lock. The backlog of [remotes](Self::remotes) does not count.
     #[inline]
     pub fn unread(&self) -> u64 {
-        let has_own_cursors = self.0.remotes.get().is_some() || self.0.features.compactor().is_some();
+        let has_own_cursors = self.0.remotes.get().is_some()
+            || self.0.features.compactor().is_some()
+            || self.0.features.transactions().is_some();
         if has_own_cursors || self.0.has_sources() || self.0.publisher.dedup.get().is_some() {
             return self.0.unread_by_subscriptions();
         }
@@ -226,13 +237,14 @@ impl Topic {
 
     /// Deletes the closed ledgers that no subscription or remote needs, regardless of retention.
     ///
-    /// See [`ManagedLedger::truncate`]. A ledger that only the deduplication snapshot needs is deleted shortly
-    /// after `done` completes.
+    /// See [`ManagedLedger::truncate`]. A ledger that only deduplication or transactions retain is deleted
+    /// shortly after `done` completes.
     pub fn truncate(&self, done: Done<(), TopicError>) {
         // Flush first, so that the snapshot covers every entry confirmed so far.
         let (topic, snapshot_end) = (StdArc::clone(&self.0), self.0.ledger.last_confirmed().next());
         self.0.ledger.flush(move || {
             topic.publisher.snapshot(snapshot_end);
+            TopicState::maintain_transactions(&topic);
             topic.ledger.truncate(topic.with_logging("truncated", done));
         });
     }
@@ -282,11 +294,12 @@ impl Topic {
         });
     }
 
-    /// Closes all producers and consumers, and deletes the topic's snapshots, ledger and cursors.
+    /// Closes all producers and consumers, aborts the topic's transactions, and deletes what it has stored.
     pub(crate) fn delete(&self, done: Done<(), TopicError>) {
         self.0.publisher.close(CloseReason::Deleted);
         self.0.close_readers(CloseReason::Deleted);
-        TopicState::delete_stored(&self.0, self.0.with_logging("deleted", done));
+        let (topic, done) = (StdArc::clone(&self.0), self.0.with_logging("deleted", done));
+        self.0.abort_transactions(None, move || TopicState::delete_stored(&topic, done));
     }
 
     /// Returns the topic's managed ledger, for inspection or for reading with your own cursors.

@@ -5,7 +5,8 @@ mod unused;
 use std::collections::BTreeMap;
 
 use folio_ledger::{
-    CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position, Properties, detach,
+    CursorError, CursorInfo, CursorOptions, Done, LedgerError, ManagedCursor, Position, Properties, ask,
+    detach,
 };
 use folio_sync::Arc;
 
@@ -207,7 +208,8 @@ impl Topic {
 
     /// Deletes the durable subscription `name`, then completes `done`.
     ///
-    /// Fails with [`SubscribeError::Busy`] if the subscription has consumers or is being opened.
+    /// Open transactions that hold its messages are aborted. Fails with [`SubscribeError::Busy`] if the subscription
+    /// has consumers or is being opened.
     pub fn unsubscribe(&self, name: &str, done: Done<(), SubscribeError>) {
         self.delete_subscription(name, false, done);
     }
@@ -253,7 +255,8 @@ impl Topic {
             }
             done.complete(result.map_err(SubscribeError::Cursor));
         });
-        self.0.ledger.delete_cursor(name, done);
+        let deleted = ask(|done| self.0.ledger.delete_cursor(name, done));
+        self.0.abort_transactions(Some(name), || detach(async { done.complete(deleted.await) }));
     }
 
     /// Returns a summary of every durable subscription, whether or not it is open.
@@ -277,15 +280,11 @@ impl Topic {
 
     /// Withholds the entries after `position` from all subscriptions and remotes until the limit is raised.
     ///
-    /// This can hide entries that are not committed yet, for example. [`Position::LATEST`] removes the limit.
+    /// Open transactions withhold entries regardless of this limit. [`Position::LATEST`] removes the limit.
     /// The limit is not stored, so it ends when the topic is unloaded. A topic with a limit is never idle.
     pub fn set_max_read_position(&self, position: Position) {
         self.0.publisher.delivery_limits.set_max_position(position);
-        let open = self.0.subscriptions.lock().all_open();
-        open.iter().for_each(Subscription::wake);
-        if let Some(remotes) = self.0.remotes.get() {
-            remotes.wake();
-        }
+        self.0.wake_readers();
     }
 }
 
@@ -430,6 +429,15 @@ impl TopicState {
                     done.complete(Err(SubscribeError::Closed(reason)));
                 }
             }
+        }
+    }
+
+    /// Makes the subscriptions and remotes check for entries that are no longer withheld.
+    pub(super) fn wake_readers(&self) {
+        let open = self.subscriptions.lock().all_open();
+        open.iter().for_each(Subscription::wake);
+        if let Some(remotes) = self.remotes.get() {
+            remotes.wake();
         }
     }
 

@@ -37,3 +37,13 @@ pub(crate) fn intersect(mask: &mut Vec<u64>, other: &[u64]) {
     mask.truncate(other.len());
     mask.iter_mut().zip(other).for_each(|(word, other)| *word &= other);
 }
+
+/// Removes the indexes that `other` has.
+pub(crate) fn subtract(mask: &mut [u64], other: &[u64]) {
+    mask.iter_mut().zip(other).for_each(|(word, other)| *word &= !other);
+}
+
+/// Returns the indexes below `count`.
+pub(crate) fn first(count: u32) -> Vec<u64> {
+    (0..count.div_ceil(64)).map(|word| u64::MAX >> (64 - (count - word * 64).min(64))).collect()
+}

@@ -8,6 +8,7 @@ pub(crate) mod mask;
 pub(crate) mod retry;
 pub(crate) mod serial;
 pub(crate) mod stamp;
+pub(crate) mod task;
 pub(crate) mod time;
 
 // The `Arc` for values that need weak references, which loom's `Arc` does not support.

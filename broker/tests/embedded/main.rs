@@ -25,4 +25,5 @@ mod readers;
 mod redelivery;
 #[path = "../support/mod.rs"]
 mod support;
+mod transactions;
 mod unknown_fields;

@@ -65,6 +65,10 @@ impl<'a> Sandbox<'a> {
             // Unoptimized, the ledger's models overflow loom's small stacks.
             command.arg("--config=profile.loom.package.folio-ledger.opt-level=1");
             command.args(["--features", &self.workspace.loom_features(&suite.package)]);
+        } else if suite.shuttle {
+            command
+                .env("RUSTFLAGS", "--cfg shuttle")
+                .args(["--profile=loom", "--config=profile.loom.opt-level=1"]);
         } else {
             command.arg("--all-features");
         }

@@ -42,6 +42,8 @@ struct Edit {
 pub(crate) struct Suite {
     #[serde(default)]
     pub(crate) loom: bool,
+    #[serde(default)]
+    pub(crate) shuttle: bool,
     pub(crate) package: String,
     /// The name of an integration test, or `lib` for the unit tests.
     pub(crate) target: String,

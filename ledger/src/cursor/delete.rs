@@ -275,6 +275,11 @@ impl ManagedCursor {
         is_removed || found.is_some_and(|offset| self.core.ack_state.lock().acks.is_acked(offset))
     }
 
+    /// Returns `true` if the managed ledger has a confirmed, untrimmed entry at `position`.
+    pub fn contains(&self, position: Position) -> bool {
+        self.ledger.spans.lock().exact_offset(position).is_some_and(|offset| offset < self.ledger.confirmed())
+    }
+
     /// Returns `true` if the entry is retained and acknowledged, and is after [the first unacknowledged
     /// one](Self::first_unacked).
     pub fn is_deleted_out_of_order(&self, position: Position) -> bool {

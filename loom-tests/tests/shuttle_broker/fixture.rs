@@ -170,6 +170,15 @@ impl Fixture {
     }
 
     pub(super) fn with_storage(log: impl LogStorage, completion: Policy, per_ledger: u64) -> Self {
+        Self::with_format(log, completion, per_ledger, PayloadFormat::Raw)
+    }
+
+    pub(super) fn with_format(
+        log: impl LogStorage,
+        completion: Policy,
+        per_ledger: u64,
+        format: PayloadFormat,
+    ) -> Self {
         let pool = OrderedExecutor::builder().threads(2).spins(1).build().unwrap();
         let mut ledger = LedgerOptions { completion, ..LedgerOptions::default() };
         ledger.handover = Handover::Batched { items: 3, bytes: 0 };
@@ -179,7 +188,7 @@ impl Fixture {
         let parts = FactoryParts::new(log, MemoryMetadata::new(), &cache(), ledger_timers, workers);
         let factory = LedgerFactory::new(LedgerOptions::default(), parts).unwrap();
         let mut options = BrokerOptions::default();
-        (options.topic.ledger, options.topic.contents) = (ledger, PayloadFormat::Raw);
+        (options.topic.ledger, options.topic.contents) = (ledger, format);
         let (clock, refuses) = (ManualClock::new(), Arc::new(AtomicUsize::new(0)));
         let timers = ManualTimers::new(&clock);
         let executor = RejectingExecutor {

@@ -7,3 +7,4 @@ mod fixture;
 mod publishing;
 mod replication;
 mod sharing;
+mod transactions;

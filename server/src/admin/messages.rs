@@ -20,6 +20,7 @@ use super::topics::require_single;
 use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath};
 use crate::connection::position::{batch_size, read_entry};
 use crate::names::TopicName;
+use crate::refusal::Refusal;
 
 #[derive(serde::Deserialize)]
 struct EntryPath {
@@ -87,10 +88,10 @@ async fn peek(
     let Some(index) = number.value()?.checked_sub(1) else {
         return Err(Failure::new(StatusCode::BAD_REQUEST, "the position must be greater than 0"));
     };
-    let (_, subscription) = find_single(&admin, &name, &subscription.name()).await?;
+    let (topic, subscription) = find_single(&admin, &name, &subscription.name()).await?;
     let read =
         || async { ask(|done| subscription.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
-    respond(budget.admit(&admin, read).await?).await
+    respond(&topic, budget.admit(&admin, read).await?).await
 }
 
 async fn get_by_id(
@@ -103,7 +104,7 @@ async fn get_by_id(
     let topic = open(&admin, &name).await?.ok_or_else(|| no_message(&name))?;
     let read =
         || async { read_entry(&topic, Position { ledger, entry }).await?.ok_or_else(|| no_message(&name)) };
-    respond(budget.admit(&admin, read).await?).await
+    respond(&topic, budget.admit(&admin, read).await?).await
 }
 
 /// Returns the nth retained entry from either end, or the entry at the other end if there are fewer.
@@ -133,7 +134,7 @@ async fn examine(
     cursor.skip(if from_earliest { distance } else { last - distance }).map_err(SubscribeError::Cursor)?;
     let position = topic.ledger().valid_from(cursor.first_unacked());
     let read = || async { read_entry(&topic, position).await?.ok_or_else(|| no_message(&name)) };
-    respond(budget.admit(&admin, read).await?).await
+    respond(&topic, budget.admit(&admin, read).await?).await
 }
 
 async fn id_at_time(
@@ -152,10 +153,10 @@ async fn id_at_time(
 async fn last_id(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Value>, Failure> {
     let name = path.name()?;
     let (position, size) = match open(&admin, &name).await? {
-        Some(topic) => {
-            let last = topic.ledger().before(Position::LATEST);
-            (last, read_entry(&topic, last).await?.as_ref().and_then(batch_size))
-        }
+        Some(topic) => match topic.last_committed().await.map_err(Refusal::from)? {
+            Some(last) => (last.position, batch_size(&last)),
+            None => (topic.ledger().before(Position::EARLIEST), None),
+        },
         None => (Position::EARLIEST, None),
     };
     Ok(Json(id_json(position, partition(&name), size.map(|size| size.saturating_sub(1)))))

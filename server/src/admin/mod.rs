@@ -22,6 +22,7 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -73,6 +74,7 @@ fn routes() -> Routes {
     subscriptions::add_routes(&mut routes);
     tenants::add_routes(&mut routes);
     topics::add_routes(&mut routes);
+    transactions::add_routes(&mut routes);
     routes
 }
 

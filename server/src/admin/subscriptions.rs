@@ -104,7 +104,7 @@ impl From<SubscribeError> for Failure {
     }
 }
 
-fn missing(name: &TopicName, subscription: &str) -> Failure {
+pub(super) fn missing(name: &TopicName, subscription: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("{name} has no subscription {subscription:?}"))
 }
 

@@ -1,7 +1,7 @@
 //! The routes that list, create, delete, unload, truncate and terminate topics.
 
 mod compaction;
-mod lookup;
+pub(super) mod lookup;
 pub(super) mod properties;
 
 use std::collections::{BTreeMap, BTreeSet};

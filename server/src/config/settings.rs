@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use folio_broker::{
     BacklogQuota, BacklogQuotaPolicy, BrokerOptions, CompactionOptions, Deduplication, SubscriptionOptions,
-    SubscriptionType, TopicPolicies,
+    SubscriptionType, TopicPolicies, TransactionOptions,
 };
 
 use super::ListenerUrl;
@@ -93,6 +93,9 @@ pub(crate) struct Settings {
     /// The settings of the topics that have deduplication.
     pub(crate) deduplication: Deduplication,
     pub(crate) compaction: CompactionOptions,
+    /// `transactionCoordinatorEnabled`
+    pub(crate) has_transactions: bool,
+    pub(crate) transactions: TransactionOptions,
     /// The options of subscriptions, except for those that a consumer's request determines.
     pub(crate) subscription: SubscriptionOptions,
     /// `delayedDeliveryEnabled`
@@ -155,6 +158,8 @@ impl Default for Settings {
             expiry: ExpirySettings::default(),
             deduplication: Deduplication::default(),
             compaction: CompactionOptions::default(),
+            has_transactions: true,
+            transactions: TransactionOptions::default(),
             subscription,
             is_delay_enabled: true,
             uses_consistent_hashing: true,

@@ -217,6 +217,15 @@ const GENERAL: &[Setting] = &[
     field!("topicCompactionRetainNullKey", Flag, compaction.retains_keyless).default_if(""),
     field!("topicCompactionTombstoneRetentionSeconds", SECONDS, compaction.tombstone_retention),
     field!("topicCompactionKeyMemoryMB", MEBIBYTES.min(1).max(512), compaction.max_key_bytes),
+    field!("transactionCoordinatorEnabled", Flag, has_transactions).default_if(""),
+    setting!(
+        "maxActiveTransactionsPerCoordinator",
+        OffUnlessPositive,
+        |settings| settings.transactions.max_open as u64,
+        |count| settings.transactions.max_open = count.try_into().unwrap_or(usize::MAX)
+    )
+    .default_if(""),
+    field!("transactionMaxTimeoutSeconds", SECONDS.min(1), transactions.max_timeout),
     policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages),
     policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes),
     policy!("dispatchThrottlingRatePerTopicInMsg", Rate, dispatch_rate or NO_RATE, messages),

@@ -1,6 +1,6 @@
 //! Checks each request that names a topic or a namespace against the client's permissions.
 //!
-//! All other commands name a producer or consumer of the same connection, which was checked when it was
+//! A transaction is checked against the role that has begun it. All other commands name a producer or consumer of the same connection, which was checked when it was
 //! created. If a permission that one of them needed is revoked, the connection is closed.
 //!
 //! In a cluster, a permission may just have been granted through another broker. A request is therefore
@@ -92,6 +92,11 @@ impl Connection {
 
     pub(super) fn authorize_request(&mut self, request: &Request) -> Result<(), Refusal> {
         let (access, topic) = match request {
+            // Any role may begin a transaction.
+            Request::Command(
+                Command::Lookup(command::Lookup { topic, .. })
+                | Command::PartitionedMetadata(command::PartitionedMetadata { topic, .. }),
+            ) if self.service.is_coordinator(topic) => return Ok(()),
             Request::Command(Command::Subscribe(request)) => return self.authorize_consumer(request),
             Request::Command(Command::Producer(request)) => {
                 // A stream can add partitions, and its positions decide which later entries are discarded.
@@ -170,10 +175,15 @@ impl Connection {
         self.authorize_resource(access, &Resource::Scope(namespace.to_owned()))
     }
 
-    fn authorize_resource(&mut self, access: Access, resource: &Resource) -> Result<(), Refusal> {
+    pub(super) fn check_token(&self) -> Result<(), Refusal> {
         if self.credentials.is_expired() {
             return Err(Refusal::temporary("the token has expired, and has not been replaced yet"));
         }
+        Ok(())
+    }
+
+    fn authorize_resource(&mut self, access: Access, resource: &Resource) -> Result<(), Refusal> {
+        self.check_token()?;
         let service = &self.service;
         let grant = service
             .security

@@ -8,11 +8,11 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, SubscriptionType};
 use folio_wire::{Entry, message};
 
+use super::Connection;
 use super::mailbox::{ConsumerEvent, Delivery, Event, Key, Mailbox};
 use super::output::Output;
 use super::position::{check_ack_set, message_id, position};
 use super::subscribe::OpenConsumer;
-use super::{Connection, NO_TRANSACTIONS};
 use crate::refusal::Refusal;
 use crate::stats::type_name;
 
@@ -159,9 +159,6 @@ fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u
 
 /// Applies as much of `ack` as possible, and returns the first error.
 fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusal> {
-    if ack.txn_least_bits.is_some() {
-        return Err(Refusal::permanent(NO_TRANSACTIONS));
-    }
     let (mut whole, mut result) = (Vec::with_capacity(ack.message_ids.len()), Ok(()));
     for id in &ack.message_ids {
         let position = position(id);
@@ -183,6 +180,15 @@ fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusa
     result.and(whole.iter().try_for_each(|position| ignore_missing(handle.acknowledge([*position]))))
 }
 
+pub(super) fn ack_response(ack: &command::Ack, refusal: Option<Refusal>) -> Command {
+    Command::AckResponse(message!(command::AckResponse {
+        consumer_id: ack.consumer_id,
+        request_id: ack.request_id,
+        error: refusal.as_ref().map(|refusal| refusal.code.into()),
+        message: refusal.map(|refusal| refusal.message),
+    }))
+}
+
 impl Connection {
     pub(super) fn on_flow(&mut self, flow: &command::Flow) {
         if let Ok(consumer) = self.consumer(flow.consumer_id) {
@@ -196,13 +202,7 @@ impl Connection {
     pub(super) fn on_ack(&mut self, ack: &command::Ack) {
         let result = self.consumer(ack.consumer_id).and_then(|consumer| acknowledge(&consumer.handle, ack));
         if ack.request_id.is_some() {
-            let refusal = result.err();
-            self.output.push(&Command::AckResponse(message!(command::AckResponse {
-                consumer_id: ack.consumer_id,
-                request_id: ack.request_id,
-                error: refusal.as_ref().map(|refusal| refusal.code.into()),
-                message: refusal.map(|refusal| refusal.message),
-            })));
+            self.output.push(&ack_response(ack, result.err()));
         }
     }
 

@@ -32,17 +32,19 @@ impl Connection {
         // The client may have come through a mapped port, so it must keep using its own address.
         let same_address =
             move || (Some(format!("pulsar://{address}")), Some(format!("pulsar+ssl://{address}")));
+        let is_coordinator = self.service.is_coordinator(&request.topic);
         if is_proxied && settings.creates_namespaces {
             return self.output.push(&found(request_id, same_address(), true));
         }
         let (service, has_tls) = (Arc::clone(&self.service), self.client.has_tls);
         let owner_urls = async move {
-            if !service.settings.creates_namespaces {
+            if !service.settings.creates_namespaces && !is_coordinator {
                 service.catalog.refresh().await?;
                 service.check_namespace_of(&name).await?;
             }
             let Some(own) = own else { return Ok(same_address()) };
-            let urls = if let Owner::Other(urls) = service.member.owner(&name).await? { urls } else { own };
+            let owner = if is_coordinator { Owner::This } else { service.member.owner(&name).await? };
+            let urls = if let Owner::Other(urls) = owner { urls } else { own };
             let listener = listener.filter(|_| !urls.listeners.is_empty());
             let urls = urls.of_listener(listener.as_deref())?;
             let (url, setting) = if has_tls {
@@ -70,8 +72,12 @@ impl Connection {
     pub(super) fn on_partitioned_metadata(&mut self, request: &command::PartitionedMetadata) {
         let (request_id, may_be_missing) = (request.request_id, request.auto_creation());
         let (service, name) = (Arc::clone(&self.service), TopicName::parse(&request.topic));
+        let is_coordinator = service.is_coordinator(&request.topic);
         let partitions = async move {
             let name = name?;
+            if is_coordinator {
+                return Ok(name.parent().is_none().into());
+            }
             service.catalog.refresh().await?;
             if may_be_missing {
                 // At the limit on topics, Pulsar makes the client retry this request, unlike the others.

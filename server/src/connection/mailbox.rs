@@ -58,6 +58,8 @@ pub(super) enum ProducerEvent {
         count: u32,
     },
     Resumed,
+    /// A transaction has joined the topic, or has failed to.
+    Joined(Box<(u64, Result<(), Refusal>)>),
     /// The broker has closed the producer, or failed to store one of its messages.
     Closed,
     /// The producer is closed, and has no more messages in flight.

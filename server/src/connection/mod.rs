@@ -23,6 +23,7 @@ mod schemas;
 mod subscribe;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_broker::ledger::detach;
 use folio_wire::message;
-use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::command;
 use folio_wire::protocol::{Command, Frame, FrameError};
 
 use self::authorize::Request;
@@ -273,6 +274,18 @@ impl Connection {
             (Phase::Open, Ok(Command::GetSchema(_) | Command::GetOrCreateSchema(_))) => {
                 self.on_request(Request::Schema(frame.decode_schema_request()?));
             }
+            (
+                Phase::Open,
+                Ok(
+                    Command::NewTxn(_)
+                    | Command::AddPartitionToTxn(_)
+                    | Command::AddSubscriptionToTxn(_)
+                    | Command::EndTxn(_),
+                ),
+            ) => {
+                self.publish(run);
+                self.on_transaction_request(frame.decode_transaction_request()?);
+            }
             (Phase::Open, Ok(command)) => {
                 self.publish(run);
                 self.on_request(Request::Command(command));
@@ -286,14 +299,8 @@ impl Connection {
     }
 
     fn handle_command(&mut self, command: Command) {
-        let no_transactions = |request: command::Request| {
-            message!(command::TxnResponse {
-                request_id: request.request_id,
-                error: Some(ErrorCode::NotAllowed.into()),
-                message: Some(NO_TRANSACTIONS.to_owned()),
-            })
-        };
         let response = match command {
+            Command::Ack(ack) if ack.txn_least_bits.is_some() => return self.on_transactional_ack(ack),
             Command::Ack(ack) => return self.on_ack(&ack),
             Command::Flow(flow) => return self.on_flow(&flow),
             Command::Redeliver(request) => return self.on_redeliver(&request),
@@ -316,14 +323,7 @@ impl Connection {
             Command::ScalableSubscribe(request) => layout::refuse_group(request),
             Command::WatchScalableTopics(session) => layout::refuse_namespace(session),
             Command::Ping(empty) => Command::Pong(empty),
-            Command::NewTxn(request) => Command::NewTxnResponse(no_transactions(request)),
-            Command::AddPartitionToTxn(request) => {
-                Command::AddPartitionToTxnResponse(no_transactions(request))
-            }
-            Command::AddSubscriptionToTxn(request) => {
-                Command::AddSubscriptionToTxnResponse(no_transactions(request))
-            }
-            Command::EndTxn(request) => Command::EndTxnResponse(no_transactions(request)),
+            Command::ConnectCoordinator(request) => self.connect_coordinator(&request),
             // A pong, the end of a refused session, or a command that only brokers send.
             _ => return,
         };
@@ -435,8 +435,6 @@ impl Connection {
         });
     }
 }
-
-const NO_TRANSACTIONS: &str = "Folio does not support transactions";
 
 fn success(request_id: u64) -> Command {
     Command::Success(message!(command::Success { request_id }))

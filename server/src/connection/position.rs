@@ -91,9 +91,9 @@ impl Connection {
     }
 }
 
-/// Returns the position and the batch index of the last retained message.
+/// Returns the position and the batch index of the last retained message that is committed.
 async fn last_in_log(topic: &Topic) -> Result<Option<(Position, Option<u32>)>, Refusal> {
-    let last = read_entry(topic, topic.ledger().before(Position::LATEST)).await?;
+    let last = topic.last_committed().await?;
     Ok(last.map(|entry| (entry.position, batch_size(&entry).map(|size| size.wrapping_sub(1)))))
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use folio_broker::ledger::{ask, detach};
 use folio_broker::{
     AccessMode, Position, Producer, ProducerError, ProducerOptions, SubscriptionOptions, SubscriptionType,
+    Topic,
 };
 use folio_wire::message;
 use folio_wire::protocol::Command;
@@ -19,8 +20,8 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use self::inbound::{Inbound, Source};
 use self::rules::MessageRules;
 use super::mailbox::{Event, Key, ProducerEvent};
-use super::publish::{Listener, Receipts, SharedListener};
-use super::{Client, Connection, NO_REQUEST, NO_TRANSACTIONS, Phase};
+use super::publish::{Listener, Parked, Receipts, SharedListener};
+use super::{Client, Connection, NO_REQUEST, Phase};
 use crate::limits::Share;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -32,6 +33,7 @@ pub(super) use self::inbound::StreamEvent;
 /// A producer that the broker has admitted.
 pub(super) struct Created {
     pub(super) producer: Producer,
+    pub(super) topic: Topic,
     pub(super) stats: ProducerStats,
     pub(super) is_persistent: bool,
     pub(super) rules: MessageRules,
@@ -53,6 +55,9 @@ pub(super) struct ProducerSlot {
     pub(super) state: ProducerState,
     pub(super) listener: Arc<Listener>,
     pub(super) receipts: Receipts,
+    pub(super) parked: Option<Box<Parked>>,
+    /// The last transaction that the client was found to be allowed to publish in.
+    pub(super) authorized_transaction: Option<u64>,
     /// Whether the producer is under backpressure.
     pub(super) is_paused: bool,
     is_exclusive: bool,
@@ -92,6 +97,8 @@ impl Connection {
             state: ProducerState::Creating { request_id },
             listener: Arc::clone(&listener),
             receipts: Receipts::default(),
+            parked: None,
+            authorized_transaction: None,
             is_paused: false,
             is_exclusive: request.access_mode() != command::AccessMode::Shared,
             is_closed_early: false,
@@ -145,7 +152,7 @@ impl Connection {
     }
 
     /// Starts closing an open producer. The client is notified after the receipts of its stored messages.
-    fn close_producer(&mut self, id: u64, request_id: Option<u64>) {
+    pub(super) fn close_producer(&mut self, id: u64, request_id: Option<u64>) {
         let Some(slot) = self.producers.get_mut(&id) else { return };
         if matches!(slot.state, ProducerState::Stream(_)) {
             return self.close_stream(id, request_id);
@@ -153,6 +160,7 @@ impl Connection {
         match std::mem::replace(&mut slot.state, ProducerState::Closing(request_id)) {
             ProducerState::Open(Created { producer, .. }) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
+                self.unanswered -= slot.parked.take().map_or(0, |parked| parked.weight());
                 let listener = Arc::clone(&slot.listener);
                 producer.close(move || listener.post(ProducerEvent::Drained));
             }
@@ -169,6 +177,7 @@ impl Connection {
                 self.unanswered -= slot.receipts.on_stored(key.id, first, count, &mut self.output);
             }
             (ProducerEvent::Stream(event), _) => self.on_stream_event(key, event),
+            (ProducerEvent::Joined(joined), _) => self.on_joined(key.id, joined.0, joined.1),
             (ProducerEvent::Resumed, _) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
             }
@@ -242,7 +251,7 @@ async fn create(
 ) -> Result<Created, Refusal> {
     let topic_name = TopicName::parse(&request.topic)?;
     if request.txn_enabled() {
-        return Err(Refusal::permanent(NO_TRANSACTIONS));
+        service.coordinator()?;
     }
     let topic = service.open_for_client(&topic_name, true).await?;
     listener.hold(service.seat_producer(&topic_name, &request, listener.closer())?);
@@ -282,5 +291,5 @@ async fn create(
     let stats = service.stats.add_producer(topic.name(), producer.name(), client, &request);
     listener.confirm_seat(producer.name());
     let (is_persistent, rules) = (topic_name.is_persistent, MessageRules::new(service, topic_name));
-    Ok(Created { producer, stats, is_persistent, rules, schema_version })
+    Ok(Created { producer, topic, stats, is_persistent, rules, schema_version })
 }

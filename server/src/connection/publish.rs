@@ -3,6 +3,8 @@
 //! The broker reports duplicates and rejections ahead of earlier messages, but clients need their responses
 //! in send order. Each producer therefore has a queue of [`Receipts`].
 
+mod parked;
+
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use folio_broker::{
     Backpressure, CloseReason, Position, ProducerListener, Publish, PublishError, Published, Stored,
+    TransactionGuard,
 };
 use folio_sync::Mutex;
 use folio_sync::time::Instant;
@@ -18,14 +21,17 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, with_checksum};
 use folio_wire::{Entry, EntryError, message};
 
+pub(super) use self::parked::Parked;
+use self::parked::with_transaction;
 use super::mailbox::{Event, Key, Mailbox, ProducerEvent};
 use super::output::Output;
 use super::position::message_id;
 use super::producers::{Created, ProducerState};
-use super::{Connection, NO_TRANSACTIONS, Violation};
+use super::{Connection, Violation};
 use crate::limits::BYTES_PER_UNANSWERED;
 use crate::refusal::Refusal;
 use crate::service::admission::Seat;
+use crate::service::transactions::transaction_id;
 
 /// The response to a message that is not appended.
 enum Unstored {
@@ -116,6 +122,8 @@ pub(super) struct PublishRun<'a> {
     messages: Vec<Publish>,
     /// For each message: its payload, the sequence ID in its metadata, and its `SEND`.
     frames: Vec<(Cow<'a, [u8]>, u64, Pending)>,
+    /// The transaction of the messages, which cannot end on the topic before they are published.
+    transaction: Option<(u64, TransactionGuard)>,
     /// The replication stream that has an unflushed batch.
     stream: Option<u64>,
     /// The only frame of the read, if it has an allocation of its own.
@@ -142,16 +150,17 @@ impl<'a> PublishRun<'a> {
     }
 }
 
-/// Checks an entry, and returns its message without the payload.
+/// Checks an entry, and returns its message without the payload. Sets `transaction` if it has one.
 #[inline]
-fn parse(entry: &[u8]) -> Result<Publish, Refusal> {
+fn parse(entry: &[u8], transaction: &mut Option<u64>) -> Result<Publish, Refusal> {
     let metadata = match Entry::parse(entry) {
         Ok(entry) => entry.metadata,
         Err(error @ EntryError::Checksum { .. }) => return Err(Refusal::new(ErrorCode::Checksum, error)),
         Err(error) => return Err(Refusal::permanent(format!("malformed message: {error}"))),
     };
     if metadata.txn_least_bits.is_some() || metadata.txn_most_bits.is_some() {
-        return Err(Refusal::permanent(NO_TRANSACTIONS));
+        let id = transaction_id(metadata.txn_most_bits.unwrap_or(0), metadata.txn_least_bits.unwrap_or(0));
+        *transaction = Some(id.map_err(|refusal| Refusal::permanent(refusal.message))?);
     }
     let is_last_chunk = metadata.chunk_id.unwrap_or(0) + 1 >= metadata.chunks.unwrap_or(1);
     Ok(Publish {
@@ -171,11 +180,15 @@ impl Connection {
         payload: &'a [u8],
         run: &mut PublishRun<'a>,
     ) -> Result<(), Violation> {
-        let (producer_id, entry) = (send.producer_id, with_checksum(payload));
-        let message = parse(&entry);
+        let (producer_id, mut entry, mut transaction) = (send.producer_id, with_checksum(payload), None);
+        if send.txn_least_bits() | send.txn_most_bits() != 0 {
+            entry = with_transaction(send, entry);
+        }
+        let message = parse(&entry, &mut transaction);
         let continues_run = run.producer_id == producer_id
+            && run.transaction.as_ref().map(|(id, _)| *id) == transaction
             && matches!((run.messages.last(), &message), (Some(last), Ok(next)) if next.sequence > last.sequence);
-        let pending = Pending {
+        let mut pending = Pending {
             sequence_id: send.sequence_id,
             highest_sequence_id: send.highest_sequence_id(),
             weight: (entry.len() / BYTES_PER_UNANSWERED).max(1),
@@ -185,17 +198,23 @@ impl Connection {
             if run.stream != Some(producer_id) {
                 self.publish(run);
             }
-            match self.producers.get_mut(&producer_id).map(|slot| &mut slot.state) {
-                Some(ProducerState::Open(created)) => {
+            match self.producers.get_mut(&producer_id).map(|slot| (&mut slot.state, slot.parked.is_some())) {
+                Some((ProducerState::Open(created), has_parked)) => {
                     (run.producer_id, run.has_rules) = (producer_id, created.rules.refresh(&self.service));
+                    if has_parked || transaction.is_some() {
+                        match self.start_transactional_run((send, &entry, transaction), pending, run) {
+                            Some(admitted) => pending = admitted,
+                            None => return Ok(()),
+                        }
+                    }
                 }
-                Some(ProducerState::Stream(_)) => {
+                Some((ProducerState::Stream(_), _)) => {
                     run.stream = Some(producer_id);
                     self.on_stream_send(send, &entry, message.err());
                     return Ok(());
                 }
                 // The client sent this before it learned that the producer is closed, and will resend it.
-                Some(ProducerState::Closing(_)) => return Ok(()),
+                Some((ProducerState::Closing(_), _)) => return Ok(()),
                 None if self.has_closed_producer => return Ok(()),
                 _ => return Err(Violation::UnknownProducer(producer_id)),
             }
@@ -239,6 +258,7 @@ impl Connection {
 
     /// Publishes the messages of `run`, and empties it.
     pub(super) fn publish(&mut self, run: &mut PublishRun<'_>) {
+        let _guard = run.transaction.take();
         if run.messages.is_empty() {
             if let Some(id) = run.stream.take() {
                 self.flush_stream(id);

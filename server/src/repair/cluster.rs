@@ -38,6 +38,9 @@ impl ServerBuilder {
                 .and_then(|()| restore_compaction(&cluster, &mut report));
         wait(cluster.close())?;
         super::describe_lost_blocks(&mut report);
+        if !report.held.is_empty() {
+            report.other_losses.push(super::LOST_TRANSACTIONS.to_owned());
+        }
         restored.map(|()| report)
     }
 

@@ -171,7 +171,7 @@ impl Security {
         providers.verify(proof).unwrap_or_else(|| Attempt::Done(Err(self.unsupported_method())))
     }
 
-    fn is_superuser(&self, principal: &Principal) -> bool {
+    pub(crate) fn is_superuser(&self, principal: &Principal) -> bool {
         let is_listed = |role| self.settings.superusers.contains(role);
         !self.settings.is_authorizing || principal.role.as_deref().is_some_and(is_listed)
     }

@@ -68,6 +68,10 @@ pub(crate) enum Step {
     Compact,
     /// Returns the state of the topic's compaction as JSON.
     CompactionStatus,
+    /// Applies and stores the outcome of a transaction, if the topic is stored.
+    ResolveTransaction(u64),
+    /// Returns a [`Participation`](super::transactions::Participation), or `null` if the topic is not stored.
+    Participation,
 }
 
 impl Step {
@@ -215,6 +219,8 @@ impl Service {
             Step::Truncate => self.truncate(name).await?,
             Step::Compact => return Ok(self.start_compaction(name).await?.into()),
             Step::CompactionStatus => return self.compaction_status(name).await,
+            Step::ResolveTransaction(id) => self.resolve_transaction(name, *id).await?,
+            Step::Participation => return self.participation(name).await,
             Step::Delete => {
                 let _blocked = self.blocks.block(name).await;
                 self.stats.activity.record_deletion(&name.stored());

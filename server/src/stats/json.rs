@@ -136,6 +136,9 @@ pub(super) fn topic_stats(topic: &TopicSnapshot, options: JsonOptions) -> Value 
         // A producer can set any time, and Pulsar's clients read a signed integer.
         "lastPublishTimeStamp": topic.last_publish_ms.unwrap_or(0).min(i64::MAX.cast_unsigned()),
         "deduplicationStatus": if topic.is_deduplicated { "Enabled" } else { "Disabled" },
+        "ongoingTxnCount": topic.transactions[0],
+        "committedTxnCount": topic.transactions[1],
+        "abortedTxnCount": topic.transactions[2],
         "compaction": last_run(topic.compaction.as_deref().unwrap_or(&CompactionStatus::default())),
     });
     let storage = if topic.name.is_persistent { storage } else { Value::Null };

@@ -114,6 +114,8 @@ pub(crate) struct TopicSnapshot {
     pub(super) remotes: Vec<RemoteStatus>,
     /// `None` if the topic has had no run since it was opened.
     pub(super) compaction: Option<Box<CompactionStatus>>,
+    /// The numbers of open, committed and aborted transactions that publish to the topic.
+    pub(super) transactions: [u64; 3],
 }
 
 impl TopicSnapshot {
@@ -136,6 +138,7 @@ impl TopicSnapshot {
             subscriptions: BTreeMap::new(),
             remotes: Vec::new(),
             compaction: None,
+            transactions: [0; 3],
         }
     }
 
@@ -157,6 +160,7 @@ impl TopicSnapshot {
 
     pub(super) fn read(stats: &Stats, name: TopicName, topic: &Topic, with_properties: bool) -> Self {
         let (statistics, ledger) = (topic.statistics(), topic.ledger().statistics());
+        let transactions = topic.transactions();
         let mut snapshot = Self {
             ledger: Some(ledger),
             created_ms: topic.ledger().created_at_ms(),
@@ -166,6 +170,7 @@ impl TopicSnapshot {
             quota: topic.backlog_quota().map(|quota| quota.bytes),
             duplicates: statistics.duplicates,
             remotes: topic.remotes(),
+            transactions: [transactions.open.len() as u64, transactions.committed, transactions.aborted],
             compaction: Some(topic.compaction_status())
                 .filter(|status| status.succeeded_at_ms.or(status.failed_at_ms).is_some())
                 .map(Box::new),

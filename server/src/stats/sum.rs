@@ -86,6 +86,7 @@ fn add_topic(sum: &mut Value, other: &Value) {
     add_inbound(sum, other);
     add_numbers(sum, other, &OUTBOUND);
     add_numbers(sum, other, &["msgInCounter", "bytesInCounter", "storageSize", "backlogSize"]);
+    add_numbers(sum, other, &["ongoingTxnCount", "committedTxnCount", "abortedTxnCount"]);
     select_time(sum, other, "topicCreationTimeStamp", u64::min);
     select_time(sum, other, "lastPublishTimeStamp", u64::max);
     fill(sum, other, "backlogQuotaLimitSize", -1);

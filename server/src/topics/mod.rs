@@ -75,6 +75,7 @@ impl Topics {
             )
             .deduplication_settings(settings.deduplication)
             .compaction(settings.compaction)
+            .transactions(settings.transactions)
             .inherited_policies(inherit(&policies, Policies::inherited));
         Ok(Self {
             broker: open(builder)?,

@@ -243,7 +243,7 @@ fn verify(server: &Server, settings: usize) {
     }
 }
 
-fn unpack(name: &str) -> tempfile::TempDir {
+pub(crate) fn unpack(name: &str) -> tempfile::TempDir {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/serve/stores/{name}.tar.gz"));
     let (file, data) = (std::fs::File::open(archive).unwrap(), tempfile::tempdir().unwrap());
     tar::Archive::new(flate2::read::GzDecoder::new(file)).unpack(data.path()).unwrap();

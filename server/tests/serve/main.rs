@@ -31,4 +31,5 @@ mod requests;
 mod schemas;
 mod security;
 mod topics;
+mod transactions;
 mod watchers;

@@ -8,6 +8,7 @@
 //! - an acknowledged message is redelivered only after a crash or a seek;
 //! - after any history, a consumer with permits receives a new message;
 //! - a [compacted read](compaction) has the last value of each key;
+//! - a [transaction](transactions) has one outcome on all topics, and nothing uncommitted is ever shown;
 //! - the catalogue equals the model;
 //! - after everything is deleted, a data directory has no topic and no entry.
 //!
@@ -37,6 +38,7 @@ mod settings;
 mod state;
 mod subscriptions;
 mod topics;
+mod transactions;
 mod watchers;
 mod world;
 
@@ -85,6 +87,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("drop compacted values", 1, compaction::drop_values),
     ("read compacted", 7, compaction::read),
     ("consume compacted", 3, compaction::consume),
+    ("transact", 6, transactions::transact),
     ("use non-persistent topic", 1, topics::use_non_persistent),
     ("change setting", 12, settings::change),
     ("change admission", 4, admission::change),

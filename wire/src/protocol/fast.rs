@@ -82,6 +82,8 @@ pub(super) fn encode_frame(command: &Command, payload_bytes: usize, frame: &mut 
             out.number(1, send.producer_id);
             out.number(2, send.sequence_id);
             out.signed(3, send.num_messages);
+            out.number(4, send.txn_least_bits);
+            out.number(5, send.txn_most_bits);
             out.number(6, send.highest_sequence_id);
         }),
         Command::SendReceipt(receipt) => {
@@ -182,8 +184,14 @@ fn decode_ack(mut fields: Reader<'_>) -> Option<Command> {
     while let Some(id) = fields.id(3) {
         message_ids.push(id);
     }
-    let ack =
-        Ack { consumer_id, is_cumulative, message_ids, txn_least_bits: None, request_id: fields.number(8) };
+    let ack = Ack {
+        consumer_id,
+        is_cumulative,
+        message_ids,
+        txn_least_bits: None,
+        txn_most_bits: None,
+        request_id: fields.number(8),
+    };
     fields.0.is_empty().then_some(Command::Ack(ack))
 }
 
@@ -198,6 +206,8 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Command> {
                 producer_id: fields.number(1)?,
                 sequence_id: fields.number(2)?,
                 num_messages: fields.signed(3),
+                txn_least_bits: fields.number(4),
+                txn_most_bits: fields.number(5),
                 highest_sequence_id: fields.number(6),
             })
         })?),
@@ -257,6 +267,7 @@ mod tests {
                     is_cumulative,
                     message_ids,
                     txn_least_bits: None,
+                    txn_most_bits: None,
                     request_id,
                 })
             },
@@ -270,6 +281,8 @@ mod tests {
                     producer_id: first,
                     sequence_id: second,
                     num_messages: small,
+                    txn_least_bits: last.filter(|last| last % 2 == 0),
+                    txn_most_bits: last.filter(|last| last % 3 == 0),
                     highest_sequence_id: last,
                 }),
                 1 => Command::SendReceipt(SendReceipt {

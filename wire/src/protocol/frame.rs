@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use prost::Message as _;
 
-use super::command::{Empty, Envelope, SchemaEnvelope};
-use super::{Command, SchemaRequest, fast};
+use super::command::{Empty, Envelope, SchemaEnvelope, TransactionEnvelope};
+use super::{Command, SchemaRequest, TransactionRequest, fast};
 use crate::entry::{MAGIC, UNCOVERED, write_checksum};
 use crate::field::{Fields, Out};
 
@@ -108,6 +108,17 @@ impl<'a> Frame<'a> {
         request.ok_or_else(|| FrameError::Command(format!("type {kind} is not a schema request")))
     }
 
+    /// Decodes the fields of a command for the transaction coordinator, such as [`Command::NewTxn`].
+    ///
+    /// # Errors
+    /// Fails if the command is malformed, or is of another kind.
+    pub fn decode_transaction_request(&self) -> Result<TransactionRequest, FrameError> {
+        let TransactionEnvelope { kind, transaction_request } = TransactionEnvelope::decode(self.command)
+            .map_err(|error| FrameError::Command(error.to_string()))?;
+        let request = transaction_request.filter(|request| request.kind() == kind);
+        request.ok_or_else(|| FrameError::Command(format!("type {kind} is not a transaction request")))
+    }
+
     fn decode_any(&self) -> Result<Command, FrameError> {
         let Envelope { kind, command } =
             Envelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
@@ -161,6 +172,22 @@ impl SchemaRequest {
         match self {
             Self::Get(_) => 34,
             Self::GetOrCreate(_) => 39,
+        }
+    }
+}
+
+impl TransactionRequest {
+    /// Appends a frame to `out`.
+    pub fn encode_frame(&self, out: &mut Vec<u8>) {
+        write_frame(self.kind(), |out| self.encode(out), 0, out);
+    }
+
+    const fn kind(&self) -> i32 {
+        match self {
+            Self::Begin(_) => 50,
+            Self::AddPartition(_) => 52,
+            Self::AddSubscription(_) => 54,
+            Self::End(_) => 56,
         }
     }
 }
@@ -231,6 +258,8 @@ impl Command {
             Self::AddSubscriptionToTxnResponse(_) => 55,
             Self::EndTxn(_) => 56,
             Self::EndTxnResponse(_) => 57,
+            Self::ConnectCoordinator(_) => 62,
+            Self::ConnectCoordinatorResponse(_) => 63,
             Self::WatchTopics(_) => 64,
             Self::WatchTopicsSuccess(_) => 65,
             Self::WatchTopicsUpdate(_) => 66,

@@ -9,7 +9,7 @@ pub struct Envelope {
     /// The command, unless its type is unknown.
     #[prost(
         oneof = "envelope::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 50, 51, 52, 53, 54, 55, 56, 57, 64, 65, 66, 67, 70, 71, 72, 73, 74, 76, 77, 78"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 50, 51, 52, 53, 54, 55, 56, 57, 62, 63, 64, 65, 66, 67, 70, 71, 72, 73, 74, 76, 77, 78"
     )]
     pub command: ::core::option::Option<envelope::Command>,
 }
@@ -160,6 +160,12 @@ pub mod envelope {
         /// Answers `EndTxn`.
         #[prost(message, tag = "57")]
         EndTxnResponse(super::TxnResponse),
+        /// Opens a session with a transaction coordinator.
+        #[prost(message, tag = "62")]
+        ConnectCoordinator(super::ConnectCoordinator),
+        /// Answers `ConnectCoordinator`.
+        #[prost(message, tag = "63")]
+        ConnectCoordinatorResponse(super::ConnectCoordinatorResponse),
         /// Creates a topic watcher.
         #[prost(message, tag = "64")]
         WatchTopics(super::WatchTopics),
@@ -479,6 +485,12 @@ pub struct Send {
     /// The number of messages in the entry.
     #[prost(int32, optional, tag = "3", default = "1")]
     pub num_messages: ::core::option::Option<i32>,
+    /// The low bits of the ID of the transaction that the entry belongs to.
+    #[prost(uint64, optional, tag = "4")]
+    pub txn_least_bits: ::core::option::Option<u64>,
+    /// The high bits of that ID.
+    #[prost(uint64, optional, tag = "5")]
+    pub txn_most_bits: ::core::option::Option<u64>,
     /// The sequence ID of the last message in a batch.
     #[prost(uint64, optional, tag = "6")]
     pub highest_sequence_id: ::core::option::Option<u64>,
@@ -553,6 +565,9 @@ pub struct Ack {
     /// The low bits of the ID of the transaction that the acknowledgement belongs to.
     #[prost(uint64, optional, tag = "6")]
     pub txn_least_bits: ::core::option::Option<u64>,
+    /// The high bits of that ID.
+    #[prost(uint64, optional, tag = "7")]
+    pub txn_most_bits: ::core::option::Option<u64>,
     /// Requests an `AckResponse` with this ID.
     #[prost(uint64, optional, tag = "8")]
     pub request_id: ::core::option::Option<u64>,
@@ -898,12 +913,121 @@ pub struct TxnResponse {
     /// The ID of the request.
     #[prost(uint64, required, tag = "1")]
     pub request_id: u64,
+    /// The low bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "2")]
+    pub least_bits: ::core::option::Option<u64>,
+    /// The high bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "3")]
+    pub most_bits: ::core::option::Option<u64>,
     /// The kind of failure, if the request failed.
     #[prost(enumeration = "ErrorCode", optional, tag = "4")]
     pub error: ::core::option::Option<i32>,
     /// A description of the failure.
     #[prost(string, optional, tag = "5")]
     pub message: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A request to use a transaction coordinator.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectCoordinator {
+    /// The ID of the request.
+    #[prost(uint64, required, tag = "1")]
+    pub request_id: u64,
+    /// The coordinator's ID.
+    #[prost(uint64, required, tag = "2")]
+    pub coordinator_id: u64,
+}
+/// The response to `ConnectCoordinator`.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectCoordinatorResponse {
+    /// The ID of the request.
+    #[prost(uint64, required, tag = "1")]
+    pub request_id: u64,
+    /// The kind of failure, if the request failed.
+    #[prost(enumeration = "ErrorCode", optional, tag = "2")]
+    pub error: ::core::option::Option<i32>,
+    /// A description of the failure.
+    #[prost(string, optional, tag = "3")]
+    pub message: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A command for the transaction coordinator, with its fields. `Envelope` decodes only their request IDs.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionEnvelope {
+    /// The command's type, which is also the number of its field.
+    #[prost(int32, required, tag = "1")]
+    pub kind: i32,
+    /// A request for the transaction coordinator.
+    #[prost(oneof = "transaction_envelope::TransactionRequest", tags = "50, 52, 54, 56")]
+    pub transaction_request: ::core::option::Option<
+        transaction_envelope::TransactionRequest,
+    >,
+}
+/// Nested message and enum types in `TransactionEnvelope`.
+pub mod transaction_envelope {
+    /// A request for the transaction coordinator.
+    #[non_exhaustive]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum TransactionRequest {
+        /// Starts a transaction.
+        #[prost(message, tag = "50")]
+        Begin(super::BeginTransaction),
+        /// Announces that a transaction will publish to a topic.
+        #[prost(message, tag = "52")]
+        AddPartition(super::AddToTransaction),
+        /// Announces that a transaction will acknowledge messages of a subscription.
+        #[prost(message, tag = "54")]
+        AddSubscription(super::AddToTransaction),
+        /// Commits or aborts a transaction.
+        #[prost(message, tag = "56")]
+        End(super::EndTransaction),
+    }
+}
+/// A request to start a transaction.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginTransaction {
+    /// The ID of the request.
+    #[prost(uint64, required, tag = "1")]
+    pub request_id: u64,
+    /// The time after which the transaction is aborted, in milliseconds.
+    #[prost(uint64, optional, tag = "2")]
+    pub timeout_ms: ::core::option::Option<u64>,
+    /// The coordinator's ID, which becomes the high bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "3")]
+    pub coordinator_id: ::core::option::Option<u64>,
+}
+/// A request to add topics or subscriptions to a transaction, without their names.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddToTransaction {
+    /// The ID of the request.
+    #[prost(uint64, required, tag = "1")]
+    pub request_id: u64,
+    /// The low bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "2")]
+    pub least_bits: ::core::option::Option<u64>,
+    /// The high bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "3")]
+    pub most_bits: ::core::option::Option<u64>,
+}
+/// A request to end a transaction.
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransaction {
+    /// The ID of the request.
+    #[prost(uint64, required, tag = "1")]
+    pub request_id: u64,
+    /// The low bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "2")]
+    pub least_bits: ::core::option::Option<u64>,
+    /// The high bits of the transaction's ID.
+    #[prost(uint64, optional, tag = "3")]
+    pub most_bits: ::core::option::Option<u64>,
+    /// 0 to commit, or 1 to abort.
+    #[prost(int32, optional, tag = "4")]
+    pub action: ::core::option::Option<i32>,
 }
 /// A command about schemas, with all its fields. `Envelope` decodes only their request IDs.
 #[non_exhaustive]
@@ -1235,8 +1359,16 @@ pub enum ErrorCode {
     IncompatibleSchema = 18,
     /// The sticky hash ranges are invalid or taken.
     ConsumerAssign = 19,
+    /// The transaction coordinator is unavailable. The client should retry.
+    CoordinatorNotFound = 20,
+    /// The transaction has ended in a way that rules the request out.
+    InvalidTransactionStatus = 21,
     /// The request is refused. Clients do not retry.
     NotAllowed = 22,
+    /// The message is acknowledged, or another transaction holds it.
+    TransactionConflict = 23,
+    /// The transaction does not exist.
+    TransactionNotFound = 24,
     /// The producer cannot have exclusive access.
     ProducerFenced = 25,
 }
@@ -1267,7 +1399,11 @@ impl ErrorCode {
             Self::InvalidTopicName => "INVALID_TOPIC_NAME",
             Self::IncompatibleSchema => "INCOMPATIBLE_SCHEMA",
             Self::ConsumerAssign => "CONSUMER_ASSIGN",
+            Self::CoordinatorNotFound => "COORDINATOR_NOT_FOUND",
+            Self::InvalidTransactionStatus => "INVALID_TRANSACTION_STATUS",
             Self::NotAllowed => "NOT_ALLOWED",
+            Self::TransactionConflict => "TRANSACTION_CONFLICT",
+            Self::TransactionNotFound => "TRANSACTION_NOT_FOUND",
             Self::ProducerFenced => "PRODUCER_FENCED",
         }
     }
@@ -1294,7 +1430,11 @@ impl ErrorCode {
             "INVALID_TOPIC_NAME" => Some(Self::InvalidTopicName),
             "INCOMPATIBLE_SCHEMA" => Some(Self::IncompatibleSchema),
             "CONSUMER_ASSIGN" => Some(Self::ConsumerAssign),
+            "COORDINATOR_NOT_FOUND" => Some(Self::CoordinatorNotFound),
+            "INVALID_TRANSACTION_STATUS" => Some(Self::InvalidTransactionStatus),
             "NOT_ALLOWED" => Some(Self::NotAllowed),
+            "TRANSACTION_CONFLICT" => Some(Self::TransactionConflict),
+            "TRANSACTION_NOT_FOUND" => Some(Self::TransactionNotFound),
             "PRODUCER_FENCED" => Some(Self::ProducerFenced),
             _ => None,
         }

@@ -37,6 +37,7 @@ pub mod command {
 
 pub use self::command::envelope::Command;
 pub use self::command::schema_envelope::SchemaRequest;
+pub use self::command::transaction_envelope::TransactionRequest;
 pub use self::frame::{Frame, FrameError, with_checksum};
 
 /// The maximum message size that a Pulsar broker announces by default, in bytes.

@@ -9,6 +9,7 @@ mod redelivery;
 mod settings;
 mod stream;
 mod table_view;
+mod transaction;
 
 use std::fmt;
 use std::time::Duration;

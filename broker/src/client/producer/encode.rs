@@ -23,6 +23,7 @@ pub(in crate::client) struct Extras {
     pub(in crate::client) properties: Vec<(String, String)>,
     pub(in crate::client) event_time_ms: Option<u64>,
     pub(in crate::client) replicate_to: Vec<String>,
+    pub(in crate::client) transaction: Option<u64>,
     /// The entry that the message is a copy of. It says how the payload is compressed, encrypted or chunked.
     pub(in crate::client) original: Option<Bytes>,
 }
@@ -64,6 +65,8 @@ impl Draft {
             clusters = extras.replicate_to.iter().map(String::as_str).collect();
             (metadata.properties, metadata.event_time_ms) = (properties[..].into(), extras.event_time_ms);
             metadata.set_replicate_to(&clusters);
+            (metadata.txn_least_bits, metadata.txn_most_bits) =
+                (extras.transaction, extras.transaction.map(|_| 0));
         }
         // The field is a protobuf string, which other clients decode as UTF-8.
         let encoded_key = key.as_deref().and_then(encode_if_binary);

@@ -10,10 +10,12 @@ use bytes::Bytes;
 use super::encode::{Draft, Extras};
 use super::settings::{Outgoing, SendError};
 use super::{Admission, Producer, Sent};
+use crate::client::transaction::{Shared, Transaction};
 use crate::client::wait_list::Waiter;
 use crate::error::{Cause, Error, ErrorKind, TopicError};
 use crate::publish::Published;
 use crate::util::StdArc;
+use crate::util::task::spawn;
 use crate::util::time::{millis, to_unix_millis, unix_millis};
 
 impl Producer {
@@ -23,7 +25,7 @@ impl Producer {
     }
 
     pub(in crate::client) fn draft(&self, draft: Draft) -> MessageBuilder<'_> {
-        MessageBuilder { producer: self, draft }
+        MessageBuilder { producer: self, draft, transaction: None }
     }
 }
 
@@ -35,10 +37,19 @@ impl Producer {
 pub struct MessageBuilder<'a> {
     producer: &'a Producer,
     draft: Draft,
+    transaction: Option<&'a Transaction>,
 }
 
 #[expect(clippy::disallowed_types, reason = "the caller supplies the times; no clock is read")]
-impl MessageBuilder<'_> {
+impl<'a> MessageBuilder<'a> {
+    /// Sends the message in `transaction`. Consumers receive it only if that is committed.
+    ///
+    /// The commit waits for the message, and fails if the message does. [`Producer::flush`] does not report that.
+    pub fn transaction(mut self, transaction: &'a Transaction) -> Self {
+        self.extras().transaction = Some(transaction.id());
+        Self { transaction: Some(transaction), ..self }
+    }
+
     /// Sets the key. A `Key_Shared` subscription delivers the messages of one key to one consumer, in order.
     ///
     /// The key is copied, and need not be text.
@@ -136,18 +147,38 @@ impl MessageBuilder<'_> {
     }
 
     async fn queue(self) -> Result<Sent, Error> {
-        let Self { producer, mut draft } = self;
+        let Self { producer, draft, transaction } = self;
+        let Some(Transaction { shared, .. }) = transaction else { return producer.queue(draft).await };
+        let queued = Box::pin(async {
+            // The producer creates the topic when it first connects.
+            producer.last_sequence().await.map_err(Error::of_topic(producer.topic()))?;
+            shared.join(producer.topic()).await?;
+            producer.queue(draft).await
+        });
+        let sent = queued.await.map_err(|error| shared.fail(error))?;
+        let (operation, topic) = (Shared::start(shared), StdArc::clone(&producer.0.topic));
+        Ok(spawn(async move {
+            let result = sent.await;
+            operation.finish(result.clone().err().map(Error::of_topic(&topic)));
+            result
+        }))
+    }
+}
+
+impl Producer {
+    /// Waits for capacity, and queues `draft`.
+    async fn queue(&self, mut draft: Draft) -> Result<Sent, Error> {
         let mut waiter = Waiter::default();
         loop {
-            match producer.admit(draft, true) {
+            match self.admit(draft, true) {
                 Admission::Queued(sent) => return Ok(sent),
                 Admission::Rejected(SendError::Topic(TopicError::Shut)) => {
-                    return Err(Error::of_topic(&producer.0.topic)(TopicError::Shut));
+                    return Err(Error::of_topic(&self.0.topic)(TopicError::Shut));
                 }
-                Admission::Rejected(error) => return Err(Error::of_topic(&producer.0.topic)(Stopped(error))),
+                Admission::Rejected(error) => return Err(Error::of_topic(&self.0.topic)(Stopped(error))),
                 Admission::Full(returned) => draft = returned,
             }
-            poll_fn(|context| producer.poll_room(&mut waiter, context)).await;
+            poll_fn(|context| self.poll_room(&mut waiter, context)).await;
         }
     }
 }

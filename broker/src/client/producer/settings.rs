@@ -139,6 +139,9 @@ pub enum SendError {
     /// unaffected.
     #[error("the topic has raw payloads, which cannot carry a key, properties or times")]
     RawTopic,
+    /// The message's transaction ended before it was published. The producer is unaffected.
+    #[error("the message's transaction has ended")]
+    TransactionEnded,
 }
 
 impl SendError {
@@ -151,7 +154,7 @@ impl SendError {
             Self::Refused(error) => error.is_retryable(),
             Self::Producer(error) => error.is_retryable(),
             Self::Topic(error) => error.is_retryable(),
-            Self::RawTopic => false,
+            Self::RawTopic | Self::TransactionEnded => false,
         }
     }
 }
@@ -170,6 +173,7 @@ impl Cause for SendError {
             Self::Producer(error) => error.classify(),
             Self::Topic(error) => error.classify(),
             Self::RawTopic => (ErrorKind::InvalidInput, false),
+            Self::TransactionEnded => (ErrorKind::TransactionEnded, false),
         }
     }
 }

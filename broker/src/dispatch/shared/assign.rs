@@ -7,13 +7,14 @@ use super::SharedDispatcher;
 use super::delay::{due_cutoff_ms, has_passed};
 use super::routing::{ConsumerIndex, EntryInfo, NO_HASH, QueuedEntry, RoutingMetadata};
 use crate::consumer::{Filtered, Message};
+use crate::dispatch::holds::Withheld;
 use crate::dispatch::reader::Reader;
 
 /// Minimum time until the filter sees an entry again after it returned [`Filtered::Later`].
 const FILTER_RETRY_MS: u64 = 1_000;
 
 impl SharedDispatcher {
-    /// Drops a marker, and delays or drops an entry if its delivery time or the filter requires that.
+    /// Drops a marker or a held entry, and delays or drops an entry if its delivery time or the filter requires that.
     ///
     /// Returns the entry's information if it is to be delivered now.
     #[expect(clippy::inline_always, reason = "avoids passing each entry through memory")]
@@ -36,6 +37,10 @@ impl SharedDispatcher {
         let bytes = u32::try_from(message.payload.len()).unwrap_or(u32::MAX);
         let info = EntryInfo { hash, messages, bytes, redeliveries };
         self.router.track_if_chunk(hash);
+        if let Some(reason) = reader.state.withholds(message.position) {
+            self.withheld.extend((reason == Withheld::Held).then_some((message.position, info)));
+            return None;
+        }
         let is_unconditional = deliver_at_ms.is_none() && reader.options.filter.is_none();
         (is_unconditional || self.is_due_and_accepted(reader, message, info, deliver_at_ms)).then_some(info)
     }

@@ -4,7 +4,7 @@ use folio_ledger::Position;
 use folio_sync::atomic::Ordering;
 
 use super::SharedDispatcher;
-use super::routing::{ConsumerIndex, QueuedEntry};
+use super::routing::{ConsumerIndex, EntryInfo, QueuedEntry};
 use crate::dispatch::DispatchState;
 use crate::dispatch::reader::Reader;
 
@@ -23,7 +23,17 @@ impl SharedDispatcher {
         std::mem::swap(&mut *reader.state.events.lock(), &mut events);
         let max_unacked = reader.options.max_unacked_per_consumer;
         self.apply_acks(&events.acked, max_unacked);
+        if !self.withheld.is_empty() {
+            events.acked.iter().for_each(|position| _ = self.withheld.remove(position));
+        }
         events.acked.clear();
+        for position in events.aborted.drain(..) {
+            if let Some(info) = self.withheld.remove(&position) {
+                self.enqueue_redelivery(position, info);
+            } else if let Some(consumer) = self.pending.consumer_of(position) {
+                self.take_back(consumer, position, max_unacked);
+            }
+        }
         for (position, remaining) in events.partially_acked.drain(..) {
             if let Some((consumer, acked)) = self.pending.set_remaining(position, remaining) {
                 self.consumers.subtract_unacked(consumer, acked.into(), max_unacked);
@@ -90,18 +100,26 @@ impl SharedDispatcher {
         let holders = (flow.consumer.unacked.get() > 0).then_some(consumer);
         let mut messages = 0;
         for position in positions.unwrap_or_else(|| self.pending.positions_of(holders.as_slice())) {
-            if self.pending.consumer_of(position) == Some(consumer)
-                && let Some((_, mut info)) = self.pending.remove(position)
-            {
-                self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
-                self.release_hash(consumer, info.hash);
-                messages += u64::from(info.messages);
-                info.redeliveries = info.redeliveries.saturating_add(1);
-                self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
+            if self.pending.consumer_of(position) == Some(consumer) {
+                messages += self.take_back(consumer, position, max_unacked);
             } else {
                 reader.state.counters.ignored.add(1);
             }
         }
         messages
+    }
+
+    /// Queues an entry that is pending at `consumer` for redelivery, and returns its unacknowledged messages.
+    fn take_back(&mut self, consumer: ConsumerIndex, position: Position, max_unacked: u64) -> u64 {
+        let Some((_, info)) = self.pending.remove(position) else { return 0 };
+        self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
+        self.release_hash(consumer, info.hash);
+        self.enqueue_redelivery(position, info);
+        info.messages.into()
+    }
+
+    fn enqueue_redelivery(&mut self, position: Position, mut info: EntryInfo) {
+        info.redeliveries = info.redeliveries.saturating_add(1);
+        self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
     }
 }

@@ -4,7 +4,8 @@
 //!
 //! - [`PendingAcks`], once it is assigned to a consumer;
 //! - [`RedeliveryQueue`], while it waits for a ready consumer or for a draining hash;
-//! - [`DelayedEntries`], until its delivery time.
+//! - [`DelayedEntries`], until its delivery time;
+//! - `withheld`, if it was to be redelivered while a transaction holds it.
 //!
 //! A new entry never overtakes one that is queued for the same consumer. When the [`KeyRouter`] reassigns
 //! a hash, the new owner receives nothing with it until the previous owner has acknowledged its entries,
@@ -21,6 +22,8 @@ mod redelivery_queue;
 mod routing;
 mod unacked_limits;
 
+use std::collections::BTreeMap;
+
 use folio_ledger::Position;
 use folio_sync::unwind::contained;
 use folio_turn::{Demand, Next, Turn};
@@ -29,7 +32,9 @@ use self::acked::AckedRange;
 use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
-use self::routing::{DelayedEntries, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata, RoutingParser};
+use self::routing::{
+    DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata, RoutingParser,
+};
 use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
 use super::state::{ConsumerEvents, DispatchState};
@@ -46,6 +51,7 @@ pub(super) struct SharedDispatcher {
     queue: RedeliveryQueue,
     delayed: DelayedEntries,
     delay_timer: DelayTimer,
+    withheld: BTreeMap<Position, EntryInfo>,
     has_logged_max_delayed: bool,
     limits: UnackedLimits,
     parser: RoutingParser,
@@ -78,6 +84,7 @@ impl SharedDispatcher {
             queue: RedeliveryQueue::default(),
             delayed: DelayedEntries::default(),
             delay_timer: DelayTimer::default(),
+            withheld: BTreeMap::new(),
             has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
             parser: RoutingParser::new(state.format, policy, state.splits_ranges),

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use folio_broker::ledger;
+use folio_broker::{Topic, TransactionState, ledger};
 use folio_wire::{BatchMessage, Entry, Metadata};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt as _;
@@ -49,10 +49,16 @@ pub(super) fn memory_for(entry: &ledger::Entry) -> usize {
     entry.payload.len() + uncompressed.filter(|bytes| *bytes <= MAX_UNCOMPRESSED_BYTES).unwrap_or(0) as usize
 }
 
-pub(super) async fn respond(Admitted { entry, permits }: Admitted) -> Result<Response, Failure> {
+pub(super) async fn respond(
+    topic: &Topic,
+    Admitted { entry, permits }: Admitted,
+) -> Result<Response, Failure> {
+    // In this order, so that a transaction which ends in between leaves the entry not consumable.
+    let is_consumable = topic.transactions().open.values().all(|stable| entry.position <= *stable);
+    let outcome = (topic.transaction_state(&entry), is_consumable);
     // Decompression can take long enough to delay the connections that share this thread.
     let built = tokio::task::spawn_blocking(move || {
-        build(&entry, permits).map_err(|why| {
+        build(&entry, outcome, permits).map_err(|why| {
             Failure::new(StatusCode::UNPROCESSABLE_ENTITY, format!("message {} {why}", entry.position))
         })
     });
@@ -88,7 +94,11 @@ fn corrupt(error: folio_wire::EntryError) -> String {
     format!("is corrupt: {error}")
 }
 
-fn build(stored: &ledger::Entry, permits: Option<OwnedSemaphorePermit>) -> Result<Response, String> {
+fn build(
+    stored: &ledger::Entry,
+    (state, is_consumable): (TransactionState, bool),
+    permits: Option<OwnedSemaphorePermit>,
+) -> Result<Response, String> {
     let Entry { metadata, payload, .. } = Entry::parse_trusted(&stored.payload).map_err(corrupt)?;
     // Compression comes before encryption and chunking, so only a consumer can undo it for those.
     let mut body = if metadata.is_encrypted() || metadata.chunks.is_some_and(|chunks| chunks > 1) {
@@ -101,8 +111,11 @@ fn build(stored: &ledger::Entry, permits: Option<OwnedSemaphorePermit>) -> Resul
     let mut headers = Headers::default();
     headers.0.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     headers.add("message-id", Some(format!("{}:{}", stored.position.ledger, stored.position.entry)));
-    // No message belongs to an open or aborted transaction.
-    headers.add("txn-consumable", Some(true));
+    headers.add("txn-consumable", Some(is_consumable));
+    headers.add("txnid-least-bits", metadata.txn_least_bits);
+    headers.add("txnid-most-bits", metadata.txn_most_bits);
+    headers.add("txn-aborted", metadata.txn_least_bits.map(|_| state == TransactionState::Aborted));
+    headers.add("txn-uncommitted", metadata.txn_least_bits.map(|_| state == TransactionState::Open));
     headers.add("batch-size", metadata.messages_in_batch.map(|_| ENTRY_HEADER_BYTES + payload.len()));
     headers.add_metadata(&metadata);
     // The messages of a batch carry their own keys and properties, so these can move to the body.

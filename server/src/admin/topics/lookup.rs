@@ -19,7 +19,7 @@ const LISTENER_HEADER: &str = "x-pulsar-listenername";
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Parameters {
+pub(in crate::admin) struct Parameters {
     listener_name: String,
 }
 
@@ -34,35 +34,60 @@ fn host(advertised: Option<&str>, headers: &HeaderMap, local: IpAddr) -> String 
     url_host(host.unwrap_or(&local.to_canonical().to_string()))
 }
 
+/// Returns the URLs at which the client that has sent `headers` can reach this broker.
+pub(in crate::admin) fn own_urls(admin: &Admin, client: &Client, headers: &HeaderMap) -> Urls {
+    admin.service.member.own_urls().unwrap_or_else(|| {
+        let settings = &admin.service.settings;
+        let host = host(settings.advertised_host.as_deref(), headers, client.server_address.ip());
+        let url = |scheme: &str, listener: Option<SocketAddr>| {
+            listener.map(|address| format!("{scheme}://{host}:{}", address.port()))
+        };
+        Urls {
+            binary: url("pulsar", settings.binary.plain),
+            binary_tls: url("pulsar+ssl", settings.binary.tls),
+            http: url("http", settings.http.plain),
+            https: url("https", settings.http.tls),
+            ..Urls::default()
+        }
+        .with_listeners(settings)
+    })
+}
+
 async fn lookup(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Extension(client): Extension<Arc<Client>>,
-    Query(Parameters { listener_name }): Query<Parameters>,
+    Query(parameters): Query<Parameters>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, Failure> {
     let (name, service) = (path.name()?, &admin.service);
     service.check_creatable(&name).await?;
     let urls = match service.member.owner(&name).await? {
         Owner::Other(urls) => urls,
-        Owner::This => service.member.own_urls().unwrap_or_else(|| {
-            let settings = &service.settings;
-            let host = host(settings.advertised_host.as_deref(), &headers, client.server_address.ip());
-            let url = |scheme: &str, listener: Option<SocketAddr>| {
-                listener.map(|address| format!("{scheme}://{host}:{}", address.port()))
-            };
-            Urls {
-                binary: url("pulsar", settings.binary.plain),
-                binary_tls: url("pulsar+ssl", settings.binary.tls),
-                http: url("http", settings.http.plain),
-                https: url("https", settings.http.tls),
-                ..Urls::default()
-            }
-            .with_listeners(settings)
-        }),
+        Owner::This => own_urls(&admin, &client, &headers),
     };
+    respond(&admin, urls, &parameters, &headers)
+}
+
+/// Answers a lookup with this broker.
+pub(in crate::admin) async fn this_broker(
+    State(admin): State<Admin>,
+    Extension(client): Extension<Arc<Client>>,
+    Query(parameters): Query<Parameters>,
+    headers: HeaderMap,
+) -> Result<Json<Value>, Failure> {
+    respond(&admin, own_urls(&admin, &client, &headers), &parameters, &headers)
+}
+
+fn respond(
+    admin: &Admin,
+    urls: Urls,
+    parameters: &Parameters,
+    headers: &HeaderMap,
+) -> Result<Json<Value>, Failure> {
+    let (service, listener_name) = (&admin.service, &parameters.listener_name);
     let in_header = headers.get(LISTENER_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let listener = if listener_name.is_empty() { in_header } else { &listener_name };
+    let listener = if listener_name.is_empty() { in_header } else { listener_name };
     let listener = service.settings.external_listener(listener);
     let Urls { binary: plain, binary_tls: tls, http, https, .. } = urls.of_listener(listener)?;
     // The C++ client needs `brokerUrl`, and `brokerUrlTls` or `brokerUrlSsl`, even if they are empty.

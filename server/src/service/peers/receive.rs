@@ -23,7 +23,10 @@ impl Service {
             Call::Steps { topics, step } => {
                 let names: Vec<_> =
                     topics.iter().map(|name| TopicName::parse(name)).collect::<Result<_, _>>()?;
-                self.catalog.refresh().await?;
+                // A commit waits for this step, which depends on no record of the catalogue.
+                if !matches!(step, Step::ResolveTransaction(_)) {
+                    self.catalog.refresh().await?;
+                }
                 // A request that arrives after its sender has given up must not delete a recreated topic.
                 if matches!(step, Step::Delete) && names.iter().any(|name| name.is_persistent) {
                     let blocked = self.blocked_scope().await?;

@@ -100,7 +100,7 @@ fn receive_on(world: &mut World, number: usize) {
 }
 
 /// Delivers new messages to a consumer. Then returns any consumer, its type, and an entry that it holds.
-fn pick_held(world: &mut World) -> Option<(usize, SubscriptionType, usize)> {
+pub(super) fn pick_held(world: &mut World) -> Option<(usize, SubscriptionType, usize)> {
     let number = pick_consumer(world)?;
     let log = world.consumers[number].log.clone();
     if !world.model.logs[&log].is_terminated {
@@ -191,7 +191,7 @@ pub(super) fn hang(world: &mut World) -> Option<()> {
 }
 
 /// Closes a consumer, or only its connection.
-fn remove(world: &mut World, number: usize) {
+pub(super) fn remove(world: &mut World, number: usize) {
     let is_abrupt = world.consumers[number].is_hung || world.random.one_in(2);
     world.note_consumer(number, if is_abrupt { "disconnects" } else { "closes" });
     let Consumer { mut link, log, subscription, .. } = world.consumers.remove(number);

@@ -65,6 +65,10 @@ impl Message {
 
     /// Returns the `SEND` frame.
     pub(super) fn frame(&self) -> Vec<u8> {
+        self.frame_in(None)
+    }
+
+    pub(super) fn frame_in(&self, transaction: Option<u64>) -> Vec<u8> {
         let (key, uuid) = (format!("key-{}", self.key), format!("{PRODUCER_NAME}-{}", self.sequence));
         let mut metadata = Metadata::new(PRODUCER_NAME, self.sequence, publish_time_ms(self.step));
         metadata.partition_key = Some(key.as_bytes());
@@ -80,6 +84,7 @@ impl Message {
             producer_id: ID,
             sequence_id: self.sequence,
             highest_sequence_id: metadata.highest_sequence_id,
+            txn_least_bits: transaction,
         });
         frame(&Command::Send(send), &Entry::new(metadata, &self.payload()).encode().unwrap())
     }

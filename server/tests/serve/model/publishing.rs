@@ -40,13 +40,19 @@ fn compose(world: &mut World) -> Vec<Message> {
 
 /// Sends `messages` with the producer of `log`, which is created if necessary.
 fn send(world: &mut World, log: &str, messages: &[Message]) {
+    send_in(world, log, messages, None);
+}
+
+fn send_in(world: &mut World, log: &str, messages: &[Message], transaction: Option<u64>) {
     if !world.producers.contains_key(log) {
         let mut link = Link::connect(world.owner(log));
         link.try_request(&link::producer(log)).unwrap();
         world.producers.insert(log.to_owned(), link);
     }
     let producer = world.producers.get_mut(log).unwrap();
-    producer.client.write(&messages.iter().flat_map(Message::frame).collect::<Vec<_>>());
+    producer
+        .client
+        .write(&messages.iter().flat_map(|message| message.frame_in(transaction)).collect::<Vec<_>>());
 }
 
 fn receipts(world: &mut World, log: &str, messages: &[Message]) -> Vec<Id> {
@@ -62,6 +68,14 @@ fn receipts(world: &mut World, log: &str, messages: &[Message]) -> Vec<Id> {
 pub(super) fn publish_to(world: &mut World, log: &str) {
     let messages = compose(world);
     publish_all(world, log, messages);
+}
+
+/// Publishes a few new messages, and returns them with their IDs instead of adding them to the model.
+pub(super) fn publish_in(world: &mut World, log: &str, transaction: Option<u64>) -> Vec<(Id, Message)> {
+    let messages = compose(world);
+    world.note(format_args!("publish to {log} in transaction {transaction:?}: {messages:?}"));
+    send_in(world, log, &messages, transaction);
+    receipts(world, log, &messages).into_iter().zip(messages).collect()
 }
 
 fn publish_all(world: &mut World, log: &str, messages: Vec<Message>) {

@@ -82,8 +82,14 @@ pub(super) fn check_remote(world: &mut World) -> Option<()> {
         reader.send(&link::flow(100_000));
         for message in &log.replicated {
             wait_until(&format!("the remote cluster has {message:?} of {name}"), || {
-                std::iter::from_fn(|| reader.poll())
-                    .any(|(command, entry)| matches!(command, Command::Message(_)) && message.matches(&entry))
+                let received = std::iter::from_fn(|| reader.poll());
+                received.filter(|(command, _)| matches!(command, Command::Message(_))).any(|(_, entry)| {
+                    assert!(
+                        !log.aborted.iter().any(|aborted| aborted.matches(&entry)),
+                        "{name} has an aborted copy"
+                    );
+                    message.matches(&entry)
+                })
             });
         }
         reader.try_request(&link::close_consumer()).unwrap();

@@ -97,6 +97,9 @@ pub(super) struct Log {
     /// The messages that the remote cluster must receive, in order.
     pub(super) replicated: Vec<Message>,
     pub(super) compaction: Option<Compaction>,
+    pub(super) has_transactions: bool,
+    /// The messages of aborted transactions, which are not among the `entries`.
+    pub(super) aborted: Vec<Message>,
 }
 
 impl Log {

@@ -90,11 +90,12 @@ pub(super) fn skip(world: &mut World) -> Option<()> {
         0 => {
             let count = 1 + world.random.below(4);
             world.change("POST", &format!("persistent/{log}/subscription/{name}/skip/{count}"), "");
+            let has_aborted = !world.model.logs[&log].aborted.is_empty();
             let subscription = world.model.subscription(&log, &name);
             let end =
                 subscription.required().nth(count - 1).map_or(subscription.deliveries.len(), |last| last + 1);
-            // Optional entries may or may not have counted.
-            if subscription.deliveries[..end].contains(&Delivery::Optional) {
+            // Optional and aborted entries may or may not have counted.
+            if has_aborted || subscription.deliveries[..end].contains(&Delivery::Optional) {
                 subscription.make_optional(0..end);
             } else {
                 subscription.acknowledge(0..end, world.step, true);

@@ -122,10 +122,10 @@ pub(super) fn terminate(world: &mut World) -> Option<()> {
 
 /// Checks that a log without retention releases its acknowledged entries, whatever its reader does.
 pub(super) fn check_trimming(world: &mut World) -> Option<()> {
-    // The cursors of replication and deduplication advance in their own time.
+    // The cursors of replication, deduplication and transactions advance in their own time.
     let log = world.pick_log(|model, log| {
         let is_held = model.retains_all(log) || model.replicates(log) || model.deduplicates(log);
-        !is_held && !model.logs[log].is_terminated
+        !is_held && !model.logs[log].is_terminated && !model.logs[log].has_transactions
     })?;
     let target = world.model.logs[&log].entries.len() + 12;
     while world.model.logs[&log].entries.len() < target {

@@ -3,6 +3,7 @@
 mod connect;
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,7 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 struct PendingMessage {
     sequence_id: u64,
     entry: Bytes,
+    transaction: Option<NonZeroU64>,
     send: InFlight,
 }
 
@@ -233,13 +235,25 @@ impl ProducerDriver {
                 if sequence_id < u64::MAX - 1 {
                     *next = (sequence_id + 1).max(*next);
                 }
+                let transaction =
+                    draft.extras.as_ref().and_then(|extras| NonZeroU64::new(extras.transaction?));
                 match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
-                    Ok(entry) => self.pending.push_back(PendingMessage { sequence_id, entry, send }),
+                    Ok(entry) => {
+                        self.pending.push_back(PendingMessage { sequence_id, entry, transaction, send })
+                    }
                     Err(error) => self.completions.push_failure(self.pending.len(), send, error),
                 }
             }
         }
         while !self.is_paused && self.sent_count < self.pending.len() {
+            let transaction = self.pending[self.sent_count].transaction;
+            let guard = transaction.map(|id| producer.enter_transaction(id.get()));
+            if let Some(None) = guard
+                && let Some(message) = self.pending.remove(self.sent_count)
+            {
+                self.completions.push_failure(self.sent_count, message.send, SendError::TransactionEnded);
+                continue;
+            }
             // Publishing in batches is cheaper, but they must be small, because backpressure comes after
             // each.
             let (mut capacity, mut bytes) = (producer.batch_limit(), 0);
@@ -247,7 +261,9 @@ impl ProducerDriver {
             for message in self.pending.range(self.sent_count..) {
                 // Results are matched by sequence ID, and a rejection can overtake a receipt. A message whose
                 // ID does not increase therefore waits until the earlier ones have completed.
-                if previous.replace(message.sequence_id) >= Some(message.sequence_id) {
+                if previous.replace(message.sequence_id) >= Some(message.sequence_id)
+                    || message.transaction != transaction
+                {
                     break;
                 }
                 self.batch.push(Publish::new(message.sequence_id, message.entry.clone()));

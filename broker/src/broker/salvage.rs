@@ -1,0 +1,36 @@
+//! Prepares the state of transactions for a repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use folio_ledger::{FILLER_PROPERTY, SalvagedLedger};
+
+use super::TransactionCoordinator;
+use super::catalog::is_topic;
+use crate::compacted::filler;
+use crate::transaction::{KEY_PREFIX, NEXT_ID_KEY, USED_PROPERTY};
+
+impl TransactionCoordinator {
+    /// Prepares a [repair](folio_ledger::repair_with_values) of a store, and returns the topics that may have used
+    /// transactions. Their entries keep their positions, which open transactions refer to.
+    ///
+    /// Also returns the transactions whose records are lost. They count as aborted on the topics that have not
+    /// applied their outcome.
+    pub fn prepare_repair(
+        ledgers: &mut BTreeMap<String, SalvagedLedger>,
+        values: &BTreeMap<String, Option<Bytes>>,
+    ) -> (BTreeSet<String>, Vec<u64>) {
+        let is_used = values.contains_key(NEXT_ID_KEY);
+        let mut topics = BTreeSet::new();
+        for (name, ledger) in ledgers.iter_mut().filter(|(name, _)| is_topic(name)) {
+            if ledger.properties.contains_key(USED_PROPERTY)
+                || is_used && (ledger.has_lost_properties || ledger.may_have_lost_properties)
+            {
+                ledger.properties.insert(FILLER_PROPERTY.to_owned(), filler());
+                topics.insert(name.clone());
+            }
+        }
+        let lost = values.iter().filter(|(_, value)| value.is_none());
+        (topics, lost.filter_map(|(key, _)| key.strip_prefix(KEY_PREFIX)?.parse().ok()).collect())
+    }
+}

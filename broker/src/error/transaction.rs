@@ -1,0 +1,103 @@
+//! The causes of a failed transactional operation.
+
+use std::time::Duration;
+
+use folio_ledger::storage::StoreError;
+use folio_ledger::{CursorError, LedgerError, Position, ReadError, Unanswered};
+
+use super::{AckError, Cause, ErrorKind, SubscribeError, TopicError, is_retryable_after_reopen};
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum TransactionError {
+    #[error("transaction {0} does not exist, or ended more than two minutes ago")]
+    NotFound(u64),
+    #[error("transaction {0} has been committed")]
+    Committed(u64),
+    #[error("transaction {0} has been aborted")]
+    Aborted(u64),
+    #[error("transaction {0} has timed out, and has been aborted")]
+    TimedOut(u64),
+    #[error("transaction {0} has ended")]
+    Ended(u64),
+    #[error("transaction {0} is still open")]
+    Open(u64),
+    #[error("message {0} is already acknowledged")]
+    Acknowledged(Position),
+    #[error("message {0} is held by transaction {1}")]
+    Held(Position, u64),
+    #[error("the timeout of a transaction must be between 1 ms and {} ms", .0.as_millis())]
+    Timeout(Duration),
+    #[error("the broker has reached its limit of {0} open transactions")]
+    TooManyOpen(usize),
+    #[error("the names of a transaction's owner and topics must not exceed {0} bytes in total")]
+    TooManyTopics(usize),
+    #[error("the topic has reached its limit of {0} open transactions that publish to it")]
+    TooManyWriters(usize),
+    #[error(
+        "the subscription's properties and the acknowledgements of its open transactions would exceed {0} bytes; \
+         end transactions sooner"
+    )]
+    TooManyHolds(usize),
+    #[error("transactions are not available {0}")]
+    Unsupported(&'static str),
+    #[error("the record {0:?} is damaged, or is from a later release")]
+    Malformed(String),
+    #[error("the subscription has too many acknowledgements out of order to store those of a transaction")]
+    PartlyStored,
+    #[error("the transactional operation was interrupted; repeat it")]
+    Interrupted,
+    #[error("failed to access the transaction's record: {0}")]
+    Store(#[from] StoreError),
+    #[error("failed to store the topic's transactions: {0}")]
+    Ledger(#[from] LedgerError),
+    #[error("failed to store the state of a transaction: {0}")]
+    Cursor(#[from] CursorError),
+    #[error("{0}")]
+    Read(#[from] ReadError),
+    #[error("{0}")]
+    Topic(#[from] TopicError),
+    #[error("{0}")]
+    Subscribe(#[from] SubscribeError),
+    #[error("{0}")]
+    Ack(#[from] AckError),
+}
+
+impl Unanswered for TransactionError {
+    fn unanswered() -> Self {
+        Self::Interrupted
+    }
+}
+
+impl Cause for TransactionError {
+    fn classify(&self) -> (ErrorKind, bool) {
+        match self {
+            Self::NotFound(_) => (ErrorKind::TransactionNotFound, false),
+            Self::Committed(_) | Self::Aborted(_) | Self::TimedOut(_) | Self::Ended(_) => {
+                (ErrorKind::TransactionEnded, false)
+            }
+            Self::Acknowledged(_) | Self::Held(..) => (ErrorKind::TransactionConflict, false),
+            Self::Open(_) => (ErrorKind::InUse, true),
+            Self::Timeout(_) | Self::Unsupported(_) => (ErrorKind::InvalidInput, false),
+            Self::TooManyOpen(_)
+            | Self::TooManyTopics(_)
+            | Self::TooManyWriters(_)
+            | Self::TooManyHolds(_) => (ErrorKind::LimitExceeded, false),
+            Self::Malformed(_) | Self::Store(StoreError::Damaged(_) | StoreError::Invalid(_)) => {
+                (ErrorKind::Storage, false)
+            }
+            Self::Store(_) | Self::PartlyStored => (ErrorKind::Storage, true),
+            Self::Interrupted
+            | Self::Read(ReadError::Closed | ReadError::Fenced)
+            | Self::Ledger(LedgerError::Closed | LedgerError::Fenced | LedgerError::Unanswered)
+            | Self::Cursor(CursorError::Ledger(LedgerError::Closed | LedgerError::Fenced)) => {
+                (ErrorKind::Interrupted, true)
+            }
+            Self::Ledger(error) => error.classify(),
+            Self::Cursor(error) => (ErrorKind::Storage, is_retryable_after_reopen(error)),
+            Self::Read(error) => (ErrorKind::Storage, error.is_retryable()),
+            Self::Topic(error) => error.classify(),
+            Self::Subscribe(error) => error.classify(),
+            Self::Ack(error) => error.classify(),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Holds messages for transactions, and releases them when those end.
+
+use std::collections::BTreeMap;
+
+use folio_ledger::{Answer, CursorError, Done, PersistStatus, Position, Unanswered, ask, detach};
+use folio_sync::Arc;
+
+use super::{ConsumerHandle, Inner, Subscription};
+use crate::dispatch::{ACKED, Acknowledgement, ConsumerState, ENTRIES, REDELIVER, Released, stored_holders};
+use crate::error::{AckError, TransactionError};
+use crate::transaction::TransactionState;
+use crate::util::StdArc;
+use crate::util::task::spawn;
+
+/// A consumer that may acknowledge in transactions. Unlike its handle, this does not close it when dropped.
+pub(crate) struct Holder {
+    subscription: Subscription,
+    consumer: Arc<ConsumerState>,
+}
+
+impl ConsumerHandle {
+    pub(crate) fn holder(&self) -> Result<Holder, TransactionError> {
+        if self.consumer.is_compacted {
+            return Err(TransactionError::Unsupported("to a compacted consumer"));
+        }
+        if !self.state().membership.lock().options.is_durable {
+            return Err(TransactionError::Unsupported("to a reader or a non-durable subscription"));
+        }
+        Ok(Holder { subscription: self.subscription.clone(), consumer: Arc::clone(&self.consumer) })
+    }
+}
+
+impl Holder {
+    /// Adds `acks` to the hold of `id`, and returns a future that completes once that is stored.
+    pub(crate) fn hold(
+        &self,
+        id: u64,
+        acks: &[Acknowledgement],
+    ) -> Result<Answer<PersistStatus, CursorError>, TransactionError> {
+        if self.consumer.is_shared && acks.iter().any(|ack| ack.is_cumulative) {
+            return Err(AckError::Shared.into());
+        }
+        // A seek waits for the guard, and then finds the hold.
+        let _guard =
+            self.consumer.ack_gate.begin().filter(|_| !self.consumer.is_closed()).ok_or(AckError::Closed)?;
+        self.subscription.0.state.hold(id, acks)?;
+        Ok(ask(|done| self.subscription.flush(done)))
+    }
+}
+
+impl Subscription {
+    /// Returns the open transactions that hold messages, each with the end of those that it holds cumulatively.
+    pub fn holders(&self) -> BTreeMap<u64, Option<Position>> {
+        self.0.state.holders()
+    }
+
+    /// Applies the `outcome` of `id` to its hold, and returns a future that completes once that is stored.
+    pub(crate) fn release(
+        &self,
+        id: u64,
+        outcome: TransactionState,
+    ) -> Result<Answer<(), TransactionError>, CursorError> {
+        self.0.release(id, outcome)?;
+        let state = Arc::clone(&self.0.state);
+        Ok(spawn(async move {
+            // Until the acknowledgements are stored, the hold lets the next owner make them again.
+            if outcome == TransactionState::Committed
+                && ask(|done| state.cursor.flush(done)).await? != PersistStatus::Persisted
+            {
+                return Err(TransactionError::PartlyStored);
+            }
+            // If this is lost, the hold is released again, which changes nothing.
+            Ok(state.unstore_holds(Some(id))?)
+        }))
+    }
+}
+
+impl Inner {
+    fn release(&self, id: u64, outcome: TransactionState) -> Result<(), CursorError> {
+        let state = &self.state;
+        let released: Released = if outcome == TransactionState::Committed {
+            state.commit_hold(id)?
+        } else {
+            state.abort_hold(id)
+        };
+        let mut demand = ACKED | ENTRIES;
+        if !released.to_redeliver.is_empty() {
+            demand = demand | REDELIVER;
+        }
+        // Only a shared dispatcher takes the events. It starts afresh once it has had no consumers.
+        if state.membership.lock().consumers.first().is_some_and(|consumer| consumer.is_shared) {
+            state.push_released(released);
+        }
+        self.demand(demand);
+        Ok(())
+    }
+
+    /// Ends the transactions that hold messages, so that none acknowledges any after a seek, and completes `done`.
+    pub(super) fn settle_holds(self: StdArc<Self>, done: Done<(), CursorError>) {
+        let has_holds = stored_holders(&self.state.cursor.properties()).next().is_some();
+        let Some(participants) = self.state.delivery_limits.participants().filter(|_| has_holds) else {
+            return done.complete(Ok(()));
+        };
+        let settle = async move {
+            for id in self.state.holders().into_keys() {
+                // The transaction's topics, including this one, find that out by polling.
+                let outcome = match participants.records.decide(id, TransactionState::Aborted).await {
+                    Ok(record) => record.info.state,
+                    Err(TransactionError::NotFound(_)) => TransactionState::Aborted,
+                    Err(TransactionError::Store(error)) => {
+                        return Err(folio_ledger::LedgerError::Storage(error).into());
+                    }
+                    Err(_) => return Err(CursorError::unanswered()),
+                };
+                self.release(id, outcome)?;
+            }
+            self.state.unstore_holds(None)
+        };
+        detach(async move { done.complete(settle.await) });
+    }
+}

@@ -1,0 +1,187 @@
+//! Lets transactions publish to a topic and acknowledge its messages. See [`crate::transaction`] for the protocol.
+
+mod resolve;
+mod rows;
+mod store;
+mod visible;
+
+use folio_ledger::ManagedLedger;
+use folio_sync::Arc;
+use folio_sync::atomic::{AtomicBool, Ordering};
+
+pub(crate) use self::resolve::Confirmation;
+use self::store::{Cursors, Store};
+use super::{Topic, TopicState};
+use crate::dispatch::Acknowledgement;
+use crate::error::{AckError, Error, TopicError, TransactionError};
+use crate::options::PayloadFormat;
+use crate::publish::PendingPublish;
+use crate::subscription::ConsumerHandle;
+use crate::transaction::{
+    Participants, Records, Role, TransactionGuard, TransactionState, TransactionStatus,
+};
+use crate::util::StdArc;
+use crate::util::task::spawn;
+
+/// The transactional state of a topic.
+pub(super) struct Transactions {
+    participants: Arc<Participants>,
+    store: Arc<Store>,
+    /// Whether the timer for the next poll is set.
+    is_polling: AtomicBool,
+}
+
+impl Transactions {
+    fn new(
+        ledger: &Arc<ManagedLedger<PendingPublish>>,
+        participants: Participants,
+        cursors: Cursors,
+    ) -> Self {
+        let participants = Arc::new(participants);
+        let store = Arc::new(Store::new(Arc::clone(ledger), Arc::clone(&participants), cursors));
+        Self { participants, store, is_polling: AtomicBool::new(false) }
+    }
+
+    /// Returns the stored state, or `None` if the topic has never used transactions.
+    pub(super) fn load(
+        ledger: &Arc<ManagedLedger<PendingPublish>>,
+        records: &Arc<Records>,
+    ) -> Result<Option<Self>, TopicError> {
+        let stored: Vec<_> = ledger.cursors().into_iter().filter(Cursors::is_relevant).collect();
+        if stored.is_empty() {
+            return Ok(None);
+        }
+        let participants = Participants::new(Arc::clone(records));
+        let cursors = Cursors::load(stored, &participants)?;
+        Ok(Some(Self::new(ledger, participants, cursors)))
+    }
+
+    /// Returns `true` if no transaction takes part, and maintenance has nothing to do.
+    pub(super) fn is_idle(&self) -> bool {
+        self.participants.is_empty() && self.store.is_at_rest()
+    }
+
+    /// Lets the log be trimmed up to its end, and forgets the aborted transactions that have been trimmed.
+    pub(super) fn maintain(&self) {
+        if !self.store.is_at_rest() {
+            // After a failure, the next call tries again.
+            drop(Store::maintain(&self.store));
+        }
+    }
+
+    /// Returns `true` if the caller must set the timer for the next poll.
+    fn claim_poll(&self) -> bool {
+        // AcqRel: a poll clears the flag before it looks for participants, so it or this caller sets the timer.
+        !self.is_polling.swap(true, Ordering::AcqRel)
+    }
+}
+
+impl Topic {
+    /// Lets the open transaction `id` publish to the topic, and withholds all later entries until it ends.
+    ///
+    /// Then publish its messages with [`Producer::enter_transaction`](crate::Producer::enter_transaction). A
+    /// repeated call changes nothing.
+    ///
+    /// # Errors
+    /// Fails if the transaction is not open, it has too many topics, the topic has 1,000 such transactions or
+    /// [raw](PayloadFormat::Raw) payloads, or the store fails.
+    ///
+    /// # Cancel safety
+    /// The operation starts at once, and continues if the future is dropped.
+    pub fn join_transaction(&self, id: u64) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (topic, name) = (StdArc::clone(&self.0), self.name().to_owned());
+        let joined = spawn(async move { TopicState::enlist(&topic, id, Role::Writer).await.map(drop) });
+        async move { joined.await.map_err(Error::of_topic(&name)) }
+    }
+
+    /// Makes the open transaction `id` *hold* messages of `consumer`, and completes once that is stored.
+    ///
+    /// A commit acknowledges them. Until then, they are not redelivered, and no other transaction can hold them. An
+    /// abort redelivers those that are not held cumulatively.
+    ///
+    /// # Errors
+    /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
+    /// acknowledged or is held by another transaction. Also fails if the transaction is not open, the consumer is
+    /// closed, compacted or not durable, the subscription's holds would exceed 24 KiB, or the store fails.
+    ///
+    /// # Cancel safety
+    /// The operation starts at once, and continues if the future is dropped.
+    pub fn acknowledge_in(
+        &self,
+        id: u64,
+        consumer: &ConsumerHandle,
+        acks: Vec<Acknowledgement>,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (topic, holder) = (StdArc::clone(&self.0), consumer.holder());
+        let state = Arc::clone(&consumer.subscription().0.state);
+        let (limits, subscription) = (Arc::clone(&state.delivery_limits), state.subscription.clone());
+        let held = spawn(async move {
+            if !Arc::ptr_eq(&limits, &topic.publisher.delivery_limits) {
+                return Err(TransactionError::Ack(AckError::Closed));
+            }
+            let holder = holder?;
+            let guard = TopicState::enlist(&topic, id, Role::Holder).await?;
+            topic.transactions().participants.add_holder(id, &subscription);
+            let flushed = holder.hold(id, &acks)?;
+            drop(guard);
+            Ok(flushed.await.map(drop)?)
+        });
+        async move { held.await.map_err(Error::of_subscription(&state.topic, &state.subscription)) }
+    }
+
+    /// Returns the state of the transactions that publish to the topic.
+    pub fn transactions(&self) -> TransactionStatus {
+        self.0.features.transactions().map(|used| used.participants.status()).unwrap_or_default()
+    }
+}
+
+impl TopicState {
+    /// Makes readers honour `transactions`, unless the topic already has some, and returns those that it has.
+    pub(super) fn install_transactions(&self, transactions: impl FnOnce() -> Transactions) -> &Transactions {
+        self.features.slots().transactions.get_or_init(|| {
+            let transactions = transactions();
+            self.publisher.delivery_limits.set_participants(Arc::clone(&transactions.participants));
+            transactions
+        })
+    }
+
+    fn transactions(&self) -> &Transactions {
+        self.install_transactions(|| {
+            Transactions::new(
+                &self.ledger,
+                Participants::new(Arc::clone(&self.context.records)),
+                Cursors::NONE,
+            )
+        })
+    }
+
+    /// Makes the transaction `id` join the topic in `role`, and keeps it from being resolved.
+    async fn enlist(this: &StdArc<Self>, id: u64, role: Role) -> Result<TransactionGuard, TransactionError> {
+        if this.publisher.options.contents == PayloadFormat::Raw {
+            return Err(TransactionError::Unsupported("on a topic with raw payloads"));
+        }
+        let Transactions { participants, store, .. } = this.transactions();
+        let (guard, is_ready) = Participants::enlist(participants, id, role)?;
+        if is_ready && store.is_written() {
+            return Ok(guard);
+        }
+        let record = participants.records.get(id).await?;
+        if record.info.state != TransactionState::Open {
+            return Err(record.ended());
+        }
+        participants.on_open(&record, this.ledger.name());
+        Self::schedule_poll(this);
+        let is_writer = matches!(role, Role::Writer);
+        if is_writer {
+            participants.add_writer(id, || this.ledger.last_confirmed())?;
+        }
+        // The two writes are independent, because nothing is appended or held before both have succeeded.
+        let written = (is_writer || !store.is_written()).then(|| Store::write(store, None));
+        Records::join(&participants.records, id, this.ledger.name()).await?;
+        if let Some(written) = written {
+            written.await?;
+        }
+        participants.on_joined(id, role);
+        Ok(guard)
+    }
+}

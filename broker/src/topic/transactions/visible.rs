@@ -1,0 +1,65 @@
+//! Tells committed entries from others, outside of delivery.
+
+use folio_ledger::{Entry, Position, ReadBounds, ask};
+
+use crate::error::{Error, TransactionError};
+use crate::topic::Topic;
+use crate::transaction::TransactionState;
+
+/// The bounds of one read of the search for the last committed entry.
+const MAX_STEP_ENTRIES: i64 = 4_096;
+const MAX_STEP_BYTES: u64 = 1 << 20;
+
+impl Topic {
+    /// Returns the state of the transaction that `entry` of this topic was published in.
+    ///
+    /// An entry that was published outside of a transaction counts as committed.
+    pub fn transaction_state(&self, entry: &Entry) -> TransactionState {
+        let transactions = self.0.features.transactions();
+        transactions.map_or(TransactionState::Committed, |used| used.participants.state_of(&entry.payload))
+    }
+
+    /// Returns the last retained entry that is neither aborted nor withheld by an open transaction.
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn last_committed(&self) -> Result<Option<Entry>, Error> {
+        let ledger = &self.0.ledger;
+        // In this order, so that each transaction with an entry up to `last` is already a writer.
+        let mut last = ledger.before(Position::LATEST);
+        let participants = self.0.publisher.delivery_limits.participants();
+        if let Some(stable) = participants.as_ref().map(|participants| participants.stable()) {
+            last = last.min(ledger.before(stable.next()));
+        }
+        let is_visible = |entry: &Entry| {
+            participants.as_ref().is_none_or(|participants| {
+                participants.state_of(&entry.payload) == TransactionState::Committed
+                    && !folio_wire::Entry::parse_trusted(&entry.payload)
+                        .is_ok_and(|entry| entry.metadata.marker_type.is_some())
+            })
+        };
+        let mut step = 1;
+        while ledger.contains(last) {
+            let first = Position { entry: (last.entry + 1 - step).max(0), ..last };
+            let (cursor, mut found) = (ledger.cursor(first, || ()), None);
+            let bounds =
+                ReadBounds { max_entries: usize::MAX, max_bytes: MAX_STEP_BYTES, max_position: last };
+            while cursor.position() <= last {
+                let read = ask(|done| cursor.read(bounds, Vec::new(), |read| done.complete(read))).await;
+                let entries = read.map_err(TransactionError::Read).map_err(Error::of_topic(self.name()))?;
+                if entries.is_empty() {
+                    break;
+                }
+                found = entries.into_iter().rfind(is_visible).map(Entry::detach).or(found);
+            }
+            if found.is_some() {
+                return Ok(found);
+            }
+            (last, step) = (ledger.before(first), (step * 8).min(MAX_STEP_ENTRIES));
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,174 @@
+//! Handles the requests for the transaction coordinator, and acknowledgements in transactions.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use folio_broker::{Acknowledgement, ConsumerHandle, Topic, TransactionState};
+use folio_wire::message;
+use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::{Command, TransactionRequest};
+
+use super::position::{MAX_BATCH_MESSAGES, batch_size, check_ack_set, position, read_entry};
+use super::{Connection, NO_REQUEST};
+use crate::refusal::Refusal;
+use crate::security::Principal;
+use crate::service::Service;
+use crate::service::transactions::transaction_id;
+
+pub(super) const NOT_PERSISTENT: &str = "transactions are not available on a non-persistent topic";
+
+/// The action of `END_TXN` that commits.
+const COMMIT: i32 = 0;
+const ABORT: i32 = 1;
+
+/// Performs `request`, and returns the ID of its transaction.
+async fn coordinate(
+    service: &Service,
+    principal: &Principal,
+    request: &TransactionRequest,
+) -> Result<u64, Refusal> {
+    let coordinator = service.coordinator()?;
+    match request {
+        TransactionRequest::Begin(begin) => {
+            check_coordinator(begin.coordinator_id())?;
+            let timeout = Duration::from_millis(begin.timeout_ms());
+            Ok(coordinator.begin(timeout, principal.role.as_deref().unwrap_or_default()).await?)
+        }
+        // A topic joins the transaction when it is first used, which saves the client a write to wait for.
+        TransactionRequest::AddPartition(add) | TransactionRequest::AddSubscription(add) => {
+            let id = transaction_id(add.most_bits(), add.least_bits())?;
+            match service.own_transaction(principal, id).await?.state {
+                TransactionState::Open => Ok(id),
+                _ => Err(Refusal::new(ErrorCode::TransactionNotFound, format!("transaction {id} has ended"))),
+            }
+        }
+        TransactionRequest::End(end) => {
+            let id = transaction_id(end.most_bits(), end.least_bits())?;
+            service.authorize_transaction(principal, id).await?;
+            match end.action {
+                Some(COMMIT) => coordinator.commit(id).await?,
+                Some(ABORT) => coordinator.abort(id).await?,
+                _ => return Err(Refusal::permanent("the action must be 0 to commit, or 1 to abort")),
+            }
+            Ok(id)
+        }
+        _ => Err(Refusal::permanent("the transaction request is not supported")),
+    }
+}
+
+fn check_coordinator(id: u64) -> Result<(), Refusal> {
+    if id == 0 {
+        Ok(())
+    } else {
+        Err(Refusal::permanent(format!("there is no coordinator {id}; the only one is 0")))
+    }
+}
+
+/// Returns the response to `request`. `result` has the ID of its transaction.
+fn response(request: &TransactionRequest, result: Result<u64, Refusal>) -> Command {
+    let (request_id, named, wrap): (_, _, fn(_) -> _) = match request {
+        TransactionRequest::Begin(begin) => (begin.request_id, (0, 0), Command::NewTxnResponse),
+        TransactionRequest::AddPartition(add) => {
+            (add.request_id, (add.most_bits(), add.least_bits()), Command::AddPartitionToTxnResponse)
+        }
+        TransactionRequest::AddSubscription(add) => {
+            (add.request_id, (add.most_bits(), add.least_bits()), Command::AddSubscriptionToTxnResponse)
+        }
+        TransactionRequest::End(end) => {
+            (end.request_id, (end.most_bits(), end.least_bits()), Command::EndTxnResponse)
+        }
+        _ => (NO_REQUEST, (0, 0), Command::EndTxnResponse),
+    };
+    // Java finds the coordinator's handler by the ID, even after an error.
+    let (most, least) = result.as_ref().map_or(named, |id| (0, *id));
+    let refusal = result.err();
+    // The only error that Java retries.
+    let code = |code| if code == ErrorCode::ServiceNotReady { ErrorCode::CoordinatorNotFound } else { code };
+    wrap(message!(command::TxnResponse {
+        request_id,
+        least_bits: Some(least),
+        most_bits: Some(most),
+        error: refusal.as_ref().map(|refusal| code(refusal.code).into()),
+        message: refusal.map(|refusal| refusal.message),
+    }))
+}
+
+/// Converts the ID of an acknowledged message.
+async fn acknowledgement(
+    topic: &Topic,
+    id: &command::MessageId,
+    is_cumulative: bool,
+) -> Result<Acknowledgement, Refusal> {
+    let mut ack = Acknowledgement::new(position(id));
+    if !id.ack_set.is_empty() {
+        check_ack_set(&id.ack_set)?;
+        let mut size = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
+        // Go sends no size, and its ack set has all that it has acknowledged of the batch so far.
+        if size.is_none() {
+            size = read_entry(topic, position(id)).await?.as_ref().and_then(batch_size);
+            ack = ack.may_repeat();
+        }
+        if size.is_some_and(|size| size > MAX_BATCH_MESSAGES) {
+            let message = format!(
+                "a batch that is acknowledged in part must have at most {MAX_BATCH_MESSAGES} messages"
+            );
+            return Err(Refusal::permanent(message));
+        }
+        ack = ack.batch_indexes(&id.ack_set, size.unwrap_or(1));
+    }
+    Ok(if is_cumulative { ack.cumulative() } else { ack })
+}
+
+async fn hold(
+    (service, principal): (Arc<Service>, Principal),
+    (topic, handle): (Topic, Weak<ConsumerHandle>),
+    ack: &command::Ack,
+) -> Result<(), Refusal> {
+    let id = transaction_id(ack.txn_most_bits(), ack.txn_least_bits())?;
+    service.authorize_transaction(&principal, id).await?;
+    let mut acks = Vec::with_capacity(ack.message_ids.len());
+    for message_id in &ack.message_ids {
+        acks.push(acknowledgement(&topic, message_id, ack.is_cumulative).await?);
+    }
+    let held = handle.upgrade().map(|handle| topic.acknowledge_in(id, &handle, acks));
+    Ok(held.ok_or_else(|| Refusal::temporary("the consumer has been closed"))?.await?)
+}
+
+impl Connection {
+    pub(super) fn on_transaction_request(&mut self, request: TransactionRequest) {
+        if let Err(refusal) = self.check_token() {
+            return self.output.push(&response(&request, Err(refusal)));
+        }
+        let (service, principal) = (Arc::clone(&self.service), self.credentials.principal.clone());
+        self.respond_later(NO_REQUEST, async move {
+            Ok(response(&request, coordinate(&service, &principal, &request).await))
+        });
+    }
+
+    pub(super) fn connect_coordinator(&self, request: &command::ConnectCoordinator) -> Command {
+        let refusal =
+            self.service.coordinator().and_then(|_| check_coordinator(request.coordinator_id)).err();
+        Command::ConnectCoordinatorResponse(message!(command::ConnectCoordinatorResponse {
+            request_id: request.request_id,
+            error: refusal.as_ref().map(|refusal| refusal.code.into()),
+            message: refusal.map(|refusal| refusal.message),
+        }))
+    }
+
+    pub(super) fn on_transactional_ack(&mut self, ack: command::Ack) {
+        let client = (Arc::clone(&self.service), self.credentials.principal.clone());
+        let consumer = self.consumer(ack.consumer_id).and_then(|consumer| {
+            let found = (consumer.source.topic.clone(), Arc::downgrade(&consumer.handle));
+            consumer.source.is_persistent.then_some(found).ok_or_else(|| Refusal::permanent(NOT_PERSISTENT))
+        });
+        if ack.request_id.is_none() {
+            // The client could commit before its acknowledgement is part of the transaction.
+            let refusal = Refusal::permanent("an acknowledgement in a transaction must have a request ID");
+            return self.refuse(NO_REQUEST, refusal);
+        }
+        self.respond_later(NO_REQUEST, async move {
+            let refusal = async { hold(client, consumer?, &ack).await }.await.err();
+            Ok(super::consume::ack_response(&ack, refusal))
+        });
+    }
+}
