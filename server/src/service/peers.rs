@@ -4,6 +4,7 @@
 //! [signature] instead of the client's token, so no client can make them.
 
 mod http;
+mod links;
 mod receive;
 mod signature;
 
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use self::links::Links;
 use self::signature::Signatures;
 use super::Service;
 use super::exclusion::Scope;
@@ -101,6 +103,7 @@ pub(crate) struct Peers {
     /// The runtime of the admin API, and the service that contains this.
     context: watch::Sender<Option<(Handle, Weak<Service>)>>,
     signatures: Signatures,
+    links: Links,
     /// Held while this broker waits to remove a marker that may have been abandoned.
     pub(super) removing_marker: tokio::sync::Mutex<()>,
 }
@@ -111,8 +114,8 @@ fn stopping() -> Refusal {
 
 impl Peers {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
-        let (context, signatures, removing_marker) = Default::default();
-        Self { topics, context, signatures, removing_marker }
+        let (context, signatures, links, removing_marker) = Default::default();
+        Self { topics, context, signatures, links, removing_marker }
     }
 
     /// Makes the current runtime run the calls that `service` makes to other brokers.

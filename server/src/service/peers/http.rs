@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use axum::http::request::Builder;
+use axum::http::uri::Authority;
 use axum::http::{Method, Request, StatusCode, Uri, header};
 use bytes::Bytes;
 use folio_wire::protocol::command::ErrorCode;
@@ -12,11 +13,14 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::links::{Link, Turn};
 use super::{Call, Outcome, Peers};
 use crate::cluster::Urls;
 use crate::security::Login;
+use crate::service::steps::Step;
 use crate::transport::Stream;
 
 /// The path that receives the calls of other brokers.
@@ -95,6 +99,37 @@ impl Peers {
             choose_url(urls, security.peer_trust.is_some() || self.topics.settings.http.plain.is_none());
         let url: Uri = url.ok_or("it has no admin port")?.parse()?;
         let authority = url.authority().ok_or("its URL has no host")?;
+        // Each commit makes such a call, so a connection for each would use up the local ports.
+        let is_frequent = matches!(call, Call::Steps { step: Step::ResolveTransaction(_), .. });
+        let turn = if is_frequent { Some(self.links.turn(&url).await) } else { None };
+        let mut link = match turn.as_ref().and_then(Turn::take_idle) {
+            Some(link) => link,
+            None => self.connect(&url, authority).await?,
+        };
+        let mut send = async |request: Builder, body: Vec<u8>| -> Result<_, Cause> {
+            let request = request.uri(PEER_ROUTE).header(header::HOST, authority.as_str());
+            link.sender.ready().await?;
+            let (head, body) =
+                link.sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?.into_parts();
+            Ok((head.status, Limited::new(body, MAX_REPLY_BYTES).collect().await?.to_bytes()))
+        };
+        let (status, challenge) = send(Request::builder(), Vec::new()).await?;
+        if status != StatusCode::OK {
+            return Ok((status, challenge));
+        }
+        let (challenge, body) = (serde_json::from_slice(&challenge)?, serde_json::to_vec(call)?);
+        let signature = self.signatures.sign(self.topics.metadata(), challenge, &body).await;
+        let signature = signature.map_err(|refusal| refusal.message)?;
+        let request = Request::builder().method(Method::POST).header(header::AUTHORIZATION, signature);
+        let response = send(request, body).await?;
+        if let Some(turn) = turn {
+            turn.finish(link);
+        }
+        Ok(response)
+    }
+
+    async fn connect(&self, url: &Uri, authority: &Authority) -> Result<Link, Cause> {
+        let security = &self.topics.settings.security;
         let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(authority.as_str())).await??;
         socket.set_nodelay(true)?;
         let stream: Stream = if url.scheme_str() == Some("https") {
@@ -102,26 +137,11 @@ impl Peers {
         } else {
             Box::new(socket)
         };
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let response = async move {
-            let mut send = async |request: Builder, body: Vec<u8>| -> Result<_, Cause> {
-                let request = request.uri(PEER_ROUTE).header(header::HOST, authority.as_str());
-                sender.ready().await?;
-                let (head, body) =
-                    sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?.into_parts();
-                Ok((head.status, Limited::new(body, MAX_REPLY_BYTES).collect().await?.to_bytes()))
-            };
-            let (status, challenge) = send(Request::builder(), Vec::new()).await?;
-            if status != StatusCode::OK {
-                return Ok((status, challenge));
-            }
-            let (challenge, body) = (serde_json::from_slice(&challenge)?, serde_json::to_vec(call)?);
-            let signature = self.signatures.sign(self.topics.metadata(), challenge, &body).await;
-            let signature = signature.map_err(|refusal| refusal.message)?;
-            send(Request::builder().method(Method::POST).header(header::AUTHORIZATION, signature), body).await
-        };
-        // The connection ends when `sender` is dropped, and its error also fails the response.
-        tokio::join!(response, connection).0
+        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let mut task = JoinSet::new();
+        // An error of the connection also fails its requests.
+        task.spawn(async { drop(connection.await) });
+        Ok(Link { sender, _task: task })
     }
 }
 
