@@ -38,7 +38,9 @@ pub fn repair(
         (transactional, lost_transactions) = TransactionCoordinator::prepare_repair(ledgers, values);
         losses = protect(ledgers, values);
         // The evidence of transactions may be lost with their state.
-        if transactional.is_empty() && ledgers.values().any(|ledger| ledger.may_have_lost_properties) {
+        let is_unknown = ledgers.values().any(|ledger| ledger.may_have_lost_properties)
+            || !ledgers.is_empty() && ledgers.values().all(|ledger| ledger.has_lost_properties);
+        if transactional.is_empty() && is_unknown {
             losses.push(LOST_TRANSACTIONS.to_owned());
         }
     })?;

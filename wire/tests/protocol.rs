@@ -68,14 +68,14 @@ fn every_type_is_either_a_command_with_that_number_or_unsupported() {
             Err(error) => assert_eq!(error, FrameError::Unsupported { kind: kind.into(), request_id: None }),
         }
     }
-    assert_eq!(supported, 59);
+    assert_eq!(supported, 61);
 }
 
 #[test]
 fn an_unsupported_command_has_a_request_id_if_its_first_field_is_a_number() {
     for (body, request_id) in [([0x08, 9], Some(9)), ([0x0a, 0], None), ([0x10, 9], None)] {
-        let command = [&[0x08, 62, 0xf2, 0x03, 2][..], &body].concat();
-        assert_eq!(decode(&command), Err(FrameError::Unsupported { kind: 62, request_id }));
+        let command = [&[0x08, 58, 0xd2, 0x03, 2][..], &body].concat();
+        assert_eq!(decode(&command), Err(FrameError::Unsupported { kind: 58, request_id }));
     }
 }
 

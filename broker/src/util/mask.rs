@@ -32,6 +32,10 @@ pub(crate) fn union(left: &[u64], right: &[u64]) -> Vec<u64> {
     (0..left.len().max(right.len())).map(|index| word(left, index) | word(right, index)).collect()
 }
 
+pub(crate) fn overlap(left: &[u64], right: &[u64]) -> bool {
+    left.iter().zip(right).any(|(left, right)| left & right != 0)
+}
+
 /// Removes the indexes that `other` lacks.
 pub(crate) fn intersect(mask: &mut Vec<u64>, other: &[u64]) {
     mask.truncate(other.len());

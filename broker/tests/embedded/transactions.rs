@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use folio_broker::client::{Consumer, Producer, Received, Transaction};
 use folio_broker::ledger::ask;
-use folio_broker::{ErrorKind, PayloadFormat, TopicOptions};
+use folio_broker::ledger::storage::StoreError;
+use folio_broker::{ErrorKind, PayloadFormat, TopicOptions, TopicPolicies};
 
 use crate::helpers::{HOUR, SECOND, broker, payloads};
 use crate::support::node::TestNode;
@@ -102,7 +103,7 @@ fn a_held_message_is_not_redelivered_and_conflicts() {
     let consumer = node.shared_consumer();
     node.send_numbers(&node.producer(), 0..3);
     let messages = node.available(&consumer);
-    let holder = node.hold(&consumer, &[messages[0].clone(), messages[0].clone()]);
+    let holder = node.hold(&consumer, &messages[..1]);
     let other = node.shared_consumer();
     consumer.acknowledge(&messages[2]).unwrap();
     for (message, cause) in [(&messages[0], "held by transaction"), (&messages[2], "already acknowledged")] {
@@ -117,6 +118,17 @@ fn a_held_message_is_not_redelivered_and_conflicts() {
     node.ok(holder.commit());
     assert_eq!((node.received(&other), node.ok(other.backlog())), (String::new(), 0));
     assert_eq!(other.subscription().unwrap().statistics().unacked, 0);
+}
+
+#[test]
+fn a_transaction_cannot_acknowledge_a_message_twice() {
+    let node = broker();
+    let consumer = node.shared_consumer();
+    node.send(&node.producer(), "input");
+    let message = node.available(&consumer).remove(0);
+    let twice = node.hold(&consumer, &[message.clone(), message]);
+    assert_eq!(node.error_kind(twice.commit()), ErrorKind::TransactionConflict);
+    assert_eq!(node.received(&consumer), "input");
 }
 
 #[test]
@@ -164,6 +176,31 @@ fn a_failed_send_fails_the_commit() {
     assert_eq!(node.error_kind(transaction.commit()), ErrorKind::InvalidInput);
     node.send(&producer, "later");
     assert_eq!(node.received(&consumer), "later");
+}
+
+#[test]
+fn a_message_that_may_have_been_stored_is_not_resent() {
+    let node = broker();
+    let (consumer, producer, transaction) = (node.consumer(), node.producer(), node.begin());
+    node.send_in(&producer, &transaction, "a");
+    node.storage.fail_appends(0, [StoreError::Full]);
+    node.ok(producer.message("b").transaction(&transaction).enqueue());
+    node.pass(SECOND, SECOND);
+    assert!(node.done(transaction.commit()).is_err());
+    node.send(&producer, "later");
+    assert_eq!(node.received(&consumer), "later");
+}
+
+#[test]
+fn a_sequence_id_that_an_abort_has_used_fails_the_commit() {
+    let node = broker();
+    let producer = node.producer();
+    node.ok(node.broker.set_policies("orders", TopicPolicies::new().deduplication(true)));
+    let [aborted, retry] = [(); 2].map(|()| node.begin());
+    node.ok(producer.message("a").sequence_id(5).transaction(&aborted).send());
+    node.ok(aborted.abort());
+    node.ok(producer.message("a").sequence_id(5).transaction(&retry).enqueue());
+    assert!(node.error(retry.commit()).to_string().contains("sequence ID"));
 }
 
 #[test]

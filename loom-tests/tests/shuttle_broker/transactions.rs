@@ -43,12 +43,8 @@ impl Consumer for Recorder {
 #[test]
 fn a_read_never_overtakes_the_stable_position() {
     shuttle_check("stable position", 4 * SCHEDULES, || {
-        let fixture = Fixture::with_format(
-            MemoryStorage::new(),
-            Policy::default(),
-            NO_ROLLOVER,
-            PayloadFormat::Entries,
-        );
+        let fixture =
+            Fixture::with_format(MemoryStorage::new(), Policy::Inline, NO_ROLLOVER, PayloadFormat::Entries);
         let (topic, coordinator) = (&fixture.topic, fixture.broker.coordinator());
         let options = SubscriptionOptions {
             is_durable: false,

@@ -136,6 +136,20 @@ async fn identify(service: &Service, access: Access, request: &Parts) -> Result<
     Ok(principal)
 }
 
+/// Returns `true` for the two requests with which a client of any role finds the transaction coordinator.
+fn finds_coordinator(service: &Service, target: &Target, request: &Parts) -> bool {
+    let Some(name) = target.topic.as_ref().filter(|name| service.is_coordinator(&name.to_string())) else {
+        return false;
+    };
+    let path = name.to_string().replace("://", "/");
+    let route = if name.parent().is_some() {
+        format!("/lookup/v2/topic/{path}")
+    } else {
+        format!("/admin/v2/{path}/partitions")
+    };
+    request.method == Method::GET && request.uri.path() == route
+}
+
 async fn authorize(
     service: &Service,
     (access, placement): (Access, Placement),
@@ -144,7 +158,7 @@ async fn authorize(
 ) -> Result<Principal, Refusal> {
     let (security, catalog) = (&service.security, &service.catalog);
     let principal = identify(service, access, request).await?;
-    if security.is_public(access) {
+    if security.is_public(access) || finds_coordinator(service, target, request) {
         return Ok(principal);
     }
     if placement != Placement::ThisProcess {
@@ -267,6 +281,7 @@ async fn run(
     };
     // Only a tenant's administrator creates a namespace, so that route is exempt.
     match &target.topic {
+        Some(_) if finds_coordinator(service, target, &head) => {}
         Some(name) => service.check_namespace_of(name).await?,
         None if access != Access::TenantAdmin && validate_namespace(&target.scope).is_ok() => {
             service.check_namespace(&target.scope).await?;

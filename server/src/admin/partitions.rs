@@ -65,6 +65,9 @@ async fn get(
     headers: HeaderMap,
 ) -> Result<Json<Value>, Failure> {
     let (service, name) = (&admin.service, path.name()?);
+    if service.is_coordinator(&name.to_string()) && name.parent().is_none() {
+        return Ok(Json(json!({ "partitions": 1, "deleted": false })));
+    }
     // Clients with an HTTP service URL create partitioned topics with this request, but web pages must not.
     let is_browser =
         headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::subscriptions::{SubscriptionPath, missing};
 use super::topics::{existing, lookup};
-use super::{Access, Admin, Failure, Placement, Routes, TopicPath};
+use super::{Access, Admin, Failure, Routes, TopicPath};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::service::steps::Step;
@@ -24,8 +24,6 @@ use crate::transport::Client;
 const ROOT: &str = "/admin/v3/transactions";
 const TOPIC: &str = "{tenant}/{namespace}/{topic}";
 const ID: &str = "{most}/{least}";
-/// The path of the topic whose partitions stand for the coordinators.
-const ASSIGNMENT: &str = "persistent/pulsar/system/transaction_coordinator_assign";
 
 #[derive(Deserialize)]
 struct IdPath {
@@ -41,14 +39,6 @@ struct Selection {
 
 pub(super) fn add_routes(routes: &mut Routes) {
     let superuser = Access::Superuser;
-    routes
-        .at(&format!("/admin/v2/{ASSIGNMENT}/partitions"))
-        .on(Placement::ThisProcess)
-        .get(Access::Authenticated, partitions);
-    routes
-        .at(&format!("/lookup/v2/topic/{ASSIGNMENT}-partition-0"))
-        .on(Placement::ThisProcess)
-        .get(Access::Authenticated, lookup::this_broker);
     routes.at(&format!("{ROOT}/coordinators")).get(superuser, coordinators);
     routes.at(&format!("{ROOT}/coordinatorStats")).get(superuser, coordinator_stats);
     routes.at(&format!("{ROOT}/transactionMetadata/{ID}")).get(superuser, metadata);
@@ -91,11 +81,6 @@ impl IdPath {
     fn id(&self) -> Result<u64, Failure> {
         transaction_id(self.most, self.least).map_err(failure)
     }
-}
-
-async fn partitions(State(admin): State<Admin>) -> Result<Json<Value>, Failure> {
-    admin.service.coordinator().map_err(|refusal| Failure::new(StatusCode::NOT_FOUND, refusal.message))?;
-    Ok(Json(json!({ "partitions": 1, "deleted": false })))
 }
 
 async fn coordinators(
@@ -190,7 +175,8 @@ async fn slow(
 }
 
 async fn abort(State(admin): State<Admin>, Path(path): Path<IdPath>) -> Result<StatusCode, Failure> {
-    coordinator(&admin, None)?.abort(path.id()?).await.map_err(failure)?;
+    // Transactions that were begun before they were disabled still withhold messages.
+    admin.service.topics.broker.coordinator().abort(path.id()?).await.map_err(failure)?;
     Ok(StatusCode::NO_CONTENT)
 }
 

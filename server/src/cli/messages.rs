@@ -79,11 +79,11 @@ fn header(response: &Response, name: &str) -> Option<String> {
     Some(value.as_bytes().iter().copied().map(char::from).collect())
 }
 
-/// Returns the text of each message in an entry. A marker or an aborted message has none.
+/// Returns the text of each message in an entry. A marker has none.
 fn messages(response: &Response) -> Result<Vec<String>, String> {
     let header = |name: &str| header(response, name);
     let is = |name, value| header(name).is_some_and(|actual| actual == value);
-    if header("marker-type").is_some() || is("txn-consumable", "false") || is("txn-aborted", "true") {
+    if header("marker-type").is_some() {
         return Ok(Vec::new());
     }
     let id = header("message-id").ok_or("the response has no message ID")?;
@@ -93,7 +93,7 @@ fn messages(response: &Response) -> Result<Vec<String>, String> {
             .map_err(|error| format!("message {id} has invalid properties: {error}"))?,
         None => BTreeMap::new(),
     };
-    for name in ["txn-consumable", "batch-size", "num-batch-message"] {
+    for name in ["txn-aborted", "txn-uncommitted", "txn-consumable", "batch-size", "num-batch-message"] {
         properties.extend(header(name).map(|value| (format!("X-Pulsar-{name}"), value)));
     }
     let times = ["publish-time", "event-time", "deliver-at-time"];
@@ -174,6 +174,12 @@ fn print_by_id(call: &Call) -> Result<(), Failure> {
     print_messages(messages, &mut 0, usize::MAX)
 }
 
+/// Returns `true` if a transaction keeps consumers from receiving the entry.
+fn is_withheld(response: &Response) -> bool {
+    let is = |name, value| header(response, name).is_some_and(|actual| actual == value);
+    is("txn-consumable", "false") || is("txn-aborted", "true")
+}
+
 fn peek(call: &Call) -> Result<(), Failure> {
     let limit = call.arguments.get("count").as_u64().and_then(|count| count.try_into().ok()).unwrap_or(1);
     let (mut printed, mut position) = (0, 0_u64);
@@ -187,6 +193,7 @@ fn peek(call: &Call) -> Result<(), Failure> {
                 }
                 break;
             }
+            Ok(response) if is_withheld(&response) => {}
             response => print_messages(messages(&response?)?, &mut printed, limit)?,
         }
     }

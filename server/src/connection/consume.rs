@@ -11,7 +11,7 @@ use folio_wire::{Entry, message};
 use super::Connection;
 use super::mailbox::{ConsumerEvent, Delivery, Event, Key, Mailbox};
 use super::output::Output;
-use super::position::{check_ack_set, message_id, position};
+use super::position::{MAX_BATCH_MESSAGES, check_ack_set, message_id, position};
 use super::subscribe::OpenConsumer;
 use crate::refusal::Refusal;
 use crate::stats::type_name;
@@ -97,7 +97,7 @@ impl Delivery {
 
 impl OpenConsumer {
     /// Appends a `MESSAGE` frame for each entry of `delivery`.
-    pub(super) fn write(&self, consumer_id: u64, delivery: &Delivery, output: &mut Output) {
+    pub(super) fn write(&mut self, consumer_id: u64, delivery: &Delivery, output: &mut Output) {
         let has_ack_sets = self.handle.subscription().ack_set_bytes() > 0 && delivery.skipped_messages() > 0;
         // A client drops messages with an old epoch, which only these types then deliver again.
         let is_ordered = matches!(self.source.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
@@ -111,6 +111,9 @@ impl OpenConsumer {
             id.partition = self.source.partition;
             let stored = || has_ack_sets.then(|| self.handle.ack_set(entry.position)).flatten();
             let ack_set = delivery.ack_sets.get(index).cloned().or_else(stored);
+            if ack_set.is_some() && delivery.ack_sets.is_empty() || !self.omitted.is_empty() {
+                self.record_omitted(entry, ack_set.as_deref());
+            }
             let command = Command::Message(message!(command::Message {
                 consumer_id,
                 message_id: id,
@@ -126,6 +129,16 @@ impl OpenConsumer {
             // A non-persistent topic delivers at most once. This fails only if the consumer is closed.
             let positions: Vec<_> = delivery.messages.iter().map(|entry| entry.position).collect();
             let _acknowledged = self.handle.acknowledge(positions);
+        }
+    }
+
+    #[cold]
+    fn record_omitted(&mut self, entry: &Message, ack_set: Option<&[u64]>) {
+        let size = || Entry::parse_trusted(&entry.payload).ok()?.metadata.messages_in_batch;
+        match ack_set.and_then(|ack_set| Some((ack_set, size().filter(|size| *size <= MAX_BATCH_MESSAGES)?)))
+        {
+            Some((ack_set, size)) => self.omitted.insert(entry.position, ack_set, size),
+            None => drop(self.omitted.remove(entry.position)),
         }
     }
 }
@@ -158,11 +171,17 @@ fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u
 }
 
 /// Applies as much of `ack` as possible, and returns the first error.
-fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusal> {
+fn acknowledge(consumer: &mut OpenConsumer, ack: &command::Ack) -> Result<(), Refusal> {
+    let OpenConsumer { handle, omitted, .. } = consumer;
     let (mut whole, mut result) = (Vec::with_capacity(ack.message_ids.len()), Ok(()));
     for id in &ack.message_ids {
         let position = position(id);
-        if id.ack_set.is_empty() && ack.is_cumulative {
+        if !omitted.is_empty()
+            && !ack.is_cumulative
+            && let Some(ack_set) = omitted.spare(position, &id.ack_set)
+        {
+            result = result.and(acknowledge_indexes(handle, position, &ack_set));
+        } else if id.ack_set.is_empty() && ack.is_cumulative {
             ignore_missing(handle.acknowledge_up_to(position))?;
         } else if id.ack_set.is_empty() {
             whole.push(position);
@@ -200,7 +219,7 @@ impl Connection {
     }
 
     pub(super) fn on_ack(&mut self, ack: &command::Ack) {
-        let result = self.consumer(ack.consumer_id).and_then(|consumer| acknowledge(&consumer.handle, ack));
+        let result = self.consumer(ack.consumer_id).and_then(|consumer| acknowledge(consumer, ack));
         if ack.request_id.is_some() {
             self.output.push(&ack_response(ack, result.err()));
         }

@@ -5,6 +5,7 @@
 //! post to the [`Mailbox`], so the connection's state needs no lock.
 
 mod authorize;
+mod batch_acks;
 mod consume;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;

@@ -130,6 +130,11 @@ impl Connection {
     }
 
     pub(super) fn on_close_producer(&mut self, request: &command::CloseProducer) {
+        if let Some(parked) = self.parked(request.producer_id).filter(|parked| parked.close_request.is_none())
+        {
+            parked.close_request = Some(request.request_id);
+            return;
+        }
         match self.producers.get_mut(&request.producer_id).map(|slot| &mut slot.state) {
             Some(ProducerState::Open(_) | ProducerState::Stream(_)) => {
                 self.close_producer(request.producer_id, Some(request.request_id));
@@ -157,6 +162,7 @@ impl Connection {
         if matches!(slot.state, ProducerState::Stream(_)) {
             return self.close_stream(id, request_id);
         }
+        let request_id = request_id.or(slot.parked.as_ref().and_then(|parked| parked.close_request));
         match std::mem::replace(&mut slot.state, ProducerState::Closing(request_id)) {
             ProducerState::Open(Created { producer, .. }) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));

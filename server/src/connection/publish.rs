@@ -85,7 +85,8 @@ impl Receipts {
                 Unstored::Rejected(refusal) => {
                     output.push(&Command::SendError(message!(command::SendError {
                         producer_id,
-                        sequence_id: pending.sequence_id,
+                        // Java finds a batch by the ID of its last message.
+                        sequence_id: pending.sequence_id.max(pending.highest_sequence_id),
                         error: refusal.code.into(),
                         message: refusal.message,
                     })));

@@ -9,10 +9,12 @@ use folio_broker::{
     ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription, SubscriptionOptions,
     SubscriptionType, Topic,
 };
+use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 
+use super::batch_acks::{Deliveries, Omitted};
 use super::consume::Callbacks;
 use super::mailbox::{ConsumerEvent, Event, Key, Mailbox};
 use super::position::position;
@@ -87,6 +89,9 @@ pub(super) struct OpenConsumer {
     ///
     /// They were never charged. Accepting them would push a whole snapshot to a consumer that receives nothing.
     pub(super) unearned_permits: u64,
+    pub(super) omitted: Omitted,
+    /// Created by the first acknowledgement in a transaction.
+    pub(super) deliveries: Option<Arc<Mutex<Deliveries>>>,
 }
 
 #[expect(clippy::large_enum_variant, reason = "the slot is boxed, and is open for most of its life")]
@@ -280,7 +285,8 @@ impl Joinable {
                 "a consumer asked for a replicated subscription, but acknowledgements apply only to this cluster"
             );
         }
-        Ok(OpenConsumer { stats, handle, source: self.source, epoch, unearned_permits: 0 })
+        let (unearned_permits, omitted, deliveries) = Default::default();
+        Ok(OpenConsumer { stats, handle, source: self.source, epoch, unearned_permits, omitted, deliveries })
     }
 }
 

@@ -4,10 +4,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use folio_broker::{Acknowledgement, ConsumerHandle, Topic, TransactionState};
+use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, TransactionRequest};
 
+use super::batch_acks::Deliveries;
 use super::position::{MAX_BATCH_MESSAGES, batch_size, check_ack_set, position, read_entry};
 use super::{Connection, NO_REQUEST};
 use crate::refusal::Refusal;
@@ -93,45 +95,69 @@ fn response(request: &TransactionRequest, result: Result<u64, Refusal>) -> Comma
     }))
 }
 
-/// Converts the ID of an acknowledged message.
-async fn acknowledgement(
-    topic: &Topic,
-    id: &command::MessageId,
-    is_cumulative: bool,
-) -> Result<Acknowledgement, Refusal> {
-    let mut ack = Acknowledgement::new(position(id));
-    if !id.ack_set.is_empty() {
+/// A consumer that acknowledges in a transaction.
+struct Acknowledger {
+    topic: Topic,
+    handle: Weak<ConsumerHandle>,
+    deliveries: Arc<Mutex<Deliveries>>,
+}
+
+impl Acknowledger {
+    /// Converts the ID of an acknowledged message.
+    async fn convert(
+        &self,
+        id: &command::MessageId,
+        is_cumulative: bool,
+    ) -> Result<Acknowledgement, Refusal> {
+        let position = position(id);
+        let ack = Acknowledgement::new(position);
+        let ack = if is_cumulative { ack.cumulative() } else { ack };
         check_ack_set(&id.ack_set)?;
-        let mut size = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
-        // Go sends no size, and its ack set has all that it has acknowledged of the batch so far.
-        if size.is_none() {
-            size = read_entry(topic, position(id)).await?.as_ref().and_then(batch_size);
-            ack = ack.may_repeat();
-        }
-        if size.is_some_and(|size| size > MAX_BATCH_MESSAGES) {
+        // Java sends the batch size, and Go does not.
+        let sent = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
+        let known = self.deliveries.lock().size(position);
+        let size = match sent.or(known) {
+            _ if id.ack_set.is_empty() && (known.is_none() || sent.is_some() || is_cumulative) => {
+                return Ok(ack);
+            }
+            Some(size) => size,
+            None => read_entry(&self.topic, position).await?.as_ref().and_then(batch_size).unwrap_or(1),
+        };
+        if size > MAX_BATCH_MESSAGES {
             let message = format!(
                 "a batch that is acknowledged in part must have at most {MAX_BATCH_MESSAGES} messages"
             );
             return Err(Refusal::permanent(message));
         }
-        ack = ack.batch_indexes(&id.ack_set, size.unwrap_or(1));
+        if sent.is_some() || is_cumulative {
+            return Ok(ack.batch_indexes(&id.ack_set, size));
+        }
+        let newest = self.deliveries.lock().newest(position, &id.ack_set, size);
+        newest.map(|ack_set| ack.batch_indexes(&ack_set, size)).ok_or_else(|| {
+            // The abort would not redeliver the message, because it is not held.
+            self.handle.upgrade().inspect(|handle| handle.redeliver_only([position]));
+            let message = format!(
+                "the acknowledgement of batch {position} also names messages that may belong to other transactions; \
+                 the batch is redelivered"
+            );
+            Refusal::new(ErrorCode::TransactionConflict, message)
+        })
     }
-    Ok(if is_cumulative { ack.cumulative() } else { ack })
-}
 
-async fn hold(
-    (service, principal): (Arc<Service>, Principal),
-    (topic, handle): (Topic, Weak<ConsumerHandle>),
-    ack: &command::Ack,
-) -> Result<(), Refusal> {
-    let id = transaction_id(ack.txn_most_bits(), ack.txn_least_bits())?;
-    service.authorize_transaction(&principal, id).await?;
-    let mut acks = Vec::with_capacity(ack.message_ids.len());
-    for message_id in &ack.message_ids {
-        acks.push(acknowledgement(&topic, message_id, ack.is_cumulative).await?);
+    async fn hold(
+        &self,
+        (service, principal): (Arc<Service>, Principal),
+        ack: &command::Ack,
+    ) -> Result<(), Refusal> {
+        let id = transaction_id(ack.txn_most_bits(), ack.txn_least_bits())?;
+        let mut acks = Vec::with_capacity(ack.message_ids.len());
+        for message_id in &ack.message_ids {
+            acks.push(self.convert(message_id, ack.is_cumulative).await?);
+        }
+        service.authorize_transaction(&principal, id).await?;
+        let held = self.handle.upgrade().map(|handle| self.topic.acknowledge_in(id, &handle, acks));
+        Ok(held.ok_or_else(|| Refusal::temporary("the consumer has been closed"))?.await?)
     }
-    let held = handle.upgrade().map(|handle| topic.acknowledge_in(id, &handle, acks));
-    Ok(held.ok_or_else(|| Refusal::temporary("the consumer has been closed"))?.await?)
 }
 
 impl Connection {
@@ -158,7 +184,11 @@ impl Connection {
     pub(super) fn on_transactional_ack(&mut self, ack: command::Ack) {
         let client = (Arc::clone(&self.service), self.credentials.principal.clone());
         let consumer = self.consumer(ack.consumer_id).and_then(|consumer| {
-            let found = (consumer.source.topic.clone(), Arc::downgrade(&consumer.handle));
+            let found = Acknowledger {
+                topic: consumer.source.topic.clone(),
+                handle: Arc::downgrade(&consumer.handle),
+                deliveries: Arc::clone(consumer.deliveries.get_or_insert_default()),
+            };
             consumer.source.is_persistent.then_some(found).ok_or_else(|| Refusal::permanent(NOT_PERSISTENT))
         });
         if ack.request_id.is_none() {
@@ -167,7 +197,7 @@ impl Connection {
             return self.refuse(NO_REQUEST, refusal);
         }
         self.respond_later(NO_REQUEST, async move {
-            let refusal = async { hold(client, consumer?, &ack).await }.await.err();
+            let refusal = async { consumer?.hold(client, &ack).await }.await.err();
             Ok(super::consume::ack_response(&ack, refusal))
         });
     }

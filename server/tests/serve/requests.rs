@@ -35,8 +35,9 @@ fn a_command_before_the_handshake_closes_the_connection() {
 }
 
 #[test]
-fn transactions_are_not_allowed() {
-    let server = server();
+fn disabled_transactions_are_not_allowed() {
+    let server =
+        folio::Server::builder().set("transactionCoordinatorEnabled", "false").unwrap().in_memory().unwrap();
     let mut client = Client::connect(server.address());
     let requests =
         [Command::NewTxn, Command::AddPartitionToTxn, Command::AddSubscriptionToTxn, Command::EndTxn];
@@ -61,8 +62,8 @@ fn transactions_are_not_allowed() {
 fn an_unknown_command_is_not_allowed() {
     let server = server();
     let mut client = Client::connect(server.address());
-    // Type 62, whose body has the request ID 9.
-    client.write(&[0, 0, 0, 11, 0, 0, 0, 7, 0x08, 62, 0xf2, 0x03, 2, 0x08, 9]);
-    assert_eq!(assert_not_allowed(&client.response(), "type 62"), 9);
+    // Type 58, whose body has the request ID 9.
+    client.write(&[0, 0, 0, 11, 0, 0, 0, 7, 0x08, 58, 0xd2, 0x03, 2, 0x08, 9]);
+    assert_eq!(assert_not_allowed(&client.response(), "type 58"), 9);
     client.assert_open();
 }

@@ -1,5 +1,6 @@
 //! Transactions through the binary protocol and the admin API.
 
+mod batches;
 mod repair;
 mod reports;
 
@@ -157,7 +158,11 @@ fn clients_find_the_coordinator() {
         http_as(&server, "nobody", "GET", &path, ""),
         (200, r#"{"deleted":false,"partitions":1}"#.to_owned())
     );
+    for (method, path) in [("PUT", path.clone()), ("GET", path.replace("/partitions", "/stats"))] {
+        assert_eq!(http_as(&server, "nobody", method, &path, "1").0, 403, "{method} {path}");
+    }
     let open = crate::client::server();
+    assert_ne!(http(&open, "PUT", &path, "1").0, 405);
     let (status, found) =
         raw_http(&open, "GET", &format!("/lookup/v2/topic/{}-partition-0", TOPIC.replace("://", "/")));
     assert!(status == 200 && found.contains(&open.address().port().to_string()), "{found}");
@@ -215,6 +220,17 @@ fn pipelined_sends_keep_their_order_and_each_gets_its_response() {
     assert_eq!(consumer.texts(4), "0 1 3 6");
     client.write(&send_in(first, 7, &entry(7, b"late")));
     assert!(client.refused_send(7).contains("transaction"));
+}
+
+#[test]
+fn closing_a_producer_waits_for_its_parked_sends() {
+    let server = server();
+    let mut client = Client::producer(&server, "orders");
+    let id = client.begin();
+    let close = Command::CloseProducer(message!(command::CloseProducer { producer_id: ID, request_id: 8 }));
+    client.write(&[send_in(id, 0, &entry(0, b"a")), send(1, b"b"), frame(&close, &[])].concat());
+    assert_eq!([0, 1].map(|sequence| client.receipt(sequence).entry), [0, 1]);
+    assert!(matches!(client.response(), Command::Success(success) if success.request_id == 8));
 }
 
 #[test]

@@ -86,6 +86,8 @@ impl TableView {
 
     /// Applies all messages that were stored before this call.
     ///
+    /// This waits for the open transactions that withhold some of them, including the caller's own.
+    ///
     /// # Errors
     /// Fails if the reader fails, or at a message that is encrypted or corrupt. Another call continues after it.
     ///

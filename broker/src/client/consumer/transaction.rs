@@ -13,7 +13,7 @@ impl Consumer {
     /// Acknowledges `message` if `transaction` is committed. If it is aborted, the message is redelivered.
     ///
     /// This does not wait. The commit fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict) if the
-    /// message is already acknowledged, or if another open transaction has acknowledged it.
+    /// message is already acknowledged, or if this or another open transaction has acknowledged it.
     ///
     /// # Errors
     /// Fails like [`acknowledge`](Self::acknowledge), and for a reader or a compacted consumer. The commit then fails

@@ -45,6 +45,7 @@ impl<'a> MessageBuilder<'a> {
     /// Sends the message in `transaction`. Consumers receive it only if that is committed.
     ///
     /// The commit waits for the message, and fails if the message does. [`Producer::flush`] does not report that.
+    /// The message fails if deduplication drops it, and is not resent after a failure of the storage.
     pub fn transaction(mut self, transaction: &'a Transaction) -> Self {
         self.extras().transaction = Some(transaction.id());
         Self { transaction: Some(transaction), ..self }

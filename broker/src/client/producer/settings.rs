@@ -142,6 +142,11 @@ pub enum SendError {
     /// The message's transaction ended before it was published. The producer is unaffected.
     #[error("the message's transaction has ended")]
     TransactionEnded,
+    /// Deduplication has dropped a message of a transaction. The producer is unaffected.
+    ///
+    /// The earlier message with that sequence ID may have been aborted, so this is not a success.
+    #[error("the sequence ID of the transaction's message has been used, possibly by an aborted message")]
+    SequenceUsed,
 }
 
 impl SendError {
@@ -154,7 +159,7 @@ impl SendError {
             Self::Refused(error) => error.is_retryable(),
             Self::Producer(error) => error.is_retryable(),
             Self::Topic(error) => error.is_retryable(),
-            Self::RawTopic | Self::TransactionEnded => false,
+            Self::RawTopic | Self::TransactionEnded | Self::SequenceUsed => false,
         }
     }
 }
@@ -172,7 +177,7 @@ impl Cause for SendError {
             Self::Closed(reason) => (reason.kind(), reason.is_retryable()),
             Self::Producer(error) => error.classify(),
             Self::Topic(error) => error.classify(),
-            Self::RawTopic => (ErrorKind::InvalidInput, false),
+            Self::RawTopic | Self::SequenceUsed => (ErrorKind::InvalidInput, false),
             Self::TransactionEnded => (ErrorKind::TransactionEnded, false),
         }
     }

@@ -40,7 +40,6 @@ impl Hold {
     }
 
     pub(super) fn add_entry(&mut self, position: Position) {
-        self.batches.remove(&position);
         if !self.has_entry(position) {
             let first = self.run_of(Position { entry: position.entry - 1, ..position }).unwrap_or(position);
             let last = self.runs.remove(&position.next()).unwrap_or(position.entry);

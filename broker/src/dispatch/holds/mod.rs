@@ -12,7 +12,7 @@ use folio_ledger::{CursorError, MAX_PROPERTIES_BYTES, Position, Properties};
 use folio_sync::unwind::drop_all;
 use folio_sync::{Mutex, MutexGuard};
 
-use self::hold::{Hold, Indexes};
+use self::hold::Hold;
 use super::DispatchState;
 use crate::consumer::Message;
 use crate::error::TransactionError;
@@ -37,8 +37,6 @@ pub(crate) struct Holds {
     by_id: BTreeMap<u64, Hold>,
     /// No later entry has been held individually.
     last: Option<Position>,
-    /// The messages of unacknowledged batches that aborted transactions have held.
-    released: BTreeMap<Position, Indexes>,
 }
 
 /// Why an entry is not delivered.
@@ -145,24 +143,16 @@ impl DispatchState {
                 None => released.acked.push(position),
             }
         }
-        let (first_unacked, mut holds) = (self.cursor.first_unacked(), self.lock_holds());
-        holds.by_id.remove(&id);
-        holds.released = holds.released.split_off(&first_unacked);
+        self.lock_holds().by_id.remove(&id);
         Ok(released)
     }
 
     /// Drops the hold of `id`. The property remains.
     pub(crate) fn abort_hold(&self, id: u64) -> Released {
-        let mut holds = self.lock_holds();
-        let Some(mut hold) = holds.by_id.remove(&id) else { return Released::default() };
+        let Some(mut hold) = self.lock_holds().by_id.remove(&id) else { return Released::default() };
         // Nothing was withheld for the cumulative part, because it pauses delivery instead.
         hold.batches.retain(|position, _| Some(*position) != hold.before);
         let to_redeliver = hold.entries().chain(hold.batches.keys().copied()).collect();
-        holds.released = holds.released.split_off(&self.cursor.first_unacked());
-        for (position, held) in hold.batches {
-            let released = holds.released.entry(position).or_default();
-            *released = Indexes { mask: mask::union(&released.mask, &held.mask), ..held };
-        }
         Released { to_redeliver, ..Released::default() }
     }
 

@@ -1,20 +1,27 @@
 //! Deletes a subscription without racing with a consumer that connects.
 
-use folio_ledger::{CursorError, Done};
+use folio_ledger::{CursorError, CursorInfo, Done};
 
 use super::SubscriptionSlot;
 use crate::backlog;
+use crate::dispatch::stored_holders;
 use crate::error::{CloseReason, SubscribeError};
 use crate::topic::{Topic, TopicState};
 use crate::util::StdArc;
 
 impl Topic {
-    /// Like [`unsubscribe`](Self::unsubscribe), but also fails while there is a handle to the subscription.
+    /// Like [`unsubscribe`](Self::unsubscribe), but also fails while there is a handle to the subscription, or a
+    /// transaction holds some of its messages.
     ///
     /// A consumer that is connecting therefore either prevents the deletion, or finds no subscription.
     pub fn unsubscribe_if_unused(&self, name: &str, done: Done<(), SubscribeError>) {
         if backlog::is_reserved(&self.0.ledger, name) {
             return done.complete(Err(SubscribeError::Cursor(CursorError::AlreadyOpen)));
+        }
+        let is_held =
+            |cursor: &CursorInfo| cursor.name == name && stored_holders(&cursor.properties).next().is_some();
+        if self.0.ledger.cursors().iter().any(is_held) {
+            return done.complete(Err(SubscribeError::Busy));
         }
         let mut registry = self.0.subscriptions.lock();
         // Each consumer has a handle too.

@@ -101,7 +101,7 @@ impl Topic {
     ///
     /// # Errors
     /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
-    /// acknowledged or is held by another transaction. Also fails if the transaction is not open, the consumer is
+    /// acknowledged or held, also by `id` itself. Also fails if the transaction is not open, the consumer is
     /// closed, compacted or not durable, the subscription's holds would exceed 24 KiB, or the store fails.
     ///
     /// # Cancel safety

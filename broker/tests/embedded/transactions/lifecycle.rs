@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_broker::ledger::ask;
 use folio_broker::{Acknowledgement, Error, ErrorKind, Position, SubscriptionType, TopicError, TopicOptions};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
@@ -232,24 +233,42 @@ fn a_topic_whose_transactions_are_damaged_stays_closed() {
     assert_eq!(node.try_topic().err(), Some(TopicError::Transactions));
 }
 
-/// The Go client's ack sets repeat the indexes of its earlier transactions, and its last is of the whole entry.
 #[test]
-fn repeated_indexes_of_an_aborted_transaction_are_not_acknowledged() {
+fn a_whole_batch_conflicts_with_any_part_that_is_held_or_acknowledged() {
     let node = TestNode::new(retain_all());
     let (topic, coordinator) = (node.topic(), node.broker.coordinator());
     let _backpressure = producer(&topic, "one").1.publish(crate::support::node::batch("one", 0, 3));
     let (recorder, handle) = join(&node.subscribe(&topic, SubscriptionType::Shared), "one", 100);
     node.run();
-    let (position, whole) = (recorder.positions()[0], Acknowledgement::new(Position { ledger: 0, entry: 0 }));
-    let hold = |ack: Acknowledgement| {
-        let id = node.ok(coordinator.begin(HOUR, ""));
-        node.ok(topic.acknowledge_in(id, &handle, vec![ack]));
-        id
-    };
-    node.ok(coordinator.abort(hold(whole.clone().batch_indexes(&[0b110], 3).may_repeat())));
-    node.ok(coordinator.commit(hold(whole.clone().batch_indexes(&[0b100], 3).may_repeat())));
-    node.ok(coordinator.commit(hold(whole.clone())));
-    assert_eq!(handle.ack_set(position), Some(vec![0b001]));
-    node.ok(coordinator.commit(hold(whole)));
-    assert_eq!(handle.subscription().statistics().backlog, 0);
+    let position = recorder.positions()[0];
+    let (whole, [first, second]) =
+        (Acknowledgement::new(position), [(); 2].map(|()| node.ok(coordinator.begin(HOUR, ""))));
+    let hold = |id, ack: &Acknowledgement| topic.acknowledge_in(id, &handle, vec![ack.clone()]);
+    node.ok(hold(first, &whole.clone().batch_indexes(&[0b110], 3)));
+    for id in [first, second] {
+        assert_eq!(node.error_kind(hold(id, &whole)), ErrorKind::TransactionConflict);
+    }
+    node.ok(coordinator.commit(first));
+    assert_eq!(node.error_kind(hold(second, &whole)), ErrorKind::TransactionConflict);
+    node.ok(coordinator.commit(second));
+    assert_eq!(handle.ack_set(position), Some(vec![0b110]));
+}
+
+#[test]
+fn a_subscription_with_holds_is_in_use() {
+    let node = TestNode::new(retain_all());
+    let consumer = node.consumer();
+    node.send(&node.producer(), "input");
+    let transaction = node.hold(&consumer, &node.available(&consumer));
+    drop(consumer);
+    node.run();
+    let topic = node.topic();
+    let unsubscribe = || ask(|done| topic.unsubscribe_if_unused("billing", done));
+    assert_eq!(
+        node.ok(async { Ok::<_, TopicError>(unsubscribe().await) }),
+        Err(folio_broker::SubscribeError::Busy)
+    );
+    node.ok(transaction.commit());
+    node.run();
+    node.ok(unsubscribe());
 }

@@ -61,22 +61,15 @@ async fn lookup(
     headers: HeaderMap,
 ) -> Result<Json<Value>, Failure> {
     let (name, service) = (path.name()?, &admin.service);
+    if service.is_coordinator(&name.to_string()) {
+        return respond(&admin, own_urls(&admin, &client, &headers), &parameters, &headers);
+    }
     service.check_creatable(&name).await?;
     let urls = match service.member.owner(&name).await? {
         Owner::Other(urls) => urls,
         Owner::This => own_urls(&admin, &client, &headers),
     };
     respond(&admin, urls, &parameters, &headers)
-}
-
-/// Answers a lookup with this broker.
-pub(in crate::admin) async fn this_broker(
-    State(admin): State<Admin>,
-    Extension(client): Extension<Arc<Client>>,
-    Query(parameters): Query<Parameters>,
-    headers: HeaderMap,
-) -> Result<Json<Value>, Failure> {
-    respond(&admin, own_urls(&admin, &client, &headers), &parameters, &headers)
 }
 
 fn respond(

@@ -27,6 +27,8 @@ pub(in crate::connection) struct Parked {
     sends: VecDeque<ParkedSend>,
     /// The result of each transaction's join, or `None` while that is in progress.
     joins: BTreeMap<u64, Option<Result<(), Refusal>>>,
+    /// The client's request to close the producer, which waits for the `SEND`s.
+    pub(in crate::connection) close_request: Option<u64>,
 }
 
 impl Parked {
@@ -129,14 +131,17 @@ impl Connection {
         self.publish(&mut run);
         let Some(slot) = self.producers.get_mut(&producer_id) else { return };
         let needed: BTreeSet<_> = waiting.iter().filter_map(|send| send.transaction).collect();
-        slot.parked.take_if(|parked| {
+        let finished = slot.parked.take_if(|parked| {
             parked.joins.retain(|id, _| needed.contains(id));
             parked.sends = waiting;
             parked.sends.is_empty()
         });
+        if let Some(request_id) = finished.and_then(|parked| parked.close_request) {
+            self.close_producer(producer_id, Some(request_id));
+        }
     }
 
-    fn parked(&mut self, producer_id: u64) -> Option<&mut Parked> {
+    pub(in crate::connection) fn parked(&mut self, producer_id: u64) -> Option<&mut Parked> {
         self.producers.get_mut(&producer_id)?.parked.as_deref_mut()
     }
 }

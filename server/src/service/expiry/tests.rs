@@ -135,6 +135,21 @@ async fn a_topic_with_messages_stays_for_its_retention_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_topic_stays_while_a_transaction_publishes_to_it() {
+    let mut fixture = Fixture::deleting("no_subscriptions").await;
+    let (topic, coordinator) =
+        (fixture.create("orders", &[], false).await, fixture.service().coordinator().unwrap());
+    let id = coordinator.begin(Duration::from_secs(3_600), "").await.unwrap();
+    topic.join_transaction(id).await.unwrap();
+    drop(topic);
+    fixture.after(0).await;
+    assert_eq!(fixture.after(20).await, ["orders"]);
+    coordinator.commit(id).await.unwrap();
+    fixture.after(0).await;
+    assert_eq!(fixture.after(20).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn use_between_two_sweeps_restarts_the_time() {
     let mut fixture = Fixture::deleting("subscriptions_caught_up").await;
     let nothing = json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 });

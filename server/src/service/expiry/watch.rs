@@ -36,7 +36,7 @@ struct SubscriptionState {
 /// The state of a topic at one time. The default is that of a topic with nothing stored.
 #[derive(Default)]
 pub(super) struct Observed {
-    /// Whether it has clients or remotes.
+    /// Whether it has clients, remotes or open transactions.
     is_used: bool,
     bytes: u64,
     appended: Count,
@@ -74,7 +74,9 @@ impl Observed {
             (info.name, state)
         });
         Self {
-            is_used: topic.is_in_use() || !topic.remotes().is_empty(),
+            is_used: topic.is_in_use()
+                || !topic.remotes().is_empty()
+                || !topic.transactions().open.is_empty(),
             bytes: statistics.bytes,
             appended: Count(ledger.epoch(), statistics.appended_entries),
             subscriptions: subscriptions.collect(),

@@ -15,7 +15,7 @@ use crate::cluster::Brokers;
 
 const T: &str = "persistent/public/default/orders";
 
-fn consumer(server: &Server, kind: SubscriptionType) -> Client {
+pub(super) fn consumer(server: &Server, kind: SubscriptionType) -> Client {
     let Command::Subscribe(mut request) = subscribe("orders", "billing", ID) else { unreachable!() };
     request.set_subscription_type(kind);
     let mut client = Client::connect(server.address());
@@ -28,7 +28,7 @@ fn redeliver(consumer: &mut Client) {
 }
 
 /// Publishes a batch of three, and returns the ID with which Java acknowledges each of its messages.
-fn publish_batch(producer: &mut Client) -> [command::MessageId; 3] {
+pub(super) fn publish_batch(producer: &mut Client) -> [command::MessageId; 3] {
     let (mut metadata, mut payload) = (Metadata::new("producer", 0, 1), Vec::new());
     metadata.messages_in_batch = Some(3);
     (0..3).for_each(|_| BatchMessage::new(b"a").encode_into(&mut payload).unwrap());
@@ -147,8 +147,8 @@ fn two_transactions_cannot_acknowledge_one_batch_index() {
         (Client::producer(&server, "orders"), Client::consumer(&server, "orders", "billing"));
     let ([index, other, _], first, second) =
         (publish_batch(&mut producer), producer.begin(), producer.begin());
-    assert_eq!([consumer.hold(first, &index), consumer.hold(first, &index)], [Ok(()); 2]);
-    assert_eq!(consumer.hold(second, &index), Err(ErrorCode::TransactionConflict));
+    consumer.hold(first, &index).unwrap();
+    assert_eq!([first, second].map(|id| consumer.hold(id, &index)), [Err(ErrorCode::TransactionConflict); 2]);
     producer.end(first, true).unwrap();
     assert_eq!(consumer.hold(second, &index), Err(ErrorCode::TransactionConflict));
     assert_eq!(

@@ -72,6 +72,7 @@ pub(super) struct ProducerDriver {
     /// When the current run of failures began. The retry timeout is measured from here.
     failing_since: Option<Instant>,
     backoff: Backoff,
+    has_used_transactions: bool,
     is_closing: bool,
     terminal_error: Option<SendError>,
 }
@@ -106,6 +107,7 @@ impl ProducerDriver {
             completions: Completions::default(),
             failing_since: None,
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
+            has_used_transactions: false,
             is_closing: false,
             terminal_error: None,
         }
@@ -181,9 +183,16 @@ impl ProducerDriver {
                     self.on_attempt_timer(turn);
                 }
             }
+            ProducerEvent::Receipt(sequence_id, Ok(Published::Duplicate))
+                if self.is_transactional(sequence_id) =>
+            {
+                if let Some((index, send)) = self.take_pending(sequence_id) {
+                    self.completions.push_failure(index, send, SendError::SequenceUsed);
+                }
+            }
             ProducerEvent::Receipt(sequence_id, Ok(published)) => self.on_published(sequence_id, published),
             // Keep the message pending, so that the next connection resends it.
-            ProducerEvent::Receipt(_, Err(PublishError::Closed(_) | PublishError::NotStored(_))) => {}
+            ProducerEvent::Receipt(sequence_id, Err(error)) if self.may_resend(sequence_id, &error) => {}
             ProducerEvent::Receipt(sequence_id, Err(error)) => {
                 if let Some((index, send)) = self.take_pending(sequence_id) {
                     self.completions.push_failure(index, send, SendError::Refused(error));
@@ -204,6 +213,23 @@ impl ProducerDriver {
                     reason => self.close_with_error(SendError::Closed(reason)),
                 }
             }
+        }
+    }
+
+    fn is_transactional(&self, sequence_id: u64) -> bool {
+        let message = || self.pending.iter().find(|message| message.sequence_id == sequence_id);
+        // Without the first check, failing many plain messages would take quadratic time.
+        self.has_used_transactions && message().is_some_and(|message| message.transaction.is_some())
+    }
+
+    fn may_resend(&self, sequence_id: u64, error: &PublishError) -> bool {
+        match error {
+            // The message may have been stored nevertheless, and its transaction would commit both copies.
+            PublishError::NotStored(_)
+            | PublishError::Closed(CloseReason::NotStored | CloseReason::Fenced) => {
+                !self.is_transactional(sequence_id)
+            }
+            error => matches!(error, PublishError::Closed(_)),
         }
     }
 
@@ -237,6 +263,7 @@ impl ProducerDriver {
                 }
                 let transaction =
                     draft.extras.as_ref().and_then(|extras| NonZeroU64::new(extras.transaction?));
+                self.has_used_transactions |= transaction.is_some();
                 match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
                     Ok(entry) => {
                         self.pending.push_back(PendingMessage { sequence_id, entry, transaction, send })
