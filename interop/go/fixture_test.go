@@ -79,12 +79,15 @@ func forEach[C any](t *testing.T, cases map[string]C, body func(*fixture, C)) {
 
 // newClient returns a client with its own connections. Its warnings are shown if the test fails.
 func (f *fixture) newClient() pulsar.Client {
+	return f.newClientWith(pulsar.ClientOptions{})
+}
+
+// newClientWith is like newClient, with further options.
+func (f *fixture) newClientWith(options pulsar.ClientOptions) pulsar.Client {
 	warnings := &lockedBuffer{}
 	handler := slog.NewTextHandler(warnings, &slog.HandlerOptions{Level: slog.LevelWarn})
-	client, err := pulsar.NewClient(pulsar.ClientOptions{
-		URL:    serviceURL,
-		Logger: log.NewLoggerWithSlog(slog.New(handler)),
-	})
+	options.URL, options.Logger = serviceURL, log.NewLoggerWithSlog(slog.New(handler))
+	client, err := pulsar.NewClient(options)
 	f.NoError(err)
 	f.Cleanup(func() {
 		client.Close()

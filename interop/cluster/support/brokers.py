@@ -43,7 +43,7 @@ def request(method: str, url: str, body: object = None, timeout: float = 60) -> 
     return 0, "too many redirects"
 
 
-def _free_ports() -> Iterator[int]:
+def free_ports() -> Iterator[int]:
     for port in PORTS:
         with suppress(OSError):
             socket.create_server(("127.0.0.1", port)).close()
@@ -137,7 +137,7 @@ class Cluster:
         self.prefix = prefix
         self._store = [f"s3://{servers.bucket}/{prefix}", "--etcd", servers.etcd, f"--set=etcdPrefix=/{prefix}/"]
         arguments = ["--storage", *self._store, "--log", "info", *(f"--set={setting}" for setting in settings)]
-        ports = _free_ports()
+        ports = free_ports()
         self.brokers = [
             Broker(f"{prefix}-{index}", arguments, ports, servers.directory, host) for index, host in enumerate(hosts)
         ]
@@ -171,20 +171,20 @@ class Cluster:
             raise
         client.close()
 
-    def lookup(self, topic: str, through: Broker) -> Broker | None:
+    def lookup(self, topic: str, through: Broker, namespace: str = "public/default") -> Broker | None:
         """Returns the owner that a lookup names, or `None` if the lookup fails."""
-        url = f"{through.http_url}/lookup/v2/topic/persistent/public/default/{topic}"
+        url = f"{through.http_url}/lookup/v2/topic/persistent/{namespace}/{topic}"
         # A redirect can lead to a paused broker.
         status, body = request("GET", url, timeout=1)
         if status != 200:
             return None
         return {broker.url: broker for broker in self.brokers}[json.loads(body)["brokerUrl"]]
 
-    def owner(self, topic: str) -> Broker:
+    def owner(self, topic: str, namespace: str = "public/default") -> Broker:
         """Waits until a lookup names a broker that is started, and returns that."""
 
         def probe() -> Broker | None:
-            owner = self.lookup(topic, self.started()[0])
+            owner = self.lookup(topic, self.started()[0], namespace)
             return owner if owner and owner.is_started else None
 
         return wait_for(probe, f"an owner of {topic}")

@@ -82,11 +82,4 @@ class CompactionTest extends InteropCase {
         }
         return remaining;
     }
-
-    private void compact() throws Exception {
-        Server.update("PUT", topic, "compaction", "");
-        eventually("the compaction has succeeded", () -> Server.topicRequest("GET", topic, "compaction", "")
-                .body()
-                .contains("SUCCESS"));
-    }
 }

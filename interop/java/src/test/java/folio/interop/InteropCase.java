@@ -46,17 +46,24 @@ abstract class InteropCase {
 
     /** Returns a client with its own connections. It is closed after the test. */
     PulsarClient newClient() throws Exception {
-        PulsarClient opened = PulsarClient.builder()
-                .serviceUrl(Server.serviceUrl())
-                .ioThreads(1)
-                .listenerThreads(1)
-                .build();
+        PulsarClient opened = clientBuilder().build();
         clients.add(opened);
         return opened;
     }
 
+    ClientBuilder clientBuilder() {
+        return PulsarClient.builder().serviceUrl(Server.serviceUrl()).ioThreads(1).listenerThreads(1);
+    }
+
     void createPartitions(int count) throws Exception {
         Server.update("PUT", topic, "partitions", Integer.toString(count));
+    }
+
+    void compact() throws Exception {
+        Server.update("PUT", topic, "compaction", "");
+        eventually("the compaction has succeeded", () -> Server.topicRequest("GET", topic, "compaction", "")
+                .body()
+                .contains("SUCCESS"));
     }
 
     String partition(int index) {

@@ -1,5 +1,9 @@
 package folio.interop;
 
+import static folio.interop.TransactionCase.assertFails;
+import static folio.interop.TransactionCase.begin;
+import static folio.interop.TransactionCase.coordinator;
+import static folio.interop.TransactionCase.expectNothing;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -17,6 +21,7 @@ import java.util.function.Supplier;
 import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
 import org.apache.pulsar.client.api.*;
+import org.apache.pulsar.client.api.transaction.TransactionCoordinatorClientException;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -46,13 +51,20 @@ class SecurityTest extends InteropCase {
     }
 
     private static PulsarClient connect(String url, Supplier<String> token) throws Exception {
+        return builder(url, token).build();
+    }
+
+    private static PulsarClient connectWithTransactions(String role) throws Exception {
+        return builder("SECURE_URL", () -> token(role, 600)).enableTransaction(true).build();
+    }
+
+    private static ClientBuilder builder(String url, Supplier<String> token) {
         return PulsarClient.builder()
                 .serviceUrl(System.getenv(url))
                 .authentication(AuthenticationFactory.token(token))
                 .tlsTrustCertsFilePath(file("cert.pem").toString())
                 .enableTlsHostnameVerification(true)
-                .ioThreads(1)
-                .build();
+                .ioThreads(1);
     }
 
     @ParameterizedTest
@@ -67,6 +79,40 @@ class SecurityTest extends InteropCase {
                     () -> writer.newConsumer().topic(topic).subscriptionName("other").subscribe());
             assertThrows(PulsarClientException.AuthorizationException.class,
                     () -> reader.newProducer().topic(topic).create());
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"writer", "root"})
+    void onlyTheOwnersRoleOrASuperuserEndsATransaction(String role) throws Exception {
+        try (var writer = connectWithTransactions("writer");
+                var reader = connectWithTransactions("reader");
+                var allowed = connectWithTransactions(role)) {
+            var consumer = reader.newConsumer(Schema.STRING).topic(topic).subscriptionName("sub").subscribe();
+            var transaction = begin(writer);
+            var id = transaction.getTxnID();
+            TransactionCase.send(writer.newProducer(Schema.STRING).topic(topic).create(), transaction, "hello");
+            assertFails(TransactionCoordinatorClientException.class, coordinator(reader).commitAsync(id));
+            assertFails(TransactionCoordinatorClientException.class, coordinator(reader).abortAsync(id));
+            expectNothing(consumer);
+
+            await(coordinator(allowed).commitAsync(id));
+            assertEquals("hello", receive(consumer).getValue());
+        }
+    }
+
+    @Test
+    void anotherRoleCannotAcknowledgeInATransaction() throws Exception {
+        try (var writer = connectWithTransactions("writer");
+                var reader = connectWithTransactions("reader")) {
+            var consumer = reader.newConsumer(Schema.STRING).topic(topic).subscriptionName("sub").subscribe();
+            writer.newProducer(Schema.STRING).topic(topic).create().send("hello");
+            MessageId id = receive(consumer).getMessageId();
+            assertFails(Exception.class, consumer.acknowledgeAsync(id, begin(writer)));
+
+            var own = begin(reader);
+            await(consumer.acknowledgeAsync(id, own));
+            await(own.commit());
         }
     }
 

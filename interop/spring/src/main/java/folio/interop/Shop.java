@@ -9,6 +9,7 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.apache.pulsar.client.admin.PulsarAdmin;
 import org.apache.pulsar.client.api.DeadLetterPolicy;
+import org.apache.pulsar.client.api.PulsarClient;
 import org.apache.pulsar.client.api.SubscriptionType;
 import org.apache.pulsar.common.schema.SchemaType;
 import org.springframework.beans.factory.annotation.Value;
@@ -24,7 +25,8 @@ import org.springframework.pulsar.core.PulsarTopic;
 import org.springframework.pulsar.core.PulsarTopicBuilder;
 
 /**
- * Provisions topics, and checks that its listeners receive orders and dead letters.
+ * Provisions topics, and checks that its listeners receive orders and dead letters. Then checks
+ * {@link Receipts}.
  *
  * <p>{@code --run=N} numbers the starts on one store, from 1. Each start adds a partition, and leaves an order for
  * the next. The exit code is 1 if the application does not start or a check fails.
@@ -67,9 +69,9 @@ public class Shop {
         return builder -> builder.negativeAckRedeliveryDelay(100, MILLISECONDS).isAckReceiptEnabled(true);
     }
 
-    @PulsarListener(topics = ORDERS, subscriptionName = "billing", subscriptionType = SubscriptionType.Shared,
-            schemaType = SchemaType.JSON, deadLetterPolicy = "oneRetry",
-            consumerCustomizer = "promptly")
+    @PulsarListener(id = "billing", topics = ORDERS, subscriptionName = "billing",
+            subscriptionType = SubscriptionType.Shared, schemaType = SchemaType.JSON, deadLetterPolicy = "oneRetry",
+            consumerCustomizer = "promptly", transactional = "false")
     void onOrder(Order order) {
         if (!order.isValid()) {
             throw new IllegalArgumentException("an invalid order, as the check intends");
@@ -78,7 +80,7 @@ public class Shop {
     }
 
     @PulsarListener(topics = DEAD_LETTERS, subscriptionName = "support",
-            schemaType = SchemaType.JSON, consumerCustomizer = "promptly")
+            schemaType = SchemaType.JSON, consumerCustomizer = "promptly", transactional = "false")
     void onDeadLetter(Order order) {
         events.add("dead " + order.id());
     }
@@ -110,7 +112,7 @@ public class Shop {
                 Thread.sleep(100);
             }
         }
-        listeners.stop();
+        listeners.getListenerContainer("billing").stop();
         template.send(ORDERS, new Order("left-" + run, true));
     }
 
@@ -120,7 +122,7 @@ public class Shop {
         return billing.getMsgBacklog() + support.getMsgBacklog();
     }
 
-    private static void assertEquals(Object expected, Object actual) {
+    static void assertEquals(Object expected, Object actual) {
         if (!expected.equals(actual)) {
             throw new AssertionError("expected " + expected + ", found " + actual);
         }
@@ -131,6 +133,8 @@ public class Shop {
         try (var context = SpringApplication.run(Shop.class, arguments)) {
             context.getBean(Shop.class).check(context.getBean(PulsarTemplate.class),
                     context.getBean(PulsarAdministration.class), context.getBean(PulsarListenerEndpointRegistry.class));
+            context.getBean(Receipts.class).check(context.getBean(PulsarClient.class),
+                    context.getBean(PulsarAdministration.class));
         } catch (Exception | AssertionError failure) {
             failure.printStackTrace();
             System.exit(1);
