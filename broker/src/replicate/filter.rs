@@ -56,7 +56,7 @@ impl EntryFilter {
 
 /// Returns a committed entry without its transaction ID, for whose end a remote would otherwise wait.
 #[cold]
-pub(super) fn without_transaction(message: Message) -> Message {
+pub(super) fn without_transaction(message: &Message) -> Message {
     let stripped = Entry::parse_trusted(&message.payload).and_then(|mut entry| {
         (entry.metadata.txn_least_bits, entry.metadata.txn_most_bits) = (None, None);
         entry.encode()

@@ -366,7 +366,7 @@ impl Pump {
                     messages += u64::from(metadata.messages());
                     self.window.push(entry.position, entry.payload.len());
                     if metadata.txn_least_bits.is_some() {
-                        return Some(without_transaction(entry));
+                        return Some(without_transaction(&entry));
                     }
                     // A slow remote must not hold the read permits that consumers need.
                     return Some(entry.detach());

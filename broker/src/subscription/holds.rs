@@ -85,7 +85,7 @@ impl Inner {
         };
         let mut demand = ACKED | ENTRIES;
         if !released.to_redeliver.is_empty() {
-            demand = demand | REDELIVER;
+            demand |= REDELIVER;
         }
         // Only a shared dispatcher takes the events. It starts afresh once it has had no consumers.
         if state.membership.lock().consumers.first().is_some_and(|consumer| consumer.is_shared) {

@@ -158,9 +158,9 @@ fn a_cumulative_hold_pauses_redelivery_until_it_ends() {
         let next = node.consumer();
         assert_eq!(node.received(&next), "");
         if commits {
-            node.ok(holder.commit())
+            node.ok(holder.commit());
         } else {
-            node.ok(holder.abort())
+            node.ok(holder.abort());
         }
         assert_eq!(node.received(&next), expected);
     }

@@ -36,6 +36,7 @@ struct PendingMessage {
 }
 
 /// The state of a client producer. A [`Turn`] processes its events in order, on one thread at a time.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct ProducerDriver {
     broker: Broker,
     topic: String,
@@ -266,7 +267,7 @@ impl ProducerDriver {
                 self.has_used_transactions |= transaction.is_some();
                 match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
                     Ok(entry) => {
-                        self.pending.push_back(PendingMessage { sequence_id, entry, transaction, send })
+                        self.pending.push_back(PendingMessage { sequence_id, entry, transaction, send });
                     }
                     Err(error) => self.completions.push_failure(self.pending.len(), send, error),
                 }
