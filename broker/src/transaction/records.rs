@@ -16,6 +16,7 @@ use super::{NEXT_ID_KEY, Record, TransactionInfo, TransactionState};
 use crate::error::TransactionError;
 use crate::options::TransactionOptions;
 use crate::util::lock::AsyncLock;
+use crate::util::task::spawn;
 use crate::util::time::{millis, unix_millis};
 
 /// The number of IDs that are reserved at a time.
@@ -39,8 +40,8 @@ pub(crate) struct Records {
     is_sole_user: bool,
     local: Mutex<Local>,
     reserving: AsyncLock,
-    /// The topics that wait to be added, for each record that is being written.
-    joins: Mutex<BTreeMap<u64, Joins>>,
+    /// The topics that wait to be added to each record, or `None` if no task is adding any.
+    joins: Mutex<Option<BTreeMap<u64, Joins>>>,
     pub(super) retirement: Mutex<Retirement>,
 }
 
@@ -194,33 +195,44 @@ impl Records {
         }
     }
 
-    /// Adds `topic` to the record of an open transaction. Concurrent calls share a write.
+    /// Adds `topic` to the record of an open transaction.
+    ///
+    /// Records are written in rounds, so that on a busy broker the topics of a transaction share one write.
     pub(crate) fn join(this: &Arc<Self>, id: u64, topic: &str) -> Answer<(), TransactionError> {
-        let ((promise, joined), mut joins) = (Promise::new(), this.joins.lock());
-        let is_writing = joins.contains_key(&id);
-        joins.entry(id).or_default().push((topic.to_owned(), promise));
-        drop(joins);
+        let ((promise, joined), mut waiting) = (Promise::new(), this.joins.lock());
+        let is_writing = waiting.is_some();
+        waiting.get_or_insert_default().entry(id).or_default().push((topic.to_owned(), promise));
+        drop(waiting);
         if !is_writing {
-            let this = Arc::clone(this);
-            detach(async move {
-                while let Some(joins) = this.take_joins(id) {
-                    let result = this.add_topics(id, &joins).await;
-                    for (_, promise) in joins {
-                        promise.complete(result.clone());
-                    }
-                }
-            });
+            detach(Arc::clone(this).run_joins());
         }
         joined
     }
 
-    fn take_joins(&self, id: u64) -> Option<Joins> {
-        let mut joins = self.joins.lock();
-        let taken = joins.get_mut(&id).map(std::mem::take).filter(|taken| !taken.is_empty());
-        if taken.is_none() {
-            joins.remove(&id);
+    async fn run_joins(self: Arc<Self>) {
+        while let Some(round) = self.take_joins() {
+            let start = |(id, joins): (u64, Joins)| -> Answer<(), TransactionError> {
+                let this = Arc::clone(&self);
+                spawn(async move {
+                    let result = this.add_topics(id, &joins).await;
+                    for (_, promise) in joins {
+                        promise.complete(result.clone());
+                    }
+                    Ok(())
+                })
+            };
+            let writes: Vec<_> = round.into_iter().map(start).collect();
+            for written in writes {
+                let _reported = written.await;
+            }
         }
-        taken
+    }
+
+    fn take_joins(&self) -> Option<BTreeMap<u64, Joins>> {
+        let mut waiting = self.joins.lock();
+        let round = waiting.take().filter(|round| !round.is_empty())?;
+        *waiting = Some(BTreeMap::new());
+        Some(round)
     }
 
     async fn add_topics(&self, id: u64, joins: &Joins) -> Result<(), TransactionError> {

@@ -41,9 +41,9 @@ use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
 use format::{
-    CATALOG_PREFIX, DIGEST_SUM_KEY, FORMAT_KEY, FORMAT_VERSION, LAST_VERSION_KEY, STORE_TABLE, VALUES_TABLE,
-    are_keys_intact, begin_write, check_format_version, create_or_upgrade_tables, decode_value, encode_value,
-    file_damage, inspect, key_digest,
+    CATALOG_PREFIX, DIGEST_SUM_KEY, FORMAT_KEY, FORMAT_VERSION, LAST_VERSION_KEY, STORE_TABLE,
+    TRANSACTION_PREFIX, VALUES_TABLE, are_keys_intact, begin_write, check_format_version,
+    create_or_upgrade_tables, decode_value, encode_value, file_damage, inspect, key_digest,
 };
 use headroom::HeadroomBackend;
 use overlay::OverlayBackend;
@@ -131,7 +131,7 @@ impl CommitRequest {
     }
 }
 
-/// The values of [`STORE_TABLE`] during a transaction, and whether the transaction has added a key.
+/// The values of [`STORE_TABLE`] during a transaction, and whether it has added a key that must not vanish.
 struct TransactionState {
     last_version: u64,
     digest_sum: u64,
@@ -468,7 +468,8 @@ impl Shared {
             *last_version += 1;
             if let Some(value) = value {
                 if values.insert(key.as_str(), &encode_value(key, *last_version, value)[..])?.is_none() {
-                    (*digest_sum, *has_new_key) = (digest_sum.wrapping_add(key_digest(key)), true);
+                    *digest_sum = digest_sum.wrapping_add(key_digest(key));
+                    *has_new_key |= !key.starts_with(TRANSACTION_PREFIX);
                 }
                 versions.push(Some(*last_version));
             } else {

@@ -24,6 +24,10 @@ pub(super) const FORMAT_VERSION: u32 = 3;
 const FORMAT_WITHOUT_CATALOG: u32 = 2;
 /// The start of the key of each record of the server's catalogue.
 pub(super) const CATALOG_PREFIX: &str = "catalog/record/";
+/// The start of the key of each record of a broker's transactions.
+///
+/// A new one needs no second commit: nothing depends on it yet, and a missing record means aborted.
+pub(super) const TRANSACTION_PREFIX: &str = "txn/";
 /// The size of the header before each value: an 8-byte version and a 4-byte checksum.
 const VALUE_HEADER_BYTES: usize = 12;
 
