@@ -62,12 +62,14 @@ impl Omitted {
 /// What a consumer has acknowledged in transactions of each delivery of a batch.
 ///
 /// The Go client sends all indexes that it has acknowledged of one delivery so far, and finally the whole entry. Only
-/// the newest belongs to the transaction.
+/// the newest belongs to the transaction. After concurrent acknowledgements, a request can add several indexes, and
+/// the later requests of that delivery need not be for the index that they add.
 #[derive(Default)]
 pub(super) struct Deliveries {
     /// The entry, its batch size, and the acknowledged indexes as set bits. The oldest is first.
     named: VecDeque<(Position, u32, Vec<u64>)>,
     words: usize,
+    is_used: bool,
 }
 
 /// Returns the index that `named` adds to `earlier`, if it adds just one and lacks none.
@@ -80,6 +82,11 @@ fn added(earlier: &[u64], named: &[u64]) -> Option<u32> {
 }
 
 impl Deliveries {
+    /// Returns `true` if the consumer sends ack sets, so that a whole entry stands for only one of its messages.
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used
+    }
+
     /// Returns the batch size if the consumer has acknowledged a part of the entry at `position`.
     pub(super) fn size(&self, position: Position) -> Option<u32> {
         self.named.iter().find(|(known, ..)| *known == position).map(|(_, size, _)| *size)
@@ -87,18 +94,24 @@ impl Deliveries {
 
     /// Records `ack_set`, and returns one that has only its newest index cleared.
     ///
-    /// Returns `None` if that is unknown: the delivery was on another connection, or two deliveries fit.
+    /// Returns `None` if that is unknown: the delivery was on another connection, two deliveries fit, or several
+    /// indexes are new. Those deliveries are forgotten, so their later acknowledgements have no newest index either.
     pub(super) fn newest(&mut self, position: Position, ack_set: &[u64], size: u32) -> Option<Vec<u64>> {
+        self.is_used = true;
         let named = complement(ack_set, size);
         let of_entry = self.named.iter().enumerate().filter(|(_, (known, ..))| *known == position);
         let fits: Vec<_> =
             of_entry.filter_map(|(at, (.., earlier))| Some((at, added(earlier, &named)?))).collect();
         let index = match fits[..] {
+            [] => added(&[], &named)?,
             [(at, index), ..] if fits.iter().all(|(_, other)| *other == index) => {
                 self.forget(at);
-                Some(index)
+                index
             }
-            _ => added(&[], &named),
+            _ => {
+                fits.iter().rev().for_each(|(at, _)| self.forget(*at));
+                return None;
+            }
         };
         if !ack_set.is_empty() {
             self.words += named.len() + ENTRY_WORDS;
@@ -107,7 +120,7 @@ impl Deliveries {
                 self.forget(0);
             }
         }
-        let (index, mut only) = (index?, complement(&[], size));
+        let mut only = complement(&[], size);
         only[index as usize / 64] &= !(1 << (index % 64));
         Some(only)
     }
@@ -136,8 +149,10 @@ mod tests {
     fn an_unknown_or_ambiguous_delivery_has_no_newest_index() {
         let mut deliveries = Deliveries::default();
         let mut newest = |ack_set| deliveries.newest(FIRST, &[ack_set], 4).map(|only| only[0] ^ 0b1111);
-        assert_eq!([0b0011, 0b0010].map(&mut newest), [None, Some(0b0001)]);
+        assert_eq!([0b0011, 0b0010].map(&mut newest), [None, None]);
         assert_eq!([0b1110, 0b1101, 0b1100].map(&mut newest), [Some(0b0001), Some(0b0010), None]);
+        // The next delivery is not ambiguous again.
+        assert_eq!([0b1110, 0b1100].map(&mut newest), [Some(0b0001), Some(0b0010)]);
     }
 
     #[test]

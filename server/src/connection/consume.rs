@@ -111,8 +111,10 @@ impl OpenConsumer {
             id.partition = self.source.partition;
             let stored = || has_ack_sets.then(|| self.handle.ack_set(entry.position)).flatten();
             let ack_set = delivery.ack_sets.get(index).cloned().or_else(stored);
-            if ack_set.is_some() && delivery.ack_sets.is_empty() || !self.omitted.is_empty() {
-                self.record_omitted(entry, ack_set.as_deref());
+            // A snapshot's ack set leaves out removed messages, which no transaction holds.
+            let delivered = ack_set.as_deref().filter(|_| delivery.ack_sets.is_empty());
+            if delivered.is_some() || !self.omitted.is_empty() {
+                self.record_omitted(entry, delivered);
             }
             let command = Command::Message(message!(command::Message {
                 consumer_id,

@@ -130,9 +130,11 @@ impl Connection {
     }
 
     pub(super) fn on_close_producer(&mut self, request: &command::CloseProducer) {
-        if let Some(parked) = self.parked(request.producer_id).filter(|parked| parked.close_request.is_none())
-        {
-            parked.close_request = Some(request.request_id);
+        if let Some(parked) = self.parked(request.producer_id) {
+            match parked.close_request {
+                None => parked.close_request = Some(request.request_id),
+                Some(_) => self.succeed(request.request_id),
+            }
             return;
         }
         match self.producers.get_mut(&request.producer_id).map(|slot| &mut slot.state) {

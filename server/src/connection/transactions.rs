@@ -3,10 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use folio_broker::{Acknowledgement, ConsumerHandle, Topic, TransactionState};
+use folio_broker::{Acknowledgement, ConsumerHandle, Position, Topic, TransactionState};
 use folio_sync::Mutex;
 use folio_wire::message;
-use folio_wire::protocol::command::{self, ErrorCode};
+use folio_wire::protocol::command::{self, ErrorCode, SubscriptionType};
 use folio_wire::protocol::{Command, TransactionRequest};
 
 use super::batch_acks::Deliveries;
@@ -100,9 +100,17 @@ struct Acknowledger {
     topic: Topic,
     handle: Weak<ConsumerHandle>,
     deliveries: Arc<Mutex<Deliveries>>,
+    is_shared: bool,
 }
 
 impl Acknowledger {
+    /// Redelivers entries whose acknowledgement is refused. An abort redelivers only what it holds.
+    fn redeliver(&self, positions: impl Into<Vec<Position>>) {
+        if let Some(handle) = self.handle.upgrade() {
+            handle.redeliver_only(positions);
+        }
+    }
+
     /// Converts the ID of an acknowledged message.
     async fn convert(
         &self,
@@ -115,14 +123,20 @@ impl Acknowledger {
         check_ack_set(&id.ack_set)?;
         // Java sends the batch size, and Go does not.
         let sent = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
-        let known = self.deliveries.lock().size(position);
+        let (known, is_used) = {
+            let deliveries = self.deliveries.lock();
+            (deliveries.size(position), deliveries.is_used())
+        };
+        if id.ack_set.is_empty() && (!is_used || sent.is_some() || is_cumulative) {
+            return Ok(ack);
+        }
         let size = match sent.or(known) {
-            _ if id.ack_set.is_empty() && (known.is_none() || sent.is_some() || is_cumulative) => {
-                return Ok(ack);
-            }
             Some(size) => size,
             None => read_entry(&self.topic, position).await?.as_ref().and_then(batch_size).unwrap_or(1),
         };
+        if id.ack_set.is_empty() && size == 1 {
+            return Ok(ack);
+        }
         if size > MAX_BATCH_MESSAGES {
             let message = format!(
                 "a batch that is acknowledged in part must have at most {MAX_BATCH_MESSAGES} messages"
@@ -134,8 +148,9 @@ impl Acknowledger {
         }
         let newest = self.deliveries.lock().newest(position, &id.ack_set, size);
         newest.map(|ack_set| ack.batch_indexes(&ack_set, size)).ok_or_else(|| {
-            // The abort would not redeliver the message, because it is not held.
-            self.handle.upgrade().inspect(|handle| handle.redeliver_only([position]));
+            if !self.is_shared {
+                self.redeliver([position]);
+            }
             let message = format!(
                 "the acknowledgement of batch {position} also names messages that may belong to other transactions; \
                  the batch is redelivered"
@@ -188,6 +203,10 @@ impl Connection {
                 topic: consumer.source.topic.clone(),
                 handle: Arc::downgrade(&consumer.handle),
                 deliveries: Arc::clone(consumer.deliveries.get_or_insert_default()),
+                is_shared: matches!(
+                    consumer.source.kind,
+                    SubscriptionType::Shared | SubscriptionType::KeyShared
+                ),
             };
             consumer.source.is_persistent.then_some(found).ok_or_else(|| Refusal::permanent(NOT_PERSISTENT))
         });
@@ -197,7 +216,15 @@ impl Connection {
             return self.refuse(NO_REQUEST, refusal);
         }
         self.respond_later(NO_REQUEST, async move {
-            let refusal = async { consumer?.hold(client, &ack).await }.await.err();
+            let held = async {
+                let consumer = consumer?;
+                let held = consumer.hold(client, &ack).await;
+                if held.is_err() && consumer.is_shared && !ack.is_cumulative {
+                    consumer.redeliver(ack.message_ids.iter().map(position).collect::<Vec<_>>());
+                }
+                held
+            };
+            let refusal = held.await.err();
             Ok(super::consume::ack_response(&ack, refusal))
         });
     }

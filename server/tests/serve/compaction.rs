@@ -36,7 +36,7 @@ fn await_run(server: &Server, topic: &str) -> Value {
     get(server, &path)
 }
 
-fn compact(server: &Server) {
+pub(crate) fn compact(server: &Server) {
     change(server, "PUT", &format!("{T}/compaction"), "");
     assert_eq!(await_run(server, T), json!({ "status": "SUCCESS", "lastError": "" }));
 }

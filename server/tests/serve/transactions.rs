@@ -227,10 +227,16 @@ fn closing_a_producer_waits_for_its_parked_sends() {
     let server = server();
     let mut client = Client::producer(&server, "orders");
     let id = client.begin();
-    let close = Command::CloseProducer(message!(command::CloseProducer { producer_id: ID, request_id: 8 }));
-    client.write(&[send_in(id, 0, &entry(0, b"a")), send(1, b"b"), frame(&close, &[])].concat());
-    assert_eq!([0, 1].map(|sequence| client.receipt(sequence).entry), [0, 1]);
-    assert!(matches!(client.response(), Command::Success(success) if success.request_id == 8));
+    let close = |request_id| {
+        frame(&Command::CloseProducer(message!(command::CloseProducer { producer_id: ID, request_id })), &[])
+    };
+    client.write(&[send_in(id, 0, &entry(0, b"a")), send(1, b"b"), close(8), close(9)].concat());
+    let responses = [(); 4].map(|()| match client.response() {
+        Command::SendReceipt(receipt) => receipt.sequence_id,
+        Command::Success(success) => success.request_id,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(responses.into_iter().filter(|id| *id != 9).collect::<Vec<_>>(), [0, 1, 8]);
 }
 
 #[test]

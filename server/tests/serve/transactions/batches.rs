@@ -1,11 +1,14 @@
 //! Batches, whose messages the clients name in different ways.
 
+use folio::Server;
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, SubscriptionType};
+use serde_json::Value;
 
 use super::reports::{consumer, publish_batch};
-use crate::client::{Client, ID, entry, frame, server};
+use crate::client::{Client, ID, entry, frame, http, send, server};
+use crate::compaction::{compact, compacted};
 
 /// Returns the ID of a batch with `ack_set` and no size.
 fn with_ack_set(batch: &command::MessageId, ack_set: &[u64]) -> command::MessageId {
@@ -36,6 +39,60 @@ fn an_ack_set_of_go_acknowledges_only_its_newest_index() {
     }
     next.flow(100);
     assert_eq!(next.message().0.ack_set, [0b001]);
+}
+
+#[test]
+fn concurrent_acknowledgements_of_go_are_refused_and_redelivered() {
+    let server = server();
+    let (mut producer, mut go) =
+        (Client::producer(&server, "orders"), consumer(&server, SubscriptionType::Shared));
+    let ([batch, ..], id) = (publish_batch(&mut producer), producer.begin());
+    for ack_set in [&[0b100][..], &[], &[]] {
+        assert_eq!(go.hold(id, &with_ack_set(&batch, ack_set)), Err(ErrorCode::TransactionConflict));
+    }
+    go.flow(100);
+    assert_eq!(go.message().0.ack_set, [0; 0]);
+    for ack_set in [&[0b110][..], &[0b100], &[]] {
+        go.hold(id, &with_ack_set(&batch, ack_set)).unwrap();
+    }
+}
+
+#[test]
+fn a_message_whose_transaction_has_ended_is_redelivered() {
+    let server = server();
+    let (mut producer, mut consumer) =
+        (Client::producer(&server, "orders"), consumer(&server, SubscriptionType::Shared));
+    let id = producer.begin();
+    producer.write(&send(0, b"order"));
+    let message_id = producer.receipt(0);
+    assert_eq!(consumer.texts(1), "order");
+    producer.end(id, false).unwrap();
+    assert!(consumer.hold(id, &message_id).is_err());
+    assert_eq!(consumer.texts(1), "order");
+}
+
+#[test]
+fn a_batch_from_a_snapshot_is_acknowledged_after_one_with_omitted_messages() {
+    let server = Server::builder().set("topicCompactionRetainNullKey", "true").unwrap().in_memory().unwrap();
+    let (mut producer, mut reader) = (Client::producer(&server, "prices"), Client::connect(server.address()));
+    reader.succeed(&compacted("prices", |request| request.durable = Some(true)));
+    let ([first, ..], _) = (publish_batch(&mut producer), publish_batch(&mut producer));
+    let acknowledge = |reader: &mut Client, id| {
+        let ack = message!(command::Ack { consumer_id: ID, message_ids: vec![id], request_id: Some(1) });
+        reader.request(&Command::Ack(ack));
+    };
+    acknowledge(&mut reader, with_ack_set(&first, &[0b110]));
+    reader.flow(5);
+    assert_eq!([(); 2].map(|()| reader.message().0.ack_set), [vec![0b110], vec![]]);
+    compact(&server);
+    reader.write(&frame(&Command::Redeliver(message!(command::Redeliver { consumer_id: ID })), &[]));
+    reader.flow(100);
+    for id in [(); 2].map(|()| reader.message().0.message_id) {
+        acknowledge(&mut reader, with_ack_set(&id, &[]));
+    }
+    let stats: Value =
+        serde_json::from_str(&http(&server, "GET", "persistent/public/default/prices/stats", "").1).unwrap();
+    assert_eq!(stats["subscriptions"]["table"]["msgBacklog"], 0);
 }
 
 #[test]
