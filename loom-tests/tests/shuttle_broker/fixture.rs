@@ -20,7 +20,7 @@ use folio_ledger::{
 };
 use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
-use folio_sync::time::Instant;
+use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, thread};
 
 pub(super) const MESSAGES: u8 = 6;
@@ -170,14 +170,15 @@ impl Fixture {
     }
 
     pub(super) fn with_storage(log: impl LogStorage, completion: Policy, per_ledger: u64) -> Self {
-        Self::with_format(log, completion, per_ledger, PayloadFormat::Raw)
+        Self::with_format(log, completion, per_ledger, PayloadFormat::Raw, |clock| clock)
     }
 
-    pub(super) fn with_format(
+    pub(super) fn with_format<C: Clock + 'static>(
         log: impl LogStorage,
         completion: Policy,
         per_ledger: u64,
         format: PayloadFormat,
+        wrap_clock: impl FnOnce(ManualClock) -> C,
     ) -> Self {
         let pool = OrderedExecutor::builder().threads(2).spins(1).build().unwrap();
         let mut ledger = LedgerOptions { completion, ..LedgerOptions::default() };
@@ -196,7 +197,7 @@ impl Fixture {
             submissions: AtomicUsize::new(0),
             refuses: Arc::clone(&refuses),
         };
-        let parts = BrokerParts::new(&factory, Dispatchers::one(executor), timers.clone(), clock);
+        let parts = BrokerParts::new(&factory, Dispatchers::one(executor), timers.clone(), wrap_clock(clock));
         let broker = Broker::new(options, parts).unwrap();
         let topic = block_on(|done| broker.topic("topic", done)).unwrap();
         Self { timers, refuses, pool, published: PublishCounter::default(), broker, topic }

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Mutex as StdMutex;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use folio_broker::{
     Batch, Consumer, ConsumerOptions, PayloadFormat, ProducerOptions, Publish, SubscriptionOptions,
@@ -11,8 +11,9 @@ use folio_broker::{
 use folio_ledger::storage::MemoryStorage;
 use folio_ledger::{Done, Policy, detach};
 use folio_sync::atomic::{AtomicBool, Ordering};
-use folio_sync::test_util::shuttle_check;
-use folio_sync::{Arc, thread};
+use folio_sync::test_util::{ManualClock, shuttle_check};
+use folio_sync::time::{Clock, Instant};
+use folio_sync::{Arc, Executor, Job, thread};
 use folio_wire::{Entry, Metadata};
 
 use super::fixture::{Fixture, NO_ROLLOVER, SCHEDULES, block_on};
@@ -30,6 +31,7 @@ struct Recorder {
 impl Consumer for Recorder {
     fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
         self.entries.lock().unwrap().extend(batch.messages.iter().map(|message| message.position.entry));
+        self.waiter.unpark();
         WriteStatus::On
     }
 
@@ -39,12 +41,50 @@ impl Consumer for Recorder {
     }
 }
 
+impl Recorder {
+    fn has(&self, sequence: u64) -> bool {
+        self.entries.lock().unwrap().contains(&sequence.cast_signed())
+    }
+}
+
+/// Stalls one thread when it reads the time, which a dispatcher does between taking its bounds and reading.
+///
+/// The schedulers rarely leave a thread behind for as long as a transaction needs to join and append.
+struct StallingClock {
+    clock: ManualClock,
+    stalled: Arc<StdMutex<Option<thread::ThreadId>>>,
+}
+
+impl Clock for StallingClock {
+    fn now(&self) -> Instant {
+        let current = Some(thread::current().id());
+        while *self.stalled.lock().unwrap() == current {
+            thread::park();
+        }
+        self.clock.now()
+    }
+
+    fn coarse(&self) -> Instant {
+        self.clock.coarse()
+    }
+
+    fn wall(&self) -> SystemTime {
+        self.clock.wall()
+    }
+}
+
 /// The dispatcher may have taken its bounds before the transaction became a writer, and read after it has appended.
 #[test]
 fn a_read_never_overtakes_the_stable_position() {
-    shuttle_check("stable position", 4 * SCHEDULES, || {
-        let fixture =
-            Fixture::with_format(MemoryStorage::new(), Policy::Inline, NO_ROLLOVER, PayloadFormat::Entries);
+    shuttle_check("stable position", SCHEDULES, || {
+        let stalled = Arc::new(StdMutex::new(None));
+        let clock = |clock| StallingClock { clock, stalled: Arc::clone(&stalled) };
+        let (log, format) = (MemoryStorage::new(), PayloadFormat::Entries);
+        let fixture = Fixture::with_format(log, Policy::Inline, NO_ROLLOVER, format, clock);
+        let dispatcher = block_on(|done: Done<_, TopicError>| {
+            fixture.pool.workers()[1].submit(Job::new(|| done.complete(Ok(thread::current())))).unwrap();
+        })
+        .unwrap();
         let (topic, coordinator) = (&fixture.topic, fixture.broker.coordinator());
         let options = SubscriptionOptions {
             is_durable: false,
@@ -72,11 +112,16 @@ fn a_read_never_overtakes_the_stable_position() {
             let coordinator = coordinator.clone();
             let beginner = coordinator.clone();
             let id = wait(async move { beginner.begin(Duration::from_secs(60), "").await }).unwrap();
+            *stalled.lock().unwrap() = Some(dispatcher.id());
             publish(sequence, None);
             wait(topic.join_transaction(id)).unwrap();
             publish(sequence + 1, Some(id));
-            let early = recorder.entries.lock().unwrap().contains(&(sequence + 1).cast_signed());
-            assert!(!early, "a message of an open transaction was delivered");
+            *stalled.lock().unwrap() = None;
+            dispatcher.unpark();
+            while !recorder.has(sequence) {
+                thread::park();
+            }
+            assert!(!recorder.has(sequence + 1), "a message of an open transaction was delivered");
             wait(async move { if commits { coordinator.commit(id).await } else { coordinator.abort(id).await } }).unwrap();
         }
         fixture.terminate();

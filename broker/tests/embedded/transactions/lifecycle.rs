@@ -99,12 +99,13 @@ fn a_former_owner_does_not_take_a_forgotten_commit_for_an_abort() {
     let former = TestNode::new(retain_all());
     let (id, reader) = (former.stored_in_new(0), former.ok(former.broker.reader("orders")));
     former.send(&former.producer(), "later");
-    let next = former.next_at_same_time();
+    let (topic, next) = (former.topic(), former.next_at_same_time());
     next.ok(next.broker.coordinator().commit(id));
     next.pass(MINUTE * 4, MINUTE);
     assert_eq!((next.records(), next.sequences().len()), (0, 2));
     former.pass(3 * SECOND, SECOND);
-    assert!(!matches!(reader.try_receive(), Ok(Some(_))), "the reader has skipped a committed message");
+    assert!(topic.transactions().open.contains_key(&id), "a reader could skip the committed message");
+    assert!(reader.try_receive().is_err());
 }
 
 #[test]
