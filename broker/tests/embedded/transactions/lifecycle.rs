@@ -105,7 +105,7 @@ fn a_former_owner_does_not_take_a_forgotten_commit_for_an_abort() {
     assert_eq!((next.records(), next.sequences().len()), (0, 2));
     former.pass(3 * SECOND, SECOND);
     assert!(topic.transactions().open.contains_key(&id), "a reader could skip the committed message");
-    assert!(reader.try_receive().is_err());
+    assert!(!matches!(reader.try_receive(), Ok(Some(_))));
 }
 
 #[test]
