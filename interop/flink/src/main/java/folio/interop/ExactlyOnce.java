@@ -64,7 +64,8 @@ public final class ExactlyOnce {
     private ExactlyOnce(Path folder) throws Exception {
         this.folder = Files.createDirectories(folder);
         admin = PulsarAdmin.builder().serviceHttpUrl(HTTP_URL).build();
-        client = PulsarClient.builder().serviceUrl(URL).build();
+        // Pulsar loads its coordinator only when a client with transactions connects.
+        client = PulsarClient.builder().serviceUrl(URL).enableTransaction(true).build();
         // This subscription acknowledges nothing, so each run reads from the start.
         consumer = client.newConsumer().topic(TOPIC).subscriptionName("audit").subscribe();
         var configuration = new Configuration()
