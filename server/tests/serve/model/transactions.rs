@@ -34,6 +34,10 @@ fn hold(world: &mut World, id: u64, other: u64) -> Option<Held> {
     if !found.is_durable || found.deliveries[index] != Delivery::Required || world.model.drops(&log) {
         return None;
     }
+    // It conflicts, unless a crash has lost that acknowledgement.
+    if found.partly_acknowledged.contains(&index) {
+        return None;
+    }
     world.model.log(&log).has_transactions = true;
     world.note_consumer(number, &format!("acknowledges {index} in transaction {id}"));
     let message = message_id(world.model.logs[&log].entries[index].0);
