@@ -125,13 +125,13 @@ impl Shared {
     }
 
     /// Aborts the transaction. If the application `continues` meanwhile, its consumers are rewound first too.
-    async fn abort(self: Arc<Self>, continues: bool) -> Result<(), Error> {
-        let ordered = std::mem::take(&mut self.state.lock().ordered);
+    async fn abort(this: Arc<Self>, continues: bool) -> Result<(), Error> {
+        let ordered = std::mem::take(&mut this.state.lock().ordered);
         let rewind = || ordered.iter().for_each(|(_, rewind)| rewind());
         if continues {
             rewind();
         }
-        let aborted = self.broker.coordinator().abort(self.id).await;
+        let aborted = this.broker.coordinator().abort(this.id).await;
         rewind();
         aborted
     }
@@ -211,7 +211,7 @@ impl Transaction {
     pub async fn abort(mut self) -> Result<(), Error> {
         self.is_ended = true;
         let (shared, (promise, aborted)) = (Arc::clone(&self.shared), Promise::<_, TransactionError>::new());
-        detach(async move { promise.complete(Ok(shared.abort(false).await)) });
+        detach(async move { promise.complete(Ok(Shared::abort(shared, false).await)) });
         aborted.await.map_err(Error::new)?
     }
 }
@@ -220,7 +220,7 @@ impl Drop for Transaction {
     fn drop(&mut self) {
         if !self.is_ended {
             let shared = Arc::clone(&self.shared);
-            detach(async move { drop(shared.abort(true).await) });
+            detach(async move { drop(Shared::abort(shared, true).await) });
         }
     }
 }

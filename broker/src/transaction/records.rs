@@ -204,15 +204,15 @@ impl Records {
         waiting.get_or_insert_default().entry(id).or_default().push((topic.to_owned(), promise));
         drop(waiting);
         if !is_writing {
-            detach(Arc::clone(this).run_joins());
+            detach(Self::run_joins(Arc::clone(this)));
         }
         joined
     }
 
-    async fn run_joins(self: Arc<Self>) {
-        while let Some(round) = self.take_joins() {
+    async fn run_joins(this: Arc<Self>) {
+        while let Some(round) = this.take_joins() {
             let start = |(id, joins): (u64, Joins)| -> Answer<(), TransactionError> {
-                let this = Arc::clone(&self);
+                let this = Arc::clone(&this);
                 spawn(async move {
                     let result = this.add_topics(id, &joins).await;
                     for (_, promise) in joins {

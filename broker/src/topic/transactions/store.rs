@@ -165,23 +165,23 @@ impl Store {
         let cursors = state.cursors.take();
         drop(state);
         if let Some(cursors) = cursors {
-            detach(Arc::clone(this).run(cursors));
+            detach(Self::run(Arc::clone(this), cursors));
         }
         written
     }
 
-    async fn run(self: Arc<Self>, mut cursors: Cursors) {
+    async fn run(this: Arc<Self>, mut cursors: Cursors) {
         loop {
             let requests = {
-                let mut state = self.state.lock();
+                let mut state = this.state.lock();
                 if state.requests.waiters.is_empty() {
                     state.cursors = Some(cursors);
                     return;
                 }
                 std::mem::take(&mut state.requests)
             };
-            let result = self.write_all(&mut cursors, &requests).await;
-            self.state.lock().is_written |= result.is_ok();
+            let result = this.write_all(&mut cursors, &requests).await;
+            this.state.lock().is_written |= result.is_ok();
             for waiter in requests.waiters {
                 waiter.complete(result.clone());
             }
