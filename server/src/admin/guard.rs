@@ -1,14 +1,13 @@
 //! Checks the origin, the credentials, the permissions and the size of a request before its handler runs.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, RawPathParams, Request, State};
 use axum::http::request::Parts;
-use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
@@ -17,7 +16,7 @@ use folio_wire::protocol::command::ErrorCode;
 
 use super::slots::{MAX_CLUSTER_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
-use super::{Admin, Failure, Placement, TopicPath, placement};
+use super::{Admin, Failure, Placement, TopicPath, origin, placement};
 use crate::names::{TopicName, validate_namespace};
 use crate::refusal::Refusal;
 use crate::security::tls::CommonName;
@@ -30,8 +29,6 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 const MAX_SCHEMA_BODY_BYTES: usize = 2 << 20;
 /// How long a client may take to send a request's head, and again its body.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The path of the status page, the only route for which a browser's password prompt supplies the token.
-pub(super) const STATUS_PAGE: &str = "/";
 
 /// Removes trailing and doubled slashes, which admin clients send, and decodes `+` in the routes of topics.
 ///
@@ -67,28 +64,6 @@ enum Subscriptions {
     All,
 }
 
-/// Returns `true` if a browser has addressed the server by a name that a web page could control.
-///
-/// A page can point its own host name at the loopback address, and then read the responses.
-fn may_be_rebound(service: &Service, headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let is_browser =
-        text(header::USER_AGENT).starts_with("Mozilla/") || headers.contains_key(header::ACCEPT_LANGUAGE);
-    let is_ours = |host: &str| {
-        host.eq_ignore_ascii_case("localhost")
-            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-            || service.settings.advertised_host.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(host))
-    };
-    is_browser
-        && !service.settings.allow_unauthenticated
-        && service.security.anonymous().is_ok()
-        && !text(header::HOST).parse::<Authority>().is_ok_and(|authority| is_ours(authority.host()))
-}
-
-fn is_status_page(request: &Parts) -> bool {
-    request.method == Method::GET && request.uri.path() == STATUS_PAGE
-}
-
 /// Verifies the `Authorization` header, or else the connection's certificate.
 async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, Refusal> {
     let security = &service.security;
@@ -104,11 +79,13 @@ async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, R
     let (scheme, credentials) = value.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
     let attempt = if scheme.eq_ignore_ascii_case("Bearer") {
         security.authenticate(Proof::Token(credentials.as_bytes()))
-    } else if scheme.eq_ignore_ascii_case("Basic") && (security.accepts("basic") || is_status_page(request)) {
+    } else if scheme.eq_ignore_ascii_case("Basic")
+        && (security.accepts("basic") || origin::is_console(request))
+    {
         let pair = STANDARD.decode(credentials.trim()).unwrap_or_default();
         let password = pair.rsplit(|byte| *byte == b':').next().unwrap_or_default();
         let is_token = !security.accepts("basic")
-            || is_status_page(request) && jsonwebtoken::decode_header(password).is_ok();
+            || origin::is_console(request) && jsonwebtoken::decode_header(password).is_ok();
         let client = request.extensions.get::<Arc<Client>>();
         let address = client.map_or(Ipv4Addr::UNSPECIFIED.into(), |client| client.address.ip());
         security.authenticate(if is_token { Proof::Token(password) } else { Proof::Password(&pair, address) })
@@ -122,7 +99,7 @@ async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, R
 
 /// Returns the client's identity. That is the default one on a public route.
 async fn identify(service: &Service, access: Access, request: &Parts) -> Result<Principal, Refusal> {
-    let is_suspect = may_be_rebound(service, &request.headers);
+    let is_suspect = origin::may_be_rebound(service, &request.headers);
     if service.security.is_public(access) && !is_suspect {
         return Ok(Principal::default());
     }
@@ -192,7 +169,7 @@ fn deny(service: &Service, refusal: Refusal, request: &Parts) -> Response {
     tracing::info!(method = %request.method, path = request.uri.path(), error = refusal.message, "request denied");
     let mut response = Failure::from(refusal).into_response();
     if response.status() == StatusCode::UNAUTHORIZED {
-        let wants_password = is_status_page(request) || service.security.accepts("basic");
+        let wants_password = origin::is_console(request) || service.security.accepts("basic");
         let challenge = if wants_password { "Basic realm=\"Folio\"" } else { "Bearer" };
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
     }
@@ -252,10 +229,7 @@ async fn run(
     next: Next,
 ) -> Result<Response, Failure> {
     let (mut head, body) = request.into_parts();
-    // Browsers send this header with every request that can change something.
-    if head.headers.contains_key(header::ORIGIN) {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "requests from web pages are not allowed"));
-    }
+    origin::check(&head)?;
     let authorized = authorize(service, (access, placement), target, &head).await;
     let authorized = authorized.map_err(|refusal| deny(service, refusal, &head));
     if (!service.security.is_authenticating() || authorized.as_ref().is_ok_and(Principal::is_verified))

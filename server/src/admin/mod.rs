@@ -3,11 +3,13 @@
 mod brokers;
 mod bundles;
 mod clusters;
+mod console;
 mod failure;
 mod guard;
 mod messages;
 mod monitoring;
 mod namespaces;
+mod origin;
 mod partitions;
 mod peers;
 mod permissions;
@@ -64,6 +66,7 @@ fn routes() -> Routes {
     brokers::add_routes(&mut routes);
     bundles::add_routes(&mut routes);
     clusters::add_routes(&mut routes);
+    console::add_routes(&mut routes);
     messages::add_routes(&mut routes);
     monitoring::add_routes(&mut routes);
     namespaces::add_routes(&mut routes);

@@ -1,8 +1,6 @@
-//! The routes for statistics, metrics and the status page.
+//! The routes for statistics and metrics.
 
-mod report;
-
-use std::io::Write;
+pub(super) mod report;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -12,11 +10,11 @@ use serde_json::{Map, Value, json};
 
 use self::report::Reports;
 use super::topics::{existing, properties};
-use super::{Admin, Failure, Placement, Routes, TOPIC, TopicPath, guard};
+use super::{Admin, Failure, Placement, Routes, TOPIC, TopicPath};
 use crate::names::TopicName;
 use crate::security::Access;
 use crate::service::steps::Step;
-use crate::stats::{self, JsonOptions, PageQuery, Report};
+use crate::stats::{self, JsonOptions, Report};
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
 
@@ -45,11 +43,6 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .at("/admin/v2/broker-stats/topics")
         .on(Placement::ThisProcess)
         .get(Access::Superuser, move |State(admin)| open_topics(admin, reports));
-    let reports = Reports::default();
-    routes
-        .at(guard::STATUS_PAGE)
-        .on(Placement::ThisProcess)
-        .get(Access::Superuser, move |State(admin), query| status_page(admin, reports, query));
 }
 
 fn parameters<T>(query: Parameters<T>) -> Result<T, Failure> {
@@ -157,22 +150,4 @@ async fn metrics(admin: Admin, reports: Reports) -> Result<Response, Failure> {
 async fn open_topics(admin: Admin, reports: Reports) -> Result<Response, Failure> {
     let body = reports.start(admin.service, stats::write_open_topics).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
-}
-
-async fn status_page(
-    admin: Admin,
-    reports: Reports,
-    query: Parameters<PageQuery>,
-) -> Result<Response, Failure> {
-    let query = parameters(query)?;
-    let body = reports.start(admin.service, move |server, out| {
-        out.write_all(stats::status_page(server, &query).as_bytes())
-    });
-    let headers = [
-        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CACHE_CONTROL, "no-store"),
-        (header::REFERRER_POLICY, "no-referrer"),
-    ];
-    let policy = [(header::CONTENT_SECURITY_POLICY, stats::content_security_policy())];
-    Ok((headers, policy, body.await?).into_response())
 }

@@ -12,6 +12,7 @@ mod page;
 mod registry;
 mod report;
 mod snapshot;
+mod stalls;
 mod storage;
 mod sum;
 mod traffic;

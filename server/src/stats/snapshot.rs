@@ -12,18 +12,19 @@ use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 use super::Stats;
 use super::clients::Peer;
 use super::registry::TopicEntry;
+use super::stalls::Stall;
 use super::storage::StorageActivity;
 use super::traffic::Traffic;
 use crate::names::TopicName;
 use crate::topics::Topics;
 
 #[derive(Clone)]
-pub(super) struct ProducerSnapshot {
-    pub(super) name: String,
-    pub(super) id: u64,
-    pub(super) access: AccessMode,
-    pub(super) peer: Arc<Peer>,
-    pub(super) traffic: Traffic,
+pub(crate) struct ProducerSnapshot {
+    pub(crate) name: String,
+    pub(crate) id: u64,
+    pub(crate) access: AccessMode,
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) traffic: Traffic,
 }
 
 #[derive(Clone)]
@@ -33,35 +34,37 @@ pub(crate) struct ConsumerSnapshot {
     pub(crate) traffic: Traffic,
     pub(crate) permits: i64,
     pub(crate) unacked: u64,
-    pub(super) is_active: bool,
+    pub(crate) is_active: bool,
 }
 
 impl ConsumerSnapshot {
-    pub(super) fn new(statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
+    pub(crate) fn new(statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
         let ConsumerStatistics { name, permits, unacked, is_active, .. } = statistics;
         Self { name, peer: Arc::clone(peer), traffic, permits, unacked, is_active }
     }
 }
 
 #[derive(Clone, Default)]
-pub(super) struct SubscriptionSnapshot {
+pub(crate) struct SubscriptionSnapshot {
     /// `None` if no client has consumed from the subscription since the topic was opened.
-    pub(super) kind: Option<SubscriptionType>,
-    pub(super) is_durable: bool,
+    pub(crate) kind: Option<SubscriptionType>,
+    pub(crate) is_durable: bool,
     /// The number of unacknowledged entries.
-    pub(super) backlog: u64,
-    pub(super) backlog_bytes: u64,
+    pub(crate) backlog: u64,
+    pub(crate) backlog_bytes: u64,
     /// `None` for a topic that is not open.
-    pub(super) first_unacked: Option<Position>,
-    pub(super) delayed: u64,
-    pub(super) unacked: u64,
-    pub(super) expired: u64,
+    pub(crate) first_unacked: Option<Position>,
+    pub(crate) delayed: u64,
+    pub(crate) unacked: u64,
+    pub(crate) expired: u64,
     /// The number of entries discarded to meet the backlog quota.
-    pub(super) dropped: u64,
-    pub(super) traffic: Traffic,
-    pub(super) consumers: Vec<ConsumerSnapshot>,
+    pub(crate) dropped: u64,
+    pub(crate) traffic: Traffic,
+    pub(crate) consumers: Vec<ConsumerSnapshot>,
     /// Only in the statistics of a single topic, because they can be large.
-    pub(super) properties: Option<Properties>,
+    pub(crate) properties: Option<Properties>,
+    /// Why the subscription is not advancing.
+    pub(crate) stalls: Vec<Stall>,
 }
 
 impl SubscriptionSnapshot {
@@ -70,7 +73,7 @@ impl SubscriptionSnapshot {
         Self { delayed, unacked, expired, dropped, ..Self::unopened(topic, first_unacked, backlog) }
     }
 
-    pub(super) fn unopened(topic: &Topic, first_unacked: Position, backlog: u64) -> Self {
+    pub(crate) fn unopened(topic: &Topic, first_unacked: Position, backlog: u64) -> Self {
         let backlog_bytes = topic.ledger().bytes_from(first_unacked);
         Self {
             is_durable: true,
@@ -82,40 +85,44 @@ impl SubscriptionSnapshot {
     }
 
     /// Returns `true` if several consumers receive messages at once.
-    pub(super) fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         matches!(self.kind, Some(SubscriptionType::Shared | SubscriptionType::KeyShared))
     }
 }
 
 #[derive(Clone)]
 pub(crate) struct TopicSnapshot {
-    pub(super) name: TopicName,
+    pub(crate) name: TopicName,
     /// `None` if the topic is not open. It then has only sizes and backlogs.
-    pub(super) ledger: Option<LedgerStatistics>,
+    pub(crate) ledger: Option<LedgerStatistics>,
     /// In milliseconds since the Unix epoch, or `None` if the topic is from a release that did not record it.
-    pub(super) created_ms: Option<u64>,
+    pub(crate) created_ms: Option<u64>,
     /// `None` if nothing was stored since the topic was opened, and its last entry has not been read.
-    pub(super) last_publish_ms: Option<u64>,
+    pub(crate) last_publish_ms: Option<u64>,
     /// `None` if the topic has not used the store in the last complete minute.
     pub(super) storage: Option<Box<StorageActivity>>,
-    pub(super) is_deduplicated: bool,
-    pub(super) storage_bytes: u64,
+    pub(crate) is_deduplicated: bool,
+    pub(crate) storage_bytes: u64,
     /// The size of the largest backlog of a durable subscription or a remote.
-    pub(super) backlog_bytes: u64,
+    pub(crate) backlog_bytes: u64,
     /// The backlog quota in bytes.
-    pub(super) quota: Option<u64>,
+    pub(crate) quota: Option<u64>,
     /// The totals count what was stored, and the rates what producers have sent.
-    pub(super) inbound: Traffic,
-    pub(super) outbound: Traffic,
-    pub(super) duplicates: u64,
-    pub(super) producers: Vec<ProducerSnapshot>,
+    pub(crate) inbound: Traffic,
+    pub(crate) outbound: Traffic,
+    pub(crate) duplicates: u64,
+    pub(crate) producers: Vec<ProducerSnapshot>,
     /// Boxed, because a map allocates space for eleven values with the first.
-    pub(super) subscriptions: BTreeMap<String, Box<SubscriptionSnapshot>>,
-    pub(super) remotes: Vec<RemoteStatus>,
+    pub(crate) subscriptions: BTreeMap<String, Box<SubscriptionSnapshot>>,
+    pub(crate) remotes: Vec<RemoteStatus>,
     /// `None` if the topic has had no run since it was opened.
-    pub(super) compaction: Option<Box<CompactionStatus>>,
+    pub(crate) compaction: Option<Box<CompactionStatus>>,
     /// The numbers of open, committed and aborted transactions that publish to the topic.
-    pub(super) transactions: [u64; 3],
+    pub(crate) transactions: [u64; 3],
+    /// Why producers are held.
+    pub(crate) publish_stalls: Vec<Stall>,
+    /// Why replication is not advancing, by remote cluster.
+    pub(crate) replication_stalls: BTreeMap<String, Vec<Stall>>,
 }
 
 impl TopicSnapshot {
@@ -139,6 +146,8 @@ impl TopicSnapshot {
             remotes: Vec::new(),
             compaction: None,
             transactions: [0; 3],
+            publish_stalls: Vec::new(),
+            replication_stalls: BTreeMap::new(),
         }
     }
 
@@ -158,7 +167,7 @@ impl TopicSnapshot {
         Self::read(stats, name, topic, false)
     }
 
-    pub(super) fn read(stats: &Stats, name: TopicName, topic: &Topic, with_properties: bool) -> Self {
+    pub(crate) fn read(stats: &Stats, name: TopicName, topic: &Topic, with_properties: bool) -> Self {
         let (statistics, ledger) = (topic.statistics(), topic.ledger().statistics());
         let transactions = topic.transactions();
         let mut snapshot = Self {
@@ -250,33 +259,33 @@ impl TopicSnapshot {
     }
 
     /// Returns the sum of the subscriptions' backlogs, in entries.
-    pub(super) fn backlog(&self) -> u64 {
+    pub(crate) fn backlog(&self) -> u64 {
         self.subscriptions.values().map(|subscription| subscription.backlog).sum()
     }
 
-    pub(super) fn consumers(&self) -> usize {
+    pub(crate) fn consumers(&self) -> usize {
         self.subscriptions.values().map(|subscription| subscription.consumers.len()).sum()
     }
 }
 
 /// What a broker knows about its cluster.
 #[derive(Clone, Copy)]
-pub(super) struct Membership {
-    pub(super) is_member: bool,
-    pub(super) live_brokers: usize,
+pub(crate) struct Membership {
+    pub(crate) is_member: bool,
+    pub(crate) live_brokers: usize,
 }
 
 /// All topics that clients can name, whether or not they are open.
 ///
 /// In a cluster, only those that are open on this broker.
 pub(crate) struct ServerSnapshot {
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     /// `None` if the server is on its own.
-    pub(super) membership: Option<Membership>,
-    pub(super) connections: usize,
-    pub(super) topics: Vec<TopicSnapshot>,
+    pub(crate) membership: Option<Membership>,
+    pub(crate) connections: usize,
+    pub(crate) topics: Vec<TopicSnapshot>,
     /// Why topics are missing: an error for each unreadable topic, or one if none could be listed.
-    pub(super) errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
 }
 
 impl ServerSnapshot {

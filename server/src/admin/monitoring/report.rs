@@ -35,7 +35,7 @@ const QUEUED_CHUNKS: usize = 4;
 
 /// A queue of reports. Clones share it.
 #[derive(Clone)]
-pub(super) struct Reports {
+pub(in crate::admin) struct Reports {
     admitted: Arc<Semaphore>,
     running: Arc<Semaphore>,
 }
@@ -51,7 +51,7 @@ impl Default for Reports {
 
 impl Reports {
     /// Waits for a turn, and returns a body with what `render` writes about a new snapshot.
-    pub(super) async fn start(
+    pub(in crate::admin) async fn start(
         self,
         service: Arc<Service>,
         render: impl FnOnce(&ServerSnapshot, &mut ChunkWriter) -> io::Result<()> + Send + 'static,
@@ -90,7 +90,7 @@ fn lower_priority() {
 }
 
 /// Passes what is written to a [`ChunkBody`], and blocks while the client is not reading.
-pub(super) struct ChunkWriter {
+pub(in crate::admin) struct ChunkWriter {
     buffer: Vec<u8>,
     /// `None` marks the end of a complete body.
     sender: mpsc::Sender<Option<Bytes>>,
