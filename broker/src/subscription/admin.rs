@@ -28,6 +28,19 @@ impl Subscription {
         self.search(ScanOptions { batch, ..ScanOptions::default() }, visit, done);
     }
 
+    /// Returns `true` if the message at `batch_index` of the entry at `position` has been acknowledged.
+    ///
+    /// An entry that is not a batch has one message, at index 0. An acknowledgement in an open transaction does
+    /// not count.
+    pub fn is_acknowledged(&self, position: Position, batch_index: u32) -> bool {
+        let (cursor, word) = (&self.0.state.cursor, (batch_index / u64::BITS) as usize);
+        let is_clear = |ack_set: Vec<u64>| {
+            ack_set.get(word).is_none_or(|bits| bits >> (batch_index % u64::BITS) & 1 == 0)
+        };
+        // In this order, because the ack set is removed when its last message is acknowledged.
+        cursor.ack_set(position).is_some_and(is_clear) || cursor.is_deleted(position)
+    }
+
     /// Acknowledges the entries before `end` and counts them as expired. Returns their number.
     ///
     /// # Errors

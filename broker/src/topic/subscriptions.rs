@@ -278,6 +278,11 @@ impl Topic {
         cursors.map(info).collect()
     }
 
+    /// Returns the sum of the backlogs of the durable subscriptions, in entries.
+    pub fn backlog(&self) -> u64 {
+        backlog::subscription_cursors(&self.0.ledger).map(|cursor| cursor.backlog).sum()
+    }
+
     /// Withholds the entries after `position` from all subscriptions and remotes until the limit is raised.
     ///
     /// Open transactions withhold entries regardless of this limit. [`Position::LATEST`] removes the limit.

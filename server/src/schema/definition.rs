@@ -68,7 +68,7 @@ impl Type {
         found.map(|(number, _)| Self(number)).ok_or_else(unknown)
     }
 
-    fn name(self) -> Option<&'static str> {
+    pub(super) fn name(self) -> Option<&'static str> {
         TYPE_NAMES.get(usize::try_from(self.0).ok()?).copied()
     }
 
@@ -126,7 +126,7 @@ impl Definition {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.data.len() + self.properties.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
     }
 

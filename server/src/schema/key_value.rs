@@ -7,8 +7,8 @@ use serde_json::value::RawValue;
 use super::definition::{Definition, Type};
 use super::{Error, json};
 
-/// Splits the data into the key's and the value's definitions.
-fn split(mut data: &[u8]) -> Result<[&[u8]; 2], Error> {
+/// Splits a definition's data, or a payload, into the key's part and the value's.
+pub(super) fn split(mut data: &[u8]) -> Result<[&[u8]; 2], Error> {
     let mut next = || {
         let (length, rest) = data.split_first_chunk()?;
         // -1 stands for an absent definition.

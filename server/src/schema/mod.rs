@@ -1,6 +1,7 @@
 //! The schema registry, and the rules for producers and consumers. See docs/server/schemas.md.
 
 mod avro;
+mod decode;
 mod definition;
 mod error;
 mod history;
@@ -21,6 +22,7 @@ use folio_broker::{Broker, Topic};
 use folio_cluster::Cluster;
 use folio_wire::protocol::command;
 
+pub(crate) use self::decode::{Decoder, Format};
 pub(crate) use self::definition::Definition;
 use self::definition::Type;
 pub(crate) use self::error::Error;

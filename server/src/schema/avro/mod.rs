@@ -4,6 +4,7 @@
 //! can read each other. [`resolve`] pairs up the rest, because the crate's checker follows neither references
 //! nor aliases of types, and is stricter than Pulsar about names, enums and decimals.
 
+mod datum;
 mod defaults;
 mod names;
 mod resolve;
@@ -18,6 +19,7 @@ use apache_avro::schema::RecordField;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::Value;
 
+pub(super) use self::datum::Datums;
 pub(super) use self::defaults::Defaults;
 pub(super) use self::resolve::Budget;
 use self::simplify::{FIELD_INDEX, Field, Simplified, simplify};

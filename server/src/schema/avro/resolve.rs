@@ -36,7 +36,7 @@ pub(super) struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    fn new(avro: &'a Avro) -> Self {
+    pub(super) fn new(avro: &'a Avro) -> Self {
         let (mut definitions, mut pending) = (HashMap::new(), vec![&avro.root]);
         while let Some(schema) = pending.pop() {
             match schema {
