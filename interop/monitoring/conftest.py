@@ -3,7 +3,9 @@ from pathlib import Path
 
 import pulsar
 import pytest
+from selenium.webdriver.chrome.webdriver import WebDriver
 
+import browsing
 from support import Server, serving
 
 
@@ -18,3 +20,17 @@ def client(server: Server) -> Iterator[pulsar.Client]:
     client = server.client()
     yield client
     client.close()
+
+
+@pytest.fixture(scope="session")
+def chromium() -> Iterator[WebDriver]:
+    with browsing.start() as browser:
+        yield browser
+
+
+@pytest.fixture
+def browser(chromium: WebDriver) -> WebDriver:
+    """Returns a browser without the page and the log of an earlier test."""
+    chromium.get("about:blank")
+    chromium.get_log("browser")
+    return chromium

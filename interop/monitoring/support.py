@@ -32,6 +32,10 @@ class Server:
         assert response.status < 300, text
         return text
 
+    def page(self, path: str = "") -> str:
+        """Returns the URL of the overview, or of a page of a topic in the default namespace."""
+        return f"http://{self.http_address}/" + (path and f"console/persistent/public/default/{path}")
+
     def client(self) -> pulsar.Client:
         return pulsar.Client(self.url, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 mod blocking;
+pub(crate) mod browse;
 mod changes;
 mod compaction;
 mod creation;
@@ -64,6 +65,7 @@ pub(crate) struct Service {
     pub(crate) peers: Peers,
     pub(crate) blocks: Blocks,
     admission: Admission,
+    scans: browse::Scans,
     pub(crate) transient: TransientSubscriptions,
     pub(crate) watchers: Watchers,
     pub(crate) producers: Total,
@@ -126,6 +128,7 @@ impl Service {
             stats: Arc::default(),
             blocks: Blocks::default(),
             admission: Admission::default(),
+            scans: browse::Scans::default(),
             transient: TransientSubscriptions::default(),
             watchers: Watchers::default(),
             producers: Total::default(),

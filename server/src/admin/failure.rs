@@ -20,6 +20,10 @@ impl Failure {
         Self(status, reason.to_string())
     }
 
+    pub(super) fn into_parts(self) -> (StatusCode, String) {
+        (self.0, self.1)
+    }
+
     pub(super) fn not_found(name: &TopicName) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("{name} does not exist"))
     }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Service;
+use super::browse::Search;
 use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use crate::refusal::Refusal;
 use crate::stats::{self, Report};
@@ -72,6 +73,11 @@ pub(crate) enum Step {
     ResolveTransaction(u64),
     /// Returns a [`Participation`](super::transactions::Participation), or `null` if the topic is not stored.
     Participation,
+    /// Returns a page of messages. The search covers `parts` partitions, which share its limits.
+    Browse {
+        search: Box<Search>,
+        parts: u64,
+    },
 }
 
 impl Step {
@@ -221,10 +227,12 @@ impl Service {
             Step::CompactionStatus => return self.compaction_status(name).await,
             Step::ResolveTransaction(id) => self.resolve_transaction(name, *id).await?,
             Step::Participation => return self.participation(name).await,
+            Step::Browse { search, parts } => return self.scan(name, search, *parts).await,
             Step::Delete => {
                 let _blocked = self.blocks.block(name).await;
                 self.stats.activity.record_deletion(&name.stored());
                 ignore_missing(self.topics.broker_of(name)?.force_delete_topic(&name.stored()).await)?;
+                self.stats.history.forget(&name.stored());
             }
             Step::Subscribe { subscription, start: (ledger, entry), requested_topic } => {
                 // A partition is created only while its partitioned topic exists.

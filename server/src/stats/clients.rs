@@ -14,7 +14,7 @@ const MAX_METADATA_BYTES: usize = 1_024;
 
 /// The application behind a producer or consumer.
 pub(crate) struct Peer {
-    pub(super) client: Arc<Client>,
+    pub(crate) client: Arc<Client>,
     connected_at: SystemTime,
     pub(super) metadata: BTreeMap<String, String>,
 }

@@ -6,9 +6,9 @@
 mod activity;
 mod clients;
 mod compaction;
+pub(crate) mod history;
 mod json;
 mod metrics;
-mod page;
 mod registry;
 mod report;
 mod snapshot;
@@ -28,21 +28,22 @@ pub(crate) use self::activity::Use;
 pub(crate) use self::clients::{ConsumerDetails, type_name};
 pub(crate) use self::json::{JsonOptions, write_open_topics};
 pub(crate) use self::metrics::write_metrics;
-pub(crate) use self::page::{PageQuery, content_security_policy, status_page};
 pub(crate) use self::registry::{ConsumerStats, ProducerStats, Stats};
 pub(crate) use self::report::{Report, report};
-pub(crate) use self::snapshot::ServerSnapshot;
+pub(crate) use self::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+pub(crate) use self::stalls::Stall;
 pub(crate) use self::sum::sum_partitions;
+pub(crate) use self::traffic::{Traffic, float};
 
 /// The period over which rates are averaged.
-const RATE_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const RATE_PERIOD: Duration = Duration::from_secs(5);
 /// The number of rate periods between two visits of all open topics, which prune them and sample their storage.
 ///
 /// Pulsar's dashboards divide the histograms by 60 seconds.
 const PERIODS_PER_MINUTE: u64 = 12;
 
 impl Stats {
-    /// Updates the rates and removes obsolete counters, until the server stops.
+    /// Updates the rates and their history, and removes obsolete counters, until the server stops.
     pub(crate) async fn run(self: Arc<Self>, topics: Arc<Topics>) {
         let (mut started, mut minute_started) = (Instant::now(), Instant::now());
         for period in 1_u64.. {
@@ -52,7 +53,11 @@ impl Stats {
             let minute = (period % PERIODS_PER_MINUTE == 0)
                 .then(|| started - std::mem::replace(&mut minute_started, started));
             let updated = tokio::task::spawn_blocking(move || {
-                stats.update_rates(elapsed);
+                let rates = stats.update_rates(elapsed);
+                if !stats.history.is_started() {
+                    stats.history.correct(&ServerSnapshot::take(&stats, &topics));
+                }
+                stats.history.sample(&topics, rates);
                 if let Some(elapsed) = minute {
                     stats.update_storage(&topics.broker, elapsed);
                     stats.prune(topics.brokers());

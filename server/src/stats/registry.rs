@@ -26,6 +26,7 @@ pub(crate) struct Stats {
     /// The open connections of the binary protocol.
     pub(crate) connections: Total,
     pub(crate) activity: Activity,
+    pub(crate) history: super::history::History,
 }
 
 /// The values of its maps are boxed, because a map allocates space for eleven with the first.
@@ -222,11 +223,15 @@ impl Stats {
     }
 
     /// Computes all rates for a period that has lasted for `elapsed`.
-    pub(super) fn update_rates(&self, elapsed: Duration) {
+    ///
+    /// Returns the messages per second that all topics have received, and delivered.
+    pub(super) fn update_rates(&self, elapsed: Duration) -> (f64, f64) {
         let topics: Vec<_> = self.topics.lock().values().cloned().collect();
-        for topic in topics {
-            topic.lock().end_period(elapsed);
-        }
+        topics.into_iter().fold((0.0, 0.0), |(inbound, outbound), topic| {
+            let mut topic = topic.lock();
+            topic.end_period(elapsed);
+            (inbound + topic.inbound.traffic.message_rate, outbound + topic.outbound.traffic.message_rate)
+        })
     }
 
     /// Returns the messages and the KiB that each busy topic has received and delivered per second, in one sum.

@@ -84,6 +84,6 @@ impl Tally {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "statistics need no more than 53 bits")]
-pub(super) fn float(count: u64) -> f64 {
+pub(crate) fn float(count: u64) -> f64 {
     count as f64
 }

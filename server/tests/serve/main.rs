@@ -15,6 +15,7 @@ mod cluster;
 mod compaction;
 mod compatibility;
 mod configuration;
+mod console;
 mod consume;
 mod input;
 mod layouts;

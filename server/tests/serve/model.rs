@@ -21,6 +21,7 @@
 //! To narrow a failure down, list operations to leave out in `FOLIO_OMIT`, separated by commas.
 
 mod admission;
+mod browse;
 mod catalog;
 mod cluster;
 mod compaction;
@@ -82,6 +83,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("truncate", 2, subscriptions::truncate),
     ("terminate", 1, topics::terminate),
     ("check trimming", 3, topics::check_trimming),
+    ("browse", 4, browse::browse),
     ("compact", 7, compaction::compact),
     ("change compaction threshold", 2, compaction::change_threshold),
     ("drop compacted values", 1, compaction::drop_values),

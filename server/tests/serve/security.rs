@@ -44,7 +44,7 @@ fn sign(claims: &Value, key: &[u8]) -> String {
     jsonwebtoken::encode(&Header::default(), claims, &EncodingKey::from_secret(key).unwrap()).unwrap()
 }
 
-fn token(role: &str) -> String {
+pub(crate) fn token(role: &str) -> String {
     sign(&json!({ "sub": role }), &KEY)
 }
 
@@ -91,7 +91,7 @@ fn wait_for_entries(servers: &[&Server], topic: &str, count: u64) {
 
 /// Replaces the actions of `role` in `public/default`.
 #[track_caller]
-fn grant(server: &Server, role: &str, actions: &[&str]) {
+pub(crate) fn grant(server: &Server, role: &str, actions: &[&str]) {
     let path = format!("namespaces/public/default/permissions/{role}");
     assert_eq!(http_as(server, "root", "POST", &path, &json!(actions).to_string()), (204, String::new()));
 }

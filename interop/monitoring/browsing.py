@@ -1,0 +1,83 @@
+"""Drives the console in headless Chromium."""
+
+import os
+import shutil
+
+from selenium.webdriver.chrome.options import Options
+from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.chrome.webdriver import WebDriver
+from selenium.webdriver.common.by import By
+
+from support import wait_until
+
+WIDE, NARROW = 1280, 360
+
+
+def start() -> WebDriver:
+    options = Options()
+    options.binary_location = shutil.which("chromium") or "chromium"
+    flags = "headless disable-gpu disable-quic no-first-run no-proxy-server disable-sync hide-scrollbars"
+    for flag in [*flags.split(), "disable-background-networking", "disable-component-update"]:
+        options.add_argument(f"--{flag}")
+    if hasattr(os, "geteuid") and os.geteuid() == 0:
+        options.add_argument("--no-sandbox")
+    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    browser = WebDriver(options, Service(shutil.which("chromedriver")))
+    resize(browser, WIDE)
+    return browser
+
+
+def resize(browser: WebDriver, width: int) -> None:
+    metrics = {"width": width, "height": 860, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+
+
+def texts(browser: WebDriver, selector: str) -> list[str]:
+    script = "return [...document.querySelectorAll(arguments[0])].map(element => element.textContent)"
+    found: list[str] = browser.execute_script(script, selector)
+    return found
+
+
+def click(browser: WebDriver, selector: str) -> None:
+    browser.find_element(By.CSS_SELECTOR, selector).click()
+
+
+def follow(browser: WebDriver, selector: str) -> None:
+    """Clicks an element, and waits for the page that it leads to."""
+    before = browser.current_url
+    click(browser, selector)
+    wait_until(lambda: browser.current_url != before and texts(browser, "footer"))
+
+
+def fill(browser: WebDriver, form: str, **fields: str) -> None:
+    for name, text in fields.items():
+        field = browser.find_element(By.CSS_SELECTOR, f"{form} [name={name}]")
+        if field.tag_name != "select":
+            field.clear()
+        field.send_keys(text)
+
+
+def confirm(browser: WebDriver) -> str:
+    """Submits the open dialog, and returns the notice of its success or its error."""
+    browser.execute_script("document.querySelector('dialog[open] .error').textContent = ''")
+    click(browser, "dialog[open] [type=submit]")
+
+    def outcome() -> str:
+        return "".join(texts(browser, "dialog[open] .error, #done"))
+
+    wait_until(outcome)
+    return outcome()
+
+
+def check_page(browser: WebDriver, name: str) -> None:
+    """Checks that the page is styled, fits a wide and a narrow window, and has loaded and logged nothing else."""
+    for width in [NARROW, WIDE]:
+        resize(browser, width)
+        if directory := os.environ.get("SCREENSHOTS"):
+            assert browser.save_screenshot(f"{directory}/{name}-{width}.png")
+        assert browser.execute_script("return document.documentElement.scrollWidth") <= width
+    assert browser.get_log("browser") == []
+    script = "return performance.getEntriesByType('resource').map(entry => entry.initiatorType)"
+    assert set(browser.execute_script(script)) <= {"xmlhttprequest"}
+    assert browser.find_element(By.TAG_NAME, "header").value_of_css_property("display") == "flex"
+    assert texts(browser, "main :is(script, img, style, iframe)") == []

@@ -1,0 +1,87 @@
+//! The server's rates and backlog during the last ten minutes.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use folio_sync::Mutex;
+
+use super::{RATE_PERIOD, ServerSnapshot};
+use crate::names::TopicName;
+use crate::topics::Topics;
+
+/// The time that the samples cover.
+pub(crate) const SPAN: Duration = Duration::from_secs(600);
+/// The number of samples that cover [`SPAN`], including both of its ends.
+#[expect(clippy::cast_possible_truncation, reason = "the number is small")]
+pub(crate) const SAMPLES: usize = (SPAN.as_secs() / RATE_PERIOD.as_secs()) as usize + 1;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Sample {
+    pub(crate) rate_in: f64,
+    pub(crate) rate_out: f64,
+    /// The entries in the backlogs of all durable subscriptions.
+    pub(crate) backlog: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    /// Oldest first, one for each rate period.
+    samples: Mutex<VecDeque<Sample>>,
+    /// The last known backlog of each topic that has one, by stored name, or `None` before the first sample.
+    ///
+    /// It lets a sample include the topics that are not open, without reading their metadata.
+    backlogs: Mutex<Option<HashMap<String, u64>>>,
+}
+
+impl History {
+    pub(crate) fn samples(&self) -> Vec<Sample> {
+        self.samples.lock().iter().copied().collect()
+    }
+
+    /// Replaces the known backlogs with those of `server`.
+    pub(crate) fn correct(&self, server: &ServerSnapshot) {
+        let backlogs = server.topics.iter().filter_map(|topic| {
+            let durable = topic.subscriptions.values().filter(|subscription| subscription.is_durable);
+            let backlog: u64 = durable.map(|subscription| subscription.backlog).sum();
+            (backlog > 0).then(|| (topic.name.stored(), backlog))
+        });
+        let backlogs = backlogs.collect();
+        *self.backlogs.lock() = Some(backlogs);
+    }
+
+    /// Forgets the backlog of a topic that has been deleted.
+    pub(crate) fn forget(&self, stored_name: &str) {
+        self.backlogs.lock().as_mut().map(|backlogs| backlogs.remove(stored_name));
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.backlogs.lock().is_some()
+    }
+
+    /// Adds a sample with these rates and the current backlog.
+    pub(super) fn sample(&self, topics: &Topics, (rate_in, rate_out): (f64, f64)) {
+        if !topics.member.is_single() {
+            // A topic that is not open belongs to no broker.
+            *self.backlogs.lock() = Some(HashMap::new());
+        }
+        topics.broker.visit_open_topics(|topic| {
+            let backlog = topic.backlog();
+            let mut known = self.backlogs.lock();
+            let known = known.get_or_insert_default();
+            match known.get_mut(topic.name()) {
+                Some(_) if backlog == 0 => drop(known.remove(topic.name())),
+                Some(value) => *value = backlog,
+                None if backlog > 0 && TopicName::from_stored(topic.name()).is_some() => {
+                    known.insert(topic.name().to_owned(), backlog);
+                }
+                None => {}
+            }
+        });
+        let backlog = self.backlogs.lock().iter().flat_map(HashMap::values).sum();
+        let mut samples = self.samples.lock();
+        if samples.len() == SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(Sample { rate_in, rate_out, backlog });
+    }
+}
