@@ -137,7 +137,10 @@ mod tests {
     #[test]
     fn avro_keeps_the_names_and_the_order_of_the_fields() {
         let payload = b"\x81\x01\x02\x04a\"\x02\x01\x0a\x02k\x02\x01\0\0\x04\xff\0\x07\0\0\xc0\x3f\0";
-        let expected = r#"{"größe":-65,"note":"a\"","state":"BEZAHLT_É","tags":{"k":[true]},"raw":"0xff00","id":"0x07","price":1.5,"next":null}"#;
+        let expected = concat!(
+            r#"{"größe":-65,"note":"a\"","state":"BEZAHLT_É","tags":{"k":[true]},"#,
+            r#""raw":"0xff00","id":"0x07","price":1.5,"next":null}"#
+        );
         assert_eq!(decode("AVRO", &order(), payload).unwrap(), expected);
         assert_eq!(decode("AVRO", &order(), &payload[..9]).unwrap_err(), "the value is incomplete");
         assert_eq!(

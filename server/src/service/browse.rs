@@ -72,7 +72,7 @@ pub(crate) struct Search {
     pub(crate) filter: Filter,
     /// The subscription whose acknowledgements are reported.
     pub(crate) subscription: Option<String>,
-    /// The maximum number of messages to return.
+    /// The maximum number of messages to return. With 1, the message reports all durable subscriptions.
     pub(crate) limit: usize,
     /// The length at which a payload is cut.
     pub(crate) max_text_bytes: usize,

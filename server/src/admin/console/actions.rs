@@ -54,7 +54,9 @@ fn dialog(id: &str, (title, verb): (&str, &str), warning: Option<&str>, fields: 
 }
 
 fn choice(value: &str, label: &str, is_checked: bool, input: &Markup) -> Markup {
-    html! { div.choice { label { input type="radio" name="choice" value=(value) checked[is_checked]; " " (label) } (input) } }
+    html! {
+        div.choice { label { input type="radio" name="choice" value=(value) checked[is_checked]; " " (label) } (input) }
+    }
 }
 
 pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
@@ -72,16 +74,24 @@ pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
         }
         (choice("all", "The whole backlog", !is_single, &none))
     };
+    let partition = subject.name.parent().map_or(-1, |(_, index)| i64::from(index));
     let reset = html! {
         (choice("oldest", "The oldest retained message", true, &none))
         (choice("time", "A publish time in UTC", false, &html! {
             input type="datetime-local" name="time" step="1" aria-label="Publish time";
         }))
         @if is_single {
-            (choice("id", "A message ID", false, &html! { input name="id" placeholder="3:17" aria-label="Message ID"; }))
+            (choice("id", "A message ID", false, &html! {
+                input name="id" placeholder="3:17" aria-label="Message ID";
+                input type="hidden" name="partition" value=(partition);
+            }))
         }
     };
-    let force = |clients: &str| html! { div.choice { label { input type="checkbox" name="force"; " Even if " (clients) } } };
+    let force = |clients: &str| {
+        html! {
+            div.choice { label { input type="checkbox" name="force"; " Force, even if " (clients) } }
+        }
+    };
     html! {
         (dialog("publish", ("Publish to", "Publish"), None, &publish))
         @if tab == Tab::Summary {
@@ -97,7 +107,7 @@ pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
             ), &force("it has consumers")))
             (dialog("delete-topic", ("Delete the topic", "Delete"), Some(
                 "All its messages, subscriptions, schemas and policies are deleted. This cannot be undone."
-            ), &force("it has clients or subscriptions")))
+            ), &force("it has clients or is replicated")))
         }
     }
 }

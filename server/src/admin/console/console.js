@@ -27,6 +27,9 @@ function notify(id, text) {
 /** @param {unknown} error */
 const describe = (error) => (error instanceof Error ? error.message : String(error));
 
+/** @param {unknown} error */
+const reportStale = (error) => notify("stale", `This page is out of date: ${describe(error)}.`);
+
 /**
  * Sends a request, and rejects with the server's reason if it fails. Unlike `fetch`, this parses a page without a
  * string that the content security policy would have to trust.
@@ -84,10 +87,7 @@ async function repeat(action, pauseMs) {
     await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, Math.min(5 * took, TIMEOUT_MS))));
     if (document.hidden) continue;
     const start = performance.now();
-    await action().then(
-      () => notify("stale", ""),
-      (error) => notify("stale", `This page is out of date: ${describe(error)}.`),
-    );
+    await action().then(() => notify("stale", ""), reportStale);
     took = performance.now() - start;
   }
 }
@@ -119,11 +119,18 @@ function showNewMessages() {
 /** @typedef {(name: string) => string} Field */
 /** @typedef {(path: string, field: Field) => Promise<string>} Action Resolves to what has been done. */
 
-/** @param {string} text A message ID as Pulsar's clients print it. @returns {string} Its JSON form. */
-function messageId(text) {
-  const [, ledger, entry, batch] = /^\(?(\d+)[:,](\d+)(?:[:,]-?\d+(?:[:,](-?\d+))?)?\)?$/.exec(text.replace(/\s/g, "")) ?? [];
+/**
+ * Converts a message ID, as Pulsar's clients print it, to JSON.
+ * @param {string} text @param {string} ownPartition -1 if the page's topic is not a partition.
+ */
+function messageId(text, ownPartition) {
+  const form = /^\(?(\d+)[:,](\d+)(?:[:,](-?\d+)(?:[:,](-?\d+))?)?\)?$/;
+  const [, ledger, entry, partition = "-1", batch = "-1"] = form.exec(text.replace(/\s/g, "")) ?? [];
   if (!ledger || !entry) throw new Error("Expected a message ID such as 3:17.");
-  return `{"ledgerId": ${BigInt(ledger)}, "entryId": ${BigInt(entry)}, "batchIndex": ${Number(batch ?? -1)}}`;
+  if (![partition, ownPartition].includes("-1") && partition !== ownPartition) {
+    throw new Error(`This ID is that of a message in partition ${partition}.`);
+  }
+  return `{"ledgerId": ${BigInt(ledger)}, "entryId": ${BigInt(entry)}, "batchIndex": ${Number(batch)}}`;
 }
 
 /** @type {Record<string, Action>} */
@@ -135,7 +142,8 @@ const actions = {
       if (at < 1) throw new Error(`The property "${line}" must have the form name=value.`);
       return [line.slice(0, at).trim(), line.slice(at + 1).trim()];
     });
-    const message = { payload: field("payload"), key: field("key") || undefined, properties: Object.fromEntries(pairs) };
+    const properties = Object.fromEntries(pairs);
+    const message = { payload: field("payload"), key: field("key") || undefined, properties };
     const { response } = await send("POST", path, JSON.stringify({ messages: [message] }));
     const [result] = response.messagePublishResults;
     if (result.errorCode) throw new Error(result.errorMsg);
@@ -149,7 +157,7 @@ const actions = {
   },
   async reset(path, field) {
     if (field("choice") === "id") {
-      await send("POST", `${path}/resetcursor`, messageId(field("id")));
+      await send("POST", `${path}/resetcursor`, messageId(field("id"), field("partition")));
     } else {
       const time = field("choice") === "time" ? Date.parse(`${field("time")}Z`) : 0;
       if (Number.isNaN(time)) throw new Error("Enter a date and a time.");
@@ -180,6 +188,7 @@ function ask({ dataset: { dialog: id = "", target = "", path = "" } }) {
   notify("done", "");
   find(".cancel", HTMLElement, form).onclick = () => dialog.close();
   form.oninput = ({ target: input }) => {
+    error.textContent = "";
     // Typing into the field of a choice selects that choice.
     const choice = input instanceof Element && input.closest(".choice")?.querySelector("[type=radio]");
     if (choice instanceof HTMLInputElement) choice.checked = true;
@@ -199,9 +208,8 @@ function ask({ dataset: { dialog: id = "", target = "", path = "" } }) {
     } finally {
       submit.disabled = false;
     }
-    if (id === "delete-topic") return;
-    const updated = document.querySelector("[data-tail]") ? showNewMessages() : document.querySelector("#live") && refresh();
-    await updated?.catch((cause) => notify("stale", `This page is out of date: ${describe(cause)}.`));
+    if (document.querySelector("[data-tail]")) await showNewMessages().catch(reportStale);
+    else if (document.querySelector("#live") && id !== "delete-topic") await refresh().catch(reportStale);
   };
   dialog.showModal();
 }

@@ -83,7 +83,9 @@ pub(super) fn failure(failure: Failure) -> Response {
 /// Shows figures, each with a title and a detail.
 pub(super) fn tiles(tiles: impl IntoIterator<Item = (&'static str, String, String)>) -> Markup {
     html! {
-        dl.tiles { @for (title, value, detail) in tiles { div { dt { (title) } dd.value { (value) } dd.muted { (detail) } } } }
+        dl.tiles {
+            @for (title, value, detail) in tiles { div { dt { (title) } dd.value { (value) } dd.muted { (detail) } } }
+        }
     }
 }
 
@@ -149,9 +151,11 @@ impl Subject {
         let name = self.name.to_string();
         let main = html! {
             div.bar {
-                h1 { bdi { (name) } }
+                h1 { bdi { (name[..name.len() - self.name.local.len()]) wbr; (self.name.local) } }
                 @if self.partitions > 0 { span.tag { (number(self.partitions)) " partitions" } }
-                @if let Some(parent) = &self.parent { span.muted { "partition of " (topic_link(parent, &parent.local)) } }
+                @if let Some(parent) = &self.parent {
+                    span.muted { "partition of " (topic_link(parent, &parent.local)) }
+                }
                 div.buttons { (actions::topic_buttons(self, tab)) }
             }
             nav.tabs {

@@ -134,6 +134,14 @@ impl View {
                         span.pair { bdi.muted { (name) } "=" bdi { (value) } } " "
                     } }
                 }
+                @for (title, state) in [("Not acknowledged by", false), ("Not in the backlog of", true)] {
+                    @let names: Vec<_> = message.subscriptions.iter().filter(|each| each.1 == state).collect();
+                    @if !names.is_empty() {
+                        p.note {
+                            span.pair.muted { (title) } " " @for (name, _) in names { b.pair { bdi { (name) } } " " }
+                        }
+                    }
+                }
                 @match &message.payload {
                     Payload::Null => p.muted.note { "The payload is null." },
                     Payload::Unreadable => p.muted.note { "The payload cannot be shown." },
@@ -166,7 +174,7 @@ impl View {
         let rest = found.rest.as_ref().map(|places| query.with("resume", places));
         html! {
             @if !self.has_requested(found) {
-                (problem("The topic has no message with this ID. It may have been deleted. Any below were stored after it."))
+                (problem("The topic retains no message with this ID. Any below were stored after it."))
             }
             div.bar {
                 p #count .muted {
@@ -178,7 +186,9 @@ impl View {
             div #messages data-tail=[tail] .whole[query.whole] {
                 @for (index, message) in &found.messages { (self.message(*index, message)) }
                 @if let (Some(rest), Some(_)) = (&rest, &query.since) {
-                    p.gap.muted { "Messages arrive faster than they are shown. " a href=(rest) { "See those left out here" } }
+                    p.gap.muted {
+                        "Messages arrive faster than they are shown. " a href=(rest) { "See those left out here" }
+                    }
                 }
             }
             nav {
@@ -186,7 +196,9 @@ impl View {
                     Some(rest) => a rel="next" href=(rest) {
                         "Continue with " (if is_backward { "older" } else { "newer" }) " messages"
                     },
-                    None => span.muted { "The topic retains no " (if is_backward { "older" } else { "newer" }) " messages." },
+                    None => span.muted {
+                        "The topic retains no " (if is_backward { "older" } else { "newer" }) " messages."
+                    },
                 }
             }
         }

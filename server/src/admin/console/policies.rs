@@ -21,7 +21,9 @@ enum Level {
 fn value(value: &Value) -> Markup {
     html! {
         @match value {
-            Value::Object(fields) => @for (name, each) in fields { span.pair { span.muted { (name) ": " } bdi { (each) } } " " },
+            Value::Object(fields) => @for (name, each) in fields {
+                span.pair { span.muted { (name) ": " } bdi { (each) } } " "
+            },
             Value::String(text) => bdi { (text) },
             other => bdi { (other) },
         }
@@ -73,7 +75,10 @@ pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal)
         table::all().filter(is_visible).filter_map(|policy| Some((source(policy)?, policy.row()))).collect();
     rows.sort_by_key(|((level, _), row)| (*level, row.name));
     let content = html! {
-        p.muted { "A topic's policy overrides its namespace's, which overrides the server's settings. Values are those of the admin API." }
+        p.muted {
+            "A topic's policy overrides its namespace's, which overrides the server's settings. "
+            "Values are those of the admin API."
+        }
         div.card { table #policies .list {
             thead { tr { @for title in ["Policy", "Set by", "Value"] { th.text { (title) } } } }
             tbody {

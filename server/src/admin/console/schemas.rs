@@ -48,7 +48,9 @@ pub(super) async fn page(admin: &Admin, subject: Subject, selection: Selection) 
                     thead { tr { @for title in ["Version", "Type", "Registered"] { th.text { (title) } } } }
                     tbody { @for version in versions.iter().rev() {
                         tr {
-                            th scope="row" { a href={ "?version=" (version.number) "#definition" } { "Version " (version.number) } }
+                            th scope="row" {
+                                a href={ "?version=" (version.number) "#definition" } { "Version " (version.number) }
+                            }
                             td.text { (version.definition.kind) }
                             td.text { (time(version.timestamp)) }
                         }

@@ -129,7 +129,11 @@ fn producers(topic: &Value) -> Markup {
         h2 { "Producers" }
         section #producers .card {
             (reasons(topic, "publishStallReasons"))
-            @if producers.is_empty() { p.muted.note { "No producer is connected." } } @else { (table(&titles, 4, producers, cells)) }
+            @if producers.is_empty() {
+                p.muted.note { "No producer is connected." }
+            } @else {
+                (table(&titles, 4, producers, cells))
+            }
         }
     }
 }
@@ -147,7 +151,9 @@ fn replication(topic: &Value) -> Markup {
     html! {
         @if !remotes.is_empty() {
             h2 { "Replication" }
-            section #replication .card { (table(&["Remote cluster", "State", "Entries/s", "Backlog"], 1, &remotes, cells)) }
+            section #replication .card {
+                (table(&["Remote cluster", "State", "Entries/s", "Backlog"], 1, &remotes, cells))
+            }
         }
     }
 }
@@ -166,7 +172,9 @@ fn partitions(subject: &Subject, reports: &[Value]) -> Markup {
     html! {
         @if !rows.is_empty() {
             h2 { "Partitions" }
-            section #partitions .card { (table(&["Partition", "In/s", "Out/s", "Backlog", "Storage"], 1, &rows, cells)) }
+            section #partitions .card {
+                (table(&["Partition", "In/s", "Out/s", "Backlog", "Storage"], 1, &rows, cells))
+            }
         }
     }
 }

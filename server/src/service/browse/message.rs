@@ -62,6 +62,8 @@ pub(crate) struct Message {
     pub(crate) is_cut: bool,
     /// Short remarks, such as the compression or the state of a transaction.
     pub(crate) notes: Vec<String>,
+    /// The names of subscriptions, each with whether it has acknowledged the message.
+    pub(crate) subscriptions: Vec<(String, bool)>,
 }
 
 /// Returns the start of `text` that has at most `max_bytes` and ends with a whole character.
@@ -171,6 +173,7 @@ impl Selector {
             payload,
             is_cut,
             notes,
+            subscriptions: Vec::new(),
         })
     }
 }

@@ -26,6 +26,8 @@ const MAX_SCANS: usize = 2;
 const MAX_WAIT: Duration = Duration::from_secs(10);
 /// The time after which a search with a filter starts no further read. Its partitions share it.
 const MAX_SCAN_TIME: Duration = Duration::from_secs(2);
+/// The number of subscriptions that a single message reports.
+const MAX_SUBSCRIPTIONS: usize = 200;
 const MAX_READ_ENTRIES: u16 = 512;
 const MAX_READ_BYTES: u64 = 1 << 20;
 const MAX_UNCOMPRESSED_BYTES: u32 = 64 << 20;
@@ -344,6 +346,19 @@ impl Service {
                 break;
             }
         }
+        if let ([message], 1) = (&mut scan.page.messages[..], search.limit) {
+            message.subscriptions = self.acknowledgements(&scan.topic, message.place).await?;
+        }
         Ok(Page { is_complete: scan.next_position().is_none(), ..scan.page })
+    }
+
+    /// Returns whether each durable subscription has acknowledged the message after `place`.
+    async fn acknowledgements(&self, topic: &Topic, place: Place) -> Result<Vec<(String, bool)>, Refusal> {
+        let mut states = Vec::new();
+        for info in topic.subscriptions().into_iter().take(MAX_SUBSCRIPTIONS) {
+            let found = self.subscription(topic, &info.name).await?;
+            states.extend(found.map(|found| (info.name, found.is_acknowledged(place.position(), place.2))));
+        }
+        Ok(states)
     }
 }

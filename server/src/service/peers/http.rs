@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::links::{Link, Turn};
+use super::links::{Link, Reservation};
 use super::{Call, Outcome, Peers};
 use crate::cluster::Urls;
 use crate::security::Login;
@@ -102,7 +102,7 @@ impl Peers {
         // Each commit makes such a call, so a connection for each would use up the local ports.
         let is_frequent = matches!(call, Call::Steps { step: Step::ResolveTransaction(_), .. });
         let turn = if is_frequent { Some(self.links.turn(&url).await) } else { None };
-        let mut link = match turn.as_ref().and_then(Turn::take_idle) {
+        let mut link = match turn.as_ref().and_then(Reservation::take_idle) {
             Some(link) => link,
             None => self.connect(&url, authority).await?,
         };

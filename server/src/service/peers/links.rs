@@ -43,14 +43,14 @@ impl Pool {
 pub(super) struct Links(Mutex<HashMap<Uri, Arc<Pool>>>);
 
 /// The right to use one connection to a broker.
-pub(super) struct Turn {
+pub(super) struct Reservation {
     pool: Arc<Pool>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Links {
     /// Waits until fewer than [`MAX_LINKS_PER_BROKER`] calls to `url` are in flight.
-    pub(super) async fn turn(&self, url: &Uri) -> Turn {
+    pub(super) async fn turn(&self, url: &Uri) -> Reservation {
         let pool = {
             let mut pools = self.0.lock();
             pools.retain(|_, pool| pool.prune() || Arc::strong_count(pool) > 1);
@@ -58,11 +58,11 @@ impl Links {
                 || Pool { turns: Arc::new(Semaphore::new(MAX_LINKS_PER_BROKER)), idle: Mutex::default() };
             Arc::clone(pools.entry(url.clone()).or_insert_with(|| Arc::new(new())))
         };
-        Turn { _permit: Arc::clone(&pool.turns).acquire_owned().await.ok(), pool }
+        Reservation { _permit: Arc::clone(&pool.turns).acquire_owned().await.ok(), pool }
     }
 }
 
-impl Turn {
+impl Reservation {
     pub(super) fn take_idle(&self) -> Option<Link> {
         self.pool.prune();
         self.pool.idle.lock().pop().map(|(link, _)| link)

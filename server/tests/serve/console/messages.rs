@@ -183,6 +183,13 @@ fn browsing_shows_acknowledgements_and_changes_no_subscription() {
     assert_eq!(backlog.payloads(), texts(1..5));
     let marks = backlog.all("\"tag\"><bdi>", "<").into_iter().filter(|note| note.contains("acknowledged"));
     assert!(marks.eq(["not acknowledged", "acknowledged", "not acknowledged", "acknowledged"]));
+    for (link, title) in backlog
+        .all("class=\"id\" href=\"", "\"")
+        .iter()
+        .zip(["acknowledged by", "in the backlog of"].repeat(2))
+    {
+        browse(&server, link).assert_has(&[&format!("Not {title}</span> <b class=\"pair\"><bdi>a b<")]);
+    }
     let missing = send(server.http_address(), "GET", &format!("{ORDERS}/subscription/other/messages"), "");
     assert_eq!((missing.status, state()), (404, before));
     assert_eq!(consumer.texts(1), "m1");

@@ -144,7 +144,7 @@ pub(super) fn parse_time(typed: &str, now: SystemTime) -> Result<u64, String> {
     // As milliseconds, a number of ten digits would be in 1970.
     let unix = text.parse().ok().map(|number: u64| if text.len() == 10 { number * 1_000 } else { number });
     unix.or_else(date).or_else(age).ok_or_else(|| {
-        format!("{typed:?} is not a time. Expected a form such as 2030-01-31 14:05, an age such as 15m, or a Unix time.")
+        format!("{typed:?} is not a time. Examples: 2030-01-31 14:05, the age 15m, or a Unix time.")
     })
 }
 

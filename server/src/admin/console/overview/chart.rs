@@ -19,6 +19,8 @@ fn scale(max: f64) -> f64 {
 
 /// Returns the points of a line whose last value is at the right edge.
 fn points(values: &[f64], top: f64) -> String {
+    // One point alone would not be drawn.
+    let values = if let [only] = *values { &[only; 2][..] } else { values };
     (SAMPLES - values.len()..).zip(values).fold(String::new(), |mut points, (x, value)| {
         let _infallible = write!(points, "{x},{:.1} ", HEIGHT * (1.0 - value / top));
         points

@@ -36,7 +36,9 @@ fn stall_row<'a>(group: &Group<'a>, of: impl Fn(&'a TopicSnapshot) -> Option<&'a
                     (stalls(reasons))
                 } @else {
                     @let others = match stalled.count() { 0 => String::new(), count => format!(" (and {count} more)") };
-                    @for reason in reasons { (stall(&format!("Partition {}{others}: {}", index(part), reason.message))) }
+                    @for reason in reasons {
+                        (stall(&format!("Partition {}{others}: {}", index(part), reason.message)))
+                    }
                 }
             } }
         }
@@ -132,7 +134,9 @@ fn totals(parts: &[&TopicSnapshot]) -> Markup {
         td { (total_rate(|topic| topic.outbound.message_rate)) }
         td { (number(total(TopicSnapshot::backlog))) }
         td { (size(float(total(|topic| topic.backlog_bytes)))) }
-        td { @if parts.iter().all(|part| part.name.is_persistent) { (size(float(total(|topic| topic.storage_bytes)))) } }
+        td {
+            @if parts.iter().all(|part| part.name.is_persistent) { (size(float(total(|topic| topic.storage_bytes)))) }
+        }
         td { (number(total(|topic| topic.producers.len() as u64))) }
         td { (number(total(|topic| topic.consumers() as u64))) }
     }
@@ -155,7 +159,9 @@ fn topic_rows(group: &Group<'_>, max: usize) -> Markup {
             tr.topic {
                 th scope="row" {
                     @match &group.partitioned {
-                        Some((name, count)) => { (topic_link(name, &group.name)) span.tag { (number(count)) " partitions" } },
+                        Some((name, count)) => {
+                            (topic_link(name, &group.name)) span.tag { (number(count)) " partitions" }
+                        },
                         None => { (topic_link(&group.parts[0].name, &group.name)) (state(group.parts[0])) },
                     }
                 }
@@ -202,7 +208,8 @@ pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: 
             span { @if stalled > 0 { a.warn href=(unfiltered(true)) { (number(stalled)) " held up" } } }
             span { @if !selection.filter.is_empty() || selection.stalled { a href=(unfiltered(false)) { "Show all" } } }
             form {
-                input type="search" name="filter" value=(selection.filter) placeholder="Topic name" aria-label="Topic name";
+                input type="search" name="filter" value=(selection.filter)
+                    placeholder="Topic name" aria-label="Topic name";
                 input type="hidden" name="sort" value=(selection.sort.parameter());
                 " " button { "Filter" }
             }
