@@ -10,6 +10,7 @@ use folio_sync::{Arc, Mutex};
 
 use crate::compacted::Snapshots;
 use crate::options::{DeliveryPolicies, DispatchRates, TopicPolicies};
+use crate::stall::StallCause;
 use crate::transaction::Participants;
 use crate::util::time::{millis, unix_millis};
 
@@ -131,6 +132,12 @@ impl DeliveryLimits {
     #[inline]
     pub(crate) fn participants(&self) -> Option<Arc<Participants>> {
         self.optional.lock().as_ref()?.participants.clone()
+    }
+
+    /// Returns the transaction that has withheld the entry at `next` for long enough to count as a stall.
+    pub(crate) fn transaction_stall(&self, next: Position) -> Option<StallCause> {
+        let (id, after) = self.participants()?.stalling_writer()?;
+        (next > after).then_some(StallCause::OpenTransaction { id, first: next })
     }
 
     pub(crate) fn set_participants(&self, participants: Arc<Participants>) {

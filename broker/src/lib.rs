@@ -107,6 +107,7 @@ mod error;
 mod options;
 mod publish;
 mod replicate;
+mod stall;
 mod subscription;
 mod topic;
 mod transaction;
@@ -144,6 +145,7 @@ pub use publish::{
 pub use replicate::{
     RemoteConnector, RemoteListener, RemoteProducer, RemoteState, RemoteStatus, ReplicationStream,
 };
+pub use stall::StallCause;
 pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
 pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};
 pub use transaction::{TransactionGuard, TransactionInfo, TransactionState, TransactionStatus};

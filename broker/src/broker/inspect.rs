@@ -9,6 +9,7 @@ use crate::backlog::{self, CursorKind};
 use crate::error::Error;
 use crate::options::BacklogQuota;
 use crate::replicate::{Progress, RemoteState, RemoteStatus};
+use crate::stall::StallCause;
 use crate::topic::Topic;
 use crate::util::StdArc;
 
@@ -40,6 +41,13 @@ impl Topic {
     /// Returns the backlog quota in effect, whether it is the topic's own, inherited or the default.
     pub fn backlog_quota(&self) -> Option<BacklogQuota> {
         self.0.publisher.backlog_quota()
+    }
+
+    /// Returns why the topic pauses, holds or refuses its producers. The list is empty if it does not.
+    ///
+    /// A [slow write](StallCause::SlowWrite) is timed from the first call that finds it in flight.
+    pub fn publish_stalls(&self) -> Vec<StallCause> {
+        self.0.publisher.stalls()
     }
 }
 

@@ -1,6 +1,9 @@
 //! The state that a consumer's handle shares with the dispatcher.
 
+use std::time::Duration;
+
 use folio_sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Counter, arc_dyn, step};
 
@@ -8,6 +11,9 @@ use super::ack_gate::AckGate;
 use super::shared::ConsumerIndex;
 use crate::consumer::{Batch, Consumer, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
+
+/// The value of `progress_at` after an acknowledgement whose time is not known.
+const UNTIMED: u64 = u64::MAX;
 
 /// The callbacks, permits and status of a consumer that has joined a subscription.
 pub(crate) struct ConsumerState {
@@ -34,6 +40,10 @@ pub(crate) struct ConsumerState {
     /// Available permits. Like `unacked`, this is a copy that the dispatcher updates for statistics.
     pub(crate) permits: Counter,
     pub(crate) unacked: Counter,
+    /// 1 while the limit on unacknowledged messages blocks the consumer. Also a copy.
+    blocked: Counter,
+    /// When the consumer joined, or last received or acknowledged anything, in nanoseconds of the clock.
+    progress_at: Counter,
     /// Whether the subscription is Shared or `Key_Shared`.
     pub(crate) is_shared: bool,
     /// Whether the consumer reads the compacted snapshot.
@@ -68,6 +78,8 @@ impl ConsumerState {
             panics: Counter::default(),
             permits: Counter::default(),
             unacked: Counter::default(),
+            blocked: Counter::default(),
+            progress_at: Counter::default(),
             is_shared: kind.is_shared(),
             is_compacted,
             ack_gate: AckGate::default(),
@@ -96,6 +108,41 @@ impl ConsumerState {
             return 0;
         }
         step!("dispatch.take", self.granted.swap(0, Ordering::Relaxed))
+    }
+
+    /// Returns `true` if the consumer has permits, whether or not the dispatcher has collected them.
+    pub(super) fn has_permits(&self) -> bool {
+        self.permits.get().cast_signed().saturating_add(self.granted.load(Ordering::Relaxed)) > 0
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocked.get() != 0
+    }
+
+    pub(super) fn set_blocked(&self, is_blocked: bool) {
+        self.blocked.set(is_blocked.into());
+    }
+
+    /// Records that the consumer has joined or received entries.
+    pub(crate) fn note_progress(&self, now: Instant) {
+        self.progress_at.set(now.as_nanos());
+    }
+
+    /// Records an acknowledgement without reading the clock. The next [`idle_time`](Self::idle_time) dates it.
+    #[inline]
+    pub(crate) fn note_ack(&self) {
+        self.progress_at.set(UNTIMED);
+    }
+
+    /// Returns a lower bound on the time since the consumer last made progress.
+    pub(crate) fn idle_time(&self, now: Instant) -> Duration {
+        match self.progress_at.get() {
+            UNTIMED => {
+                self.note_progress(now);
+                Duration::ZERO
+            }
+            nanos => now.since(Instant::from_nanos(nanos)),
+        }
     }
 
     /// Records a delivery that returned [`WriteStatus::Later`].

@@ -60,6 +60,7 @@ mod priority;
 mod reader;
 mod shared;
 mod single_active;
+mod stalls;
 mod state;
 mod throttle;
 mod unacked_limiter;
@@ -108,6 +109,8 @@ const RATE: Demand = Demand::soft(9);
 pub(crate) const SHRINK: Demand = Demand::soft(10);
 /// The topic's policies have changed.
 pub(crate) const POLICIES: Demand = Demand::soft(11);
+/// The statistics need the entries that wait for their keys. See [`stalls`].
+pub(crate) const DIAGNOSE: Demand = Demand::soft(12);
 /// The read in flight has completed.
 const READ_DONE: Demand = Demand::urgent(0);
 /// The subscription is closed.
@@ -151,6 +154,7 @@ impl Dispatcher {
         match &mut self.mode {
             Mode::SingleActive(single) if kind.is_shared() => {
                 single.deactivate(reader);
+                reader.state.clear_stall_notes(|notes| notes.failover_since = None);
                 let mut shared = Box::new(SharedDispatcher::new(&reader.state, kind));
                 shared.update_membership(reader, &update);
                 self.mode = Mode::Shared(shared);

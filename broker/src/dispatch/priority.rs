@@ -81,9 +81,10 @@ impl Tailing {
 }
 
 impl DispatchPriority {
-    /// Starts or ends the pause before a read of new entries.
+    /// Starts or ends the pause before a read of new entries, and notes the time of that read.
     pub(super) fn before_read(&mut self, state: &DispatchState) {
         let (unread, now) = (state.cursor.unread(), state.clock.now());
+        state.note_read(now);
         if unread <= TAIL_ENTRIES || matches!(self, Self::Waiting) {
             *self = Self::Tailing(Tailing::new(now));
         }
@@ -111,10 +112,14 @@ impl DispatchPriority {
         }
     }
 
-    /// Runs `deliver`, which calls the consumers, and compares its duration with the dispatcher's work.
-    pub(super) fn time_delivery<R>(&mut self, state: &DispatchState, deliver: impl FnOnce() -> R) -> R {
+    /// Runs `deliver`, which is given the time and calls the consumers, and compares its duration with the dispatcher's work.
+    pub(super) fn time_delivery<R>(
+        &mut self,
+        state: &DispatchState,
+        deliver: impl FnOnce(Instant) -> R,
+    ) -> R {
         let start = state.clock.now();
-        let result = deliver();
+        let result = deliver(start);
         let (in_callbacks, mut own) = (state.clock.now().since(start), Duration::ZERO);
         if let Self::Tailing(tailing) = self
             && let Some(since) = tailing.busy_since.take()

@@ -87,6 +87,8 @@ pub(super) struct Reader {
     /// The timer that retries a failed read.
     retry_timer: Option<TimerId>,
     backoff: Backoff,
+    /// Whether the stall notes have the error of the last read.
+    has_noted_error: bool,
     /// Adaptive limit on the entries per read. Drops to 1 after a failure and doubles after each success.
     batch_size: usize,
     /// Reused buffer for the next read.
@@ -109,6 +111,7 @@ impl Reader {
             pending: None,
             retry_timer: None,
             backoff: Backoff::new(options.retry_first, options.retry_most),
+            has_noted_error: false,
             batch_size: usize::MAX,
             buffer: Vec::new(),
             is_ledger_closed: false,
@@ -204,6 +207,7 @@ impl Reader {
             return false;
         };
         if let Some((source, snapshots)) = self.compacted.as_mut().zip(snapshots) {
+            self.state.note_read(self.state.clock.now());
             let read = source.read(snapshots, bounds);
             self.priority = DispatchPriority::CatchingUp;
             let mut completion = self.begin_read(turn, Some(start));
@@ -224,6 +228,7 @@ impl Reader {
     /// Starts a replay of the entries at `positions`, which may complete before this returns.
     pub(super) fn replay(&mut self, turn: &Turn<Dispatcher>, positions: Vec<Position>) {
         self.priority.end_pause();
+        self.state.note_read(self.state.clock.now());
         let mut completion = self.begin_read(turn, None);
         self.state.cursor.replay(positions, move |result| completion.complete(ReadResult::Replay(result)));
     }
@@ -364,6 +369,8 @@ impl Reader {
     /// Lowers the batch size to 1, and sets the retry timer unless it is already set.
     fn schedule_retry(&mut self, error: &ReadError) {
         self.batch_size = 1;
+        self.has_noted_error = true;
+        self.state.stall_notes().read_error = Some(error.clone());
         if self.retry_timer.is_none() {
             let retry_in = self.backoff.next();
             // Once per backoff, because every publish can trigger another failing read.
@@ -381,6 +388,9 @@ impl Reader {
     }
 
     pub(super) fn cancel_retry(&mut self) {
+        if std::mem::take(&mut self.has_noted_error) {
+            self.state.clear_stall_notes(|notes| notes.read_error = None);
+        }
         if let Some(timer) = self.retry_timer.take() {
             cancel(&*self.state.timers, timer);
         }

@@ -50,6 +50,8 @@ impl SingleActiveDispatcher {
                 self.is_failover_pending = self.is_failover_pending || schedule_failover(reader, &options);
             }
             if self.is_failover_pending {
+                let now = reader.state.clock.now();
+                reader.state.stall_notes().failover_since.get_or_insert(now);
                 return;
             }
             self.had_consumer |= selected.is_some();
@@ -108,9 +110,10 @@ impl SingleActiveDispatcher {
             flow.take_permits();
             flow.permits -= used;
             let delivered = &reader.state.counters.delivered;
-            reader
-                .priority
-                .time_delivery(&reader.state, || flow.deliver(messages, used, (&[], ack_sets), delivered));
+            reader.priority.time_delivery(&reader.state, |now| {
+                flow.consumer.note_progress(now);
+                flow.deliver(messages, used, (&[], ack_sets), delivered);
+            });
         }
     }
 
@@ -124,6 +127,7 @@ impl SingleActiveDispatcher {
         let delay_elapsed = demand.contains(FAILOVER);
         if delay_elapsed {
             self.is_failover_pending = false;
+            reader.state.clear_stall_notes(|notes| notes.failover_since = None);
         }
         if delay_elapsed || demand.contains(MEMBERSHIP) {
             self.select_active(reader, delay_elapsed);

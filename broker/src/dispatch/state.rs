@@ -14,6 +14,7 @@ use super::holds::{Holds, Released};
 use super::membership::Membership;
 use super::notifier::Notifier;
 use super::reader::ReadResult;
+use super::stalls::StallNotes;
 use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;
 use crate::delivery_limits::DeliveryLimits;
@@ -57,6 +58,14 @@ pub(crate) struct DispatchCounters {
     /// 1 while a read of new entries is in flight, otherwise 0. `replaying` is the same for replays.
     pub(crate) reading: Counter,
     pub(crate) replaying: Counter,
+    /// When the last read or replay began, in nanoseconds of the clock.
+    pub(super) read_at: Counter,
+    /// The earliest delivery time of the delayed entries, in milliseconds since the Unix epoch, or 0.
+    pub(super) next_due_ms: Counter,
+    /// The [flags](super::stalls) of the limits that pause a shared dispatcher's reading.
+    pub(super) pauses: Counter,
+    /// Hashes that are currently draining.
+    pub(crate) draining: Counter,
 }
 
 /// Number of buffered acknowledgements that wakes the dispatcher even if it is not waiting for one.
@@ -100,7 +109,7 @@ pub(crate) struct DispatchState {
     pub(crate) membership: Mutex<Membership>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(super) timers: Arc<dyn Timers>,
-    pub(super) clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(super) unacked_limiter: Option<Arc<UnackedLimiter>>,
     /// Whether `Key_Shared` splits ranges, instead of using consistent hashing.
     pub(super) splits_ranges: bool,
@@ -116,6 +125,7 @@ pub(crate) struct DispatchState {
     pub(super) expiry_log: Mutex<ExpiryLog>,
     pub(super) compacted: OnceLock<Box<Mutex<Tracking>>>,
     pub(super) holds: OnceLock<Box<Mutex<Holds>>>,
+    pub(super) stall_notes: OnceLock<Box<Mutex<StallNotes>>>,
     pub(crate) counters: DispatchCounters,
 }
 
@@ -170,6 +180,7 @@ impl DispatchState {
             expiry_log: Mutex::default(),
             compacted: OnceLock::new(),
             holds: OnceLock::new(),
+            stall_notes: OnceLock::new(),
             counters: DispatchCounters::default(),
         }
     }

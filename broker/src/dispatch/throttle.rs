@@ -23,6 +23,7 @@ use super::{DispatchState, RATE};
 use crate::consumer::Message;
 use crate::delivery_limits::{PublishTotals, RateUsage, SharedRates};
 use crate::options::{DispatchRate, PayloadFormat, SubscriptionOptions};
+use crate::stall::throttled_until;
 use crate::util::retry::{cancel, schedule};
 use crate::util::time::{millis, unix_millis};
 
@@ -134,6 +135,7 @@ impl Throttle {
         if let Some(timer) = slot.take().and_then(|previous| previous.timer) {
             cancel(&*state.timers, timer);
         }
+        state.clear_stall_notes(|notes| notes.throttled = None);
         *slot = rates.map(|rates| {
             Box::new(Self {
                 rates,
@@ -158,6 +160,10 @@ impl Throttle {
         if wait > 0 {
             self.is_timer_early = self.rates.limits.is_relative() && wait > CREDIT_INTERVAL;
             let wait = if self.is_timer_early { CREDIT_INTERVAL } else { wait };
+            let until = throttled_until(state.clock.now(), Duration::from_nanos(wait));
+            let is_topic_wide = topic.wait() > subscription.wait();
+            let rate = if is_topic_wide { topic.rate } else { subscription.rate };
+            state.stall_notes().throttled = Some((until, rate, is_topic_wide));
             let notifier = Arc::clone(&state.notifier);
             self.timer = schedule(&*state.timers, Duration::from_nanos(wait), move || notifier.notify(RATE));
             // Without a timer, nothing would resume the dispatcher, so it reads a slice.

@@ -22,6 +22,10 @@ impl UnackedLimiter {
         Self { max: max.max(1), count: AtomicU64::new(0), blocked: Mutex::default() }
     }
 
+    pub(super) fn max(&self) -> u64 {
+        self.max
+    }
+
     /// Changes one subscription's part of the count from `previous` to `current`.
     ///
     /// Wakes the blocked subscriptions if this brings the count below half of the limit.

@@ -42,13 +42,14 @@ fn resume(paused: &Mutex<PausedProducers>) {
 ///
 /// Threads count against credit of their own, so that they rarely write to shared memory. See [`Watermark`].
 pub(crate) struct PublishBufferLimiter {
+    pub(super) max_bytes: u64,
     bytes: Watermark,
     paused: Mutex<PausedProducers>,
 }
 
 impl PublishBufferLimiter {
     pub(crate) fn new(max_bytes: u64) -> Self {
-        Self { bytes: Watermark::new(max_bytes), paused: Mutex::default() }
+        Self { max_bytes, bytes: Watermark::new(max_bytes), paused: Mutex::default() }
     }
 
     /// Adds `bytes` to the in-flight count. Returns `true` if the producer must be paused.
@@ -61,6 +62,12 @@ impl PublishBufferLimiter {
     pub(crate) fn pause(&self, producer: &Arc<ProducerState>) {
         self.paused.lock().add(producer);
         self.bytes.wait(|| resume(&self.paused));
+    }
+
+    /// Returns `true` if any of `producers` is paused.
+    pub(super) fn has_paused(&self, producers: &[Arc<ProducerState>]) -> bool {
+        let paused = self.paused.lock();
+        producers.iter().any(|producer| paused.producers.contains_key(&Arc::as_ptr(producer).addr()))
     }
 
     /// Subtracts `bytes` from the in-flight count, and resumes paused producers at half of the limit.
@@ -116,6 +123,13 @@ impl RateLimiter {
         let [messages, bytes] =
             [&self.messages_per_second, &self.bytes_per_second].map(|limit| limit.load(Ordering::Relaxed));
         PublishRate { messages, bytes }
+    }
+
+    /// Returns the rate if publishing is ahead of it.
+    pub(super) fn exceeded_rate(&self, now: Instant) -> Option<PublishRate> {
+        // Relaxed: the time publishes no other data.
+        let is_ahead = self.due_nanos.load(Ordering::Relaxed) > now.as_nanos();
+        Some(self.rate()).filter(|rate| is_ahead && *rate != PublishRate::default())
     }
 
     /// Changes the rate, forgets what was charged at the previous one, and resumes the paused producers.

@@ -67,6 +67,14 @@ pub trait ProducerListener: Send + Sync + 'static {
     fn is_alive(&self) -> bool {
         true
     }
+
+    /// Returns `true` if the client is known to have given up. The default always returns `false`.
+    ///
+    /// [`Topic::publish_stalls`](crate::Topic::publish_stalls) leaves out such a request. It is called often, so
+    /// unlike [`is_alive`](Self::is_alive), this should not probe the client.
+    fn is_abandoned(&self) -> bool {
+        false
+    }
 }
 
 impl<R: ProducerListener + ?Sized> ProducerListener for Arc<R> {
@@ -88,6 +96,10 @@ impl<R: ProducerListener + ?Sized> ProducerListener for Arc<R> {
 
     fn is_alive(&self) -> bool {
         (**self).is_alive()
+    }
+
+    fn is_abandoned(&self) -> bool {
+        (**self).is_abandoned()
     }
 }
 

@@ -10,6 +10,7 @@ mod quota;
 mod registry;
 mod sink;
 mod sources;
+mod stalls;
 mod table;
 mod unfinished;
 

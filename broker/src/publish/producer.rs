@@ -402,6 +402,7 @@ impl ProducerState {
         if totals.is_buffer_full
             && let Some(limiter) = &limiters.buffer
         {
+            this.publisher.note_buffer_full();
             limiter.pause(this);
             backpressure = Backpressure::Wait;
         }
@@ -409,6 +410,7 @@ impl ProducerState {
             .rates()
             .filter_map(|limiter| Some((limiter, limiter.acquire(totals.messages, totals.bytes)?)));
         if let Some((limiter, wait)) = waits.max_by_key(|(_, wait)| *wait) {
+            this.publisher.note_throttled(limiter, wait);
             RateLimiter::pause(limiter, this, wait);
             backpressure = Backpressure::Wait;
         }

@@ -21,6 +21,7 @@ use super::{
 use crate::consumer::Message;
 use crate::error::{CloseReason, RemoteError, ReplicationError};
 use crate::options::RemoteOptions;
+use crate::stall::throttled_until;
 use crate::util::retry::{Backoff, cancel, schedule};
 
 const CONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
@@ -238,7 +239,8 @@ impl Pump {
         let connection = std::mem::replace(&mut self.connection, Connection::Closed);
         contained(|| drop(connection));
         (self.window, self.priority) = (Window::default(), Priority::CatchingUp);
-        self.progress.lock().in_flight = 0;
+        let mut progress = self.progress.lock();
+        (progress.in_flight, progress.read_error, progress.throttled_until) = (0, None, Instant::ORIGIN);
     }
 
     fn reconnect_later(&mut self, error: ReplicationError) -> Fatal {
@@ -313,7 +315,10 @@ impl Pump {
                 Ok(Some((entries.min(messages.try_into().unwrap_or(usize::MAX)), bytes.min(rate_bytes))))
             }
             Err(_) if self.timer.is_some() => Ok(None),
-            Err(delay) => self.set_timer(delay).map(|()| None),
+            Err(delay) => {
+                self.progress.lock().throttled_until = throttled_until(self.context.clock.now(), delay);
+                self.set_timer(delay).map(|()| None)
+            }
         }
     }
 
@@ -333,6 +338,7 @@ impl Pump {
             Ok(entries) => {
                 self.cancel_timer();
                 self.read_backoff.halve();
+                self.progress.lock().read_error = None;
                 self.batch_size = self.batch_size.saturating_mul(2);
                 self.send(entries)
             }
@@ -340,6 +346,7 @@ impl Pump {
             Err(error) => {
                 // The read may have advanced the cursor before its result was lost.
                 self.cursor.seek(start);
+                self.progress.lock().read_error = Some(error.clone());
                 (self.batch_size, self.priority) = (1, Priority::CatchingUp);
                 if self.timer.is_some() {
                     return Ok(());
@@ -389,6 +396,9 @@ impl Pump {
             tracing::warn!(topic, remote, entries = malformed, "skipped malformed entries");
         }
         let mut progress = self.progress.lock();
+        if progress.in_flight == 0 {
+            progress.waiting_since = self.context.clock.now();
+        }
         (progress.max_sent, progress.in_flight) = (progress.max_sent.max(last), self.window.len() as u64);
         drop(progress);
         if selected.is_empty() {

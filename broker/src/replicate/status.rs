@@ -1,11 +1,12 @@
 //! The state and statistics of a remote.
 
-use folio_ledger::{CursorInfo, Position};
+use folio_ledger::{CursorInfo, Position, ReadError};
 use folio_sync::time::Instant;
 
 use super::StoredRemote;
 use crate::error::ReplicationError;
 use crate::options::RemoteOptions;
+use crate::stall::{STALL_AFTER, StallCause};
 
 /// Whether entries are being copied to a remote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +55,8 @@ pub struct RemoteStatus {
     pub write_pauses: u64,
     /// The most recent error. It remains after replication has recovered.
     pub last_error: Option<ReplicationError>,
+    /// Why the backlog is not advancing, or is slowed, although the remote is connected.
+    pub stall: Option<StallCause>,
 }
 
 /// A number of entries and their total size.
@@ -79,6 +82,12 @@ pub(crate) struct Progress {
     pub(super) in_flight: u64,
     pub(super) skipped: u64,
     pub(super) write_pauses: u64,
+    /// The error of the last read, if that failed.
+    pub(super) read_error: Option<ReadError>,
+    /// Until when the rate limit is reported.
+    pub(super) throttled_until: Instant,
+    /// Since when the entries in flight have awaited an acknowledgement.
+    pub(super) waiting_since: Instant,
     replicated: Totals,
     /// The second of the last acknowledgement.
     second: u64,
@@ -96,6 +105,9 @@ impl Progress {
             in_flight: 0,
             skipped: 0,
             write_pauses: 0,
+            read_error: None,
+            throttled_until: Instant::ORIGIN,
+            waiting_since: Instant::ORIGIN,
             replicated: (0, 0),
             second: 0,
             recent: [(0, 0); 2],
@@ -119,8 +131,21 @@ impl Progress {
     pub(super) fn record_replicated(&mut self, (entries, bytes): Totals, now: Instant) {
         let [previous, current] = self.recent_at(now);
         self.recent = [previous, (current.0 + entries, current.1 + bytes)];
+        self.waiting_since = now;
         self.second = now.since(Instant::ORIGIN).as_secs();
         self.replicated = (self.replicated.0 + entries, self.replicated.1 + bytes);
+    }
+
+    /// Returns what a connected replicator is waiting for, apart from transactions.
+    pub(crate) fn stall(&self, now: Instant) -> Option<StallCause> {
+        let elapsed = now.since(self.waiting_since);
+        if let Some(error) = self.read_error.clone() {
+            Some(StallCause::ReadFailed { error })
+        } else if self.in_flight > 0 && elapsed >= STALL_AFTER {
+            Some(StallCause::RemoteUnresponsive { elapsed })
+        } else {
+            (now < self.throttled_until).then_some(StallCause::ReplicationRate)
+        }
     }
 
     /// Returns the status of the remote whose cursor is `cursor`.
@@ -141,6 +166,7 @@ impl Progress {
             bytes_per_second,
             write_pauses: self.write_pauses,
             last_error: self.last_error.clone(),
+            stall: None,
         }
     }
 }

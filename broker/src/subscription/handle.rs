@@ -7,7 +7,7 @@ use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, Job, step};
 
 use super::{ConsumerStatistics, Subscription};
-use crate::dispatch::{ACKED, AckGuard, ConsumerState, DispatchState, FLOW, REDELIVER};
+use crate::dispatch::{ACKED, AckGuard, ConsumerState, DIAGNOSE, DispatchState, FLOW, REDELIVER};
 use crate::error::AckError;
 
 /// A handle to a consumer that is attached to a subscription.
@@ -216,11 +216,16 @@ impl ConsumerHandle {
     /// An idle `Shared` or `Key_Shared` dispatcher is not woken by acknowledgements, so it keeps counting
     /// their messages as unacknowledged. `done` is queued on the executor after the dispatcher, or is called
     /// at once if nothing is buffered. It is dropped if the executor rejects it.
+    ///
+    /// This also updates the keys that [`Subscription::stalls`] reports.
     pub fn refresh_statistics(&self, done: impl FnOnce() + Send + 'static) {
-        if !self.state().has_buffered_acks() {
+        let (state, now) = (self.state(), self.state().clock.now());
+        // Dates the consumers' last acknowledgements.
+        state.membership.lock().consumers.iter().for_each(|consumer| _ = consumer.idle_time(now));
+        if !state.has_buffered_acks() && !state.has_waiting_keys() {
             return done();
         }
-        self.subscription.0.demand(ACKED);
+        self.subscription.0.demand(ACKED | DIAGNOSE);
         let _submitted = self.state().executor.submit(Job::new(done));
     }
 
@@ -232,6 +237,7 @@ impl ConsumerHandle {
         if is_closed {
             return Err(AckError::Closed);
         }
+        self.consumer.note_ack();
         if !self.consumer.is_compacted {
             self.state().forget_progress();
         }

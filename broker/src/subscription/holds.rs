@@ -43,6 +43,7 @@ impl Holder {
         // A seek waits for the guard, and then finds the hold.
         let _guard =
             self.consumer.ack_gate.begin().filter(|_| !self.consumer.is_closed()).ok_or(AckError::Closed)?;
+        self.consumer.note_ack();
         self.subscription.0.state.hold(id, acks)?;
         Ok(ask(|done| self.subscription.flush(done)))
     }

@@ -19,11 +19,12 @@ use folio_turn::Turn;
 
 use crate::consumer::Consumer;
 use crate::dispatch::{
-    CLOSE, ConsumerState, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES, MEMBERSHIP,
-    Notifier, POLICIES, SHRINK, SKIPPED, SubscriptionPhase, demand, subscription_event,
+    CLOSE, ConsumerState, DIAGNOSE, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES,
+    MEMBERSHIP, Notifier, POLICIES, SHRINK, SKIPPED, SubscriptionPhase, demand, subscription_event,
 };
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{ConsumerOptions, PayloadFormat, SubscriptionOptions};
+use crate::stall::StallCause;
 use crate::util::StdArc;
 
 pub(crate) use self::expiry::BytesFrom;
@@ -142,6 +143,7 @@ impl Subscription {
             state.attach_compacted(membership.consumers.is_empty());
         }
         let attached = Arc::new(ConsumerState::new(options, consumer, membership.options.kind, is_compacted));
+        attached.note_progress(state.clock.now());
         membership.consumers.push(Arc::clone(&attached));
         drop(membership);
         subscription_event!(debug, state, consumer = attached.options.name, "consumer connected");
@@ -278,8 +280,23 @@ impl Subscription {
             permits: counters.permits.get().cast_signed(),
             is_reading: counters.reading.get() > 0,
             is_rereading: counters.replaying.get() > 0,
+            is_blocked: self.0.state.is_blocked(),
+            draining_hashes: counters.draining.get(),
             consumers: consumers.collect(),
         }
+    }
+
+    /// Returns why the subscription's backlog is not being consumed, or is slowed by a rate limit.
+    ///
+    /// The list is empty if there is no backlog or it advances freely. The call does not wait for the dispatcher, so
+    /// causes that concern keys appear only in a later call. While a `Shared` or `Key_Shared` dispatcher has buffered
+    /// acknowledgements, most causes are left out: see [`refresh_statistics`](ConsumerHandle::refresh_statistics).
+    pub fn stalls(&self) -> Vec<StallCause> {
+        let causes = self.0.state.stalls();
+        if self.0.state.has_waiting_keys() {
+            self.0.demand(DIAGNOSE);
+        }
+        causes
     }
 
     /// Returns a random ID that is stored with the cursor, and assigns one on first use.

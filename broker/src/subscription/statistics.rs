@@ -49,6 +49,10 @@ pub struct SubscriptionStatistics {
     pub is_reading: bool,
     /// Whether a replay of previously read entries is in flight.
     pub is_rereading: bool,
+    /// Whether the subscription's or the broker's limit on unacknowledged messages pauses reading.
+    pub is_blocked: bool,
+    /// Number of reassigned key hashes whose previous consumer has unacknowledged messages (`Key_Shared` only).
+    pub draining_hashes: u64,
     /// The statistics of each attached consumer.
     pub consumers: Vec<ConsumerStatistics>,
 }
@@ -73,6 +77,8 @@ pub struct ConsumerStatistics {
     /// Number of delivered but unacknowledged messages, as last seen by the dispatcher (`Shared` and
     /// `Key_Shared` only).
     pub unacked: u64,
+    /// Whether the limit on the consumer's unacknowledged messages blocks delivery to it.
+    pub is_blocked: bool,
 }
 
 impl ConsumerStatistics {
@@ -85,6 +91,7 @@ impl ConsumerStatistics {
             permits: consumer.permits.get().cast_signed(),
             panics: consumer.panics.get(),
             unacked: consumer.unacked.get(),
+            is_blocked: consumer.is_blocked(),
         }
     }
 }

@@ -18,6 +18,8 @@ use folio_sync::{Arc, Mutex};
 
 use super::{Record, Records, TransactionState, transaction_of};
 use crate::error::TransactionError;
+use crate::stall::STALL_AFTER;
+use crate::util::time::millis;
 
 /// The maximum number of writers, all of which must fit into the properties of one cursor.
 const MAX_WRITERS: usize = 1_000;
@@ -61,6 +63,8 @@ struct Participant {
     is_polling: bool,
     polls: u32,
     deadline_ms: Option<u64>,
+    /// When it became a writer, in milliseconds since the Unix epoch, or 0 if that was before the topic was opened.
+    writer_since_ms: u64,
     guards: usize,
     /// Completed when there are no guards.
     waiters: Vec<Promise<(), TransactionError>>,
@@ -193,6 +197,11 @@ impl Participants {
         if state.writers.len() >= MAX_WRITERS && !state.writers.contains_key(&id) {
             return Err(TransactionError::TooManyWriters(MAX_WRITERS));
         }
+        if !state.writers.contains_key(&id)
+            && let Some(participant) = state.by_id.get_mut(&id)
+        {
+            participant.writer_since_ms = self.records.now_ms();
+        }
         // Under the lock, so that no reader has passed that position.
         let after = *state.writers.entry(id).or_insert_with(last_confirmed);
         state.stable = state.stable.min(after);
@@ -301,6 +310,14 @@ impl Participants {
     /// Returns the last position that no open transaction withholds.
     pub(crate) fn stable(&self) -> Position {
         self.state.lock().stable
+    }
+
+    /// Returns the writer that sets the stable position, with that position, unless it has only just begun.
+    pub(crate) fn stalling_writer(&self) -> Option<(u64, Position)> {
+        let (now_ms, state) = (self.records.now_ms(), self.state.lock());
+        let (id, after) = state.writers.iter().find(|(_, after)| **after == state.stable)?;
+        let since_ms = state.by_id.get(id)?.writer_since_ms;
+        (now_ms.saturating_sub(since_ms) >= millis(STALL_AFTER)).then_some((*id, *after))
     }
 
     /// Returns the state of the transaction that the encoded `entry` is from. It is committed if there is none.

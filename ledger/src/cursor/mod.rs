@@ -349,6 +349,17 @@ impl ManagedCursor {
         self.core.unread()
     }
 
+    /// Returns the number of unacknowledged entries before the read position. Briefly takes a lock.
+    pub fn read_unacked(&self) -> u64 {
+        let (end, state) = (self.core.read_offset(), self.core.ack_state.lock());
+        if state.acks.acked_end() <= end {
+            return state.backlog(end);
+        }
+        let first = state.acks.first_unacked();
+        let mask = state.acks.unacked_mask(first, usize::try_from(end - first).unwrap_or(0));
+        mask.into_iter().map(u64::from).sum()
+    }
+
     /// Returns the number of acknowledgements that did not fit into the last write of the cursor.
     ///
     /// Those entries are redelivered after a restart. See [`PersistStatus::Partly`].

@@ -383,7 +383,11 @@ impl ProducerListener for SharedListener {
     }
 
     fn is_alive(&self) -> bool {
+        !self.is_abandoned() && self.0.mailbox.probe()
+    }
+
+    fn is_abandoned(&self) -> bool {
         // Relaxed: see `abandon`.
-        !self.0.is_abandoned.load(Ordering::Relaxed) && self.0.mailbox.probe()
+        self.0.is_abandoned.load(Ordering::Relaxed)
     }
 }

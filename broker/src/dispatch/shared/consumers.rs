@@ -1,5 +1,6 @@
 //! The consumers of a shared dispatcher: permits, unacknowledged counts and outgoing batches.
 
+use folio_sync::time::Instant;
 use folio_sync::{Arc, Counter};
 
 use super::routing::{ConsumerIndex, EntryInfo, PriorityRoundRobin};
@@ -30,6 +31,11 @@ struct ConsumerSlot {
 impl ConsumerSlot {
     fn is_ready(&self) -> bool {
         !self.is_blocked && self.flow.is_ready()
+    }
+
+    fn set_blocked(&mut self, is_blocked: bool) {
+        self.is_blocked = is_blocked;
+        self.flow.consumer.set_blocked(is_blocked);
     }
 }
 
@@ -214,7 +220,7 @@ impl Consumers {
         let Some(Some(slot)) = self.slots.get_mut(usize::from(index)) else { return };
         slot.unacked += u64::from(info.messages);
         if !slot.is_blocked && slot.unacked >= max_unacked.max(1) {
-            slot.is_blocked = true;
+            slot.set_blocked(true);
             self.totals.blocked += 1;
         }
         slot.flow.permits -= i64::from(info.messages);
@@ -241,7 +247,7 @@ impl Consumers {
         slot.unacked -= messages;
         slot.flow.consumer.unacked.set(slot.unacked);
         if slot.is_blocked && slot.unacked <= max_unacked / 2 {
-            slot.is_blocked = false;
+            slot.set_blocked(false);
             self.totals.blocked -= 1;
             self.wake(index);
         }
@@ -250,7 +256,7 @@ impl Consumers {
     /// Blocks the consumers that have reached a changed limit, and wakes the others.
     pub(super) fn set_max_unacked(&mut self, max_unacked: u64) {
         for slot in self.slots.iter_mut().flatten() {
-            slot.is_blocked = slot.unacked >= max_unacked.max(1);
+            slot.set_blocked(slot.unacked >= max_unacked.max(1));
         }
         self.totals.blocked = self.slots.iter().flatten().filter(|slot| slot.is_blocked).count();
         for index in (0..ConsumerIndex::MAX).take(self.slots.len()) {
@@ -271,10 +277,11 @@ impl Consumers {
     }
 
     /// Calls each consumer with its batch. Adds the number of entries to `delivered`.
-    pub(super) fn deliver_batches(&mut self, delivered: &Counter) {
+    pub(super) fn deliver_batches(&mut self, delivered: &Counter, now: Instant) {
         self.end_round();
         for index in self.outgoing.drain(..) {
             let Some(Some(slot)) = self.slots.get_mut(usize::from(index)) else { continue };
+            slot.flow.consumer.note_progress(now);
             slot.flow.consumer.unacked.set(slot.unacked);
             let (used, permits_before) = (std::mem::take(&mut slot.batch_permits), slot.flow.permits);
             slot.flow.deliver(&mut slot.batch, used, (&slot.redeliveries, &[]), delivered);

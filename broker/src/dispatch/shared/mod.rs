@@ -20,11 +20,13 @@ mod reading;
 mod rebalance;
 mod redelivery_queue;
 mod routing;
+mod stalls;
 mod unacked_limits;
 
 use std::collections::BTreeMap;
 
 use folio_ledger::Position;
+use folio_sync::time::Instant;
 use folio_sync::unwind::contained;
 use folio_turn::{Demand, Next, Turn};
 
@@ -37,8 +39,11 @@ use self::routing::{
 };
 use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
+use super::stalls::WaitingKeys;
 use super::state::{ConsumerEvents, DispatchState};
-use super::{DELAY_DUE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, POLICIES, READ_DONE, RETRY, SKIPPED};
+use super::{
+    DELAY_DUE, DIAGNOSE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, POLICIES, READ_DONE, RETRY, SKIPPED,
+};
 use crate::options::SubscriptionType;
 
 pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS};
@@ -65,6 +70,8 @@ pub(super) struct SharedDispatcher {
     unmatched_acks: AckedRange,
     /// Whether reading is paused by the limits on queued and delayed entries.
     is_full: bool,
+    /// The last change of the consumers at which no hash was draining.
+    draining_since: Option<Instant>,
     /// Reused buffer for the routing metadata of one read.
     parsed: Vec<RoutingMetadata>,
     /// Empty buffers to swap with [`DispatchState::events`].
@@ -93,6 +100,7 @@ impl SharedDispatcher {
             awaits_final_acks: false,
             unmatched_acks: AckedRange::default(),
             is_full: false,
+            draining_since: None,
             parsed: Vec::new(),
             spare_events: ConsumerEvents::default(),
         }
@@ -104,6 +112,7 @@ impl SharedDispatcher {
         reader.mark_stale();
         reader.cancel_retry();
         self.limits.report(&reader.state, 0);
+        reader.state.clear_stall_notes(|notes| notes.keys = WaitingKeys::default());
         let previous = std::mem::replace(self, Self::new(&reader.state, kind));
         contained(|| drop(previous));
         self.update_counters(reader);
@@ -138,9 +147,14 @@ impl SharedDispatcher {
         self.assign_queued(reader);
         if self.consumers.has_batches() {
             let delivered = &reader.state.counters.delivered;
-            reader.priority.time_delivery(&reader.state, || self.consumers.deliver_batches(delivered));
+            reader
+                .priority
+                .time_delivery(&reader.state, |now| self.consumers.deliver_batches(delivered, now));
         } else {
             self.consumers.end_round();
+        }
+        if demand.contains(DIAGNOSE) {
+            self.note_waiting_keys(reader);
         }
         if let Some(error) = read_error {
             for (_, flow) in self.consumers.iter() {
@@ -224,6 +238,9 @@ impl SharedDispatcher {
         self.limits.report(&reader.state, totals.unacked);
         counters.held.set(self.queue.size().entries as u64);
         counters.delayed.set(self.delayed.len() as u64);
+        counters.next_due_ms.set(self.delayed.next_due_ms().unwrap_or(0));
+        counters.pauses.set(self.pauses(reader));
+        counters.draining.set(self.router.draining() as u64);
         counters.unacked.set(totals.unacked);
         counters.permits.set(totals.permits.cast_unsigned());
     }

@@ -6,6 +6,7 @@ use folio_turn::{Next, Turn};
 use super::SharedDispatcher;
 use crate::dispatch::reader::Reader;
 use crate::dispatch::{Dispatcher, subscription_event};
+use crate::options::SubscriptionOptions;
 
 impl SharedDispatcher {
     /// Starts a replay or a read of new entries if a consumer can use it, and otherwise goes idle.
@@ -65,13 +66,17 @@ impl SharedDispatcher {
         replaying.iter().map(|(position, _)| *position).collect()
     }
 
+    /// Returns `true` if so many entries are delayed that no more may be read.
+    pub(super) fn has_max_delayed(&self, options: &SubscriptionOptions) -> bool {
+        // If delivery times ascend, the unread entries are assumed to be due after those already tracked.
+        self.delayed.len() >= options.max_same_delay.max(1) && self.delayed.is_in_order()
+            || self.delayed.len() >= options.max_delayed.max(1)
+    }
+
     /// Returns how many new entries to read: 0 if no consumer is ready or a limit is reached.
     fn entries_to_read(&mut self, reader: &Reader) -> usize {
         let Some(first) = self.consumers.first_ready() else { return 0 };
         let (options, queued, totals) = (&reader.options, self.queue.size(), self.consumers.totals());
-        // If delivery times ascend, the unread entries are assumed to be due after those already tracked.
-        let has_fixed_delay =
-            self.delayed.len() >= options.max_same_delay.max(1) && self.delayed.is_in_order();
         let is_at_max_delayed = self.delayed.len() >= options.max_delayed.max(1);
         if is_at_max_delayed && !std::mem::replace(&mut self.has_logged_max_delayed, true) {
             let entries = self.delayed.len();
@@ -84,8 +89,7 @@ impl SharedDispatcher {
         }
         let max_queued =
             options.max_held_per_consumer.max(1).saturating_mul(totals.attached).min(options.max_held.max(1));
-        self.is_full = has_fixed_delay
-            || is_at_max_delayed
+        self.is_full = self.has_max_delayed(options)
             || queued.payload_bytes >= options.max_held_bytes.max(1)
             || queued.entries >= max_queued;
         if self.limits.is_blocked() || self.is_full {

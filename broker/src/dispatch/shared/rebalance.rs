@@ -9,6 +9,7 @@ use super::routing::{ConsumerIndex, QueuedEntry};
 use crate::dispatch::ConsumerState;
 use crate::dispatch::membership::MembershipUpdate;
 use crate::dispatch::reader::Reader;
+use crate::dispatch::stalls::WaitingKeys;
 use crate::options::SubscriptionType;
 
 impl SharedDispatcher {
@@ -29,6 +30,10 @@ impl SharedDispatcher {
         let closed: Vec<_> = closed.map(|(index, _)| index).collect();
         // Applies what they acknowledged before closing. A late ack is found in the cursor at redelivery.
         self.process_events(reader);
+        if self.router.draining() == 0 {
+            self.draining_since = Some(reader.state.clock.now());
+        }
+        reader.state.clear_stall_notes(|notes| notes.keys = WaitingKeys::default());
         if matches!(reader.options.kind, SubscriptionType::KeyShared(policy) if policy.is_ordered) {
             self.router.begin_rebalance(&self.pending);
         }

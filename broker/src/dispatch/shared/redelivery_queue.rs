@@ -109,6 +109,22 @@ impl RedeliveryQueue {
         self.queue_of(consumer).pop().inspect(|entry| self.size.subtract(entry))
     }
 
+    /// Returns the position and hash of the first entry for `consumer` (`None`: unassigned), and the number of entries.
+    pub(super) fn first(&mut self, consumer: Option<ConsumerIndex>) -> Option<(Position, u16, usize)> {
+        let queue = self.queue_of(consumer);
+        let entries = queue.len();
+        queue.first().map(|entry| (entry.position, entry.info.hash, entries))
+    }
+
+    /// Returns the position and hash of the first blocked entry, and the number of hashes that block entries.
+    pub(super) fn first_blocked(&mut self) -> Option<(Position, u16, usize)> {
+        let hashes = self.blocked.len();
+        self.blocked
+            .iter_mut()
+            .filter_map(|(hash, queue)| Some((queue.first()?.position, *hash, hashes)))
+            .min()
+    }
+
     /// Returns the entries to replay before anything can be popped for `consumer` (`None`: unassigned).
     pub(super) fn leading_replays(
         &mut self,

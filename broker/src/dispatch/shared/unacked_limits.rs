@@ -2,6 +2,7 @@
 
 use crate::dispatch::DispatchState;
 use crate::dispatch::reader::Reader;
+use crate::dispatch::stalls::{BROKER_UNACKED, SUBSCRIPTION_UNACKED};
 
 /// Applies the subscription's and the broker's `max_unacked` to one dispatcher.
 #[derive(Default)]
@@ -42,6 +43,13 @@ impl UnackedLimits {
     /// Returns `true` if no new entries may be read. Replays are still allowed.
     pub(super) fn is_blocked(&self) -> bool {
         self.blocked_by_subscription || self.blocked_by_broker
+    }
+
+    /// Returns the flags of the limits that block reading.
+    pub(super) fn pauses(&self) -> u64 {
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        flag(self.blocked_by_subscription, SUBSCRIPTION_UNACKED)
+            | flag(self.blocked_by_broker, BROKER_UNACKED)
     }
 
     /// Returns `true` if an acknowledgement could unblock this subscription or another one.

@@ -97,7 +97,14 @@ impl Remotes {
             let name = StoredRemote::decode(&cursor.properties).options.name();
             let progress = self.state.lock().slots.get(&name).map(|slot| Arc::clone(&slot.progress));
             let bytes = self.ledger.bytes_from(cursor.mark_deleted);
-            statuses.extend(progress.map(|progress| progress.lock().status(&cursor, bytes, now)));
+            let Some(progress) = progress else { continue };
+            let mut status = progress.lock().status(&cursor, bytes, now);
+            if status.state == RemoteState::Connected && status.backlog > 0 {
+                let stall = progress.lock().stall(now);
+                status.stall =
+                    stall.or_else(|| self.context.delivery_limits.transaction_stall(cursor.mark_deleted));
+            }
+            statuses.push(status);
         }
         if self.state.lock().close_reason.is_some() {
             for status in &mut statuses {

@@ -31,6 +31,15 @@ impl DispatchQueue {
         self.entries.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(crate) fn first(&mut self) -> Option<&QueuedEntry> {
+        self.sort();
+        self.entries.front()
+    }
+
     /// Adds an entry. Sorting is deferred until the next access.
     pub(crate) fn push(&mut self, entry: QueuedEntry) {
         self.is_unsorted |= self.entries.back().is_some_and(|last| last.position > entry.position);

@@ -39,6 +39,11 @@ impl KeyRouter {
         self.unacked_hashes.is_some()
     }
 
+    /// Returns the number of draining hashes.
+    pub(crate) fn draining(&self) -> usize {
+        self.draining.len()
+    }
+
     /// Returns the consumer that must receive entries with `hash`, if there is one.
     #[inline]
     pub(crate) fn destination(&self, hash: u16) -> Option<ConsumerIndex> {

@@ -246,6 +246,12 @@ impl PendingAcks {
         self.entries().map(|(_, slot)| (slot.consumer - 1, slot.hash)).filter(|(_, hash)| *hash != NO_HASH)
     }
 
+    /// Returns the first pending entry with `hash`, and its consumer. Scans all pending entries.
+    pub(crate) fn first_with_hash(&self, hash: u16) -> Option<(Position, ConsumerIndex)> {
+        let matching = self.entries().filter(|(_, slot)| slot.hash == hash);
+        matching.map(|(position, slot)| (position, slot.consumer - 1)).min()
+    }
+
     /// Returns the pending positions before `end`, in no particular order.
     pub(crate) fn positions_before(&self, end: Position) -> Vec<Position> {
         self.entries().map(|(position, _)| position).filter(|position| *position < end).collect()
