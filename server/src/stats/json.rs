@@ -79,6 +79,7 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
             "consumerName": consumer.name,
             "availablePermits": consumer.permits.min(i32::MAX.into()),
             "unackedMessages": consumer.unacked,
+            "blockedConsumerOnUnackedMsgs": consumer.is_blocked,
         });
         union([own, consumption(consumer.traffic), peer(&consumer.peer)])
     };
@@ -93,6 +94,9 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
         "backlogSize": subscription.backlog_bytes,
         "msgDelayed": subscription.delayed,
         "unackedMessages": subscription.unacked,
+        "blockedSubscriptionOnUnackedMsgs": subscription.is_blocked,
+        "drainingHashesCount": subscription.draining_hashes,
+        "stallReasons": subscription.stalls,
         "totalMsgExpired": subscription.expired,
         "subscriptionProperties": subscription.properties,
         "activeConsumerName": active.map(|consumer| &consumer.name),
@@ -112,6 +116,7 @@ pub(super) fn topic_stats(topic: &TopicSnapshot, options: JsonOptions) -> Value 
             "msgOutCount": remote.replicated,
             "bytesOutCount": remote.replicated_bytes,
             "lastError": remote.last_error.as_ref().map(ToString::to_string),
+            "stallReasons": topic.replication_stalls.get(&remote.name).map_or(&[][..], Vec::as_slice),
         });
         (remote.name.clone(), union([fields]))
     });
@@ -122,6 +127,7 @@ pub(super) fn topic_stats(topic: &TopicSnapshot, options: JsonOptions) -> Value 
         "msgInCounter": topic.inbound.messages,
         "bytesInCounter": topic.inbound.bytes,
         "publishers": producers.map(producer).collect::<Value>(),
+        "publishStallReasons": topic.publish_stalls,
         "subscriptions": subscriptions.collect::<Map<_, _>>(),
         "replication": replication.collect::<Map<_, _>>(),
     });

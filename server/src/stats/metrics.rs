@@ -9,6 +9,7 @@ use folio_broker::ledger::{LedgerState, LedgerStatistics};
 use folio_broker::{RemoteState, RemoteStatus};
 
 use super::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+use super::stalls::Stall;
 use super::storage::StorageActivity;
 use super::traffic::float;
 
@@ -138,6 +139,9 @@ const OPEN_SUBSCRIPTION: &[Definition<SubscriptionSnapshot>] = &[
     ("pulsar_subscription_delayed", "Delayed entries that are not due yet.", |s| float(s.delayed)),
     ("pulsar_subscription_unacked_messages", "Messages in flight to Shared or Key_Shared consumers.",
         |s| float(s.unacked)),
+    ("pulsar_subscription_blocked_on_unacked_messages",
+        "1 while the subscription's or the broker's limit on unacknowledged messages pauses delivery.",
+        |s| s.is_blocked.into()),
     ("pulsar_subscription_msg_rate_out", "Messages delivered per second.", |s| s.traffic.message_rate),
     ("pulsar_subscription_msg_throughput_out", "Bytes delivered per second.", |s| s.traffic.byte_rate),
     ("pulsar_subscription_msg_rate_redeliver", "Messages per second whose redelivery is requested.",
@@ -277,7 +281,39 @@ pub(crate) fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Re
             .iter()
             .map(move |remote| (remote, labels(topic, Some(("remote_cluster", &remote.name)))))
     });
-    write_all(out, REMOTE, remotes)
+    write_all(out, REMOTE, remotes)?;
+    write_stalls(server, out)
+}
+
+/// Writes a sample for each current reason of a stall, so that healthy topics add nothing to the response.
+fn write_stalls(server: &ServerSnapshot, out: &mut impl Write) -> Result<()> {
+    let sample = |topic: &TopicSnapshot, owner: Option<(&str, &str)>, stall: &Stall| {
+        let name = topic.name.to_string();
+        let common = [("cluster", &*server.cluster), ("namespace", &topic.name.namespace), ("topic", &name)];
+        let labels: Vec<_> = common.into_iter().chain(owner).chain([("reason", stall.code)]).collect();
+        (&(), labelled(&labels))
+    };
+    let (mut subscriptions, mut producers, mut remotes) = (Vec::new(), Vec::new(), Vec::new());
+    for topic in &server.topics {
+        for (name, subscription) in &topic.subscriptions {
+            let stalls = subscription.stalls.iter();
+            subscriptions.extend(stalls.map(|stall| sample(topic, Some(("subscription", name)), stall)));
+        }
+        producers.extend(topic.publish_stalls.iter().map(|stall| sample(topic, None, stall)));
+        for (name, stalls) in &topic.replication_stalls {
+            remotes.extend(stalls.iter().map(|stall| sample(topic, Some(("remote_cluster", name)), stall)));
+        }
+    }
+    let all = [
+        (
+            "folio_subscription_stalled",
+            "1 for each reason why the subscription is not advancing.",
+            subscriptions,
+        ),
+        ("folio_publish_stalled", "1 for each reason why the topic holds or refuses producers.", producers),
+        ("folio_replication_stalled", "1 for each reason why replication is not advancing.", remotes),
+    ];
+    all.into_iter().try_for_each(|(name, help, samples)| write_all(out, &[(name, help, |()| 1.0)], samples))
 }
 
 #[cfg(test)]

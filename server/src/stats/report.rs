@@ -14,11 +14,12 @@ use super::Stats;
 use super::compaction::add_subscription;
 use super::json::{JsonOptions, internal_stats, topic_stats};
 use super::snapshot::TopicSnapshot;
+use super::stalls::{Keys, read_keys};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::topics::Topics;
 
-/// How long the statistics wait for the last entry, so that they are available while the log store is not.
+/// How long the statistics wait for entries, so that they are available while the log store is not.
 const MAX_READ_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -65,8 +66,10 @@ pub(crate) async fn report(
         None if topics.is_partition(name) => {}
         None => return Err(Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist"))),
     }
+    let mut keys = Keys::new();
     if let (Some(topic), Report::Stats(_)) = (&topic, report) {
         recover_publish_time(&stats, topic).await;
+        let _read = tokio::time::timeout(MAX_READ_TIME, read_keys(&stats, topic, &mut keys)).await;
     } else if let Some(topic) = &topic {
         // The size of the snapshot is known once it is open.
         let _opened = tokio::time::timeout(MAX_READ_TIME, topic.open_compacted()).await;
@@ -74,7 +77,8 @@ pub(crate) async fn report(
     let name = name.clone();
     let render = move || match (topic, report) {
         (Some(topic), Report::Stats(options)) => {
-            topic_stats(&add_subscription(TopicSnapshot::read(&stats, name, &topic, true), &topic), options)
+            let snapshot = TopicSnapshot::read(&stats, name, &topic, true, &keys);
+            topic_stats(&add_subscription(snapshot, &topic), options)
         }
         (Some(topic), Report::InternalStats) => {
             internal_stats(&topic, &add_subscription(TopicSnapshot::open(&stats, name, &topic), &topic))

@@ -12,7 +12,7 @@ use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 use super::Stats;
 use super::clients::Peer;
 use super::registry::TopicEntry;
-use super::stalls::Stall;
+use super::stalls::{self, Keys, Stall};
 use super::storage::StorageActivity;
 use super::traffic::Traffic;
 use crate::names::TopicName;
@@ -35,12 +35,14 @@ pub(crate) struct ConsumerSnapshot {
     pub(crate) permits: i64,
     pub(crate) unacked: u64,
     pub(crate) is_active: bool,
+    /// Whether the limit on its unacknowledged messages blocks the consumer.
+    pub(crate) is_blocked: bool,
 }
 
 impl ConsumerSnapshot {
     pub(crate) fn new(statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
-        let ConsumerStatistics { name, permits, unacked, is_active, .. } = statistics;
-        Self { name, peer: Arc::clone(peer), traffic, permits, unacked, is_active }
+        let ConsumerStatistics { name, permits, unacked, is_active, is_blocked, .. } = statistics;
+        Self { name, peer: Arc::clone(peer), traffic, permits, unacked, is_active, is_blocked }
     }
 }
 
@@ -63,14 +65,27 @@ pub(crate) struct SubscriptionSnapshot {
     pub(crate) consumers: Vec<ConsumerSnapshot>,
     /// Only in the statistics of a single topic, because they can be large.
     pub(crate) properties: Option<Properties>,
+    /// Whether the subscription's or the broker's limit on unacknowledged messages pauses delivery.
+    pub(crate) is_blocked: bool,
+    pub(crate) draining_hashes: u64,
     /// Why the subscription is not advancing.
     pub(crate) stalls: Vec<Stall>,
 }
 
 impl SubscriptionSnapshot {
     fn new(topic: &Topic, first_unacked: Position, statistics: &SubscriptionStatistics) -> Self {
-        let &SubscriptionStatistics { backlog, delayed, unacked, expired, dropped, .. } = statistics;
-        Self { delayed, unacked, expired, dropped, ..Self::unopened(topic, first_unacked, backlog) }
+        let &SubscriptionStatistics {
+            backlog,
+            delayed,
+            unacked,
+            expired,
+            dropped,
+            is_blocked,
+            draining_hashes,
+            ..
+        } = statistics;
+        let unopened = Self::unopened(topic, first_unacked, backlog);
+        Self { delayed, unacked, expired, dropped, is_blocked, draining_hashes, ..unopened }
     }
 
     pub(crate) fn unopened(topic: &Topic, first_unacked: Position, backlog: u64) -> Self {
@@ -153,23 +168,33 @@ impl TopicSnapshot {
 
     fn stored(name: TopicName, stored: StoredTopic) -> Self {
         let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
-            let (backlog, empty) = (cursor.backlog, SubscriptionSnapshot::default());
+            let (backlog, stalls, empty) =
+                (cursor.backlog, stalls::of_unused(&cursor), SubscriptionSnapshot::default());
             (
                 cursor.name,
-                Box::new(SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, ..empty }),
+                Box::new(SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, stalls, ..empty }),
             )
         });
         let (subscriptions, remotes) = (subscriptions.collect(), stored.remotes);
-        Self { storage_bytes: stored.bytes, subscriptions, remotes, ..Self::empty(name) }.with_backlog_bytes()
+        let replication_stalls = stalls::of_remotes(&remotes, false);
+        Self { storage_bytes: stored.bytes, subscriptions, remotes, replication_stalls, ..Self::empty(name) }
+            .with_backlog_bytes()
     }
 
     pub(crate) fn open(stats: &Stats, name: TopicName, topic: &Topic) -> Self {
-        Self::read(stats, name, topic, false)
+        Self::read(stats, name, topic, false, &Keys::new())
     }
 
-    pub(crate) fn read(stats: &Stats, name: TopicName, topic: &Topic, with_properties: bool) -> Self {
+    /// Reads the statistics of an open topic. The reasons for stalls name the `keys` that they concern.
+    pub(super) fn read(
+        stats: &Stats,
+        name: TopicName,
+        topic: &Topic,
+        with_properties: bool,
+        keys: &Keys,
+    ) -> Self {
         let (statistics, ledger) = (topic.statistics(), topic.ledger().statistics());
-        let transactions = topic.transactions();
+        let (transactions, remotes) = (topic.transactions(), topic.remotes());
         let mut snapshot = Self {
             ledger: Some(ledger),
             created_ms: topic.ledger().created_at_ms(),
@@ -178,7 +203,9 @@ impl TopicSnapshot {
             storage_bytes: ledger.bytes,
             quota: topic.backlog_quota().map(|quota| quota.bytes),
             duplicates: statistics.duplicates,
-            remotes: topic.remotes(),
+            publish_stalls: stalls::of_producers(topic),
+            replication_stalls: stalls::of_remotes(&remotes, true),
+            remotes,
             transactions: [transactions.open.len() as u64, transactions.committed, transactions.aborted],
             compaction: Some(topic.compaction_status())
                 .filter(|status| status.succeeded_at_ms.or(status.failed_at_ms).is_some())
@@ -199,16 +226,19 @@ impl TopicSnapshot {
                     Some(statistics) => SubscriptionSnapshot::new(topic, first_unacked, statistics),
                     None => SubscriptionSnapshot::unopened(topic, first_unacked, info.backlog),
                 };
+                let is_unused =
+                    info.statistics.as_ref().is_none_or(|statistics| statistics.consumers.is_empty());
+                let stalls = if is_unused { stalls::of_unused(&cursors[index]) } else { Vec::new() };
                 if info.statistics.is_none_or(|statistics| statistics.delivered == 0) {
                     unused.insert(info.name.clone());
                 }
                 let properties = with_properties.then_some(info.properties);
-                let subscription = SubscriptionSnapshot { properties, ..subscription };
+                let subscription = SubscriptionSnapshot { properties, stalls, ..subscription };
                 snapshot.subscriptions.insert(info.name, Box::new(subscription));
             }
         }
         if let Some(entry) = stats.get(topic.name()) {
-            snapshot.add_clients(topic, &mut entry.lock(), &unused, with_properties);
+            snapshot.add_clients(topic, &mut entry.lock(), &unused, with_properties, keys);
         }
         (snapshot.inbound.messages, snapshot.inbound.bytes) = (statistics.messages, statistics.bytes);
         snapshot.with_backlog_bytes()
@@ -220,6 +250,7 @@ impl TopicSnapshot {
         entry: &mut TopicEntry,
         unused: &HashSet<String>,
         with_properties: bool,
+        keys: &Keys,
     ) {
         entry.follow(topic);
         entry.collect();
@@ -242,6 +273,11 @@ impl TopicSnapshot {
             let Some(subscription) = self.subscriptions.get_mut(name) else { continue };
             subscription.kind = listed.kind;
             subscription.consumers = listed.consumers.values().map(|consumer| consumer.snapshot()).collect();
+            if let Some(consumer) = listed.consumers.values().next_back() {
+                let (backlog, is_shared) = (subscription.backlog, subscription.is_shared());
+                subscription.stalls =
+                    stalls::of_subscription(consumer.handle.subscription(), backlog, is_shared, keys);
+            }
             // Otherwise any counts are those of a deleted subscription with the same name.
             if !listed.consumers.is_empty() || !unused.contains(name) {
                 subscription.traffic = listed.tally.traffic;

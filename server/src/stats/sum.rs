@@ -4,17 +4,29 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::Value;
 
+use super::stalls::merge_partitions;
+
 const INBOUND: [&str; 2] = ["msgRateIn", "msgThroughputIn"];
 const OUTBOUND: [&str; 5] =
     ["msgRateOut", "msgThroughputOut", "msgOutCounter", "bytesOutCounter", "msgRateRedeliver"];
 const LAST_FLOW: &str = "lastConsumedFlowTimestamp";
 
-/// Returns the statistics of a partitioned topic from those of its partitions.
+/// Returns the statistics of a partitioned topic from those of its partitions, in the order of their indexes.
 pub(crate) fn sum_partitions(partitions: &[Value]) -> Value {
     let Some((first, others)) = partitions.split_first() else { return Value::Null };
     let mut sum = first.clone();
     for other in others {
         add_topic(&mut sum, other);
+    }
+    if let Some(reasons) = sum.get_mut("publishStallReasons") {
+        *reasons = merge_partitions(partitions, |each| &each["publishStallReasons"]);
+    }
+    for field in ["subscriptions", "replication"] {
+        for (name, entry) in sum.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
+            if let Some(reasons) = entry.get_mut("stallReasons") {
+                *reasons = merge_partitions(partitions, |each| &each[field][name]["stallReasons"]);
+            }
+        }
     }
     sum
 }
@@ -111,6 +123,7 @@ fn add_subscription(sum: &mut Value, other: &Value) {
         "msgDelayed",
         "unackedMessages",
         "totalMsgExpired",
+        "drainingHashesCount",
     ];
     add_numbers(sum, other, &counts);
     select_time(sum, other, LAST_FLOW, u64::max);
@@ -118,11 +131,13 @@ fn add_subscription(sum: &mut Value, other: &Value) {
     fill(sum, other, "type", "None");
     fill(sum, other, "isDurable", false);
     fill(sum, other, "durable", false);
+    fill(sum, other, "blockedSubscriptionOnUnackedMsgs", false);
     fill(sum, other, "activeConsumerName", Value::Null);
     add_items(sum, other, ("consumers", "consumerName"), |sum, other| {
         add_numbers(sum, other, &OUTBOUND);
         add_numbers(sum, other, &["availablePermits", "unackedMessages"]);
         select_time(sum, other, LAST_FLOW, u64::max);
+        fill(sum, other, "blockedConsumerOnUnackedMsgs", false);
         // Pulsar's clients read this field as a 32-bit integer.
         if let Some(permits) = sum.get_mut("availablePermits") {
             *permits = permits.as_i64().unwrap_or_default().min(i32::MAX.into()).into();

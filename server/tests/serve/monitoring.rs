@@ -1,6 +1,7 @@
 //! Tests the statistics of topics, the metrics and the status page.
 
 mod reports;
+mod stalls;
 
 use folio::Server;
 use folio_test_support::HANG_TIMEOUT;
