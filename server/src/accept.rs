@@ -6,8 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::DuplexStream;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -15,6 +17,7 @@ use crate::config::Listeners;
 use crate::connection::{Connection, Mailbox};
 use crate::error::Error;
 use crate::refusal::Refusal;
+use crate::security::Principal;
 use crate::security::tls::{self, ServerTls};
 use crate::service::Service;
 use crate::socket::{self, Buffers};
@@ -24,6 +27,43 @@ use crate::transport::Client;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 4_096;
+/// The capacity of each direction of a connection within the process.
+const PIPE_BYTES: usize = 64 << 10;
+
+/// A request for a connection within the process.
+pub(crate) struct Arrival {
+    client: Client,
+    principal: Principal,
+    reply: oneshot::Sender<Result<DuplexStream, Refusal>>,
+}
+
+/// Opens connections within the process, which are limited, checked and drained like those of the ports.
+#[derive(Clone)]
+pub(crate) struct Entrance(mpsc::UnboundedSender<Arrival>);
+
+impl Entrance {
+    /// Returns an entrance, and the receiver to pass to [`serve`].
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Arrival>) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (Self(sender), receiver)
+    }
+
+    /// Opens a connection for a client that has been authenticated as `principal`.
+    pub(crate) async fn connect(
+        &self,
+        client: Client,
+        principal: Principal,
+    ) -> Result<DuplexStream, Refusal> {
+        let (reply, replied) = oneshot::channel();
+        let _sent = self.0.send(Arrival { client, principal, reply });
+        replied.await.unwrap_or_else(|_| Err(Refusal::temporary("the server is stopping")))
+    }
+
+    /// Returns `true` once the server is stopping.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+}
 
 /// The open listeners of one protocol.
 pub(crate) struct Ports {
@@ -84,11 +124,12 @@ async fn next(listener: &TcpListener) -> TcpStream {
     }
 }
 
-/// Serves the binary protocol on `ports` until `stop` completes. Consumers run on `consuming`.
+/// Serves the binary protocol on `ports` and to `arrivals` until `stop` completes. Consumers run on `consuming`.
 ///
 /// `stop` returns whether the messages in flight can still be stored, so that their receipts are awaited.
 pub(crate) async fn serve(
     ports: Ports,
+    mut arrivals: mpsc::UnboundedReceiver<Arrival>,
     service: Arc<Service>,
     consuming: Handle,
     stop: impl Future<Output = bool>,
@@ -108,6 +149,19 @@ pub(crate) async fn serve(
             Ok(()) = changes.changed(), if service.settings.security.is_authorizing => {
                 for mailbox in mailboxes.values() {
                     mailbox.check_permissions();
+                }
+            }
+            Some(Arrival { client, principal, reply }) = arrivals.recv() => {
+                let max = service.limits.max_connections;
+                let (near, far) = tokio::io::duplex(PIPE_BYTES);
+                if tasks.len() >= max {
+                    let _sent = reply.send(Err(Refusal::temporary(limit_reached(max))));
+                } else if reply.send(Ok(far)).is_ok() {
+                    let mut connection = Connection::new(Arc::clone(&service), client);
+                    connection.set_principal(principal);
+                    let mailbox = Arc::clone(connection.mailbox());
+                    let served = socket::serve(Box::new(near), connection, Arc::clone(&buffers), consuming.clone());
+                    mailboxes.insert(tasks.spawn(served).id(), mailbox);
                 }
             }
             (stream, tls) = ports.next() => {
@@ -131,7 +185,7 @@ pub(crate) async fn serve(
             }
         }
     };
-    drop(ports);
+    drop((ports, arrivals));
     for mailbox in mailboxes.values() {
         if can_drain { mailbox.drain() } else { mailbox.abort() }
     }
@@ -139,9 +193,13 @@ pub(crate) async fn serve(
     tasks.shutdown().await;
 }
 
+fn limit_reached(max: usize) -> String {
+    format!("the server has reached its limit of {max} connections")
+}
+
 /// Closes a connection over the limit, after an attempt to send the reason.
 fn refuse(stream: TcpStream, max: usize, should_log: bool) {
-    let message = format!("the server has reached its limit of {max} connections");
+    let message = limit_reached(max);
     if should_log {
         tracing::warn!("{message}");
     }

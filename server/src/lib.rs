@@ -46,6 +46,7 @@ mod topics;
 mod transient;
 mod transport;
 mod util;
+mod websocket;
 
 pub use self::builder::ServerBuilder;
 #[cfg(any(test, fuzzing))]

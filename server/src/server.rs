@@ -9,7 +9,7 @@ use folio_cluster::Cluster;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::accept::{self, Ports};
+use crate::accept::{self, Entrance, Ports};
 use crate::admin;
 use crate::builder::ServerBuilder;
 use crate::config::{Listeners, Settings};
@@ -118,7 +118,8 @@ impl Server {
             if let Some(tls) = service.security.tls.clone() {
                 runtime.handle.spawn(tls.refresh());
             }
-            runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service)));
+            let (entrance, arrivals) = Entrance::new();
+            runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service), entrance));
             runtime.handle.spawn(service::follow(Arc::clone(&service)));
             runtime.handle.spawn(service::expire(Arc::clone(&service)));
             runtime.handle.spawn(Arc::clone(&service.stats).run(Arc::clone(&service.topics)));
@@ -134,6 +135,7 @@ impl Server {
             };
             runtime.handle.block_on(accept::serve(
                 ports,
+                arrivals,
                 Arc::clone(&service),
                 consuming.handle.clone(),
                 stop,

@@ -29,8 +29,8 @@ const INLINE_JOBS_PER_TURN: usize = 4;
 const INLINE_READ_BYTES: usize = 2 << 10;
 const MAX_SLICES: usize = 256;
 /// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-const MIN_PROGRESS_BYTES: usize = 64 << 10;
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const MIN_PROGRESS_BYTES: usize = 64 << 10;
 
 thread_local! {
     /// Shared by the connections of a thread, so that an idle connection has no read buffer.
@@ -157,7 +157,7 @@ async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Opt
 }
 
 async fn close(mut driver: Box<Driver>, reason: End) {
-    let client = driver.stream.socket().peer_addr().ok().map(tracing::field::display);
+    let client = tracing::field::display(driver.connection.client_address());
     match reason {
         End::Violation(_) | End::Stalled if driver.connection.is_established() => {
             tracing::warn!(client, %reason, "connection closed");

@@ -1,10 +1,10 @@
-//! A TCP connection, with or without TLS, and the client at its other end.
+//! A TCP connection, with or without TLS, or a pipe within the process, and the client at its other end.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
@@ -31,31 +31,39 @@ impl Client {
 pub(crate) type Stream = Box<dyn Transport>;
 
 pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
-    fn socket(&mut self) -> &mut TcpStream;
+    /// Returns `None` for a pipe.
+    fn socket(&mut self) -> Option<&mut TcpStream>;
 
     /// Makes the current runtime poll the socket. After a failure, the previous runtime still does.
     fn move_to_current_runtime(&mut self) -> io::Result<()> {
-        let duplicate = socket2::SockRef::from(&*self.socket()).try_clone()?;
+        let Some(socket) = self.socket() else { return Ok(()) };
+        let duplicate = socket2::SockRef::from(&*socket).try_clone()?;
         duplicate.set_nonblocking(true)?;
-        *self.socket() = TcpStream::from_std(duplicate.into())?;
+        *socket = TcpStream::from_std(duplicate.into())?;
         Ok(())
     }
 }
 
 impl Transport for TcpStream {
-    fn socket(&mut self) -> &mut TcpStream {
-        self
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        Some(self)
+    }
+}
+
+impl Transport for DuplexStream {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        None
     }
 }
 
 impl Transport for server::TlsStream<TcpStream> {
-    fn socket(&mut self) -> &mut TcpStream {
-        self.get_mut().0
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        Some(self.get_mut().0)
     }
 }
 
 impl Transport for client::TlsStream<TcpStream> {
-    fn socket(&mut self) -> &mut TcpStream {
-        self.get_mut().0
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        Some(self.get_mut().0)
     }
 }

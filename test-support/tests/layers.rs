@@ -11,7 +11,8 @@ const LEDGER: &str = "position done encoding tail task wait < storage < error st
                       < managed+cursor < catalog < inspect repair < compat lib";
 const SERVER: &str = "error refusal limits transport util < names transient < catalog \
                       < policy security < config < cluster schema < topics < replication stats < service \
-                      < connection < socket < accept < admin cli < server+builder < repair < lib";
+                      < connection < socket < accept < websocket < admin cli < server+builder < repair \
+                      < lib";
 const CLUSTER: &str = "kv objects < error < threads options < etcd s3 identity metadata < log \
                        < cluster+builder < lock ownership repair < test_util < server_tests < simulation < lib";
 

@@ -16,13 +16,14 @@ use folio_wire::protocol::command::ErrorCode;
 
 use super::slots::{MAX_CLUSTER_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
-use super::{Admin, Failure, Placement, TopicPath, origin, placement};
+use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, websocket};
 use crate::names::{TopicName, validate_namespace};
 use crate::refusal::Refusal;
 use crate::security::tls::CommonName;
 use crate::security::{Access, Principal, Proof, Resource, failed};
 use crate::service::Service;
 use crate::transport::Client;
+use crate::websocket::Credentials;
 
 pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 const MAX_BODY_BYTES: usize = 64 << 10;
@@ -39,7 +40,8 @@ pub(super) fn normalize_path(uri: &mut Uri) {
     }
     let segments: Vec<_> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();
     let path = match segments[..] {
-        ["lookup", ..] | ["admin", "v2", "persistent" | "non-persistent" | "schemas", ..] => {
+        ["lookup" | "topics" | "ws", ..]
+        | ["admin", "v2", "persistent" | "non-persistent" | "schemas", ..] => {
             segments.join("/").replace('+', "%20")
         }
         _ => segments.join("/"),
@@ -64,21 +66,14 @@ enum Subscriptions {
     All,
 }
 
-/// Verifies the `Authorization` header, or else the connection's certificate.
-async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, Refusal> {
+/// Returns the credentials in the `Authorization` header, if the server needs any.
+pub(super) fn credentials(service: &Service, request: &Parts) -> Result<Option<Credentials>, Refusal> {
     let security = &service.security;
     let value = request.headers.get(header::AUTHORIZATION).filter(|_| security.is_authenticating());
-    let Some(value) = value else {
-        return match request.extensions.get().filter(|_| security.accepts("tls")) {
-            Some(CommonName(name)) => {
-                security.authenticate(Proof::Certificate(name.as_deref())).finish().await
-            }
-            None => security.anonymous(),
-        };
-    };
+    let Some(value) = value else { return Ok(None) };
     let (scheme, credentials) = value.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
-    let attempt = if scheme.eq_ignore_ascii_case("Bearer") {
-        security.authenticate(Proof::Token(credentials.as_bytes()))
+    if scheme.eq_ignore_ascii_case("Bearer") {
+        Ok(Some(Credentials::Token(credentials.into())))
     } else if scheme.eq_ignore_ascii_case("Basic")
         && (security.accepts("basic") || origin::is_console(request))
     {
@@ -86,20 +81,35 @@ async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, R
         let password = pair.rsplit(|byte| *byte == b':').next().unwrap_or_default();
         let is_token = !security.accepts("basic")
             || origin::is_console(request) && jsonwebtoken::decode_header(password).is_ok();
-        let client = request.extensions.get::<Arc<Client>>();
-        let address = client.map_or(Ipv4Addr::UNSPECIFIED.into(), |client| client.address.ip());
-        security.authenticate(if is_token { Proof::Token(password) } else { Proof::Password(&pair, address) })
+        Ok(Some(if is_token { Credentials::Token(password.into()) } else { Credentials::Password(pair) }))
     } else if security.accepts("token") && !security.accepts("basic") {
-        return Err(failed("expected the header `Authorization: Bearer TOKEN`"));
+        Err(failed("expected the header `Authorization: Bearer TOKEN`"))
     } else {
-        return Err(security.unsupported_method());
+        Err(security.unsupported_method())
+    }
+}
+
+/// Verifies the `Authorization` header, or else the connection's certificate.
+async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, Refusal> {
+    let security = &service.security;
+    let attempt = match credentials(service, request)? {
+        Some(Credentials::Token(token)) => security.authenticate(Proof::Token(&token)),
+        Some(Credentials::Password(pair)) => {
+            let client = request.extensions.get::<Arc<Client>>();
+            let address = client.map_or(Ipv4Addr::UNSPECIFIED.into(), |client| client.address.ip());
+            security.authenticate(Proof::Password(&pair, address))
+        }
+        None => match request.extensions.get().filter(|_| security.accepts("tls")) {
+            Some(CommonName(name)) => security.authenticate(Proof::Certificate(name.as_deref())),
+            None => return security.anonymous(),
+        },
     };
     attempt.finish().await
 }
 
 /// Returns the client's identity. That is the default one on a public route.
 async fn identify(service: &Service, access: Access, request: &Parts) -> Result<Principal, Refusal> {
-    let is_suspect = origin::may_be_rebound(service, &request.headers);
+    let is_suspect = !websocket::is_endpoint(request) && origin::may_be_rebound(service, &request.headers);
     if service.security.is_public(access) && !is_suspect {
         return Ok(Principal::default());
     }
@@ -222,14 +232,19 @@ pub(super) async fn guard_unknown(
 }
 
 async fn run(
-    Admin { service, requests }: &Admin,
+    Admin { service, requests, published_bytes, .. }: &Admin,
     (access, placement): (Access, Placement),
     target: &Target,
     request: Request,
     next: Next,
 ) -> Result<Response, Failure> {
     let (mut head, body) = request.into_parts();
-    origin::check(&head)?;
+    if websocket::is_endpoint(&head) {
+        websocket::check_origin(service, &head.headers)?;
+        websocket::move_token_to_header(&mut head);
+    } else {
+        origin::check(&head)?;
+    }
     let authorized = authorize(service, (access, placement), target, &head).await;
     let authorized = authorized.map_err(|refusal| deny(service, refusal, &head));
     if (!service.security.is_authenticating() || authorized.as_ref().is_ok_and(Principal::is_verified))
@@ -238,7 +253,13 @@ async fn run(
         slot.mark_authenticated();
     }
     let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
-    let max = if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES };
+    let (max, reserved) =
+        if authorized.is_ok() && access == Access::Produce && head.uri.path().starts_with("/topics/") {
+            let max = produce::max_body_bytes(service);
+            (max, Some(produce::reserve(published_bytes, &body, max).await?))
+        } else {
+            (if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES }, None)
+        };
     // Read even if the request is denied, because closing with unread input can discard the response.
     let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
     match authorized {
@@ -267,7 +288,7 @@ async fn run(
     }
     // In its own task, so that a client that disconnects does not interrupt a change.
     let response = tokio::spawn(async move {
-        let _permit = permit;
+        let _permits = (permit, reserved);
         next.run(Request::from_parts(head, body.into())).await
     });
     let mut response =

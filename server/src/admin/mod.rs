@@ -15,6 +15,7 @@ mod peers;
 mod permissions;
 mod placement;
 mod policies;
+mod produce;
 mod request;
 mod routes;
 mod schemas;
@@ -25,6 +26,7 @@ mod tenants;
 mod tests;
 mod topics;
 mod transactions;
+mod websocket;
 
 use std::sync::Arc;
 
@@ -38,10 +40,11 @@ use self::placement::Placement;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
 use self::slots::{MAX_CLUSTER_REQUESTS, Slots};
-use crate::accept::Ports;
+use crate::accept::{Entrance, Ports};
 use crate::security::{Access, tls};
 use crate::service::Service;
 use crate::transport::Client;
+use crate::websocket::Gateway;
 
 /// How long a client may leave a response unread, before Linux closes its connection.
 #[cfg(target_os = "linux")]
@@ -53,11 +56,20 @@ struct Admin {
     service: Arc<Service>,
     /// One permit for each request in progress that can wait for other brokers. Used only in a cluster.
     requests: Arc<Semaphore>,
+    /// One permit for each byte of the requests that the REST producer is receiving or publishing.
+    published_bytes: Arc<Semaphore>,
+    gateway: Arc<Gateway>,
 }
 
 impl Admin {
-    fn new(service: Arc<Service>) -> Self {
-        Self { service, requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)) }
+    fn new(service: Arc<Service>, entrance: Entrance) -> Self {
+        let bytes = service.limits.max_buffered_bytes.max(produce::max_body_bytes(&service));
+        Self {
+            requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)),
+            published_bytes: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
+            gateway: Arc::new(Gateway::new(Arc::clone(&service), entrance)),
+            service,
+        }
     }
 }
 
@@ -73,21 +85,23 @@ fn routes() -> Routes {
     partitions::add_routes(&mut routes);
     permissions::add_routes(&mut routes);
     policies::add_routes(&mut routes);
+    produce::add_routes(&mut routes);
     schemas::add_routes(&mut routes);
     subscriptions::add_routes(&mut routes);
     tenants::add_routes(&mut routes);
     topics::add_routes(&mut routes);
     transactions::add_routes(&mut routes);
+    websocket::add_routes(&mut routes);
     routes
 }
 
 /// Serves the admin API on `ports` until the runtime stops.
-pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
+pub(crate) async fn serve(ports: Ports, service: Arc<Service>, entrance: Entrance) {
     let mut table = routes();
     if !service.member.is_single() {
         peers::add_routes(&mut table);
     }
-    let router = table.into_router(Admin::new(service));
+    let router = table.into_router(Admin::new(service, entrance));
     let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
     http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
     // The buffer can grow past its limit in one read.
@@ -113,7 +127,9 @@ pub(crate) async fn serve(ports: Ports, service: Arc<Service>) {
                         guard::normalize_path(request.uri_mut());
                         hyper::service::Service::call(&router, request)
                     });
-                if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
+                // An upgrade ends this future, which frees the slot.
+                if let Err(error) = http.serve_connection(TokioIo::new(stream), service).with_upgrades().await
+                {
                     tracing::debug!(%error, "HTTP connection closed");
                 }
             };

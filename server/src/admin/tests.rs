@@ -17,6 +17,7 @@ use jsonwebtoken::{EncodingKey, Header};
 use serde_json::{Value, json};
 
 use super::{Access, Admin, routes};
+use crate::accept::Entrance;
 use crate::catalog::Key;
 use crate::config::Settings;
 use crate::security::{ADMIN_ROLES, PERMISSIONS, Secret, Security};
@@ -57,7 +58,7 @@ impl Fixture {
         settings.security.superusers.insert("root".to_owned());
         let security = Security::new(&settings.security, false).unwrap();
         let service = Service::start(settings, security, None, BrokerBuilder::in_memory).unwrap();
-        let admin = Admin::new(Arc::clone(&service));
+        let admin = Admin::new(Arc::clone(&service), Entrance::new().0);
         Self { service, router: TowerToHyperService::new(routes().into_router(admin)) }
     }
 
@@ -162,6 +163,13 @@ fn only_the_listed_changes_and_messages_need_less_than_an_administrator() {
         let lowest = if path.contains("subscription/") || path.contains("/entry/") || path.contains("examine")
         {
             Access::Consume
+        } else if path.starts_with("/topics/") || path.starts_with("/ws/v2/producer/") {
+            Access::Produce
+        } else if path.starts_with("/ws/v2/") {
+            Access::Consume
+        } else if path.starts_with("/ws/v3/") {
+            // The session's connection checks each topic of the query.
+            Access::Authenticated
         } else if path.starts_with("/admin/v2/schemas/") && route.method != Method::DELETE {
             Access::Lookup
         } else if path.contains("{namespace}") {

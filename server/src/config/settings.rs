@@ -1,5 +1,6 @@
 //! The typed settings that a server runs with.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -77,6 +78,8 @@ pub(crate) struct Settings {
     /// `internalListenerName`: the listener of the lookups that name none, and of the other brokers.
     pub(crate) internal_listener: String,
     pub(crate) allow_unauthenticated: bool,
+    /// `webSocketAllowedOrigins`, in lower case.
+    pub(crate) websocket_origins: BTreeSet<String>,
     /// `clusterName`
     pub(crate) cluster: String,
     pub(crate) limits: Limits,
@@ -143,6 +146,7 @@ impl Default for Settings {
             advertised_listeners: Vec::new(),
             internal_listener: "internal".to_owned(),
             allow_unauthenticated: false,
+            websocket_origins: BTreeSet::new(),
             cluster: "standalone".to_owned(),
             limits: Limits::default(),
             max_unanswered: MAX_UNANSWERED,

@@ -12,7 +12,7 @@ use super::advertised::ListenerUrls;
 use super::setting::Setting;
 use super::values::{
     Amount, COUNT, Choice, Decimal, Flag, Form, Host, List, MEBIBYTES, MILLISECONDS, MINUTES, Name,
-    OffUnlessPositive, Optional, ProviderClass, Range, Rate, Roles, SECONDS, Text, TlsVersions, Urls,
+    OffUnlessPositive, Optional, Origin, ProviderClass, Range, Rate, Roles, SECONDS, Text, TlsVersions, Urls,
     ZeroIsNone,
 };
 use crate::names::MAX_PARTITIONS;
@@ -347,6 +347,7 @@ pub(super) const SECURITY: &[Setting] = &[
     field!("authorizationEnabled", Flag, security.is_authorizing),
     row!("encryptionRequireOnProducer", Flag, admission::ENCRYPTION_REQUIRED),
     field!("superUserRoles", Roles, security.superusers),
+    field!("webSocketAllowedOrigins", List(Origin), websocket_origins),
     field!("allowAclChangesOnNonExistentTopics", Flag, security.allows_missing_topics).default_if(""),
     field!("brokerClientAuthenticationPlugin", Choice(&Plugin::NAMES), security.peer_plugin).default_if(""),
     field!("brokerClientAuthenticationParameters", Optional(Text), security.peer_parameters),

@@ -347,6 +347,29 @@ impl<T: Ord, F: Form<T>> Form<BTreeSet<T>> for List<F> {
     }
 }
 
+/// The origin of a web page, or `*` for all.
+pub(super) struct Origin;
+
+impl Form<String> for Origin {
+    fn parse(&self, text: &str) -> Result<String, String> {
+        let text = text.trim_end_matches('/').to_ascii_lowercase();
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:[]".contains(&byte);
+        let is_part = |part: &str| !part.is_empty() && part.bytes().all(is_allowed);
+        match text.split_once("://") {
+            // Browsers omit the default port.
+            Some(("http", host)) if is_part(host) => Ok(text.trim_end_matches(":80").to_owned()),
+            Some(("https", host)) if is_part(host) => Ok(text.trim_end_matches(":443").to_owned()),
+            Some((scheme, host)) if is_part(scheme) && is_part(host) => Ok(text),
+            None if text == "*" => Ok(text),
+            _ => Err("`*` or origins such as `https://shop.example:8443`".to_owned()),
+        }
+    }
+
+    fn show(&self, value: &String) -> String {
+        value.clone()
+    }
+}
+
 /// The class of one of Pulsar's authentication providers, with or without its package.
 pub(super) struct ProviderClass;
 

@@ -14,6 +14,8 @@ use crate::security::tls::CommonName;
 use crate::security::{Attempt, Principal, Proof, failed};
 
 const SERVER_VERSION: &str = concat!("Folio ", env!("CARGO_PKG_VERSION"));
+/// The client version of WebSocket sessions and REST producers.
+pub(crate) const WEBSOCKET_VERSION: &str = "Folio-WebSocket";
 const TOKEN_METHOD: &str = "token";
 /// The challenge to which clients respond with fresh credentials.
 const REFRESH: &[u8] = b"PulsarAuthRefresh";
@@ -39,6 +41,8 @@ pub(super) struct Credentials {
     /// The duration to restart the token's timer with.
     timer: Option<Duration>,
     common_name: Option<CommonName>,
+    /// The identity that the HTTP port has verified, for a client within this process.
+    verified: Option<Principal>,
     /// The task that verifies the client's credentials, while that has to wait. Dropping it aborts the task.
     verifying: Option<JoinSet<()>>,
 }
@@ -65,10 +69,20 @@ impl Credentials {
     }
 }
 
+/// Returns `true` if another broker connects for a WebSocket client whose certificate it cannot present.
+fn is_delegated(connect: &command::Connect) -> bool {
+    connect.client_version == WEBSOCKET_VERSION && !connect.original_principal().is_empty()
+}
+
 impl Connection {
     /// Records the name in the client's certificate. Must be called before the first input.
     pub(crate) fn set_common_name(&mut self, name: Option<CommonName>) {
         self.credentials.common_name = name;
+    }
+
+    /// Accepts the client as `principal`, whatever its `CONNECT` says. Must be called before the first input.
+    pub(crate) fn set_principal(&mut self, principal: Principal) {
+        self.credentials.verified = Some(principal);
     }
 
     pub(super) fn on_connect(&mut self, connect: &command::Connect) {
@@ -95,6 +109,12 @@ impl Connection {
         match (result, connect) {
             _ if self.phase == Phase::Draining => {}
             (Err(refusal), _) => self.reject_client(refusal),
+            (Ok(principal), Some(connect)) if is_delegated(&connect) => {
+                match self.service.security.delegate(&principal, connect.original_principal()) {
+                    Ok(principal) => self.accept_client(principal, &connect),
+                    Err(refusal) => self.reject_client(refusal),
+                }
+            }
             (Ok(principal), Some(connect)) => self.accept_client(principal, &connect),
             (Ok(principal), None) if principal.role == self.credentials.principal.role => {
                 self.credentials = Credentials::new(principal, OnExpiry::Challenge);
@@ -119,11 +139,14 @@ impl Connection {
     }
 
     fn authenticate(&self, connect: &command::Connect) -> Attempt {
+        if let Some(principal) = &self.credentials.verified {
+            return Attempt::Done(Ok(principal.clone()));
+        }
         let security = &self.service.security;
         let proof = match connect.auth_method() {
             _ if !security.is_authenticating() => return Attempt::Done(security.anonymous()),
             // The proxy's client would get the proxy's permissions.
-            _ if !connect.original_principal().is_empty() => {
+            _ if !connect.original_principal().is_empty() && !is_delegated(connect) => {
                 return Attempt::Done(Err(failed("Pulsar proxies are not supported")));
             }
             TOKEN_METHOD => Proof::Token(connect.auth_data()),

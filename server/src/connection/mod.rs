@@ -28,6 +28,7 @@ mod transactions;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -54,6 +55,7 @@ use crate::security::Grant;
 use crate::service::Service;
 use crate::transport::Client;
 
+pub(crate) use self::handshake::WEBSOCKET_VERSION;
 pub(crate) use self::mailbox::Mailbox;
 
 /// The maximum size of a command, without its payload.
@@ -163,6 +165,10 @@ impl Connection {
 
     pub(crate) fn output(&mut self) -> &mut Output {
         &mut self.output
+    }
+
+    pub(crate) fn client_address(&self) -> SocketAddr {
+        self.client.address
     }
 
     pub(crate) fn has_consumers(&self) -> bool {

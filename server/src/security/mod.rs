@@ -171,6 +171,18 @@ impl Security {
         providers.verify(proof).unwrap_or_else(|| Attempt::Done(Err(self.unsupported_method())))
     }
 
+    /// Returns the identity of a broker that acts for `role`. Only a verified superuser may do that.
+    pub(crate) fn delegate(&self, broker: &Principal, role: &str) -> Result<Principal, Refusal> {
+        if !broker.is_verified() || !self.is_superuser(broker) {
+            return Err(failed(
+                "to serve a client with a certificate from another broker, \
+                 `brokerClientAuthenticationParameters` must identify a superuser",
+            ));
+        }
+        validate_role(role).map_err(failed)?;
+        Ok(Principal { role: Some(role.into()), ..broker.clone() })
+    }
+
     pub(crate) fn is_superuser(&self, principal: &Principal) -> bool {
         let is_listed = |role| self.settings.superusers.contains(role);
         !self.settings.is_authorizing || principal.role.as_deref().is_some_and(is_listed)

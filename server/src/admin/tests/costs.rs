@@ -47,7 +47,9 @@ impl Fixture {
             .header(header::HOST, "localhost")
             .extension(Arc::new(Client::new(address, address, false)))
             .body(Body::from(words[2..].concat()));
-        let router = TowerToHyperService::new(routes().into_router(Admin::new(self.service)));
+        let router = TowerToHyperService::new(
+            routes().into_router(Admin::new(self.service, crate::accept::Entrance::new().0)),
+        );
         let response = tokio::time::timeout(HANG_TIMEOUT, router.call(request.unwrap())).await;
         response.expect(line).unwrap().status().as_u16()
     }

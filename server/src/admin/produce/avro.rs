@@ -1,0 +1,268 @@
+//! Converts Avro's JSON encoding to its binary encoding.
+//!
+//! The `apache-avro` crate does not read that encoding, and its parser refuses definitions that Pulsar accepts.
+//! Beyond the specification, a union's value need not name its branch, and a field with a default may be absent.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+/// Bounds the recursion through defaults and names, which the depth of the input does not.
+const MAX_DEPTH: usize = 256;
+
+/// A type, and the namespace that encloses it.
+#[derive(Clone, Copy)]
+struct Type<'a> {
+    definition: &'a Value,
+    namespace: &'a str,
+}
+
+impl<'a> Type<'a> {
+    fn kind(self) -> &'a str {
+        match self.definition {
+            Value::Array(_) => "union",
+            definition => definition.as_str().or_else(|| definition["type"].as_str()).unwrap_or_default(),
+        }
+    }
+
+    /// Returns the namespace and the short name that `name` stands for.
+    fn qualify<'b>(name: &'b str, namespace: &'b str) -> (&'b str, &'b str) {
+        name.rsplit_once('.').unwrap_or((namespace, name))
+    }
+
+    /// Returns the name of a record, an enum or a fixed type.
+    fn name(self) -> Option<(&'a str, &'a str)> {
+        let name = self.definition["name"].as_str();
+        let name = name.filter(|_| ["record", "error", "enum", "fixed"].contains(&self.kind()))?;
+        Some(Self::qualify(name, self.definition["namespace"].as_str().unwrap_or(self.namespace)))
+    }
+
+    fn inner(self, definition: &'a Value) -> Self {
+        Self { definition, namespace: self.name().map_or(self.namespace, |(namespace, _)| namespace) }
+    }
+
+    fn list(self, key: &str) -> &'a [Value] {
+        self.definition[key].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn branches(self) -> impl Iterator<Item = Self> {
+        self.definition.as_array().into_iter().flatten().map(move |branch| self.inner(branch))
+    }
+
+    /// Returns `true` if `label` names this branch of a union.
+    fn is_called(self, label: &str) -> bool {
+        self.name().map_or_else(|| label == self.kind(), |name| name == Self::qualify(label, name.0))
+    }
+
+    /// Returns `true` if `value` is the kind of JSON that this type takes.
+    fn takes(self, value: &Value) -> bool {
+        match self.kind() {
+            "null" => value.is_null(),
+            "boolean" => value.is_boolean(),
+            "int" => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
+            "long" => value.is_i64(),
+            "float" | "double" => value.is_number(),
+            "enum" => self.list("symbols").contains(value),
+            "string" | "bytes" | "fixed" => value.is_string(),
+            "array" => value.is_array(),
+            "map" | "record" | "error" => value.is_object(),
+            _ => false,
+        }
+    }
+}
+
+struct Encoder<'a> {
+    named: HashMap<(&'a str, &'a str), Type<'a>>,
+    bytes: Vec<u8>,
+    /// The number of values that may still be written. Some have no bytes.
+    budget: usize,
+    max_bytes: usize,
+}
+
+/// Encodes `value` by the schema `definition`. The error names the field at fault.
+pub(super) fn encode(definition: &Value, value: &Value, max_bytes: usize) -> Result<Vec<u8>, String> {
+    let mut encoder = Encoder { named: HashMap::new(), bytes: Vec::new(), budget: 2 * max_bytes, max_bytes };
+    let root = Type { definition, namespace: "" };
+    encoder.collect(root);
+    encoder.write(root, value, 0)?;
+    Ok(encoder.bytes)
+}
+
+impl<'a> Encoder<'a> {
+    fn collect(&mut self, of: Type<'a>) {
+        if let Some(name) = of.name() {
+            self.named.entry(name).or_insert(of);
+        }
+        let fields = of.list("fields").iter().filter_map(|field| field.get("type"));
+        let elements = ["items", "values"].into_iter().filter_map(|key| of.definition.get(key));
+        fields
+            .chain(elements)
+            .map(|inner| of.inner(inner))
+            .chain(of.branches())
+            .for_each(|it| self.collect(it));
+    }
+
+    /// Returns the type that `of` refers to by name, or else `of`.
+    fn resolve(&self, of: Type<'a>) -> Type<'a> {
+        let find = |namespace| self.named.get(&Type::qualify(of.kind(), namespace));
+        let is_reference = of.name().is_none() && !of.definition.is_array();
+        find(of.namespace).or_else(|| find("")).filter(|_| is_reference).copied().unwrap_or(of)
+    }
+
+    fn long(&mut self, number: i64) {
+        prost::encoding::encode_varint(((number << 1) ^ (number >> 63)).cast_unsigned(), &mut self.bytes);
+    }
+
+    fn count(&mut self, count: usize) {
+        self.long(count.try_into().unwrap_or(i64::MAX));
+    }
+
+    fn sized(&mut self, bytes: &[u8]) {
+        self.count(bytes.len());
+        self.bytes.extend_from_slice(bytes);
+    }
+
+    fn write(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
+        if depth > MAX_DEPTH || self.budget == 0 || self.bytes.len() > self.max_bytes {
+            return Err("the value is too large or too deep".to_owned());
+        }
+        self.budget -= 1;
+        let (of, depth) = (self.resolve(of), depth + 1);
+        match (of.kind(), value) {
+            ("union", _) => return self.union(of, value, depth),
+            (kind, _) if !of.takes(value) => return Err(format!("expected a value of the type {kind}")),
+            ("boolean", _) => self.bytes.push((value == true).into()),
+            ("int" | "long", _) => self.long(value.as_i64().unwrap_or(0)),
+            #[expect(clippy::cast_possible_truncation, reason = "the schema asks for the lower precision")]
+            ("float", _) => self.bytes.extend((value.as_f64().unwrap_or(0.0) as f32).to_le_bytes()),
+            ("double", _) => self.bytes.extend(value.as_f64().unwrap_or(0.0).to_le_bytes()),
+            ("enum", _) => {
+                self.count(of.list("symbols").iter().position(|symbol| symbol == value).unwrap_or(0));
+            }
+            ("string", Value::String(text)) => self.sized(text.as_bytes()),
+            (kind, Value::String(text)) => {
+                let bytes: Result<Vec<_>, _> = text.chars().map(u8::try_from).collect();
+                let bytes = bytes.map_err(|_| "expected bytes, as characters below U+0100")?;
+                if kind == "bytes" {
+                    self.sized(&bytes);
+                } else if of.definition["size"] == bytes.len() {
+                    self.bytes.extend(bytes);
+                } else {
+                    return Err(format!("expected {} bytes", of.definition["size"]));
+                }
+            }
+            (_, Value::Array(items)) => {
+                self.count(items.len());
+                items
+                    .iter()
+                    .try_for_each(|item| self.write(of.inner(&of.definition["items"]), item, depth))?;
+                self.bytes.extend((!items.is_empty()).then_some(0));
+            }
+            ("map", Value::Object(entries)) => {
+                self.count(entries.len());
+                for (key, value) in entries {
+                    self.sized(key.as_bytes());
+                    self.write(of.inner(&of.definition["values"]), value, depth)?;
+                }
+                self.bytes.extend((!entries.is_empty()).then_some(0));
+            }
+            (_, Value::Object(given)) => self.record(of, given, depth)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn record(
+        &mut self,
+        of: Type<'a>,
+        given: &serde_json::Map<String, Value>,
+        depth: usize,
+    ) -> Result<(), String> {
+        let mut used = 0;
+        for field in of.list("fields") {
+            let name = field["name"].as_str().unwrap_or_default();
+            let value = given.get(name).inspect(|_| used += 1).or_else(|| field.get("default"));
+            let value = value.ok_or_else(|| format!("the field `{name}` is missing"))?;
+            self.write(of.inner(&field["type"]), value, depth)
+                .map_err(|cause| format!("`{name}`: {cause}"))?;
+        }
+        let is_known =
+            |name: &&String| used == given.len() || of.list("fields").iter().any(|it| it["name"] == **name);
+        given
+            .keys()
+            .find(|name| !is_known(name))
+            .map_or(Ok(()), |name| Err(format!("there is no field `{name}`")))
+    }
+
+    fn union(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
+        let branches = || of.branches().map(|branch| self.resolve(branch)).enumerate();
+        let wrapper =
+            value.as_object().filter(|object| object.len() == 1).and_then(|object| object.iter().next());
+        let named =
+            wrapper.and_then(|(label, inner)| Some((branches().find(|it| it.1.is_called(label))?, inner)));
+        let chosen = named.or_else(|| Some((branches().find(|(_, branch)| branch.takes(value))?, value)));
+        let ((index, branch), value) = chosen.ok_or("the value fits no branch of the union")?;
+        self.count(index);
+        self.write(branch, value, depth)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn schema() -> Value {
+        json!({ "type": "record", "name": "Order", "namespace": "shop", "fields": [
+            { "name": "id", "type": { "type": "long", "logicalType": "timestamp-millis" } },
+            { "name": "state", "type": { "type": "enum", "name": "State", "symbols": ["NEW", "PAID"] } },
+            { "name": "prices", "type": { "type": "map", "values": { "type": "array", "items": "float" } } },
+            { "name": "code", "type": { "type": "fixed", "name": "Code", "size": 2 }, "default": "a\u{ff}" },
+            { "name": "note", "type": ["null", "int", "string"], "default": null },
+            { "name": "next", "type": ["null", "Order"], "default": null },
+        ] })
+    }
+
+    #[test]
+    fn the_library_decodes_both_forms_of_unions() {
+        let inner = json!({ "id": -70, "state": "NEW", "prices": {}, "note": { "int": 3 } });
+        let order = |note, next| json!({ "id": 1, "state": "PAID", "prices": { "a": [1.5] }, "note": note, "next": next });
+        let bytes = encode(&schema(), &order(json!("é"), inner.clone()), 100).unwrap();
+        let wrapped = order(json!({ "string": "é" }), json!({ "shop.Order": inner }));
+        assert_eq!(encode(&schema(), &wrapped, 100).unwrap(), bytes);
+
+        let parsed = apache_avro::Schema::parse(schema()).unwrap();
+        let reader = apache_avro::reader::datum::GenericDatumReader::builder(&parsed).build().unwrap();
+        let decoded = Value::try_from(reader.read_value(&mut &bytes[..]).unwrap()).unwrap();
+        let next =
+            json!({ "id": -70, "state": "NEW", "prices": {}, "code": [97, 255], "note": 3, "next": null });
+        let mut expected = order(json!("é"), next);
+        expected["code"] = json!([97, 255]);
+        assert_eq!(decoded, expected);
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        for (value, cause) in [
+            (json!({ "id": "1" }), "`id`: expected a value of the type long"),
+            (json!({ "id": 1 }), "the field `state` is missing"),
+            (json!({ "id": 1, "state": "NEW", "prices": {}, "code": "a" }), "`code`: expected 2 bytes"),
+            (
+                json!({ "id": 1, "state": "NEW", "prices": {}, "note": 0.5 }),
+                "`note`: the value fits no branch",
+            ),
+            (json!({ "id": 1, "state": "NEW", "prices": {}, "nope": 1 }), "there is no field `nope`"),
+        ] {
+            let error = encode(&schema(), &value, 100).unwrap_err();
+            assert!(error.starts_with(cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_default_that_contains_itself_is_refused() {
+        let endless =
+            json!({ "type": "record", "name": "A", "fields": [{ "name": "a", "type": "A", "default": {} }] });
+        assert!(encode(&endless, &json!({}), 1_000).unwrap_err().ends_with("too large or too deep"));
+    }
+}

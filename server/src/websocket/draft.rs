@@ -1,0 +1,134 @@
+//! A message that is to be published, and the JSON fields that describe it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use folio_wire::{Entry, Metadata};
+use prost::Message as _;
+
+use super::encoding::{EncryptionKey, now_ms, parse_time};
+
+/// The offsets of an entry's checksum, of its metadata's size, and of its metadata.
+const CHECKSUM: usize = 2;
+const SIZE: usize = 6;
+const METADATA: usize = 10;
+/// An estimate of the memory that a message or a property takes apart from its text.
+const OVERHEAD: usize = 64;
+
+/// The JSON form of a message, for the WebSocket producer and the REST producer.
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Fields {
+    pub(crate) payload: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) sequence_id: Option<u64>,
+    pub(super) context: Option<String>,
+    properties: Option<BTreeMap<String, String>>,
+    replication_clusters: Option<Vec<String>>,
+    disable_replication: Option<bool>,
+    event_time: Option<String>,
+    deliver_at: Option<i64>,
+    deliver_after_ms: Option<i64>,
+    pub(super) encryption_param: Option<String>,
+    pub(super) compression_type: Option<String>,
+    pub(super) uncompressed_message_size: Option<u32>,
+}
+
+/// The fields of an entry's metadata that [`Metadata`] only reads.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Extras {
+    #[prost(message, repeated, tag = 13)]
+    pub(super) encryption_keys: Vec<EncryptionKey>,
+    #[prost(bytes, optional, tag = 15)]
+    pub(super) encryption_parameter: Option<Vec<u8>>,
+    #[prost(bytes, optional, tag = 16)]
+    pub(crate) schema_version: Option<Vec<u8>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Draft {
+    pub(crate) payload: Bytes,
+    pub(crate) key: Option<String>,
+    pub(crate) is_key_base64: bool,
+    /// Assigned when the message is first sent, unless it is set.
+    pub(crate) sequence_id: Option<u64>,
+    pub(crate) extras: Extras,
+    pub(super) ordering_key: Option<Vec<u8>>,
+    pub(super) properties: BTreeMap<String, String>,
+    pub(super) clusters: Vec<String>,
+    pub(super) event_time_ms: Option<u64>,
+    pub(super) deliver_at_ms: Option<i64>,
+    /// The codec that the payload is already compressed with, and its size before that.
+    pub(super) compression: Option<(i32, u32)>,
+    /// Set if the payload is an encrypted batch.
+    pub(super) batch_size: Option<u32>,
+}
+
+impl Fields {
+    /// Returns the message with `payload`. The error says which field is invalid.
+    pub(crate) fn into_draft(self, payload: Vec<u8>) -> Result<Draft, String> {
+        let invalid = "`eventTime` must be an RFC 3339 time, or milliseconds since the Unix epoch";
+        let event_time = self.event_time.filter(|text| !text.is_empty());
+        let delay = self.deliver_after_ms.filter(|ms| *ms > 0);
+        let delayed = delay.map(|ms| now_ms().cast_signed().saturating_add(ms));
+        let is_local = self.disable_replication == Some(true);
+        Ok(Draft {
+            payload: payload.into(),
+            key: self.key,
+            properties: self.properties.unwrap_or_default(),
+            clusters: if is_local {
+                vec!["__local__".to_owned()]
+            } else {
+                self.replication_clusters.unwrap_or_default()
+            },
+            event_time_ms: event_time.map(|text| parse_time(&text).ok_or(invalid)).transpose()?,
+            deliver_at_ms: delayed.or(self.deliver_at.filter(|ms| *ms > 0)),
+            ..Draft::default()
+        })
+    }
+}
+
+impl Draft {
+    /// Returns an estimate of the memory that the message takes.
+    pub(super) fn weight(&self) -> usize {
+        let properties = self.properties.iter().map(|(name, value)| name.len() + value.len());
+        let texts = properties.chain(self.clusters.iter().chain(&self.key).map(String::len));
+        OVERHEAD
+            + self.payload.len()
+            + self.extras.encoded_len()
+            + texts.map(|bytes| bytes + OVERHEAD).sum::<usize>()
+    }
+
+    /// Encodes the entry. Fails if it has more than `max_bytes`.
+    pub(super) fn encode(
+        &self,
+        producer: &str,
+        sequence_id: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<u8>, String> {
+        let properties: Vec<_> = self.properties.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let clusters: Vec<_> = self.clusters.iter().map(String::as_str).collect();
+        let mut metadata = Metadata::new(producer, sequence_id, now_ms());
+        metadata.properties = properties[..].into();
+        metadata.set_replicate_to(&clusters);
+        metadata.partition_key = self.key.as_deref().map(str::as_bytes);
+        metadata.partition_key_is_base64 = self.is_key_base64;
+        metadata.ordering_key = self.ordering_key.as_deref();
+        (metadata.event_time_ms, metadata.deliver_at_ms) = (self.event_time_ms, self.deliver_at_ms);
+        (metadata.compression, metadata.uncompressed_bytes) =
+            self.compression.unwrap_or((0, self.payload.len().try_into().unwrap_or(0)));
+        metadata.messages_in_batch = self.batch_size;
+        let mut entry = Entry::new(metadata, &[]).encode().map_err(|error| error.to_string())?;
+        entry.extend(self.extras.encode_to_vec());
+        let bytes = entry.len() - METADATA + self.payload.len();
+        let size = u32::try_from(entry.len() - METADATA).ok().filter(|_| bytes <= max_bytes);
+        let size = size.ok_or_else(|| {
+            format!("the message has {bytes} bytes with its metadata, but `maxMessageSize` is {max_bytes}")
+        })?;
+        entry[SIZE..METADATA].copy_from_slice(&size.to_be_bytes());
+        entry.extend_from_slice(&self.payload);
+        let checksum = crc32c::crc32c(&entry[SIZE..]);
+        entry[CHECKSUM..SIZE].copy_from_slice(&checksum.to_be_bytes());
+        Ok(entry)
+    }
+}

@@ -1,0 +1,121 @@
+//! The text forms of message IDs, bytes and times.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use folio_wire::protocol::command::KeyValue;
+use prost::Message as _;
+
+/// The end of the year 9999, after which RFC 3339 has no form.
+const MAX_TIME_MS: u64 = 253_402_300_799_999;
+
+/// Like Java's decoder, it does not insist on padding.
+const LENIENT: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
+
+pub(super) fn decode_base64(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
+    LENIENT.decode(text)
+}
+
+/// A message ID, as Pulsar's clients serialize it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(super) struct MessageId {
+    #[prost(int64, required, tag = 1)]
+    pub(super) ledger: i64,
+    #[prost(int64, required, tag = 2)]
+    pub(super) entry: i64,
+    #[prost(int32, optional, tag = 3)]
+    pub(super) partition: Option<i32>,
+    #[prost(int32, optional, tag = 4)]
+    pub(super) batch_index: Option<i32>,
+    /// 0 if the entry is not a batch.
+    #[prost(int32, required, tag = 6)]
+    pub(super) batch_size: i32,
+    /// The CRC-32C of the topic's name, in a session of several topics. Pulsar's clients skip the field.
+    #[prost(fixed32, optional, tag = 1000)]
+    pub(super) topic: Option<u32>,
+}
+
+impl MessageId {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        // A query's `+` is decoded as a space.
+        let bytes = decode_base64(&text.replace(' ', "+")).ok().filter(|bytes| bytes.starts_with(&[8]))?;
+        Self::decode(&*bytes).ok()
+    }
+
+    pub(super) fn text(&self) -> String {
+        STANDARD.encode(self.encode_to_vec())
+    }
+
+    pub(super) fn index(&self) -> Option<u32> {
+        self.batch_index?.try_into().ok()
+    }
+}
+
+/// One of the keys in the metadata of an encrypted message.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct EncryptionKey {
+    #[prost(string, required, tag = 1)]
+    pub(super) name: String,
+    #[prost(bytes, required, tag = 2)]
+    pub(super) value: Vec<u8>,
+    #[prost(message, repeated, tag = 3)]
+    pub(super) metadata: Vec<KeyValue>,
+}
+
+/// The names of the compression codecs, by their number.
+pub(super) const CODECS: [(&str, i32); 5] =
+    [("NONE", 0), ("LZ4", 1), ("ZLIB", 2), ("ZSTD", 3), ("SNAPPY", 4)];
+
+pub(super) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0))
+}
+
+/// Formats a time in UTC. As in Java, the fraction has no trailing zeros.
+pub(super) fn format_time(ms: u64) -> String {
+    let text = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIME_MS)));
+    format!("{}Z", text.to_string().trim_end_matches(['Z', '0']).trim_end_matches('.'))
+}
+
+/// Parses milliseconds since the Unix epoch, or an RFC 3339 time.
+pub(super) fn parse_time(text: &str) -> Option<u64> {
+    if let Ok(ms) = text.parse() {
+        return Some(ms);
+    }
+    let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
+    let (hours, minutes) = if offset == "Z" { ("0", "0") } else { offset[1..].split_once(':')? };
+    let minutes = i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
+    let time = humantime::parse_rfc3339(&format!("{local}Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    let shift = if offset.starts_with('-') { minutes } else { -minutes } * 60_000;
+    u64::try_from(time.as_millis()).ok()?.checked_add_signed(shift)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_ids_have_the_bytes_that_pulsar_sends() {
+        let id = MessageId { ledger: 5, partition: Some(1), ..MessageId::default() };
+        assert_eq!((id.text().as_str(), MessageId::parse("CAUQABgBMAA")), ("CAUQABgBMAA=", Some(id)));
+        assert_eq!(["", "!!", "aGk="].map(MessageId::parse), [None; 3]);
+    }
+
+    #[test]
+    fn times_are_read_with_their_offset_and_written_in_utc() {
+        for (text, shown) in [
+            ("2020-01-02T03:04:00.000+01:00", "2020-01-02T02:04:00Z"),
+            ("2020-01-02T03:04:10.760-00:30", "2020-01-02T03:34:10.76Z"),
+            ("18446744073709551615", "9999-12-31T23:59:59.999Z"),
+        ] {
+            assert_eq!(format_time(parse_time(text).unwrap()), shown);
+        }
+        assert_eq!(["", "-", "2020-01-02", "2020-01-02T03:04:05"].map(parse_time), [None; 4]);
+    }
+}

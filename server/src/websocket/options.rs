@@ -1,0 +1,257 @@
+//! The query parameters of the endpoints.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::time::Duration;
+
+use folio_wire::message;
+use folio_wire::protocol::command::{self, InitialPosition, SubscriptionType};
+
+use super::Routing;
+use super::encoding::{CODECS, EncryptionKey, MessageId, decode_base64};
+use crate::names::TopicName;
+
+const MAX_QUEUE_SIZE: u32 = 1_000;
+const MIN_ACK_TIMEOUT_MS: u32 = 1_000;
+
+/// The first value of each parameter of a query. Errors name the parameter.
+pub(crate) struct Query(BTreeMap<String, String>);
+
+impl Query {
+    pub(crate) fn new(pairs: Vec<(String, String)>) -> Self {
+        Self(pairs.into_iter().rev().collect())
+    }
+
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
+        let invalid = |_| format!("`{name}` must be a whole number that is not negative or too large");
+        self.text(name).map(|text| text.parse().map_err(invalid)).transpose()
+    }
+
+    fn millis(&self, name: &str, default: u32) -> Result<Duration, String> {
+        Ok(Duration::from_millis(self.number(name)?.unwrap_or(default).into()))
+    }
+
+    /// Returns the value of the named choice, or that of the first one.
+    fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<T, String> {
+        let text = self.text(name).unwrap_or(choices[0].0);
+        let found = choices.iter().find(|(choice, _)| choice.eq_ignore_ascii_case(text));
+        found.map(|(_, value)| *value).ok_or_else(|| {
+            let names: Vec<_> = choices.iter().map(|(choice, _)| *choice).collect();
+            format!("`{name}` must be one of {}", names.join(", "))
+        })
+    }
+
+    fn flag(&self, name: &str) -> Result<bool, String> {
+        self.choice(name, &[("false", false), ("true", true)])
+    }
+}
+
+pub(crate) struct ProducerOptions {
+    pub(crate) name: Option<String>,
+    /// Whether to wait while another producer has the name.
+    pub(crate) waits_for_name: bool,
+    /// Whether a missing topic is created, if the policies allow that.
+    pub(crate) may_create: bool,
+    pub(crate) routing: Routing,
+    pub(crate) schema: Option<command::Schema>,
+    pub(super) initial_sequence_id: Option<i64>,
+    pub(super) uses_murmur: bool,
+    pub(super) send_timeout: Option<Duration>,
+    /// The keys with which the client has encrypted its messages.
+    pub(super) encryption_keys: Vec<EncryptionKey>,
+}
+
+impl ProducerOptions {
+    pub(crate) fn new(routing: Routing) -> Self {
+        Self {
+            name: None,
+            waits_for_name: false,
+            may_create: true,
+            routing,
+            schema: None,
+            initial_sequence_id: None,
+            uses_murmur: false,
+            send_timeout: Some(Duration::from_secs(30)),
+            encryption_keys: Vec::new(),
+        }
+    }
+
+    pub(crate) fn parse(query: &Query) -> Result<Self, String> {
+        // These choose how Pulsar packs entries, which consumers do not see.
+        query.flag("batchingEnabled")?;
+        query.choice("compressionType", &CODECS)?;
+        for name in ["batchingMaxMessages", "batchingMaxPublishDelay", "maxPendingMessages"] {
+            query.number::<u32>(name)?;
+        }
+        let routings = [
+            ("SinglePartition", Routing::Single),
+            ("RoundRobinPartition", Routing::RoundRobin),
+            ("CustomPartition", Routing::Single),
+        ];
+        Ok(Self {
+            name: query.text("producerName").filter(|name| !name.is_empty()).map(str::to_owned),
+            initial_sequence_id: query.number("initialSequenceId")?,
+            uses_murmur: query
+                .choice("hashingScheme", &[("JavaStringHash", false), ("Murmur3_32Hash", true)])?,
+            send_timeout: Some(query.millis("sendTimeoutMillis", 30_000)?).filter(|time| !time.is_zero()),
+            encryption_keys: query
+                .text("encryptionKeys")
+                .map(encryption_keys)
+                .transpose()?
+                .unwrap_or_default(),
+            ..Self::new(query.choice("messageRoutingMode", &routings)?)
+        })
+    }
+}
+
+fn encryption_keys(text: &str) -> Result<Vec<EncryptionKey>, String> {
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Key {
+        key_value: String,
+        metadata: Option<BTreeMap<String, String>>,
+    }
+    let convert = |(name, Key { key_value, metadata })| {
+        let pairs = metadata.unwrap_or_default().into_iter();
+        let metadata =
+            pairs.map(|(key, value)| message!(command::KeyValue { key: key.into(), value: value.into() }));
+        Some(EncryptionKey { name, value: decode_base64(&key_value).ok()?, metadata: metadata.collect() })
+    };
+    let json = decode_base64(&text.trim().replace(' ', "+")).unwrap_or_default();
+    let keys = serde_json::from_slice::<BTreeMap<String, Key>>(&json).ok().filter(|keys| !keys.is_empty());
+    keys.and_then(|keys| keys.into_iter().map(convert).collect()).ok_or_else(|| {
+        r#"Folio does not encrypt messages, so `encryptionKeys` must be the Base64 of {"NAME": {"keyValue": ...}}"#
+            .to_owned()
+    })
+}
+
+/// What to do with an encrypted message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnEncrypted {
+    Fail,
+    Discard,
+    Consume,
+}
+
+/// What allows the next message to be delivered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pacing {
+    /// Fewer than the queue size are unacknowledged.
+    Acks,
+    /// The client has sent a permit.
+    Pull,
+    /// The client of a reader has replied to all but the queue size.
+    Replies,
+}
+
+pub(crate) struct ConsumerOptions {
+    pub(super) topics: Vec<TopicName>,
+    /// The fields that the requests for all partitions share.
+    pub(super) request: command::Subscribe,
+    pub(super) pacing: Pacing,
+    pub(super) queue_size: u32,
+    pub(super) on_encrypted: OnEncrypted,
+    pub(super) ack_timeout: Option<Duration>,
+    pub(super) nack_delay: Duration,
+    /// The number of redeliveries after which a message moves to this topic.
+    pub(super) dead_letters: Option<(u32, TopicName)>,
+    /// The message after which a reader starts.
+    pub(super) start: Option<MessageId>,
+}
+
+impl ConsumerOptions {
+    fn new(query: &Query, topics: Vec<TopicName>, request: command::Subscribe) -> Result<Self, String> {
+        let actions = [
+            ("FAIL", OnEncrypted::Fail),
+            ("DISCARD", OnEncrypted::Discard),
+            ("CONSUME", OnEncrypted::Consume),
+        ];
+        Ok(Self {
+            topics,
+            request,
+            pacing: Pacing::Replies,
+            queue_size: query.number("receiverQueueSize")?.unwrap_or(MAX_QUEUE_SIZE).clamp(1, MAX_QUEUE_SIZE),
+            on_encrypted: query.choice("cryptoFailureAction", &actions)?,
+            ack_timeout: None,
+            nack_delay: Duration::ZERO,
+            dead_letters: None,
+            start: None,
+        })
+    }
+
+    /// Parses the options of a consumer of at least one topic.
+    pub(crate) fn of_consumer(
+        query: &Query,
+        topics: Vec<TopicName>,
+        subscription: String,
+    ) -> Result<Self, String> {
+        let kinds = [
+            ("Exclusive", SubscriptionType::Exclusive),
+            ("Shared", SubscriptionType::Shared),
+            ("Failover", SubscriptionType::Failover),
+            ("Key_Shared", SubscriptionType::KeyShared),
+        ];
+        let kind = query.choice("subscriptionType", &kinds)?;
+        let positions = [("Latest", InitialPosition::Latest), ("Earliest", InitialPosition::Earliest)];
+        let priority = query.number::<u32>("priorityLevel")?;
+        let dead_letters = match (query.number("maxRedeliverCount")?, query.text("deadLetterTopic")) {
+            (None, None) => None,
+            (None | Some(0), _) => return Err("`maxRedeliverCount` must be greater than 0".to_owned()),
+            (Some(count), name) => {
+                let name = name.map_or_else(|| format!("{}-{subscription}-DLQ", topics[0]), str::to_owned);
+                let name = TopicName::parse(&name)
+                    .map_err(|error| format!("`deadLetterTopic`: {}", error.message))?;
+                Some((count, name))
+            }
+        };
+        let ack_timeout = Some(query.millis("ackTimeoutMillis", 0)?).filter(|time| !time.is_zero());
+        if ack_timeout.is_some_and(|time| time.as_millis() < MIN_ACK_TIMEOUT_MS.into()) {
+            return Err(format!("`ackTimeoutMillis` must be 0 or at least {MIN_ACK_TIMEOUT_MS}"));
+        }
+        let request = message!(command::Subscribe {
+            subscription,
+            subscription_type: kind.into(),
+            key_shared: (kind == SubscriptionType::KeyShared).then(command::KeySharedPolicy::default),
+            consumer_name: query.text("consumerName").map(str::to_owned),
+            priority_level: priority.map(|level| level.try_into().unwrap_or(i32::MAX)),
+            durable: Some(query.choice("subscriptionMode", &[("Durable", true), ("NonDurable", false)])?),
+            initial_position: Some(query.choice("subscriptionInitialPosition", &positions)?.into()),
+        });
+        Ok(Self {
+            pacing: if query.flag("pullMode")? { Pacing::Pull } else { Pacing::Acks },
+            ack_timeout,
+            nack_delay: query.millis("negativeAckRedeliveryDelay", 60_000)?,
+            dead_letters,
+            ..Self::new(query, topics, request)?
+        })
+    }
+
+    /// Parses the options of a reader, whose subscription gets the name `subscription`.
+    pub(crate) fn of_reader(query: &Query, topic: TopicName, subscription: String) -> Result<Self, String> {
+        let (position, start) = match query.text("messageId").map(str::trim) {
+            None | Some("" | "latest") => (InitialPosition::Latest, None),
+            Some("earliest") => (InitialPosition::Earliest, None),
+            Some(text) => match MessageId::parse(text) {
+                Some(id) if id.ledger == i64::MAX => (InitialPosition::Latest, None),
+                Some(id) => (InitialPosition::Earliest, Some(id).filter(|id| id.ledger >= 0)),
+                None => return Err("`messageId` must be `earliest`, `latest` or a message ID".to_owned()),
+            },
+        };
+        let request = message!(command::Subscribe {
+            subscription,
+            consumer_name: query.text("readerName").map(str::to_owned),
+            durable: Some(false),
+            initial_position: Some(position.into()),
+        });
+        Ok(Self { start, ..Self::new(query, vec![topic], request)? })
+    }
+
+    /// Returns `true` if one consumer at a time receives a partition's messages, in order.
+    pub(super) fn is_ordered(&self) -> bool {
+        matches!(self.request.subscription_type(), SubscriptionType::Exclusive | SubscriptionType::Failover)
+    }
+}
