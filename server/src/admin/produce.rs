@@ -28,6 +28,8 @@ use crate::util::lenient;
 use crate::websocket::{Draft, Fields, Outcome, ProducerOptions, Publisher, Routing};
 
 const MAX_MESSAGES: usize = 10_000;
+/// The number of types and values that encoding one request by an Avro schema may visit.
+const MAX_ENCODING_STEPS: usize = 10_000_000;
 /// The `errorCode` of a message that was not stored.
 const NOT_STORED: u8 = 2;
 const NO_VERSION: i64 = -1;
@@ -90,12 +92,16 @@ fn encode(body: &[u8], codec: &Codec, max_bytes: usize) -> Result<Vec<Draft>, Fa
     }
     // The defaults of a schema can make the encoded messages larger than their text.
     let mut remaining = 2 * max_bytes.max(body.len());
+    let mut budget = MAX_ENCODING_STEPS;
     let mut encode = |message: &RawValue| {
         let mut fields: Fields = lenient::from_slice(message.get().as_bytes())?;
         let payload = fields.payload.take().ok_or("`payload` is missing")?;
-        let payload = codec.value.encode(payload, max_bytes).map_err(|cause| format!("`payload` {cause}"))?;
+        let payload = codec
+            .value
+            .encode(payload, max_bytes, &mut budget)
+            .map_err(|cause| format!("`payload` {cause}"))?;
         let key = codec.key.as_ref().zip(fields.key.take_if(|_| codec.key.is_some()));
-        let key = key.map(|(format, key)| format.encode(key, max_bytes)).transpose();
+        let key = key.map(|(format, key)| format.encode(key, max_bytes, &mut budget)).transpose();
         let key = key.map_err(|cause| format!("`key` {cause}"))?;
         let bytes = payload.len() + key.as_ref().map_or(0, Vec::len);
         remaining =

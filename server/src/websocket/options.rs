@@ -1,6 +1,7 @@
 //! The query parameters of the endpoints.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -24,6 +25,12 @@ impl Query {
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
+    }
+
+    /// Returns the parameter, or a random name. The names of consumers decide which keys each gets.
+    fn name(&self, parameter: &str) -> String {
+        let random = || format!("{:08x}", RandomState::new().hash_one(()) >> 32);
+        self.text(parameter).filter(|name| !name.is_empty()).map_or_else(random, str::to_owned)
     }
 
     fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
@@ -216,7 +223,7 @@ impl ConsumerOptions {
             subscription,
             subscription_type: kind.into(),
             key_shared: (kind == SubscriptionType::KeyShared).then(command::KeySharedPolicy::default),
-            consumer_name: query.text("consumerName").map(str::to_owned),
+            consumer_name: Some(query.name("consumerName")),
             priority_level: priority.map(|level| level.try_into().unwrap_or(i32::MAX)),
             durable: Some(query.choice("subscriptionMode", &[("Durable", true), ("NonDurable", false)])?),
             initial_position: Some(query.choice("subscriptionInitialPosition", &positions)?.into()),
@@ -243,7 +250,7 @@ impl ConsumerOptions {
         };
         let request = message!(command::Subscribe {
             subscription,
-            consumer_name: query.text("readerName").map(str::to_owned),
+            consumer_name: Some(query.name("readerName")),
             durable: Some(false),
             initial_position: Some(position.into()),
         });

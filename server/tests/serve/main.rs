@@ -33,3 +33,4 @@ mod security;
 mod topics;
 mod transactions;
 mod watchers;
+mod websocket;

@@ -9,6 +9,7 @@
 //! - after any history, a consumer with permits receives a new message;
 //! - a [compacted read](compaction) has the last value of each key;
 //! - a [transaction](transactions) has one outcome on all topics, and nothing uncommitted is ever shown;
+//! - [WebSocket sessions](websocket) get the same messages, also across an unload;
 //! - the catalogue equals the model;
 //! - after everything is deleted, a data directory has no topic and no entry.
 //!
@@ -40,6 +41,7 @@ mod subscriptions;
 mod topics;
 mod transactions;
 mod watchers;
+mod websocket;
 mod world;
 
 use std::collections::BTreeMap;
@@ -89,6 +91,9 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("consume compacted", 3, compaction::consume),
     ("transact", 6, transactions::transact),
     ("use non-persistent topic", 1, topics::use_non_persistent),
+    ("consume over WebSocket", 4, websocket::consume),
+    ("read over WebSocket", 3, websocket::read),
+    ("publish over HTTP", 2, websocket::publish),
     ("change setting", 12, settings::change),
     ("change admission", 4, admission::change),
     ("reach limits", 4, admission::reach_limits),

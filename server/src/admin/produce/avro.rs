@@ -74,22 +74,31 @@ impl<'a> Type<'a> {
 struct Encoder<'a> {
     named: HashMap<(&'a str, &'a str), Type<'a>>,
     bytes: Vec<u8>,
-    /// The number of values that may still be written. Some have no bytes.
+    /// The number of steps that may still be taken. Some values have no bytes.
     budget: usize,
     max_bytes: usize,
 }
 
 /// Encodes `value` by the schema `definition`. The error names the field at fault.
-pub(super) fn encode(definition: &Value, value: &Value, max_bytes: usize) -> Result<Vec<u8>, String> {
-    let mut encoder = Encoder { named: HashMap::new(), bytes: Vec::new(), budget: 2 * max_bytes, max_bytes };
+///
+/// The work is subtracted from `budget`, which all messages of a request share.
+pub(super) fn encode(
+    definition: &Value,
+    value: &Value,
+    max_bytes: usize,
+    budget: &mut usize,
+) -> Result<Vec<u8>, String> {
+    let mut encoder = Encoder { named: HashMap::new(), bytes: Vec::new(), budget: *budget, max_bytes };
     let root = Type { definition, namespace: "" };
     encoder.collect(root);
     encoder.write(root, value, 0)?;
+    *budget = encoder.budget;
     Ok(encoder.bytes)
 }
 
 impl<'a> Encoder<'a> {
     fn collect(&mut self, of: Type<'a>) {
+        self.budget = self.budget.saturating_sub(1);
         if let Some(name) = of.name() {
             self.named.entry(name).or_insert(of);
         }
@@ -124,10 +133,11 @@ impl<'a> Encoder<'a> {
 
     fn write(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH || self.budget == 0 || self.bytes.len() > self.max_bytes {
-            return Err("the value is too large or too deep".to_owned());
+            return Err("the value or the request is too large or too deep".to_owned());
         }
-        self.budget -= 1;
         let (of, depth) = (self.resolve(of), depth + 1);
+        let choices = of.list("symbols").len() + of.definition.as_array().map_or(0, Vec::len);
+        self.budget = self.budget.saturating_sub(1 + choices / 8);
         match (of.kind(), value) {
             ("union", _) => return self.union(of, value, depth),
             (kind, _) if !of.takes(value) => return Err(format!("expected a value of the type {kind}")),
@@ -209,9 +219,11 @@ impl<'a> Encoder<'a> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
-    use super::*;
+    fn encode(definition: &Value, value: &Value, max_bytes: usize) -> Result<Vec<u8>, String> {
+        super::encode(definition, value, max_bytes, &mut 1_000)
+    }
 
     fn schema() -> Value {
         json!({ "type": "record", "name": "Order", "namespace": "shop", "fields": [
@@ -257,6 +269,13 @@ mod tests {
             let error = encode(&schema(), &value, 100).unwrap_err();
             assert!(error.starts_with(cause), "{error}");
         }
+    }
+
+    #[test]
+    fn the_messages_of_a_request_share_a_budget() {
+        let (schema, mut budget) = (json!({ "type": "array", "items": "null" }), 10);
+        let mut encode = || super::encode(&schema, &json!([null, null, null]), 100, &mut budget).is_ok();
+        assert_eq!([encode(), encode()], [true, false]);
     }
 
     #[test]

@@ -134,7 +134,12 @@ impl Format {
     }
 
     /// Encodes `text` as Pulsar's Java client does. The error is a phrase to follow the name of a field.
-    pub(super) fn encode(&self, text: String, max_bytes: usize) -> Result<Vec<u8>, String> {
+    pub(super) fn encode(
+        &self,
+        text: String,
+        max_bytes: usize,
+        budget: &mut usize,
+    ) -> Result<Vec<u8>, String> {
         fn number<T: FromStr, const N: usize>(text: &str, to_bytes: fn(T) -> [u8; N]) -> Option<Vec<u8>> {
             text.trim().parse().ok().map(|number| to_bytes(number).to_vec())
         }
@@ -147,7 +152,7 @@ impl Format {
             }
             "AVRO" => {
                 let value = serde_json::from_str(&text).map_err(not_json)?;
-                let encoded = avro::encode(&self.definition, &value, max_bytes);
+                let encoded = avro::encode(&self.definition, &value, max_bytes, budget);
                 Some(encoded.map_err(|cause| format!("does not match the AVRO schema: {cause}"))?)
             }
             "BOOLEAN" => number(&text.to_ascii_lowercase(), |flag: bool| [flag.into()]),

@@ -132,11 +132,13 @@ impl Consumer {
         entries.sort_unstable();
         entries.dedup();
         for entries in entries.chunk_by(|first, second| first.0 == second.0) {
-            let source = entries[0].0;
+            let (source, first) = entries[0];
             let mut request = message!(command::Redeliver { consumer_id: source as u64 });
             if !self.client.topic(source).is_persistent || !self.client.is_open(source) {
                 continue;
             }
+            let requested = &mut self.sources[source].requested;
+            *requested = Some(requested.map_or(first, |earlier| earlier.min(first)));
             if self.options.is_ordered() {
                 // To keep the order, the broker starts again at the first unacknowledged entry.
                 self.sources[source].epoch += 1;

@@ -43,6 +43,8 @@ pub(super) struct Source {
     pub(super) epoch: u64,
     /// Where a subscription that is not durable starts again after a reconnection.
     next: Option<Position>,
+    /// The first entry that was asked for again and has not arrived since.
+    pub(super) requested: Option<Position>,
     /// The entry up to which a reader has yet to acknowledge.
     pub(super) read_up_to: Option<Position>,
     pub(super) has_ended: bool,
@@ -125,6 +127,7 @@ impl Consumer {
             message_bytes: INITIAL_MESSAGE_BYTES,
             epoch: 0,
             next,
+            requested: None,
             read_up_to: None,
             has_ended: false,
             chunks: Chunks::default(),
@@ -214,6 +217,7 @@ impl Consumer {
             source.next = Some(after(command.message_id.ledger, command.message_id.entry));
         }
         let received = Received { source: index, command, entry, permits };
+        source.requested.take_if(|requested| *requested == received.position());
         self.inbox_bytes += received.weight();
         self.inbox.push_back(received);
     }
@@ -226,9 +230,9 @@ impl Consumer {
             // been moved back.
             self.inbox.iter_mut().filter(|it| it.source == index).for_each(|received| received.permits = 0);
             self.current.iter_mut().filter(|it| it.source() == index).for_each(super::Unpacker::mark_stale);
-            if let (Some(first), Some(next)) = (self.first_unacked(index), self.sources[index].next) {
-                self.sources[index].next = Some(first.min(next));
-            }
+            let (first, source) = (self.first_unacked(index), &mut self.sources[index]);
+            let owed = first.into_iter().chain(source.requested.take());
+            source.next = source.next.map(|next| owed.fold(next, Position::min));
         }
         self.nacked.retain(|(_, receipt)| receipt.source != index);
         let source = &mut self.sources[index];

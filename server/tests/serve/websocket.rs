@@ -1,0 +1,200 @@
+//! Tests the WebSocket endpoints and the REST producer. `interop/python` compares their messages with Pulsar's.
+
+mod cluster;
+mod lifecycle;
+mod limits;
+mod rest;
+mod security;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folio::Server;
+use folio_test_support::wait_until;
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use tokio_tungstenite::tungstenite::{self, Error, HandshakeError, Message, WebSocket};
+
+use crate::client::{Client, http};
+
+const PRODUCER: &str = "v2/producer/persistent/public/default/orders";
+const CONSUMER: &str = "v2/consumer/persistent/public/default/orders/sub";
+const READER: &str = "v2/reader/persistent/public/default/orders";
+const TOPIC: &str = "persistent/public/default/orders";
+
+type Headers<'a> = &'a [(&'static str, &'a str)];
+
+pub(crate) struct Session<S = TcpStream>(WebSocket<S>);
+
+impl Session {
+    /// Opens `/ws/{path}`.
+    #[track_caller]
+    pub(crate) fn open(address: SocketAddr, path: &str) -> Self {
+        Self::try_open(address, path, &[]).unwrap()
+    }
+
+    /// Returns the session, or the status that has refused it.
+    fn try_open(address: SocketAddr, path: &str, headers: Headers<'_>) -> Result<Self, u16> {
+        Self::handshake(Client::open(address).0, address, path, headers)
+    }
+}
+
+impl<S: Read + Write> Session<S> {
+    fn handshake(stream: S, address: SocketAddr, path: &str, headers: Headers<'_>) -> Result<Self, u16> {
+        let mut request = format!("ws://{address}/ws/{path}").into_client_request().unwrap();
+        for (name, value) in headers {
+            request.headers_mut().insert(*name, value.parse().unwrap());
+        }
+        match tungstenite::client(request, stream) {
+            Ok((socket, _)) => Ok(Self(socket)),
+            Err(HandshakeError::Failure(Error::Http(response))) => Err(response.status().as_u16()),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    pub(crate) fn send(&mut self, message: &Value) {
+        self.0.send(Message::text(message.to_string())).unwrap();
+    }
+
+    /// Returns the next message, or the code and the reason of the close frame.
+    #[track_caller]
+    fn next(&mut self) -> Result<Value, (u16, String)> {
+        loop {
+            match self.0.read().unwrap() {
+                Message::Text(text) => return Ok(serde_json::from_str(&text).unwrap()),
+                Message::Close(Some(frame)) => return Err((frame.code.into(), frame.reason.to_string())),
+                _ => {}
+            }
+        }
+    }
+
+    #[track_caller]
+    pub(crate) fn receive(&mut self) -> Value {
+        self.next().unwrap()
+    }
+
+    pub(crate) fn acknowledge(&mut self, message: &Value) {
+        self.send(&json!({ "messageId": message["messageId"] }));
+    }
+
+    /// Receives and acknowledges a message, and returns its payload.
+    #[track_caller]
+    pub(crate) fn take(&mut self) -> String {
+        let message = self.receive();
+        self.acknowledge(&message);
+        payload(&message)
+    }
+
+    pub(crate) fn send_payload(&mut self, payload: &str) {
+        self.send(&json!({ "payload": STANDARD.encode(payload) }));
+    }
+
+    #[track_caller]
+    pub(crate) fn publish(&mut self, payload: &str) {
+        self.send_payload(payload);
+        let result = self.receive();
+        assert_eq!(result["result"], "ok", "{result}");
+    }
+
+    /// Asserts that the server closes the session with `code`, and a reason that contains `text`.
+    #[track_caller]
+    fn assert_closed(&mut self, code: u16, text: &str) {
+        let closed = self.next().unwrap_err();
+        assert!(closed.0 == code && closed.1.contains(text), "{closed:?}");
+    }
+
+    /// Closes the session, and waits until the server has handled its earlier messages.
+    pub(crate) fn close(mut self) {
+        self.0.close(None).unwrap();
+        while self.0.read().is_ok() {}
+    }
+}
+
+pub(crate) fn payload(message: &Value) -> String {
+    String::from_utf8(STANDARD.decode(message["payload"].as_str().unwrap()).unwrap()).unwrap()
+}
+
+/// Sends a request to `/topics/{path}`, and returns the status and the body. Each header must end with CRLF.
+pub(crate) fn post(address: SocketAddr, path: &str, headers: &str, body: &Value) -> (u16, Value) {
+    let (mut client, body, mut response) = (Client::open(address), body.to_string(), String::new());
+    let head = format!("POST /topics/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
+    client.write(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    client.0.read_to_string(&mut response).unwrap();
+    (
+        response[9..12].parse().unwrap(),
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap(),
+    )
+}
+
+fn open(server: &Server, path: &str) -> Session {
+    Session::open(server.http_address(), path)
+}
+
+fn stats(server: &Server) -> Value {
+    serde_json::from_str(&http(server, "GET", &format!("{TOPIC}/stats"), "").1).unwrap()
+}
+
+fn await_backlog(server: &Server, count: u64) {
+    wait_until("the backlog has the size", || stats(server)["subscriptions"]["sub"]["msgBacklog"] == count);
+}
+
+#[test]
+fn the_statistics_show_the_client_of_a_session() {
+    let server = crate::client::server();
+    let mut consumer = open(&server, &format!("{CONSUMER}?consumerName=web+1"));
+    let mut producer = open(&server, &format!("{PRODUCER}?producerName=shop"));
+    producer.publish("a");
+    assert_eq!(consumer.take(), "a");
+    await_backlog(&server, 0);
+    let stats = stats(&server);
+    for (found, session) in
+        [(&stats["publishers"][0], &producer), (&stats["subscriptions"]["sub"]["consumers"][0], &consumer)]
+    {
+        assert_eq!(found["address"], format!("/{}", session.0.get_ref().local_addr().unwrap()));
+        assert_eq!(found["clientVersion"], "Folio-WebSocket");
+    }
+    assert_eq!(stats["subscriptions"]["sub"]["consumers"][0]["consumerName"], "web 1");
+    assert_eq!((&stats["msgInCounter"], &stats["msgOutCounter"]), (&json!(1), &json!(1)));
+}
+
+#[test]
+fn an_invalid_message_closes_a_consumer_with_its_cause() {
+    let server = crate::client::server();
+    for (message, code, text) in [
+        (Message::text("{"), 1007, "JSON"),
+        (Message::text("{}"), 1007, "messageId"),
+        (Message::text(r#"{"type": "permit"}"#), 1007, "permitMessages"),
+        (Message::text(r#"{"messageId": "CAUQABgBMAA="}"#), 1007, "partition"),
+        (Message::text(r#"{"messageId": "CAUQACAFMAA="}"#), 1007, "batch index"),
+        (Message::binary(&b"{}"[..]), 1003, "text"),
+    ] {
+        let mut consumer = open(&server, CONSUMER);
+        consumer.0.send(message).unwrap();
+        consumer.assert_closed(code, text);
+    }
+}
+
+#[test]
+fn options_that_folio_lacks_are_refused() {
+    let server = crate::client::server();
+    for path in [format!("{PRODUCER}?encryptionKeys=name"), "v3/consumer/sub?topicsPattern=a.*".to_owned()] {
+        assert_eq!(Session::try_open(server.http_address(), &path, &[]).err(), Some(400), "{path}");
+    }
+}
+
+#[test]
+fn a_message_that_cannot_be_delivered_closes_the_session_and_stays_in_the_backlog() {
+    let server = crate::client::server();
+    let mut consumer = open(&server, CONSUMER);
+    let mut metadata = folio_wire::Metadata::new("producer", 1, 1);
+    (metadata.compression, metadata.uncompressed_bytes) = (3, 10);
+    let mut producer = Client::producer(&server, "orders");
+    producer.publish(0, b"good");
+    producer
+        .write(&crate::client::send_entry(1, &folio_wire::Entry::new(metadata, b"bad").encode().unwrap()));
+    assert_eq!(payload(&consumer.receive()), "good");
+    consumer.assert_closed(1011, ":1 is corrupt");
+    await_backlog(&server, 2);
+}

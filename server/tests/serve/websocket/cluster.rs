@@ -1,0 +1,47 @@
+//! Sessions and REST requests on a broker that does not own their topic.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::{CONSUMER, PRODUCER, READER, TOPIC, open, post};
+use crate::client::change;
+use crate::cluster::Brokers;
+
+#[test]
+fn any_broker_serves_all_partitions() {
+    let brokers = Brokers::start(2);
+    change(brokers.server(0), "PUT", &format!("{TOPIC}/partitions"), "16");
+    let owners: BTreeSet<_> =
+        (0..16).map(|index| brokers.owner(&format!("orders-partition-{index}"))).collect();
+    assert_eq!(owners.len(), 2);
+    let mut consumer = open(brokers.server(0), CONSUMER);
+    let mut producer = open(brokers.server(1), &format!("{PRODUCER}?messageRoutingMode=RoundRobinPartition"));
+    (0..16).for_each(|number| producer.publish(&number.to_string()));
+    let messages: Vec<_> = (16..32).map(|number| json!({ "payload": number.to_string() })).collect();
+    let (status, body) = post(brokers.server(0).http_address(), TOPIC, "", &json!({ "messages": messages }));
+    assert!(status == 200 && !body.to_string().contains("errorMsg"), "{body}");
+    let received: BTreeSet<u32> = (0..32).map(|_| consumer.take().parse().unwrap()).collect();
+    assert_eq!(received, (0..32).collect());
+}
+
+#[test]
+fn sessions_survive_the_loss_of_their_topics_owner() {
+    let mut brokers = Brokers::start(3);
+    let owner = brokers.owner("orders");
+    let gateway = (owner + 1) % 3;
+    change(brokers.server(gateway), "POST", "namespaces/public/default/deduplication", "true");
+    let [mut consumer, mut reader, mut producer] =
+        [CONSUMER, READER, PRODUCER].map(|path| open(brokers.server(gateway), path));
+    (0..200).for_each(|number| producer.send_payload(&number.to_string()));
+    brokers.stop(owner).unwrap();
+    (200..400).for_each(|number| producer.send_payload(&number.to_string()));
+    for number in 0..400 {
+        assert_eq!(producer.receive()["result"], "ok");
+        assert_eq!(reader.take(), number.to_string());
+    }
+    let mut missing: BTreeSet<u32> = (0..400).collect();
+    while !missing.is_empty() {
+        missing.remove(&consumer.take().parse().unwrap());
+    }
+}

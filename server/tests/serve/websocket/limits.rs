@@ -1,0 +1,128 @@
+//! What sessions count against, and what slow and fast clients can make the server hold.
+
+use std::io::{ErrorKind, Write};
+use std::time::Duration;
+
+use folio_test_support::wait_until;
+use serde_json::json;
+use tokio_tungstenite::tungstenite::{Error, Message};
+
+use super::{CONSUMER, PRODUCER, READER, Session, TOPIC, open, post, stats};
+use crate::client::{Client, change, http, server, server_with};
+
+#[test]
+fn sessions_count_as_connections_and_hold_no_http_slot() {
+    let server = server_with(|limits| limits.max_connections = 140);
+    let mut sessions: Vec<_> = (0..140).map(|_| open(&server, PRODUCER)).collect();
+    assert_eq!(http(&server, "GET", "brokers/health", "").0, 200);
+    assert_eq!(Session::try_open(server.http_address(), PRODUCER, &[]).err(), Some(503));
+    assert_eq!(post(server.http_address(), TOPIC, "", &json!({ "messages": [] })).0, 503);
+    crate::client::assert_not_allowed(&Client::open(server.address()).response(), "140 connections");
+    sessions.pop();
+    wait_until("a session is admitted", || Session::try_open(server.http_address(), PRODUCER, &[]).is_ok());
+}
+
+#[test]
+fn sessions_count_as_producers_and_consumers() {
+    let server = server_with(|limits| (limits.max_producers, limits.max_consumers) = (1, 1));
+    let _clients = (Client::producer(&server, "orders"), Client::consumer(&server, "orders", "other"));
+    for path in [PRODUCER, CONSUMER, READER] {
+        assert_eq!(Session::try_open(server.http_address(), path, &[]).err(), Some(412));
+    }
+}
+
+#[test]
+fn a_message_over_the_maximum_size_is_refused() {
+    let server = server_with(|limits| limits.max_message_bytes = 200_000);
+    let (mut consumer, mut producer) = (open(&server, CONSUMER), open(&server, PRODUCER));
+    producer.send_payload(&"x".repeat(200_001));
+    assert!(producer.receive()["errorMsg"].as_str().unwrap().contains("`maxMessageSize` is 200000"));
+    producer.publish(&"x".repeat(199_000));
+    assert_eq!(consumer.take().len(), 199_000);
+    // Only the header of a text frame of 1 MiB.
+    producer.0.get_mut().write_all(&[0x81, 0xff, 0, 0, 0, 0, 0, 0x10, 0, 0, 1, 2, 3, 4]).unwrap();
+    producer.assert_closed(1009, "1048576");
+}
+
+/// Returns the number of messages that the broker has dispatched, once that has stopped growing.
+fn await_stall(server: &folio::Server) -> u64 {
+    let mut last = 0;
+    wait_until("the deliveries stop", || {
+        std::thread::sleep(Duration::from_millis(150));
+        let count = stats(server)["msgOutCounter"].as_u64().unwrap();
+        std::mem::replace(&mut last, count) == count && count > 0
+    });
+    last
+}
+
+#[test]
+fn a_consumer_that_does_not_read_is_sent_little_and_loses_nothing() {
+    let server = server_with(|limits| limits.keep_alive = Duration::from_millis(200));
+    let mut consumer = open(&server, &format!("{CONSUMER}?pullMode=true"));
+    socket2::SockRef::from(consumer.0.get_ref()).set_recv_buffer_size(128 << 10).unwrap();
+    consumer.send(&json!({ "type": "permit", "permitMessages": 1_000_000 }));
+    let mut producer = Client::producer(&server, "orders");
+    for number in 0..200 {
+        producer.publish(number, format!("{number:064000}").as_bytes());
+    }
+    let dispatched = await_stall(&server);
+    assert!(dispatched < 100, "{dispatched}");
+    // Longer than two keep-alive intervals.
+    std::thread::sleep(Duration::from_millis(600));
+    for number in 0..200 {
+        assert_eq!(consumer.take().trim_start_matches('0').parse().unwrap_or(0), number);
+    }
+}
+
+#[test]
+fn stalled_sessions_are_closed_when_they_hold_too_much_together() {
+    let server =
+        server_with(|limits| (limits.max_message_bytes, limits.max_buffered_bytes) = (1 << 20, 2 << 20));
+    let mut healthy = open(&server, PRODUCER);
+    let _stalled: Vec<_> = (0..6)
+        .map(|_| {
+            let mut producer = open(&server, PRODUCER);
+            // The start of a text frame of 1 MiB.
+            let header = [0x81, 0xff, 0, 0, 0, 0, 0, 0x10, 0, 0, 0, 0, 0, 0];
+            producer.0.get_mut().write_all(&[&header[..], &vec![b' '; 900_000]].concat()).unwrap();
+            producer
+        })
+        .collect();
+    wait_until("only two stalled sessions remain", || {
+        stats(&server)["publishers"].as_array().unwrap().len() == 3
+    });
+    healthy.publish("a");
+}
+
+/// Sends `text` until the server stops reading, and returns the number of bytes.
+fn flood(session: &mut Session, text: &str) -> usize {
+    socket2::SockRef::from(session.0.get_ref()).set_recv_buffer_size(64 << 10).unwrap();
+    session.0.get_ref().set_write_timeout(Some(Duration::from_millis(500))).unwrap();
+    let is_blocked = |error| matches!(error, Error::Io(error) if error.kind() == ErrorKind::WouldBlock);
+    let limit = (64 << 20) / text.len();
+    let count = (0..limit).position(|_| session.0.write(Message::text(text)).is_err_and(is_blocked));
+    count.expect("the server has read everything") * text.len()
+}
+
+#[test]
+fn a_producer_that_does_not_read_its_results_is_paused() {
+    let server = server();
+    let text = json!({ "payload": "", "context": "c".repeat(10_000) }).to_string();
+    let sent = flood(&mut open(&server, PRODUCER), &text) / text.len();
+    let stored = stats(&server)["msgInCounter"].as_u64().unwrap();
+    assert!(stored < 600 && stored < sent as u64, "{stored} of {sent}");
+}
+
+#[test]
+fn a_held_producer_is_paused_and_its_messages_time_out() {
+    let server = server();
+    let mut producer = open(&server, &format!("{PRODUCER}?sendTimeoutMillis=0"));
+    let mut impatient = open(&server, &format!("{PRODUCER}?sendTimeoutMillis=100"));
+    change(&server, "PUT", &format!("{TOPIC}/subscription/sub"), "");
+    let quota = r#"{"limitSize": 100, "policy": "producer_request_hold"}"#;
+    change(&server, "POST", &format!("{TOPIC}/backlogQuota"), quota);
+    producer.publish(&"x".repeat(200));
+    flood(&mut producer, &json!({ "payload": "A".repeat(100_000) }).to_string());
+    impatient.send_payload("a");
+    assert!(impatient.receive()["errorMsg"].as_str().unwrap().contains("within 100 ms"));
+}

@@ -1,0 +1,76 @@
+//! Where the REST producer differs from Pulsar's, and its limits.
+
+use folio::Server;
+use serde_json::{Value, json};
+
+use super::{CONSUMER, TOPIC, open, post, stats};
+use crate::client::{change, http, server, server_with};
+
+const SCHEMA: &str = "schemas/public/default/orders/schema";
+
+fn publish(server: &Server, payloads: &[&str]) -> (u16, Value) {
+    let messages: Vec<_> = payloads.iter().map(|payload| json!({ "payload": payload })).collect();
+    post(server.http_address(), TOPIC, "", &json!({ "messages": messages }))
+}
+
+#[test]
+fn a_request_without_a_schema_uses_the_topics_and_registers_none() {
+    let server = server();
+    let mut consumer = open(&server, CONSUMER);
+    assert_eq!(publish(&server, &["text"]).1["schemaVersion"], -1);
+    assert_eq!((consumer.take().as_str(), http(&server, "GET", SCHEMA, "").0), ("text", 404));
+
+    let record = json!({ "type": "record", "name": "R", "fields": [{ "name": "a", "type": "string" }] });
+    let schema = json!({ "type": "AVRO", "schema": record.to_string() });
+    assert_eq!(http(&server, "POST", SCHEMA, &schema.to_string()).0, 200);
+    change(&server, "POST", "namespaces/public/default/schemaValidationEnforced", "true");
+    change(&server, "POST", "namespaces/public/default/isAllowAutoUpdateSchema", "false");
+    assert_eq!(publish(&server, &[r#"{"a": "b"}"#]).1["schemaVersion"], 0);
+    assert_eq!(consumer.take(), "\x02b");
+
+    let (status, body) = publish(&server, &[r#"{"a": "b"}"#, r#"{"a": 1}"#]);
+    assert!(status == 400 && body["reason"].as_str().unwrap().starts_with("message 1: `payload`"), "{body}");
+    assert_eq!(post(server.http_address(), TOPIC, "", &json!({ "schemaVersion": 1, "messages": [] })).0, 404);
+    assert_eq!(stats(&server)["msgInCounter"], 2);
+}
+
+#[test]
+fn requests_are_limited_by_the_maximum_message_size_and_their_count() {
+    let server = server_with(|limits| limits.max_message_bytes = 200_000);
+    let mut consumer = open(&server, CONSUMER);
+    assert_eq!(publish(&server, &[&"\"".repeat(199_000)]).0, 200);
+    assert_eq!(consumer.take().len(), 199_000);
+    assert_eq!(publish(&server, &[&"x".repeat(200_001)]).0, 400);
+    assert_eq!(publish(&server, &vec![""; 10_001]).0, 400);
+    let results = publish(&server, &vec![""; 2_500]).1["messagePublishResults"].take();
+    assert_eq!(results.as_array().unwrap().iter().filter(|result| result["errorCode"] == 0).count(), 2_500);
+}
+
+#[test]
+fn a_refused_message_has_its_own_result() {
+    let server = server();
+    change(&server, "PUT", TOPIC, "");
+    change(&server, "POST", &format!("{TOPIC}/maxMessageSize"), "200");
+    let (status, body) = publish(&server, &["a", &"x".repeat(300), "b"]);
+    let codes: Vec<_> =
+        body["messagePublishResults"].as_array().unwrap().iter().map(|it| &it["errorCode"]).collect();
+    assert_eq!((status, json!(codes)), (200, json!([0, 2, 0])));
+    assert_eq!(
+        post(server.http_address(), &format!("{TOPIC}/partitions/0"), "", &json!({ "messages": [] })).0,
+        404
+    );
+}
+
+#[test]
+fn a_repeated_request_with_sequence_ids_is_deduplicated() {
+    let server = server();
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    change(&server, "PUT", TOPIC, "");
+    let send = |message: Value| {
+        let body =
+            post(server.http_address(), TOPIC, "", &json!({ "producerName": "p", "messages": [message] })).1;
+        body["messagePublishResults"][0]["messageId"] != "-1:-1:-1"
+    };
+    let (numbered, plain) = (json!({ "payload": "a", "sequenceId": 5 }), json!({ "payload": "a" }));
+    assert_eq!([numbered.clone(), numbered, plain.clone(), plain].map(send), [true, false, true, true]);
+}
