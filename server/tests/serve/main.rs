@@ -34,3 +34,4 @@ mod security;
 mod topics;
 mod transactions;
 mod watchers;
+mod websocket;
