@@ -1,4 +1,4 @@
-//! Tests the statistics of topics, the metrics and the status page.
+//! Tests the statistics of topics, and the metrics.
 
 mod reports;
 mod stalls;

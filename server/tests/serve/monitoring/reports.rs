@@ -1,4 +1,4 @@
-//! Tests the routes that cover all topics: the metrics and the status page.
+//! Tests the routes that cover all topics: the metrics and the console's overview.
 
 use std::io::Read;
 use std::time::Duration;
@@ -143,39 +143,4 @@ fn replication_backlog_and_state_are_reported() {
     assert!(fetch(&east, "/").1.contains(">0 of 1<"));
     wait(east.broker().unload_topic("t")).unwrap();
     eventually(|| state() == [0, 1]);
-}
-
-#[test]
-fn status_page_escapes_names_and_forbids_scripts() {
-    let server = server();
-    let (head, page) = fetch(&server, "/");
-    assert!(head.contains("content-security-policy: default-src 'none'; style-src 'sha256-"), "{head}");
-    assert!(page.contains("no topics yet"), "{page}");
-    let _consumer =
-        join(&server, subscription("<x-topic>", "<x-sub>", SubscriptionType::Shared, "<x-consumer>"));
-    let (_, page) = fetch(&server, "/");
-    assert!(["topic", "sub", "consumer"].iter().all(|name| page.contains(&format!("&lt;x-{name}&gt;"))));
-    let (_, filtered) = fetch(&server, "/?filter=%22%3E%3Cx-filter%3E");
-    assert!(filtered.contains("&quot;&gt;&lt;x-filter&gt;"), "{filtered}");
-    assert!(!page.contains("<x-") && !filtered.contains("<x-"));
-    assert!(fetch(&server, "/?sort=colour").0.contains(" 400 "));
-}
-
-#[test]
-fn status_page_sorts_filters_and_pages_the_topics() {
-    let server = server();
-    for index in 0..60 {
-        wait(server.broker().create_topic(&format!("t{index}"))).unwrap();
-    }
-    let _clients = (Client::consumer(&server, "t7", "s"), publish(&server, "t7", 1));
-    let listed = |query: &str| -> Vec<String> {
-        let (_, page) = fetch(&server, &format!("/?{query}"));
-        let names = page.split("<bdi>persistent://public/default/").skip(1);
-        names.map(|rest| rest.split_once('<').unwrap().0.to_owned()).collect()
-    };
-    assert_eq!((listed("").len(), &listed("")[..2]), (50, &["t7", "t0"].map(String::from)[..]));
-    assert_eq!(listed("sort=name")[..3], ["t0", "t1", "t10"]);
-    assert_eq!((listed("page=2").len(), listed("page=99")), (10, listed("page=2")));
-    assert_eq!(listed("filter=/T5").len(), 11);
-    assert_eq!(listed("filter=persistent://public/default/t5"), ["t5"]);
 }

@@ -1,4 +1,4 @@
-//! The list of brokers, the health check, the metrics and the status page.
+//! The list of brokers, the health check, the metrics and the console's overview.
 
 use folio::Server;
 use folio_test_support::wait_until;
