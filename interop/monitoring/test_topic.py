@@ -67,11 +67,11 @@ def test_the_tail_is_followed_live(browser: WebDriver, server: Server, client: p
     producer.send(b"wanted 0")
     browser.get(server.page("orders/messages?text=wanted"))
     click(browser, "#follow")
-    for index in [1, 2]:
-        producer.send(b"other")
-        producer.send(f"wanted {index}".encode())
-        expected = [f"wanted {each}" for each in range(index, -1, -1)]
-        wait_until(lambda expected=expected: texts(browser, ".message pre") == expected)  # type: ignore[misc]
+    for payload in [b"other", b"wanted 1"]:
+        producer.send(payload)
+    wait_until(lambda: texts(browser, ".message pre") == ["wanted 1", "wanted 0"])
+    producer.send(b"wanted 2")
+    wait_until(lambda: texts(browser, ".message pre") == ["wanted 2", "wanted 1", "wanted 0"])
     check_page(browser, "tail")
     assert consumer.receive(10_000).data() == b"wanted 0"
 
@@ -91,7 +91,8 @@ def test_a_test_message_reaches_a_consumer(
     browser: WebDriver, server: Server, client: pulsar.Client, schema: Any
 ) -> None:
     consumer = client.subscribe("orders", "billing", schema=schema or pulsar.schema.BytesSchema())
-    schemas, text = server.request("GET", "/admin/v2/schemas/public/default/orders/schemas"), '{"item": "é", "count": 2}'
+    schemas = server.request("GET", "/admin/v2/schemas/public/default/orders/schemas")
+    text = '{"item": "é", "count": 2}'
     browser.get(server.page("orders/messages"))
     click(browser, "[data-dialog=publish]")
     fill(browser, "#publish", key="k", properties="broken", payload=text)
@@ -101,7 +102,8 @@ def test_a_test_message_reaches_a_consumer(
     assert confirm(browser).startswith("Published")
     message = consumer.receive(10_000)
     assert (message.partition_key(), message.properties()) == ("k", {"a": "b=c", "d": "e"})
-    assert message.value() in [text, text.encode()] or (message.value().item, message.value().count) == ("é", 2)
+    value = message.value()
+    assert (value.item, value.count) == ("é", 2) if isinstance(value, Order) else message.data() == text.encode()
     wait_until(lambda: [json.loads(each) for each in texts(browser, ".message pre")] == [json.loads(text)])
     assert server.request("GET", "/admin/v2/schemas/public/default/orders/schemas") == schemas
 

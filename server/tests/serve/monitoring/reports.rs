@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use folio::Server;
 use folio_broker::{Broker, wait};
-use folio_wire::protocol::command::SubscriptionType;
 use serde_json::json;
 
-use super::{acknowledge, assert_has, bytes, eventually, join, leave, publish, receive, stats, subscription};
+use super::{acknowledge, assert_has, bytes, eventually, leave, publish, receive, stats};
 use crate::client::{Client, change, http, server};
 
 /// Returns the head and the body of the response. HTTP/1.0 has no chunks to decode.
