@@ -112,7 +112,9 @@ impl DispatchPriority {
         }
     }
 
-    /// Runs `deliver`, which is given the time and calls the consumers, and compares its duration with the dispatcher's work.
+    /// Runs `deliver`, which calls the consumers, and compares its duration with the dispatcher's work.
+    ///
+    /// Its argument is the current time.
     pub(super) fn time_delivery<R>(
         &mut self,
         state: &DispatchState,

@@ -22,7 +22,6 @@ use folio_sync::{Arc, Counter, Mutex, OnceLock};
 use super::registry::{
     Decision, DeferredCallbacks, DrainCallback, EPOCH_PROPERTY, ProducerRegistry, State, generated_name,
 };
-use super::stalls::PauseTimes;
 use super::{
     AccessMode, Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest,
     ProducerState, ProducerTable, PublishLimiters, QuotaEnforcer, Sources,
@@ -44,7 +43,6 @@ pub(crate) struct PublishCounters {
     pub(crate) fences: Counter,
     pub(crate) held_producers: Counter,
     pub(crate) failed_cleanups: Counter,
-    pub(super) pauses: PauseTimes,
 }
 
 /// The publishing side of a topic, shared by the topic and its producers.

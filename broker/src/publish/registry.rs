@@ -6,7 +6,7 @@ use folio_ledger::{LedgerState, ManagedLedger};
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 
-use super::stalls::WriteNotes;
+use super::stalls::StallNotes;
 use super::{AccessMode, PendingPublish, Producer, ProducerOptions, ProducerRequest, ProducerState};
 use crate::error::{CloseReason, ProducerError};
 use crate::options::BacklogQuotaPolicy;
@@ -49,7 +49,8 @@ pub(crate) struct ProducerRegistry {
     pub(super) epoch: u64,
     /// Number of producer names generated since the topic was opened.
     pub(super) generated_names: u32,
-    pub(super) write_notes: Option<Box<WriteNotes>>,
+    /// Allocated on first use, because most topics never stall.
+    pub(super) stall_notes: Option<Box<StallNotes>>,
 }
 
 /// The admission decision for a producer request.
@@ -108,7 +109,7 @@ impl ProducerRegistry {
             awaiting_epoch: None,
             epoch: ledger.properties().get(EPOCH_PROPERTY).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
             generated_names: 0,
-            write_notes: None,
+            stall_notes: None,
         }
     }
 

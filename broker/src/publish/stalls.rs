@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use folio_ledger::AppendError;
+use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, Counter};
 
 use super::limits::RateLimiter;
 use super::registry::State;
@@ -18,17 +18,13 @@ use crate::stall::{STALL_AFTER, StallCause, throttled_until};
 /// How long a failed append is reported if no other follows. Clients retry at least this often.
 const FAILURE_PERIOD: Duration = Duration::from_secs(60);
 
-/// When the producers of a topic were last paused, in nanoseconds of its clock.
-#[derive(Debug, Default)]
-pub(crate) struct PauseTimes {
-    /// Until when the topic's rate, and the broker's, is reported.
-    throttled_until: [Counter; 2],
-    buffer_full_at: Counter,
-}
-
-/// What is known about appends that do not succeed.
+/// What a topic records about the waits and failures of its producers.
 #[derive(Default)]
-pub(super) struct WriteNotes {
+pub(super) struct StallNotes {
+    /// Until when the topic's rate, and the broker's, is reported.
+    throttled_until: [Option<Instant>; 2],
+    /// When the publish buffer last paused a producer.
+    buffer_full_at: Option<Instant>,
     /// The last error that closed the producers, its time, and the number of entries appended before it.
     failure: Option<(AppendError, Instant, u64)>,
     /// When publishes were first seen in flight with this number of completed appends.
@@ -36,20 +32,25 @@ pub(super) struct WriteNotes {
 }
 
 impl Publisher {
+    fn note(&self, change: impl FnOnce(&mut StallNotes)) {
+        change(self.registry.lock().stall_notes.get_or_insert_default());
+    }
+
     pub(super) fn note_throttled(&self, limiter: &Arc<RateLimiter>, wait: Duration) {
         let is_broker_wide =
             self.limiters.broker_rate.as_ref().is_some_and(|other| Arc::ptr_eq(other, limiter));
         let until = throttled_until(self.clock.now(), wait);
-        self.counters.pauses.throttled_until[usize::from(is_broker_wide)].set(until.as_nanos());
+        self.note(|notes| notes.throttled_until[usize::from(is_broker_wide)] = Some(until));
     }
 
     pub(super) fn note_buffer_full(&self) {
-        self.counters.pauses.buffer_full_at.set(self.clock.now().as_nanos());
+        let now = self.clock.now();
+        self.note(|notes| notes.buffer_full_at = Some(now));
     }
 
     pub(super) fn note_failed_append(&self, error: &AppendError) {
         let failure = (error.clone(), self.clock.now(), self.ledger.statistics().appended_entries);
-        self.registry.lock().write_notes.get_or_insert_default().failure = Some(failure);
+        self.note(|notes| notes.failure = Some(failure));
     }
 
     /// Returns the causes that hold or refuse producers, each kind at most once.
@@ -61,8 +62,8 @@ impl Publisher {
         }
         let (mut causes, is_recovering) = (Vec::new(), registry.state == State::Recovering);
         let pending: u64 = registry.producers().map(|producer| producer.pending()).sum();
-        if pending > 0 || registry.write_notes.is_some() {
-            let notes = registry.write_notes.get_or_insert_default();
+        if pending > 0 || registry.stall_notes.is_some() {
+            let notes = registry.stall_notes.get_or_insert_default();
             notes.failure.take_if(|(_, at, before)| {
                 !is_recovering && (*before != appended || now.since(*at) > FAILURE_PERIOD)
             });
@@ -78,6 +79,7 @@ impl Publisher {
             registry.waiting.iter().filter(|request| request.options.access == AccessMode::WaitForExclusive);
         let mut waiting: Vec<_> =
             waiting.map(|request| (request.options.name.clone(), Arc::clone(&request.listener))).collect();
+        let throttled_until = registry.stall_notes.as_ref().map(|notes| notes.throttled_until);
         drop(registry);
 
         causes.extend(self.quota_stall());
@@ -91,7 +93,7 @@ impl Publisher {
             let (producer, holder, others) = (producer.clone(), holder.name.clone(), waiting.len() - 1);
             causes.push(StallCause::WaitingForExclusive { producer, holder, others });
         }
-        causes.extend(self.rate_stall(now));
+        causes.extend(throttled_until.and_then(|until| self.rate_stall(until, now)));
         causes.extend(self.buffer_stall(&live, now));
         causes
     }
@@ -103,19 +105,20 @@ impl Publisher {
         (bytes > quota.bytes).then_some(StallCause::BacklogQuota { quota, subscription: oldest.name, bytes })
     }
 
-    fn rate_stall(&self, now: Instant) -> Option<StallCause> {
+    fn rate_stall(&self, throttled_until: [Option<Instant>; 2], now: Instant) -> Option<StallCause> {
         let limiters = [(self.limiters.topic_rate.get(), false), (self.limiters.broker_rate.as_ref(), true)];
         limiters.into_iter().find_map(|(limiter, is_broker_wide)| {
-            let until = self.counters.pauses.throttled_until[usize::from(is_broker_wide)].get();
-            let rate = limiter.filter(|_| now.as_nanos() < until)?.exceeded_rate(now)?;
+            let until = throttled_until[usize::from(is_broker_wide)]?;
+            let rate = limiter.filter(|_| now < until)?.exceeded_rate(now)?;
             Some(StallCause::PublishRate { rate, is_broker_wide })
         })
     }
 
     fn buffer_stall(&self, live: &[Arc<ProducerState>], now: Instant) -> Option<StallCause> {
-        let (limiter, paused_at) = (self.limiters.buffer.as_ref()?, &self.counters.pauses.buffer_full_at);
+        let limiter = self.limiters.buffer.as_ref().filter(|limiter| limiter.has_paused(live))?;
         // The time is read last, because it is set before a producer is paused.
-        (limiter.has_paused(live) && now.since(Instant::from_nanos(paused_at.get())) >= STALL_AFTER)
+        let paused_at = self.registry.lock().stall_notes.as_ref()?.buffer_full_at?;
+        (now.since(paused_at) >= STALL_AFTER)
             .then_some(StallCause::PublishBufferFull { limit: limiter.max_bytes })
     }
 }

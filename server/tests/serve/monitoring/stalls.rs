@@ -96,9 +96,10 @@ fn partitioned_statistics_name_the_partitions() {
     }
     folio_broker::wait(server.broker().terminate_topic("p-partition-2")).unwrap();
     let sum = get(&server, "persistent/public/default/p/partitioned-stats");
+    let reason = |message: &str| json!({ "code": "noConsumer", "message": message });
     let expected = json!([
-        { "code": "noConsumer", "message": "Partitions 1 and 3: No consumer is connected, and the backlog is 2 entries." },
-        { "code": "noConsumer", "message": "Partition 2: No consumer is connected, and the backlog is 1 entry." },
+        reason("Partitions 1 and 3: No consumer is connected, and the backlog is 2 entries."),
+        reason("Partition 2: No consumer is connected, and the backlog is 1 entry."),
     ]);
     assert_eq!(sum.pointer(SUBSCRIPTION), Some(&expected));
     let message = "Partition 2: The topic is terminated, and refuses all producers.";

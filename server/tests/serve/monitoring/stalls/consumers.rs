@@ -113,7 +113,8 @@ fn consumer_unacked_limit() {
 }
 
 fn subscription_unacked_limit() {
-    let text = "has 4 unacknowledged messages, and reached the limit of 4 in the policy maxUnackedMessagesPerSubscription";
+    let text = "has 4 unacknowledged messages, and reached the limit of 4 in the policy \
+                maxUnackedMessagesPerSubscription";
     check_limit(
         &limited("maxUnackedMessagesPerSubscription"),
         ("subscriptionUnackedLimit", text),

@@ -64,7 +64,9 @@ fn pending_acks() {
 fn a_dispatch_rate_is_reported_although_delivery_advances() {
     for (policy, kind) in [("dispatchRate", Exclusive), ("subscriptionDispatchRate", Shared)] {
         let (server, path) = (server(), format!("namespaces/public/default/{policy}"));
-        let rate = json!({ "dispatchThrottlingRateInMsg": 5, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1 });
+        let rate = json!({
+            "dispatchThrottlingRateInMsg": 5, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1,
+        });
         change(&server, "POST", &path, &rate.to_string());
         let (mut worker, _published) = (consumer(&server, kind, "worker"), publish(&server, "t", 300));
         worker.flow(299);
