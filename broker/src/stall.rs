@@ -51,7 +51,8 @@ pub enum StallCause {
     /// The broker has reached its `limit` on unacknowledged messages, and the subscription has a large share.
     #[non_exhaustive]
     BrokerUnackedLimit { unacked: u64, limit: u64 },
-    /// Everything deliverable is delivered, and a `consumer` does not acknowledge it.
+    /// A `consumer` does not acknowledge what it has received. Here, `idle` ignores deliveries.
+    /// While the subscription still delivers, this counts after 10 seconds.
     ///
     /// `first` is the subscription's first unacknowledged entry.
     #[non_exhaustive]

@@ -1,4 +1,4 @@
-//! Runs futures concurrently, with a limit. The submodules read the JSON of requests.
+//! Runs futures concurrently, and formats numbers. The submodules read the JSON of requests.
 
 pub(crate) mod lenient;
 pub(crate) mod unknown;
@@ -15,4 +15,13 @@ pub(crate) fn concurrently<T, E>(
     tasks: Vec<impl Future<Output = Result<T, E>>>,
 ) -> impl Future<Output = Result<Vec<T>, E>> {
     stream::iter(tasks).buffered(CONCURRENCY).collect::<Vec<_>>().map(Result::from_iter)
+}
+
+/// Formats an integer with thousands separators.
+pub(crate) fn number(value: impl std::fmt::Display + Copy) -> String {
+    let mut text = value.to_string();
+    for index in (1..text.len()).rev().skip(2).step_by(3) {
+        text.insert(index, ',');
+    }
+    text
 }

@@ -44,6 +44,8 @@ pub(crate) struct ConsumerState {
     blocked: Counter,
     /// When the consumer joined, or last received or acknowledged anything, in nanoseconds of the clock.
     progress_at: Counter,
+    /// The time of the first delivery since the last acknowledgement, or 0 if there has been none.
+    holding_since: Counter,
     /// Whether the subscription is Shared or `Key_Shared`.
     pub(crate) is_shared: bool,
     /// Whether the consumer reads the compacted snapshot.
@@ -80,6 +82,7 @@ impl ConsumerState {
             unacked: Counter::default(),
             blocked: Counter::default(),
             progress_at: Counter::default(),
+            holding_since: Counter::default(),
             is_shared: kind.is_shared(),
             is_compacted,
             ack_gate: AckGate::default(),
@@ -123,15 +126,32 @@ impl ConsumerState {
         self.blocked.set(is_blocked.into());
     }
 
-    /// Records that the consumer has joined or received entries.
+    /// Records that the consumer has joined.
     pub(crate) fn note_progress(&self, now: Instant) {
         self.progress_at.set(now.as_nanos());
+    }
+
+    /// Records that the consumer has received entries.
+    pub(super) fn note_delivery(&self, now: Instant) {
+        self.note_progress(now);
+        if self.holding_since.get() == 0 {
+            self.holding_since.set(now.as_nanos().max(1));
+        }
+    }
+
+    /// Returns how long the consumer has been receiving without acknowledging anything.
+    pub(super) fn holding_time(&self, now: Instant) -> Duration {
+        match self.holding_since.get() {
+            0 => Duration::ZERO,
+            nanos => now.since(Instant::from_nanos(nanos)),
+        }
     }
 
     /// Records an acknowledgement without reading the clock. The next [`idle_time`](Self::idle_time) dates it.
     #[inline]
     pub(crate) fn note_ack(&self) {
         self.progress_at.set(UNTIMED);
+        self.holding_since.set(0);
     }
 
     /// Returns a lower bound on the time since the consumer last made progress.

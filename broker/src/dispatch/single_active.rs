@@ -111,7 +111,7 @@ impl SingleActiveDispatcher {
             flow.permits -= used;
             let delivered = &reader.state.counters.delivered;
             reader.priority.time_delivery(&reader.state, |now| {
-                flow.consumer.note_progress(now);
+                flow.consumer.note_delivery(now);
                 flow.deliver(messages, used, (&[], ack_sets), delivered);
             });
         }

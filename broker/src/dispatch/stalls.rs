@@ -22,6 +22,9 @@ pub(super) const BROKER_UNACKED: u64 = 1 << 1;
 pub(super) const QUEUE_FULL: u64 = 1 << 2;
 pub(super) const DELAYED_FULL: u64 = 1 << 3;
 
+/// How long a consumer must acknowledge nothing to be reported while entries are still being delivered.
+const STRAGGLER_AFTER: Duration = Duration::from_secs(10);
+
 /// What a dispatcher records about its rare waits.
 #[derive(Clone, Default)]
 pub(super) struct StallNotes {
@@ -45,6 +48,8 @@ pub(super) struct WaitingKeys {
 struct Observed {
     consumer: Arc<ConsumerState>,
     idle: Duration,
+    /// A lower bound on the time since it last acknowledged anything.
+    silent: Duration,
     unacked: u64,
 }
 
@@ -132,12 +137,13 @@ impl DispatchState {
         }
         let observe = |consumer: Arc<ConsumerState>| {
             let idle = consumer.idle_time(now);
-            let unacked = match (consumer.is_shared, idle >= STALL_AFTER) {
+            let silent = idle.max(consumer.holding_time(now));
+            let unacked = match (consumer.is_shared, silent >= STALL_AFTER) {
                 (true, _) => consumer.unacked.get(),
                 (false, true) => self.cursor.read_unacked(),
                 (false, false) => 0,
             };
-            Observed { consumer, idle, unacked }
+            Observed { consumer, idle, silent, unacked }
         };
         let active: Vec<_> =
             consumers.into_iter().filter(|consumer| consumer.is_active()).map(observe).collect();
@@ -164,9 +170,15 @@ impl DispatchState {
         }
         if is_idle {
             self.add_limit_stalls(&options, &mut causes);
-            if causes.is_empty() && !has_unread && !has_queued {
-                causes.extend(self.unacknowledged(&active, &options, now));
+            // The entries of a recent read may not be delivered yet.
+            if causes.is_empty() && !has_unread && !has_queued && self.time_since_read(now) >= STALL_AFTER {
+                causes.extend(self.unacknowledged(&active, &options, STALL_AFTER));
             }
+        }
+        if causes.is_empty() {
+            causes.extend(self.unacknowledged(&active, &options, STRAGGLER_AFTER));
+        }
+        if is_idle {
             self.add_deferred(&mut causes);
         }
         causes
@@ -229,21 +241,28 @@ impl DispatchState {
         }
     }
 
-    /// Returns the consumer that has not acknowledged what it received, if no transaction has done that either.
+    /// Returns a consumer that has held messages for `min_time`, unless a transaction may have acknowledged them.
     fn unacknowledged(
         &self,
         active: &[Observed],
         options: &SubscriptionOptions,
-        now: Instant,
+        min_time: Duration,
     ) -> Option<StallCause> {
-        // A reader need not acknowledge, and the entries of a recent read may not be delivered yet.
+        // A reader need not acknowledge.
         let is_reader = !options.is_durable && !options.kind.is_shared();
-        if is_reader || self.time_since_read(now) < STALL_AFTER || !self.holders().is_empty() {
+        if is_reader || !self.holders().is_empty() {
             return None;
         }
-        let (found, others) = worst(active.iter().filter(|observed| observed.unacked > 0))?;
+        let (found, others) =
+            worst(active.iter().filter(|observed| observed.unacked > 0 && observed.silent >= min_time))?;
         let (consumer, first) = (found.name(), self.cursor.first_unacked());
-        Some(StallCause::Unacknowledged { consumer, unacked: found.unacked, first, idle: found.idle, others })
+        Some(StallCause::Unacknowledged {
+            consumer,
+            unacked: found.unacked,
+            first,
+            idle: found.silent,
+            others,
+        })
     }
 
     /// Adds the entries that wait for a commit or for their delivery time.

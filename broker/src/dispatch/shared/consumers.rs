@@ -281,7 +281,7 @@ impl Consumers {
         self.end_round();
         for index in self.outgoing.drain(..) {
             let Some(Some(slot)) = self.slots.get_mut(usize::from(index)) else { continue };
-            slot.flow.consumer.note_progress(now);
+            slot.flow.consumer.note_delivery(now);
             slot.flow.consumer.unacked.set(slot.unacked);
             let (used, permits_before) = (std::mem::take(&mut slot.batch_permits), slot.flow.permits);
             slot.flow.deliver(&mut slot.batch, used, (&slot.redeliveries, &[]), delivered);

@@ -17,7 +17,7 @@ fn name(indexes: &[usize]) -> String {
     if items.is_empty() {
         format!("Partition {last}")
     } else {
-        format!("Partitions {} and {last}", items.join(", "))
+        format!("Each of partitions {} and {last}", items.join(", "))
     }
 }
 
@@ -68,11 +68,11 @@ mod tests {
             .map(|index| json!([reason("a", "Same."), reason("b", &format!("{index}."))]))
             .collect();
         (partitions[1], partitions[2]) = (Value::Null, json!([reason("b", "0.")]));
-        let others = "Partitions 5, 6, 7, 8, 9, 10, 11, 12 and 987 more: The same reason, with other details in each \
-                      partition's statistics.";
+        let others = "Each of partitions 5, 6, 7, 8, 9, 10, 11, 12 and 987 more: The same reason, with other details \
+                      in each partition's statistics.";
         let expected = json!([
-            reason("a", "Partitions 0, 3, 4, 5, 6, 7, 8, 9 and 990 more: Same."),
-            reason("b", "Partitions 0 and 2: 0."),
+            reason("a", "Each of partitions 0, 3, 4, 5, 6, 7, 8, 9 and 990 more: Same."),
+            reason("b", "Each of partitions 0 and 2: 0."),
             reason("b", "Partition 3: 3."),
             reason("b", "Partition 4: 4."),
             reason("b", others),

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use folio_broker::{BacklogQuotaPolicy, Position, StallCause};
 
 use super::{Keys, Stall};
+use crate::util::number;
 
 /// The maximum numbers of characters that a message quotes of a name or key, and of an error.
 pub(super) const MAX_NAME_CHARS: usize = 64;
@@ -51,16 +52,11 @@ fn shorten(text: &str, max: usize) -> String {
 }
 
 pub(super) fn quoted(name: &str) -> String {
-    format!("\"{}\"", shorten(name, MAX_NAME_CHARS))
+    if name.is_empty() { "(unnamed)".to_owned() } else { format!("\"{}\"", shorten(name, MAX_NAME_CHARS)) }
 }
 
 pub(super) fn clip(error: &impl Display) -> String {
     shorten(error.to_string().trim_end_matches('.'), MAX_ERROR_CHARS)
-}
-
-/// Returns `value` with commas between groups of three digits.
-fn number(value: u64) -> String {
-    if value < 1_000 { value.to_string() } else { format!("{},{:03}", number(value / 1_000), value % 1_000) }
 }
 
 pub(super) fn count(value: u64, one: &str, many: &str) -> String {
@@ -170,8 +166,8 @@ fn of_consumers(cause: &StallCause, subject: Subject<'_>) -> Words {
         StallCause::Unacknowledged { consumer, unacked, first, idle, others, .. } => {
             let (consumer, unacked, idle) = (quoted(consumer), subject.unacked(*unacked), time(*idle));
             let message = format!(
-                "Nothing is waiting for delivery, but consumer {consumer} has {unacked} and has acknowledged \
-                 nothing for {idle}. The backlog starts at message {first}.{}",
+                "Consumer {consumer} has {unacked}, and has acknowledged nothing for {idle}. The backlog starts \
+                 at message {first}.{}",
                 also(*others, "consumer")
             );
             ("unacknowledged", message)

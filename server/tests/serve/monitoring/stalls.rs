@@ -98,7 +98,7 @@ fn partitioned_statistics_name_the_partitions() {
     let sum = get(&server, "persistent/public/default/p/partitioned-stats");
     let reason = |message: &str| json!({ "code": "noConsumer", "message": message });
     let expected = json!([
-        reason("Partitions 1 and 3: No consumer is connected, and the backlog is 2 entries."),
+        reason("Each of partitions 1 and 3: No consumer is connected, and the backlog is 2 entries."),
         reason("Partition 2: No consumer is connected, and the backlog is 1 entry."),
     ]);
     assert_eq!(sum.pointer(SUBSCRIPTION), Some(&expected));

@@ -20,6 +20,8 @@ fn reasons_appear_and_end_with_their_cause() {
         subscription_unacked_limit,
         broker_unacked_limit,
         unacknowledged,
+        one_of_two_consumers_stuck,
+        receiving_without_acknowledging,
         connection_not_read,
         failover_delay,
         slow_consumers_that_acknowledge_have_none,
@@ -146,6 +148,44 @@ fn unacknowledged() {
         acknowledge(&mut worker, &ids[1..]);
         assert_advancing(&server);
     }
+}
+
+fn one_of_two_consumers_stuck() {
+    const TEXT: &str = "\"stuck\" has 2 unacknowledged messages";
+    let server = server();
+    let (mut stuck, (mut producer, ids)) = (consumer(&server, Shared, "stuck"), publish(&server, "t", 2));
+    receive(&mut stuck, 2);
+    let mut worker = consumer(&server, Shared, "worker");
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| assert_reasons(&server, SUBSCRIPTION, &[("unacknowledged", TEXT)]));
+        for sequence_id in (2..).take_while(|_| !waiting.is_finished()) {
+            worker.flow(1);
+            let id = producer.publish(sequence_id, b"message");
+            worker.message();
+            acknowledge(&mut worker, &[id]);
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    });
+    acknowledge(&mut stuck, &ids);
+    assert_advancing(&server);
+}
+
+fn receiving_without_acknowledging() {
+    let server = server();
+    let (mut worker, mut producer) = (consumer(&server, Exclusive, "worker"), Client::producer(&server, "t"));
+    worker.flow(1_000);
+    let mut ids = vec![producer.publish(0, b"message")];
+    std::thread::scope(|scope| {
+        let waiting =
+            scope.spawn(|| assert_reasons(&server, SUBSCRIPTION, &[("unacknowledged", "\"worker\" has")]));
+        while !waiting.is_finished() {
+            ids.push(producer.publish(ids.len() as u64, b"message"));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    });
+    (0..ids.len()).for_each(|_| drop(worker.message()));
+    acknowledge(&mut worker, &ids[..1]);
+    assert_advancing(&server);
 }
 
 fn connection_not_read() {
