@@ -1,6 +1,7 @@
 """Uses a topic's pages and actions in headless Chromium."""
 
 import json
+import time
 from typing import Any
 
 import pulsar
@@ -132,6 +133,8 @@ def test_skip_reset_and_delete_wait_for_a_confirmation(
     ask("reset")
     fill(browser, "#reset", id="third")
     assert "Expected a message ID" in confirm(browser)
+    fill(browser, "#reset", id="9999:3")
+    assert "does not have this message" in confirm(browser)
     fill(browser, "#reset", id=str(ids[8]))
     check_page(browser, "reset")
     assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 2)
@@ -141,6 +144,10 @@ def test_skip_reset_and_delete_wait_for_a_confirmation(
     click(browser, "#reset [value=time]")
     assert "Enter a date" in confirm(browser)
     browser.execute_script("document.querySelector('[name=time]').value = '2999-01-01T00:00'")
+    assert "in the future" in confirm(browser)
+    time.sleep(1)
+    now = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
+    browser.execute_script("document.querySelector('[name=time]').value = arguments[0]", now)
     assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 0)
 
     wait_until(lambda: "consumerName" in server.request("GET", f"{ORDERS}/stats"))
@@ -173,3 +180,14 @@ def test_actions_cover_all_partitions(browser: WebDriver, server: Server) -> Non
     click(browser, "#delete-topic [name=force]")
     follow(browser, "#delete-topic [type=submit]")
     assert "no topics yet" in texts(browser, "main")[0]
+
+
+def test_compacted_values_have_their_own_warning(browser: WebDriver, server: Server, client: pulsar.Client) -> None:
+    client.create_producer("orders").send(b"value", partition_key="key")
+    server.request("PUT", f"{ORDERS}/compaction")
+    wait_until(lambda: "SUCCESS" in server.request("GET", f"{ORDERS}/compaction"))
+    browser.get(server.page("orders"))
+    assert texts(browser, ".subscription .buttons > *") == ["Delete…"]
+    click(browser, ".subscription button")
+    assert "last value of each key is lost" in texts(browser, "dialog[open]")[0]
+    assert (confirm(browser), subscriptions(server)) == ("Deleted the compacted values.", {})

@@ -6,9 +6,10 @@ mod message;
 mod scan;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use folio_broker::Position;
+use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::message::{Filter, Message, Payload};
@@ -28,6 +29,12 @@ const MAX_SCANNED_BYTES: u64 = 32 << 20;
 /// The boundary before the message that has this ledger ID, entry ID and batch index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Place(pub(crate) i64, pub(crate) i64, pub(crate) u32);
+
+impl Default for Place {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
 
 impl Place {
     const FIRST: Self = Self::before(Position::EARLIEST);
@@ -69,6 +76,8 @@ impl Start {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Search {
     pub(crate) start: Start,
+    /// Replaces the start of the partitions that an earlier scan has left incomplete.
+    pub(crate) resume: Places,
     pub(crate) filter: Filter,
     /// The subscription whose acknowledgements are reported.
     pub(crate) subscription: Option<String>,
@@ -79,14 +88,17 @@ pub(crate) struct Search {
 }
 
 /// What one partition has contributed to a search.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Page {
     /// In the direction of the search.
     messages: Vec<Message>,
     scanned: u64,
     /// Where the scan has stopped.
     stop: Place,
+    /// The publish time of the last entry that was visited.
+    reached_ms: Option<u64>,
     is_complete: bool,
+    has_subscription: bool,
     /// The place after the last message, when the scan began.
     end: Place,
 }
@@ -108,30 +120,34 @@ fn index_of(name: &TopicName) -> u32 {
     name.parent().map_or(0, |(_, index)| index)
 }
 
-/// Merges pages by publish time. The messages of each partition keep their order.
-fn merge(pages: Vec<(u32, Page)>, limit: usize, is_backward: bool) -> Found {
+/// Merges pages by publish time, as far as all have been scanned. The messages of each partition keep their order.
+fn merge(pages: BTreeMap<u32, Page>, limit: usize, is_backward: bool) -> Found {
     let (mut found, mut rest, mut is_complete) = (Found::default(), Places::new(), true);
-    let mut queues = BTreeMap::new();
+    let (mut queues, mut frontiers) = (BTreeMap::new(), BTreeMap::new());
     for (index, page) in pages {
         (found.scanned, is_complete) = (found.scanned + page.scanned, is_complete && page.is_complete);
         found.end.insert(index, page.end);
         rest.insert(index, page.stop);
-        queues.insert(index, page.messages.into_iter().peekable());
+        frontiers.extend(page.reached_ms.filter(|_| !page.is_complete).map(|time_ms| (index, time_ms)));
+        queues.insert(index, VecDeque::from(page.messages));
     }
-    let rank = |index: u32, message: &Message| {
-        Reverse((if is_backward { !message.publish_time_ms } else { message.publish_time_ms }, index))
+    // After its messages, an incomplete partition has the rank of the time that it has reached.
+    let rank = |index: u32, queue: &VecDeque<Message>| {
+        let time_ms =
+            queue.front().map(|message| message.publish_time_ms).or(frontiers.get(&index).copied())?;
+        Some(Reverse((if is_backward { !time_ms } else { time_ms }, queue.is_empty(), index)))
     };
-    let mut heads: BinaryHeap<_> =
-        queues.iter_mut().filter_map(|(index, queue)| Some(rank(*index, queue.peek()?))).collect();
+    let mut heads: BinaryHeap<_> = queues.iter().filter_map(|(index, queue)| rank(*index, queue)).collect();
     while found.messages.len() < limit
-        && let Some(Reverse((_, index))) = heads.pop()
+        && let Some(Reverse((_, _, index))) = heads.pop()
         && let Some(queue) = queues.get_mut(&index)
+        && let Some(message) = queue.pop_front()
     {
-        found.messages.extend(queue.next().map(|message| (index, message)));
-        heads.extend(queue.peek().map(|next| rank(index, next)));
+        found.messages.push((index, message));
+        heads.extend(rank(index, queue));
     }
     for (index, mut queue) in queues {
-        if let Some(Message { place: Place(ledger, entry, batch_index), .. }) = queue.next() {
+        if let Some(Message { place: Place(ledger, entry, batch_index), .. }) = queue.pop_front() {
             rest.insert(index, Place(ledger, entry, batch_index + u32::from(is_backward)));
             is_complete = false;
         }
@@ -142,9 +158,34 @@ fn merge(pages: Vec<(u32, Page)>, limit: usize, is_backward: bool) -> Found {
 impl Service {
     /// Searches `parts`, which are a persistent topic or at most [`MAX_PARTITIONS`] partitions of one.
     pub(crate) async fn browse(&self, parts: &[TopicName], search: Search) -> Result<Found, Refusal> {
-        let (limit, is_backward) = (search.limit, search.start.is_backward());
-        let step = Step::Browse { search: Box::new(search), parts: parts.len() as u64 };
-        let pages: Vec<Page> = self.on_owners(parts, step).await?;
-        Ok(merge(parts.iter().map(index_of).zip(pages).collect(), limit, is_backward))
+        let scan = async |parts: &[TopicName], search: Search, divisor: usize| {
+            let step = Step::Browse { search: Box::new(search), divisor: divisor as u64 };
+            let pages: Vec<Page> = self.on_owners(parts, step).await?;
+            Ok::<BTreeMap<_, _>, Refusal>(parts.iter().map(index_of).zip(pages).collect())
+        };
+        let mut pages = scan(parts, search.clone(), parts.len()).await?;
+        if let Some(name) =
+            search.subscription.as_ref().filter(|_| !pages.values().any(|page| page.has_subscription))
+        {
+            return Err(Refusal::new(
+                ErrorCode::SubscriptionNotFound,
+                format!("the topic has no subscription {name:?}"),
+            ));
+        }
+        // The partitions that have used up their share of the limits get those of the others.
+        let exhausted =
+            pages.iter().filter(|(_, page)| !page.is_complete && page.messages.len() < search.limit);
+        let resume: Places = exhausted.map(|(index, page)| (*index, page.stop)).collect();
+        if (1..parts.len()).contains(&resume.len()) {
+            let names: Vec<_> =
+                parts.iter().filter(|name| resume.contains_key(&index_of(name))).cloned().collect();
+            let divisor = (parts.len() * names.len()).div_ceil(parts.len() - names.len());
+            for (index, mut later) in scan(&names, Search { resume, ..search.clone() }, divisor).await? {
+                let Page { mut messages, scanned, end, .. } = pages.remove(&index).unwrap_or_default();
+                messages.append(&mut later.messages);
+                pages.insert(index, Page { messages, scanned: scanned + later.scanned, end, ..later });
+            }
+        }
+        Ok(merge(pages, search.limit, search.start.is_backward()))
     }
 }

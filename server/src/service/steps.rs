@@ -73,10 +73,10 @@ pub(crate) enum Step {
     ResolveTransaction(u64),
     /// Returns a [`Participation`](super::transactions::Participation), or `null` if the topic is not stored.
     Participation,
-    /// Returns a page of messages. The search covers `parts` partitions, which share its limits.
+    /// Returns a page of messages. The partitions share the limits of the search, which `divisor` divides.
     Browse {
         search: Box<Search>,
-        parts: u64,
+        divisor: u64,
     },
 }
 
@@ -227,7 +227,7 @@ impl Service {
             Step::CompactionStatus => return self.compaction_status(name).await,
             Step::ResolveTransaction(id) => self.resolve_transaction(name, *id).await?,
             Step::Participation => return self.participation(name).await,
-            Step::Browse { search, parts } => return self.scan(name, search, *parts).await,
+            Step::Browse { search, divisor } => return self.scan(name, search, *divisor).await,
             Step::Delete => {
                 let _blocked = self.blocks.block(name).await;
                 self.stats.activity.record_deletion(&name.stored());

@@ -44,7 +44,9 @@ impl Response {
     #[track_caller]
     fn assert_has(&self, texts: &[&str]) {
         let main = self.body.split_once("<main>").unwrap().1.split_once("</main>").unwrap().0;
-        texts.iter().for_each(|text| assert!(main.contains(text), "{text} is not in {main}"));
+        for text in texts {
+            assert!(main.contains(text), "{text} is not in {main}");
+        }
     }
 }
 
@@ -136,7 +138,12 @@ fn partitions_are_grouped_under_their_topic_in_order() {
     let exact = page(&server, "/?filter=persistent://public/default/orders-partition-1");
     assert_eq!(exact.all("<bdi>partition ", "<"), ["1"]);
     assert_eq!(page(&server, ORDERS).all("<bdi>partition ", "<"), numbers);
-    page(&server, ORDERS).assert_has(&["Backlog <b>2</b>"]);
+    page(&server, ORDERS).assert_has(&[
+        "Backlog <b>2</b>",
+        "Each of partitions 2 and 11: No",
+        "all 12 partitions",
+    ]);
+    page(&server, &format!("{ORDERS}-partition-2")).assert_has(&["<bdi>No consumer", "applies only to"]);
 }
 
 #[test]

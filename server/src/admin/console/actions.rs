@@ -4,8 +4,9 @@
 
 use maud::{Markup, html};
 
-use super::format::subscription_path;
+use super::format::{number, subscription_path};
 use super::layout::{Subject, Tab};
+use crate::names::COMPACTION_SUBSCRIPTION;
 
 fn button(dialog: &str, label: &str, target: &str, path: &str) -> Markup {
     html! { button type="button" data-dialog=(dialog) data-target=(target) data-path=(path) { (label) } }
@@ -25,6 +26,9 @@ pub(super) fn topic_buttons(subject: &Subject, tab: Tab) -> Markup {
 
 pub(super) fn subscription_buttons(subject: &Subject, name: &str) -> Markup {
     let path = format!("/admin/v2/{}/{}", subject.path, subscription_path(name));
+    if name == COMPACTION_SUBSCRIPTION {
+        return button("delete-compacted", "Delete…", &subject.name.to_string(), &path);
+    }
     html! {
         @if subject.name.is_persistent {
             a href=(subject.link(&format!("/{}/messages", subscription_path(name)))) { "Browse backlog" }
@@ -74,6 +78,14 @@ pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
         }
         (choice("all", "The whole backlog", !is_single, &none))
     };
+    let scope = html! {
+        @if subject.parent.is_some() {
+            p { "This applies only to " bdi { (subject.name.local) } ", not to the other partitions." }
+        } @else if !is_single {
+            p { "This applies to all " (number(subject.partitions)) " partitions." }
+        }
+    };
+    let scoped = |fields: &Markup| html! { (scope) (fields) };
     let partition = subject.name.parent().map_or(-1, |(_, index)| i64::from(index));
     let reset = html! {
         (choice("oldest", "The oldest retained message", true, &none))
@@ -97,14 +109,17 @@ pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
         @if tab == Tab::Summary {
             (dialog("skip", ("Skip messages of", "Skip"), Some(
                 "The oldest unacknowledged messages are acknowledged, and this subscription will not receive them."
-            ), &skip))
+            ), &scoped(&skip)))
             (dialog("reset", ("Reset", "Reset"), Some(
                 "Everything before the new position is acknowledged, and everything from it on is delivered again. \
                  Consumers reconnect."
-            ), &reset))
+            ), &scoped(&reset)))
             (dialog("delete-subscription", ("Delete the subscription", "Delete"), Some(
                 "Its position is lost, and messages that only it retains may be deleted. This cannot be undone."
-            ), &force("it has consumers")))
+            ), &scoped(&force("it has consumers"))))
+            (dialog("delete-compacted", ("Delete the compacted values of", "Delete"), Some(
+                "The last value of each key is lost, unless the log still retains it. This cannot be undone."
+            ), &scope))
             (dialog("delete-topic", ("Delete the topic", "Delete"), Some(
                 "All its messages, subscriptions, schemas and policies are deleted. This cannot be undone."
             ), &force("it has clients or is replicated")))

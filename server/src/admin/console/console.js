@@ -120,17 +120,17 @@ function showNewMessages() {
 /** @typedef {(path: string, field: Field) => Promise<string>} Action Resolves to what has been done. */
 
 /**
- * Converts a message ID, as Pulsar's clients print it, to JSON.
+ * Parses a message ID as Pulsar's clients print it. That of a chunked message has two, and starts with the first.
  * @param {string} text @param {string} ownPartition -1 if the page's topic is not a partition.
  */
 function messageId(text, ownPartition) {
   const form = /^\(?(\d+)[:,](\d+)(?:[:,](-?\d+)(?:[:,](-?\d+))?)?\)?$/;
-  const [, ledger, entry, partition = "-1", batch = "-1"] = form.exec(text.replace(/\s/g, "")) ?? [];
+  const [, ledger, entry, partition = "-1", batch = "-1"] = form.exec(text.replace(/\s|;.*/g, "")) ?? [];
   if (!ledger || !entry) throw new Error("Expected a message ID such as 3:17.");
   if (![partition, ownPartition].includes("-1") && partition !== ownPartition) {
     throw new Error(`This ID is that of a message in partition ${partition}.`);
   }
-  return `{"ledgerId": ${BigInt(ledger)}, "entryId": ${BigInt(entry)}, "batchIndex": ${Number(batch)}}`;
+  return { ledger: BigInt(ledger), entry: BigInt(entry), batch: Number(batch) };
 }
 
 /** @type {Record<string, Action>} */
@@ -156,11 +156,15 @@ const actions = {
     return "Skipped the messages.";
   },
   async reset(path, field) {
+    // A position after the last message would acknowledge the whole backlog, so a mistake must not name one.
     if (field("choice") === "id") {
-      await send("POST", `${path}/resetcursor`, messageId(field("id"), field("partition")));
+      const { ledger, entry, batch } = messageId(field("id"), field("partition"));
+      await send("GET", path.replace(/subscription\/[^/]*$/, `ledger/${ledger}/entry/${entry}`));
+      await send("POST", `${path}/resetcursor`, `{"ledgerId":${ledger},"entryId":${entry},"batchIndex":${batch}}`);
     } else {
       const time = field("choice") === "time" ? Date.parse(`${field("time")}Z`) : 0;
       if (Number.isNaN(time)) throw new Error("Enter a date and a time.");
+      if (time > Date.now()) throw new Error("In UTC, this time is in the future. To discard the backlog, use Skip.");
       await send("POST", `${path}/resetcursor/${time}`);
     }
     return "Reset the subscription.";
@@ -168,6 +172,10 @@ const actions = {
   async "delete-subscription"(path, field) {
     await send("DELETE", `${path}?force=${Boolean(field("force"))}`);
     return "Deleted the subscription.";
+  },
+  async "delete-compacted"(path) {
+    await send("DELETE", path);
+    return "Deleted the compacted values.";
   },
   async "delete-topic"(path, field) {
     await send("DELETE", `${path}?force=${Boolean(field("force"))}`);

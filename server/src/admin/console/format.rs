@@ -1,26 +1,17 @@
 //! Formats numbers, times, names in paths, and JSON.
 
-use std::fmt::Display;
 use std::time::{Duration, UNIX_EPOCH};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::names::TopicName;
+pub(super) use crate::util::number;
 
 /// The end of the year 9999, after which RFC 3339 has no form for a time.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 /// The depth beyond which JSON is not indented further, so that indenting cannot enlarge it much.
 const MAX_INDENT: usize = 12;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-
-/// Formats an integer with thousands separators.
-pub(super) fn number(value: impl Display + Copy) -> String {
-    let mut text = value.to_string();
-    for index in (1..text.len()).rev().skip(2).step_by(3) {
-        text.insert(index, ',');
-    }
-    text
-}
 
 pub(super) fn rate(value: f64) -> String {
     if value > 0.0 && value < 10.0 { format!("{value:.1}") } else { number(value.round()) }
@@ -60,12 +51,29 @@ pub(super) fn subscription_path(name: &str) -> String {
     format!("subscription/{}", encode(&encode(name)))
 }
 
-/// Indents JSON, or the start of it. Numbers and the order of fields are not changed.
+/// Returns the printable character outside ASCII whose escape, without its backslash, starts `rest`, and its length.
+fn unescape(rest: &str) -> Option<(char, usize)> {
+    let parse =
+        |length| Some((serde_json::from_str(&format!("\"\\{}\"", rest.get(..length)?)).ok()?, length));
+    let found = rest.starts_with('u').then(|| parse(5).or_else(|| parse(11))).flatten();
+    found.filter(|(char, _): &(char, usize)| !char.is_ascii() && !char.is_control())
+}
+
+/// Indents JSON, or the start of it, and spells out escaped letters. Numbers and the order of fields are not changed.
 pub(super) fn indent(json: &str) -> String {
     let (mut out, mut depth, mut is_line_due) = (String::with_capacity(json.len()), 0_usize, false);
     let (mut is_in_string, mut is_escaped) = (false, false);
-    for char in json.chars() {
-        if is_in_string {
+    let mut chars = json.chars();
+    while let Some(char) = chars.next() {
+        if is_in_string
+            && !is_escaped
+            && char == '\\'
+            && let Some((letter, length)) = unescape(chars.as_str())
+        {
+            chars.nth(length - 1);
+            out.push(letter);
+            continue;
+        } else if is_in_string {
             (is_in_string, is_escaped) = (is_escaped || char != '"', !is_escaped && char == '\\');
             out.push(char);
             continue;
@@ -104,6 +112,7 @@ mod tests {
         let expected =
             "{\n  \"b\": [\n    12345678901234567890.10,\n    {}\n  ],\n  \"a\": \"\\\\\\\" ,{\"\n}";
         assert_eq!(indent(json), expected);
+        assert_eq!(indent(r#""\u00fc\ud83d\ude00\\u00fc\u0022\ud83d""#), r#""ü😀\\u00fc\u0022\ud83d""#);
         assert!(is_json(json, false) && is_json(&json[..20], true));
         assert!(!is_json(&json[..20], false) && !is_json("[INFO] started", true) && !is_json("1", false));
     }

@@ -76,6 +76,7 @@ impl View {
             parts,
             Search {
                 start,
+                resume: Places::new(),
                 filter: query.filter()?,
                 subscription: self.subscription.clone(),
                 limit,
@@ -122,6 +123,7 @@ impl View {
                     a.id href=(link) { (id) }
                     span { (time(message.publish_time_ms)) }
                     @if let Some(key) = &message.key { span { span.muted { "key " } bdi.key { (key) } } }
+                    @if let Some(key) = &message.ordering_key { span { span.muted { "ordering key " } bdi { (key) } } }
                     span.muted { "by " bdi { (message.producer) } " · " (size(float(message.bytes as u64))) }
                     span {
                         @for note in &message.notes { span.tag { bdi { (note) } } " " }
@@ -134,7 +136,7 @@ impl View {
                         span.pair { bdi.muted { (name) } "=" bdi { (value) } } " "
                     } }
                 }
-                @for (title, state) in [("Not acknowledged by", false), ("Not in the backlog of", true)] {
+                @for (title, state) in [("In the backlog of", false), ("Not in the backlog of", true)] {
                     @let names: Vec<_> = message.subscriptions.iter().filter(|each| each.1 == state).collect();
                     @if !names.is_empty() {
                         p.note {

@@ -10,6 +10,7 @@ use super::format::{number, rate, size, time};
 use super::layout::{Subject, Tab, stall, tiles, topic_link};
 use super::render;
 use crate::admin::{Admin, Failure};
+use crate::names::COMPACTION_SUBSCRIPTION;
 use crate::service::steps::Step;
 use crate::stats::{JsonOptions, Report, sum_partitions};
 
@@ -97,6 +98,7 @@ fn subscription(subject: &Subject, name: &str, state: &Value) -> Markup {
             div.bar {
                 h3 { bdi { (name) } }
                 @if kind != "None" { span.tag { (kind) } }
+                @if name == COMPACTION_SUBSCRIPTION { span.tag { "stands for the compacted values" } }
                 @if state["durable"] == false { span.tag { "non-durable" } }
                 div.buttons { (subscription_buttons(subject, name)) }
             }
@@ -180,7 +182,8 @@ fn partitions(subject: &Subject, reports: &[Value]) -> Markup {
 }
 
 fn summary(subject: &Subject, reports: &[Value]) -> Markup {
-    let topic = &sum_partitions(reports);
+    let sum = (subject.partitions > 0).then(|| sum_partitions(reports));
+    let topic = sum.as_ref().unwrap_or_else(|| &reports[0]);
     let traffic = |title, messages, bytes| {
         (title, format!("{}/s", rate(real(topic, messages))), format!("{}/s", size(real(topic, bytes))))
     };

@@ -15,11 +15,12 @@ const MAX_FIELD_BYTES: usize = 256;
 const MAX_PROPERTIES: usize = 20;
 /// The length at which decoding stops, so that a filter sees no more of a decoded payload.
 const MAX_DECODED_BYTES: usize = 1 << 20;
+const ESCAPE: char = '\u{1b}';
 
 /// What a message must have. An empty field selects all.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Filter {
-    /// The whole key.
+    /// The whole key or ordering key.
     pub(crate) key: String,
     /// `name`, or `name=value`.
     pub(crate) property: String,
@@ -55,6 +56,7 @@ pub(crate) struct Message {
     pub(crate) deliver_at_ms: Option<u64>,
     pub(crate) producer: String,
     pub(crate) key: Option<String>,
+    pub(crate) ordering_key: Option<String>,
     pub(crate) properties: Vec<(String, String)>,
     pub(crate) bytes: usize,
     pub(crate) payload: Payload,
@@ -76,6 +78,10 @@ pub(super) fn field(bytes: &[u8]) -> String {
     if text.len() > MAX_FIELD_BYTES { format!("{}…", start(&text, MAX_FIELD_BYTES)) } else { text.into() }
 }
 
+pub(super) fn is_chunk(metadata: &Metadata<'_>) -> bool {
+    metadata.chunks.is_some_and(|chunks| chunks > 1)
+}
+
 /// One message of an entry.
 pub(super) struct Candidate<'a> {
     pub(super) place: Place,
@@ -87,6 +93,54 @@ pub(super) struct Candidate<'a> {
     pub(super) decoder: Option<&'a Decoder<'a>>,
 }
 
+/// Returns a pattern for `text` that also matches it in JSON with another layout, or with escaped letters.
+fn pattern(text: &str) -> String {
+    let (mut pattern, mut previous, mut has_gap) = (String::new(), None, false);
+    let is_mark = |char: char| "{}[],:".contains(char);
+    for char in text.trim().chars() {
+        if char.is_whitespace() {
+            has_gap = true;
+            continue;
+        }
+        let is_after_gap = std::mem::take(&mut has_gap);
+        match previous.replace(char) {
+            Some(previous) if is_mark(previous) || is_mark(char) => pattern.push_str(r"\s*"),
+            _ if is_after_gap => pattern.push_str(r"\s+"),
+            _ => {}
+        }
+        let mut forms = vec![regex::escape(&char.to_string())];
+        for case in char.to_lowercase().chain(char.to_uppercase()).filter(|case| !case.is_ascii()) {
+            let units = case
+                .encode_utf16(&mut [0; 2])
+                .iter()
+                .map(|unit| format!(r"\\u{unit:04x}"))
+                .collect::<Vec<_>>();
+            forms.push(units.concat());
+        }
+        pattern.extend(["(?:", &forms.join("|"), ")"]);
+    }
+    pattern
+}
+
+/// Returns `true` if `value` is what the user has typed, with or without the spaces around that.
+fn is_typed(value: &[u8], typed: &str) -> bool {
+    value == typed.as_bytes() || value == typed.trim().as_bytes()
+}
+
+/// Returns `payload` if it is text, which may have terminal colours. A chunk may split a character at each end.
+fn as_text(payload: &[u8], is_chunk: bool) -> Option<&str> {
+    let start = payload.iter().take(3).take_while(|byte| is_chunk && **byte & 0xc0 == 0x80).count();
+    let text = match str::from_utf8(&payload[start..]) {
+        Err(error) if is_chunk && error.error_len().is_none() => {
+            str::from_utf8(&payload[start..][..error.valid_up_to()])
+        }
+        result => result,
+    };
+    text.ok().filter(|text| {
+        !text.contains(|char: char| char.is_control() && !char.is_whitespace() && char != ESCAPE)
+    })
+}
+
 pub(super) struct Selector {
     filter: Filter,
     text: Option<Regex>,
@@ -95,19 +149,19 @@ pub(super) struct Selector {
 
 impl Selector {
     pub(super) fn new(filter: Filter, max_text_bytes: usize) -> Result<Self, Refusal> {
-        let pattern = Some(regex::escape(&filter.text)).filter(|pattern| !pattern.is_empty());
+        let pattern = Some(pattern(&filter.text)).filter(|pattern| !pattern.is_empty());
         let text = pattern.map(|pattern| RegexBuilder::new(&pattern).case_insensitive(true).build());
         Ok(Self { text: text.transpose().map_err(Refusal::permanent)?, filter, max_text_bytes })
     }
 
     fn has_fields(&self, body: &BatchMessage<'_>) -> bool {
-        let (key, property) = (self.filter.key.as_bytes(), self.filter.property.as_bytes());
+        let Filter { key, property, .. } = &self.filter;
         let is_wanted = |(name, value): (&[u8], &[u8])| {
-            property
-                .strip_prefix(name)
-                .is_some_and(|rest| rest.is_empty() || rest.strip_prefix(b"=") == Some(value))
+            let is_pair = |(at, _)| is_typed(name, &property[..at]) && is_typed(value, &property[at + 1..]);
+            is_typed(name, property) || property.match_indices('=').any(is_pair)
         };
-        (key.is_empty() || body.partition_key == Some(key))
+        (key.is_empty()
+            || [body.partition_key, body.ordering_key].into_iter().flatten().any(|own| is_typed(own, key)))
             && (property.is_empty() || body.properties.iter().any(is_wanted))
     }
 
@@ -130,13 +184,12 @@ impl Selector {
         if self.text.as_ref().is_some_and(|text| !is_readable || !text.is_match(content)) {
             return None;
         }
-        let (payload, is_cut) = match str::from_utf8(content) {
+        let text = if is_decoded { Some(json.as_str()) } else { as_text(content, is_chunk(metadata)) };
+        let (payload, is_cut) = match text {
             _ if !is_readable => (Payload::Unreadable, false),
             _ if body.null_value => (Payload::Null, false),
-            Ok(text)
-                if is_decoded || !text.contains(|char: char| char.is_control() && !char.is_whitespace()) =>
-            {
-                let shown = start(text, self.max_text_bytes).to_owned();
+            Some(text) => {
+                let shown = start(text, self.max_text_bytes).replace(ESCAPE, "␛");
                 (
                     if is_decoded { Payload::Decoded(shown) } else { Payload::Text(shown) },
                     text.len() > self.max_text_bytes,
@@ -168,6 +221,7 @@ impl Selector {
             deliver_at_ms: metadata.deliver_at_ms.and_then(|time| time.try_into().ok()),
             producer: field(metadata.producer_name.as_bytes()),
             key: body.partition_key.map(field),
+            ordering_key: body.ordering_key.map(field),
             properties: shown,
             bytes: body.payload.len(),
             payload,

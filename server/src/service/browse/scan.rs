@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::message::{Candidate, Selector, field};
+use super::message::{Candidate, Selector, field, is_chunk};
 use super::{MAX_SCANNED_BYTES, MAX_SCANNED_MESSAGES, Page, Place, Search, Start, index_of};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -63,16 +63,13 @@ fn plain<'a>(metadata: &Metadata<'_>, payload: &'a [u8]) -> Result<Cow<'a, [u8]>
     }
 }
 
-fn is_chunk(metadata: &Metadata<'_>) -> bool {
-    metadata.chunks.is_some_and(|chunks| chunks > 1)
-}
-
 /// Returns the only message of an entry without batch framing.
 fn whole<'a>(metadata: &Metadata<'a>, payload: &'a [u8]) -> BatchMessage<'a> {
     let mut body = BatchMessage::new(payload);
     (body.properties, body.partition_key) = (metadata.properties, metadata.partition_key);
     (body.event_time_ms, body.null_value) = (metadata.event_time_ms, metadata.null_value);
-    body.partition_key_is_base64 = metadata.partition_key_is_base64;
+    (body.partition_key_is_base64, body.ordering_key) =
+        (metadata.partition_key_is_base64, metadata.ordering_key);
     body
 }
 
@@ -175,6 +172,7 @@ impl Scan {
         let problem = plain.as_ref().err().cloned().or(damage.map(|error| format!("is corrupt: {error}")));
         let batch = batch.filter(|_| problem.is_none());
         self.bytes += stored.len().max(payload.len()) as u64;
+        self.page.reached_ms = Some(metadata.publish_time_ms);
 
         let (size, stop) = (batch.unwrap_or(1), self.page.stop);
         let resumed = (stop.position() == entry.position).then_some(stop.2.min(size));
@@ -240,9 +238,9 @@ impl Scan {
         };
         let acknowledgement = self.subscription.as_ref().map(|subscription| {
             if subscription.is_acknowledged(entry.position, index) {
-                "acknowledged"
+                "not in the backlog"
             } else {
-                "not acknowledged"
+                "in the backlog"
             }
         });
         let codec = usize::try_from(metadata.compression).ok();
@@ -263,36 +261,27 @@ impl Scan {
 }
 
 impl Service {
-    /// Performs `search` on one of its `parts` partitions, and returns the [`Page`].
+    /// Performs `search` on one partition, with its limits divided by `divisor`. Returns the [`Page`].
     pub(in crate::service) async fn scan(
         &self,
         name: &TopicName,
         search: &Search,
-        parts: u64,
+        divisor: u64,
     ) -> Result<Value, Refusal> {
         let busy = |_| Refusal::temporary("too many searches for messages are in progress");
         let _turn = timeout(MAX_WAIT, self.scans.0.acquire()).await.map_err(busy)?;
         let slow = |_| Refusal::temporary(format!("the storage of {name} did not respond in time"));
-        Ok(json!(timeout(MAX_WAIT, self.scan_page(name, search, parts.max(1))).await.map_err(slow)??))
+        Ok(json!(timeout(MAX_WAIT, self.scan_page(name, search, divisor.max(1))).await.map_err(slow)??))
     }
 
-    async fn scan_page(&self, name: &TopicName, search: &Search, parts: u64) -> Result<Page, Refusal> {
-        let mut page = Page {
-            messages: Vec::new(),
-            scanned: 0,
-            stop: Place::FIRST,
-            is_complete: true,
-            end: Place::FIRST,
-        };
+    async fn scan_page(&self, name: &TopicName, search: &Search, divisor: u64) -> Result<Page, Refusal> {
+        let mut page = Page { is_complete: true, ..Page::default() };
         let Some(topic) = self.topics.stored(name).await? else { return Ok(page) };
         let subscription = match &search.subscription {
             Some(subscription) => self.subscription(&topic, subscription).await?,
             None => None,
         };
-        if let (Some(missing), None, 1) = (&search.subscription, &subscription, parts) {
-            let reason = format!("{name} has no subscription {missing:?}");
-            return Err(Refusal::new(ErrorCode::SubscriptionNotFound, reason));
-        }
+        page.has_subscription = subscription.is_some();
         let end = Place::before(topic.ledger().last_confirmed().next());
         let own = |places: &super::Places| places.get(&index_of(name)).copied().unwrap_or(Place::FIRST);
         let bound;
@@ -310,6 +299,7 @@ impl Service {
                 (end, Some(own(places)).filter(|place| *place <= end).unwrap_or(Place::FIRST))
             }
         };
+        page.stop = search.resume.get(&index_of(name)).copied().unwrap_or(page.stop);
         page.end = end;
         let mut scan = Scan {
             topic,
@@ -318,14 +308,14 @@ impl Service {
             is_backward: search.start.is_backward(),
             bound,
             limit: search.limit,
-            max_messages: MAX_SCANNED_MESSAGES / parts,
-            max_bytes: MAX_SCANNED_BYTES / parts,
+            max_messages: MAX_SCANNED_MESSAGES / divisor,
+            max_bytes: MAX_SCANNED_BYTES / divisor,
             bytes: 0,
             window: 8,
             formats: BTreeMap::new(),
             page,
         };
-        let deadline = Instant::now() + MAX_SCAN_TIME / u32::try_from(parts).unwrap_or(u32::MAX);
+        let deadline = Instant::now() + MAX_SCAN_TIME / u32::try_from(divisor).unwrap_or(u32::MAX);
         while let Some(next) = scan.next_position() {
             let (mut entries, mut schema) = (scan.read(next).await?, None);
             // At most one schema is parsed before the limits are checked again.

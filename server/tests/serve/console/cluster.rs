@@ -22,7 +22,7 @@ fn any_broker_browses_all_partitions_and_the_owner_serves_a_summary() {
 
     let remote = partitions.iter().find(|name| brokers.owner(name) == 1).unwrap();
     let path = format!("/console/persistent/public/default/{remote}");
-    assert_eq!(page(server, &format!("{path}/messages")).payloads(), [remote.clone()]);
+    assert_eq!(page(server, &format!("{path}/messages")).payloads(), [remote.as_str()]);
     let location = format!("location: http://{}{path}\r\n", brokers.server(1).http_address());
     assert!(send(server.http_address(), "GET", &path, "").head.contains(&location));
 }

@@ -75,7 +75,7 @@ fn pages_show_each_message_once_in_both_directions() {
         }
         assert_eq!(pages(&server, "?from=oldest"), texts(0..count).chunks(25).collect::<Vec<_>>());
         assert_eq!(pages(&server, ""), texts((0..count).rev()).chunks(25).collect::<Vec<_>>());
-        assert_eq!(pages(&server, "?from=time&at=1068").concat(), texts(68..count));
+        assert_eq!(pages(&server, "?from=time&at=1970-01-01T00:00:01.068Z").concat(), texts(68..count));
         for (filter, expected) in
             [("key=key-m1", 1), ("key=key-m", 0), ("property=text%3Dm77", 1), ("text=M13", 11)]
         {
@@ -125,6 +125,49 @@ fn a_search_stops_at_its_limits_and_continues_where_it_stopped() {
 }
 
 #[test]
+fn partitions_stay_in_order_when_one_uses_up_its_share_of_the_limits() {
+    let server = retaining();
+    change(&server, "PUT", "persistent/public/default/orders/partitions", "8");
+    let [mut quiet, mut busy] =
+        [0, 1].map(|index| Client::producer(&server, &format!("orders-partition-{index}")));
+    store(&mut quiet, &Metadata::new("p", 0, 1), b"needle older");
+    store(&mut busy, &Metadata::new("p", 0, 2), b"needle newer");
+    let (mut metadata, zeros) = (Metadata::new("p", 0, 3), lz4_flex::block::compress(&vec![0; 4 << 20]));
+    (metadata.compression, metadata.uncompressed_bytes) = (1, 4 << 20);
+    for _ in 0..7 {
+        store(&mut busy, &metadata, &zeros);
+    }
+    let found = pages(&server, "?text=needle");
+    assert_eq!(found.concat(), ["needle newer", "needle older"]);
+    assert!(found.len() > 1, "{found:?}");
+    assert_eq!(
+        send(server.http_address(), "GET", &format!("{ORDERS}/subscription/s/messages"), "").status,
+        404
+    );
+}
+
+#[test]
+fn filters_find_what_the_page_shows() {
+    let server = retaining();
+    let (mut producer, mut metadata) = (Client::producer(&server, "orders"), Metadata::new("p", 0, 1));
+    (metadata.ordering_key, metadata.properties) = (Some(&b"k"[..]), (&[("a=b", "c d")]).into());
+    store(&mut producer, &metadata, br#"{"id":1,"name" : "M\u00fcller  (a.b)"}"#);
+    producer.publish(0, "id 1 Müller (a+b) \u{1b}[0m".as_bytes());
+    for query in [
+        "text=%22id%22%3A+1%2C%0A++%22name%22%3A%22",
+        "text=M%C3%9CLLER+(a.b)+",
+        "key=k+",
+        "property=a%3Db",
+        "property=a%3Db+%3D+c+d",
+    ] {
+        let expected = "{\n  \"id\": 1,\n  \"name\": \"Müller  (a.b)\"\n}";
+        assert_eq!(browse(&server, &format!("?{query}")).payloads(), [expected], "{query}");
+    }
+    assert_eq!(browse(&server, "?text=id+1").payloads(), ["id 1 Müller (a+b) ␛[0m"]);
+    assert_eq!(browse(&server, "?property=a").payloads(), [""; 0]);
+}
+
+#[test]
 fn large_messages_are_cut_and_none_is_left_out() {
     let server = retaining();
     let mut producer = Client::producer(&server, "orders");
@@ -149,7 +192,7 @@ fn unusual_entries_are_explained_and_do_not_hide_the_others() {
     torn.messages_in_batch = Some(3);
     (chunk.chunks, chunk.chunk_id, chunk.chunk_uuid) = (Some(2), Some(0), Some("uuid"));
     for (metadata, payload) in
-        [(plain, &b"\0\xff"[..]), (null, b""), (corrupt, b"x"), (torn, b"x"), (chunk, b"half")]
+        [(plain, &b"\0\xff"[..]), (null, b""), (corrupt, b"x"), (torn, b"x"), (chunk, b"\xa9half\xc3")]
     {
         store(&mut producer, &metadata, payload);
     }
@@ -181,14 +224,11 @@ fn browsing_shows_acknowledgements_and_changes_no_subscription() {
 
     let backlog = page(&server, &format!("{ORDERS}/subscription/a%2520b/messages"));
     assert_eq!(backlog.payloads(), texts(1..5));
-    let marks = backlog.all("\"tag\"><bdi>", "<").into_iter().filter(|note| note.contains("acknowledged"));
-    assert!(marks.eq(["not acknowledged", "acknowledged", "not acknowledged", "acknowledged"]));
-    for (link, title) in backlog
-        .all("class=\"id\" href=\"", "\"")
-        .iter()
-        .zip(["acknowledged by", "in the backlog of"].repeat(2))
-    {
-        browse(&server, link).assert_has(&[&format!("Not {title}</span> <b class=\"pair\"><bdi>a b<")]);
+    let marks = backlog.all("\"tag\"><bdi>", "<").into_iter().filter(|note| note.contains("backlog"));
+    assert!(marks.eq(["in the backlog", "not in the backlog"].repeat(2)));
+    for (link, title) in backlog.all("class=\"id\" href=\"", "\"").iter().zip(["In", "Not in"].repeat(2)) {
+        browse(&server, link)
+            .assert_has(&[&format!("{title} the backlog of</span> <b class=\"pair\"><bdi>a b<")]);
     }
     let missing = send(server.http_address(), "GET", &format!("{ORDERS}/subscription/other/messages"), "");
     assert_eq!((missing.status, state()), (404, before));

@@ -99,7 +99,8 @@ pub(super) fn format_id(
 
 /// Parses a message ID as Pulsar's clients print it. Returns its place and its partition.
 pub(super) fn parse_id(text: &str) -> Result<(Place, Option<u32>), String> {
-    let parts = text.trim().trim_matches(['(', ')']).split([':', ',']);
+    // The ID of a chunked message consists of those of its first and its last chunk.
+    let parts = text.split(';').next().unwrap_or(text).trim().trim_matches(['(', ')']).split([':', ',']);
     let numbers: Option<Vec<i64>> = parts.map(|part| part.trim().parse().ok()).collect();
     match numbers.as_deref() {
         Some(&[ledger @ 0..=i64::MAX, entry @ 0..=i64::MAX, ref rest @ ..]) if rest.len() <= 2 => {
@@ -141,8 +142,12 @@ pub(super) fn parse_time(typed: &str, now: SystemTime) -> Result<u64, String> {
             humantime::parse_duration(text.trim_end_matches("ago").trim_start_matches('-').trim()).ok()?;
         Some(ms(now.duration_since(UNIX_EPOCH).ok()?.saturating_sub(age)))
     };
-    // As milliseconds, a number of ten digits would be in 1970.
-    let unix = text.parse().ok().map(|number: u64| if text.len() == 10 { number * 1_000 } else { number });
+    // Since 2001, a Unix time has had 10 digits in seconds, and 13 in milliseconds.
+    let unix = match text.split('.').next().unwrap_or(text).len() {
+        10 => text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).map(ms),
+        13 => text.parse().ok(),
+        _ => None,
+    };
     unix.or_else(date).or_else(age).ok_or_else(|| {
         format!("{typed:?} is not a time. Examples: 2030-01-31 14:05, the age 15m, or a Unix time.")
     })
@@ -156,14 +161,16 @@ mod tests {
     fn times_are_read_as_people_type_them() {
         let now = UNIX_EPOCH + Duration::from_secs(1_000_000_000);
         let forms = "2001-09-09T01:45:00Z|2001-09-09 01:45| 2001-09-09t01:45:00.000z |2001-09-09 01:45 UTC\
-                     |2001-09-09T03:45:00+02:00|2001-09-08 20:15 -0530|2001-09-09 02:45+01|100s|1m 40s ago|-100s\
-                     |999999900000";
+                     |2001-09-09T03:45:00+02:00|2001-09-08 20:15 -0530|2001-09-09 02:45+01|100s|1m 40s ago|-100s";
         for text in forms.split('|') {
             assert_eq!(parse_time(text, now), Ok(999_999_900_000), "{text}");
         }
         assert_eq!(parse_time("2001-09-09", now), Ok(999_993_600_000));
         assert_eq!(parse_time("1000000000", now), Ok(1_000_000_000_000));
-        for text in ["", "soon", "2001-13-01", "09/09/2001", "2001-09-09 01:45+99", "2001-09-09 é"] {
+        for text in ["1000000000.5", "1000000000500"] {
+            assert_eq!(parse_time(text, now), Ok(1_000_000_000_500));
+        }
+        for text in ["", "15", "soon", "2001-13-01", "09/09/2001", "2001-09-09 01:45+99", "2001-09-09 é"] {
             assert!(parse_time(text, now).is_err(), "{text}");
         }
     }
@@ -174,6 +181,7 @@ mod tests {
             ("3:17", (Place(3, 17, 0), None)),
             ("3:17:-1:2", (Place(3, 17, 2), None)),
             (" (3,17,4,-1) ", (Place(3, 17, 0), Some(4))),
+            ("(3,17,-1,-1);(3,19,-1,-1)", (Place(3, 17, 0), None)),
             ("3:17:4", (Place(3, 17, 0), Some(4))),
         ] {
             assert_eq!(parse_id(text), Ok(expected), "{text}");

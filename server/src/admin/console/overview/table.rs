@@ -79,7 +79,9 @@ fn consumer_rows(subscription: &SubscriptionSnapshot, max: usize) -> Markup {
                 td {}
                 td { (rate(consumer.traffic.message_rate)) }
                 td.muted colspan="5" {
-                    @if subscription.is_shared() { (number(consumer.unacked)) " unacknowledged, " }
+                    // The count can be seconds old, unlike the backlog.
+                    @let unacked = if subscription.backlog == 0 { 0 } else { consumer.unacked };
+                    @if subscription.is_shared() { (number(unacked)) " unacknowledged, " }
                     (number(consumer.permits.max(0))) " permits"
                 }
             }
