@@ -31,7 +31,11 @@ def test_messages_arrive_with_their_fields(admin: Admin, client: pulsar.Client, 
     received = receive(consumer, 2)
     assert payloads(received) == ["héllo".encode(), b"two"]
     message = received[0]
-    assert (message.partition_key(), message.properties(), message.event_timestamp()) == ("k", {"a": "b"}, 1603045262772)
+    assert (message.partition_key(), message.properties(), message.event_timestamp()) == (
+        "k",
+        {"a": "b"},
+        1603045262772,
+    )
     ids = [f"{each.message_id().ledger_id()}:{each.message_id().entry_id()}:-1" for each in received]
     assert response["messagePublishResults"] == [{"messageId": id, "errorCode": 0, "schemaVersion": 0} for id in ids]
 

@@ -188,9 +188,7 @@ def test_unsubscribing_deletes_the_subscription(admin: Admin, topic: str) -> Non
         wait_until(lambda: subscription(admin, topic) is None, "the subscription is deleted")
 
 
-@pytest.mark.parametrize(
-    ("scheme", "expected"), [("JavaStringHash", [1, 2, 0, 1]), ("Murmur3_32Hash", [2, 0, 0, 1])]
-)
+@pytest.mark.parametrize(("scheme", "expected"), [("JavaStringHash", [1, 2, 0, 1]), ("Murmur3_32Hash", [2, 0, 0, 1])])
 def test_keys_choose_the_partition(
     admin: Admin, client: pulsar.Client, topic: str, scheme: str, expected: list[int]
 ) -> None:

@@ -25,6 +25,11 @@ class Server:
         self._log = directory / "server.log"
         self._process: subprocess.Popen[bytes] | None = None
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
     def ensure_running(self) -> None:
         """Starts the server if it is stopped and waits until it is healthy. Fails if it exited on its own."""
         if self._process is not None:
