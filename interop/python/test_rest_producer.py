@@ -5,6 +5,7 @@ from typing import Any
 
 import pulsar
 import pytest
+
 from support.admin import Admin, topic_path
 from support.messages import payloads, receive
 from support.websockets import Json, encode, post

@@ -7,6 +7,7 @@ from typing import Any
 
 import pulsar
 import pytest
+
 from support import messages
 from support.admin import Admin, topic_path
 from support.messages import EARLIEST, batching_producer, numbered, wait_until

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import websocket
+
 from support.admin import Admin, topic_path
 from support.server import Server
 from support.websockets import encode, session
@@ -73,7 +74,7 @@ def flood(directory: Path) -> None:
                 sent += 10_000
                 peak = max(peak, resident())
         print(f"a producer, paused after {sent >> 20} MiB: {before:.0f} MiB before, {peak:.0f} at the peak")
-        producer.socket.shutdown()
+        producer.socket.connected = False  # Skips the close frame, which the server would not read.
 
 
 for size, backlog in ((1 << 10, 32 << 20), (100 << 10, 32 << 20), (100 << 10, 256 << 20), (4 << 20, 256 << 20)):

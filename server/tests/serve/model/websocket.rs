@@ -34,7 +34,8 @@ fn locate(log: &Log, delivery: &Value) -> (usize, bool) {
     let (_, key, is_tombstone) = message.slots().nth(id.batch_index as usize).unwrap();
     let expected = match (message.chunk, message.batch_size) {
         (Some(_), _) => {
-            (0..CHUNKS).map(|chunk| format!("{:?}", Message { chunk: Some(chunk), ..*message })).collect()
+            let chunks = (0..CHUNKS).flat_map(|chunk| Message { chunk: Some(chunk), ..*message }.payload());
+            String::from_utf8(chunks.collect()).unwrap()
         }
         (_, Some(_)) if is_tombstone => String::new(),
         _ => format!("{message:?}"),

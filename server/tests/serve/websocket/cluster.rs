@@ -45,3 +45,23 @@ fn sessions_survive_the_loss_of_their_topics_owner() {
         missing.remove(&consumer.take().parse().unwrap());
     }
 }
+
+#[test]
+fn a_message_that_an_isolated_owner_cannot_store_goes_to_the_next_owner() {
+    let mut brokers = Brokers::start(1);
+    let isolated = brokers.add_with(|builder| builder.set("brokerLeaseSeconds", "2").unwrap());
+    let topic = brokers.topic_on(isolated, "topic");
+    let [mut reader, mut producer] =
+        [READER, PRODUCER].map(|path| open(brokers.server(0), &path.replace("orders", &topic)));
+    let mut stranded = open(brokers.server(isolated), &READER.replace("orders", &topic));
+    producer.publish("before");
+    assert_eq!([reader.take(), stranded.take()], ["before"; 2]);
+    brokers.link(isolated).set_bucket_reachable(false);
+    producer.send_payload("held");
+    brokers.link(isolated).set_etcd_reachable(false);
+    assert_eq!(producer.receive()["result"], "ok");
+    assert_eq!(reader.take(), "held");
+    stranded.assert_closed(1011, "closed the connection");
+    brokers.link(isolated).set_bucket_reachable(true);
+    brokers.link(isolated).set_etcd_reachable(true);
+}
