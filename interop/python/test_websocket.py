@@ -217,9 +217,13 @@ def test_the_routing_mode_spreads_messages_without_keys(
         assert sorted(payloads(reader.take(6))) == numbered(6)
 
 
-def test_one_consumer_reads_several_topics(admin: Admin, topic: str) -> None:
+@pytest.mark.parametrize("by_pattern", [False, True])
+def test_one_consumer_reads_several_topics(admin: Admin, topic: str, by_pattern: bool) -> None:
     topics = [f"{topic}-a", f"{topic}-b"]
-    with open_path(admin, "v3/consumer/sub", {"topics": ",".join(topics)}) as consumer:
+    for each in topics:
+        admin.change("PUT", topic_path(each, "subscription/sub"))
+    query = {"topicsPattern": f"{topic}-.*"} if by_pattern else {"topics": ",".join(topics)}
+    with open_path(admin, "v3/consumer/sub", query) as consumer:
         for each in topics:
             with session(admin, "producer", each) as producer:
                 producer.publish([each.encode()])

@@ -185,10 +185,11 @@ async fn multi_topic_consumer(
     handshake: Handshake,
     Path(Subscription { name }): Path<Subscription>,
 ) -> Result<Response, Failure> {
-    if handshake.query.text("topicsPattern").is_some() {
-        return Err(invalid("Folio does not support `topicsPattern`; list the topics in `topics`"));
+    let listed = handshake.query.text("topics");
+    if listed.is_some() == handshake.query.text("topicsPattern").is_some() {
+        return Err(invalid("the query must have either `topics` or `topicsPattern`"));
     }
-    let names = handshake.query.text("topics").ok_or_else(|| invalid("`topics` is missing"))?.split(',');
+    let names = listed.into_iter().flat_map(|text| text.split(','));
     let topics: Result<Vec<_>, _> = names.map(|name| TopicName::parse(name.trim())).collect();
     let mut topics = topics.map_err(|refusal| invalid(refusal.message))?;
     let mut seen = std::collections::BTreeSet::new();

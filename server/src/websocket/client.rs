@@ -77,6 +77,8 @@ pub(super) enum Event {
     Refused(Refusal),
     /// A command for a channel. The first is the response that has opened it.
     Command(usize, Command, Bytes),
+    /// The topics of the session's watcher have changed.
+    Topics(command::WatchTopicsUpdate),
     /// Occurs about once a second.
     Tick,
 }
@@ -117,21 +119,27 @@ impl Client {
         })
     }
 
-    /// Returns the number of partitions of `topic`, or 0. Must be called before a channel is opened.
-    pub(super) async fn partitions(&mut self, topic: &TopicName, may_create: bool) -> Result<u32, Refusal> {
+    /// Sends a request to this server, and returns the response. Must be called before a channel is opened.
+    pub(super) async fn ask_home(&mut self, request: &Command) -> Result<Command, Refusal> {
         let home =
             self.links[HOME].1.as_mut().ok_or_else(|| Refusal::temporary("the connection is closed"))?;
-        let request = message!(command::PartitionedMetadata {
-            topic: topic.to_string(),
-            auto_creation: Some(may_create)
-        });
-        home.send(&Command::PartitionedMetadata(request), &[]);
+        home.send(request, &[]);
         match timeout(OPEN_TIMEOUT, home.next()).await.map_err(|_| timed_out())?? {
+            Command::Error(error) => Err(refusal(error.error, error.message)),
+            response => Ok(response),
+        }
+    }
+
+    /// Returns the number of partitions of `topic`, or 0. Must be called before a channel is opened.
+    pub(super) async fn partitions(&mut self, topic: &TopicName, may_create: bool) -> Result<u32, Refusal> {
+        let (topic, auto_creation) = (topic.to_string(), Some(may_create));
+        let request = message!(command::PartitionedMetadata { topic, auto_creation });
+        match self.ask_home(&Command::PartitionedMetadata(request)).await? {
             Command::PartitionedMetadataResponse(response) if response.failed() => {
                 Err(refusal(response.error.unwrap_or_default(), response.message.unwrap_or_default()))
             }
             Command::PartitionedMetadataResponse(response) => Ok(response.partitions()),
-            other => Err(Refusal::temporary(format!("unexpected command of type {}", other.kind()))),
+            other => Err(unexpected(&other)),
         }
     }
 
@@ -285,6 +293,9 @@ impl Client {
             Command::ReachedEndOfTopic(notice) => notice.consumer_id,
             Command::CloseConsumer(notice) => notice.consumer_id,
             Command::CloseProducer(notice) => notice.producer_id,
+            Command::WatchTopicsUpdate(update) => {
+                return self.events.push_back(Event::Topics(update.clone()));
+            }
             _ => return,
         };
         let index = usize::try_from(id).unwrap_or(usize::MAX);
@@ -419,4 +430,8 @@ impl Client {
 
 pub(super) fn timed_out() -> Refusal {
     Refusal::temporary(format!("the broker did not respond within {} seconds", OPEN_TIMEOUT.as_secs()))
+}
+
+pub(super) fn unexpected(command: &Command) -> Refusal {
+    Refusal::temporary(format!("the broker has sent an unexpected command of type {}", command.kind()))
 }

@@ -2,6 +2,7 @@
 
 mod acks;
 mod chunks;
+mod pattern;
 mod sources;
 mod unpack;
 
@@ -98,7 +99,7 @@ impl Consumer {
         };
         consumer.add_topics().await?;
         let opened = poll_fn(|context| {
-            while !consumer.sources.iter().all(Source::is_ready) {
+            while !consumer.sources.iter().all(Source::is_settled) {
                 // Nothing is delivered before the first permits, so the inbox stays empty.
                 let Poll::Ready(event) = consumer.client.poll_event(context, false) else {
                     consumer.client.flush(context);
@@ -209,7 +210,7 @@ impl Consumer {
         if std::mem::replace(&mut self.is_unsubscribing, true) {
             return Ok(());
         }
-        if !self.sources.iter().all(Source::is_ready) {
+        if !self.sources.iter().all(Source::is_settled) {
             return Err(Refusal::temporary("cannot unsubscribe while the consumer is reconnecting"));
         }
         for (index, id) in (0..self.sources.len()).zip(0..) {
@@ -231,7 +232,8 @@ impl Endpoint for Consumer {
             .map_err(|cause| Closure::invalid(format!("the message must be a JSON object: {cause}")))?;
         match (request.r#type.as_deref(), self.options.pacing) {
             (Some("isEndOfTopic"), _) => {
-                let is_drained = self.inbox.is_empty() && self.current.is_none();
+                let is_drained =
+                    self.inbox.is_empty() && self.current.is_none() && self.options.pattern.is_none();
                 outbox
                     .push(&json!({ "endOfTopic": is_drained && self.sources.iter().all(|it| it.has_ended) }));
             }

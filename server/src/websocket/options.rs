@@ -136,6 +136,15 @@ fn encryption_keys(text: &str) -> Result<Vec<EncryptionKey>, String> {
     })
 }
 
+/// Returns the namespace of a pattern, and the pattern with that namespace.
+fn pattern(text: &str) -> Result<(String, String), String> {
+    let name = TopicName::parse(text).map_err(|error| format!("`topicsPattern`: {}", error.message))?;
+    if !name.is_persistent {
+        return Err("`topicsPattern` can only match persistent topics".to_owned());
+    }
+    Ok((name.namespace.clone(), name.to_string()))
+}
+
 /// What to do with an encrypted message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnEncrypted {
@@ -156,7 +165,10 @@ pub(super) enum Pacing {
 }
 
 pub(crate) struct ConsumerOptions {
+    /// Empty if there is a pattern.
     pub(super) topics: Vec<TopicName>,
+    /// A namespace, and the pattern of its topics.
+    pub(super) pattern: Option<(String, String)>,
     /// The fields that the requests for all partitions share.
     pub(super) request: command::Subscribe,
     pub(super) pacing: Pacing,
@@ -179,6 +191,7 @@ impl ConsumerOptions {
         ];
         Ok(Self {
             topics,
+            pattern: None,
             request,
             pacing: Pacing::Replies,
             queue_size: query.number("receiverQueueSize")?.unwrap_or(MAX_QUEUE_SIZE).clamp(1, MAX_QUEUE_SIZE),
@@ -190,7 +203,7 @@ impl ConsumerOptions {
         })
     }
 
-    /// Parses the options of a consumer of at least one topic.
+    /// Parses the options of a consumer of `topics`, or of `topicsPattern` if there are none.
     pub(crate) fn of_consumer(
         query: &Query,
         topics: Vec<TopicName>,
@@ -209,7 +222,9 @@ impl ConsumerOptions {
             (None, None) => None,
             (None | Some(0), _) => return Err("`maxRedeliverCount` must be greater than 0".to_owned()),
             (Some(count), name) => {
-                let name = name.map_or_else(|| format!("{}-{subscription}-DLQ", topics[0]), str::to_owned);
+                let default = topics.first().map(|topic| format!("{topic}-{subscription}-DLQ"));
+                let name =
+                    name.map(str::to_owned).or(default).ok_or("a pattern needs a `deadLetterTopic`")?;
                 let name = TopicName::parse(&name)
                     .map_err(|error| format!("`deadLetterTopic`: {}", error.message))?;
                 Some((count, name))
@@ -219,8 +234,10 @@ impl ConsumerOptions {
         if ack_timeout.is_some_and(|time| time.as_millis() < MIN_ACK_TIMEOUT_MS.into()) {
             return Err(format!("`ackTimeoutMillis` must be 0 or at least {MIN_ACK_TIMEOUT_MS}"));
         }
+        let pattern = query.text("topicsPattern").filter(|_| topics.is_empty()).map(pattern).transpose()?;
         let request = message!(command::Subscribe {
             subscription,
+            force_topic_creation: Some(pattern.is_none()),
             subscription_type: kind.into(),
             key_shared: (kind == SubscriptionType::KeyShared).then(command::KeySharedPolicy::default),
             consumer_name: Some(query.name("consumerName")),
@@ -230,6 +247,7 @@ impl ConsumerOptions {
         });
         Ok(Self {
             pacing: if query.flag("pullMode")? { Pacing::Pull } else { Pacing::Acks },
+            pattern,
             ack_timeout,
             nack_delay: query.millis("negativeAckRedeliveryDelay", 60_000)?,
             dead_letters,

@@ -268,7 +268,7 @@ impl<T> Publisher<T> {
             Event::Tick if self.is_partitioned => {
                 self.grow(self.client.caller.service().topics.partitions(&self.topic));
             }
-            Event::Tick | Event::Refused(_) | Event::Command(..) => {}
+            Event::Tick | Event::Topics(_) | Event::Refused(_) | Event::Command(..) => {}
         }
         Ok(())
     }

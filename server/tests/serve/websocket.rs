@@ -179,7 +179,10 @@ fn an_invalid_message_closes_a_consumer_with_its_cause() {
 #[test]
 fn options_that_folio_lacks_are_refused() {
     let server = crate::client::server();
-    for path in [format!("{PRODUCER}?encryptionKeys=name"), "v3/consumer/sub?topicsPattern=a.*".to_owned()] {
+    for path in [
+        format!("{PRODUCER}?encryptionKeys=name"),
+        "v3/consumer/sub?topicsPattern=non-persistent://a/b/c.*".to_owned(),
+    ] {
         assert_eq!(Session::try_open(server.http_address(), &path, &[]).err(), Some(400), "{path}");
     }
 }

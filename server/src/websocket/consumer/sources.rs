@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use folio_broker::Position;
 use folio_wire::protocol::Command;
-use folio_wire::protocol::command::{self, InitialPosition};
+use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 use folio_wire::{Entry, message};
 
 use super::Consumer;
@@ -26,6 +26,8 @@ enum Phase {
     /// Waits to learn where a subscription that is not durable has started.
     Locating,
     Ready,
+    /// The topic has matched a pattern, and has been deleted.
+    Gone,
 }
 
 /// The consumer of one partition, or of a topic without partitions.
@@ -35,6 +37,8 @@ pub(super) struct Source {
     pub(super) in_id: (Option<u32>, Option<i32>),
     /// Whether the partition was added while the session was open, so that all its messages are new.
     is_late: bool,
+    /// Whether the topic exists, as far as the watcher of a pattern has reported.
+    pub(super) is_listed: bool,
     /// The messages that were asked for, less those that have left the inbox. A batch can make it negative.
     permits: i64,
     /// A moving average of the size of a message.
@@ -52,8 +56,13 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn is_ready(&self) -> bool {
+    fn is_ready(&self) -> bool {
         self.phase == Phase::Ready
+    }
+
+    /// Returns `true` unless it is subscribing.
+    pub(super) fn is_settled(&self) -> bool {
+        matches!(self.phase, Phase::Ready | Phase::Gone)
     }
 }
 
@@ -80,6 +89,12 @@ pub(super) fn wire_id(position: Position) -> command::MessageId {
     message!(command::MessageId { ledger: position.ledger, entry: position.entry })
 }
 
+/// Returns the `topic` and the `partition` of the message IDs of a topic or partition.
+pub(super) fn topic_in_id(topic: &TopicName, has_others: bool) -> (Option<u32>, Option<i32>) {
+    let hash = has_others.then(|| crc32c::crc32c(topic.to_string().as_bytes()));
+    (hash, topic.parent().and_then(|(_, index)| index.try_into().ok()))
+}
+
 fn after(ledger: i64, entry: i64) -> Position {
     Position { ledger, entry: entry.saturating_add(1) }
 }
@@ -87,6 +102,9 @@ fn after(ledger: i64, entry: i64) -> Position {
 impl Consumer {
     /// Starts to subscribe to the topics of the options.
     pub(super) async fn add_topics(&mut self) -> Result<(), Refusal> {
+        if let Some((namespace, pattern)) = self.options.pattern.clone() {
+            return self.watch(namespace, pattern).await;
+        }
         let mut names = std::collections::BTreeSet::new();
         for topic in self.options.topics.clone() {
             match self.client.partitions(&topic, true).await? {
@@ -105,9 +123,8 @@ impl Consumer {
         names.into_iter().try_for_each(|name| self.add_source(name, false))
     }
 
-    fn add_source(&mut self, topic: TopicName, is_late: bool) -> Result<(), Refusal> {
-        let hash = (self.options.topics.len() > 1).then(|| crc32c::crc32c(topic.to_string().as_bytes()));
-        let in_id = (hash, topic.parent().and_then(|(_, index)| index.try_into().ok()));
+    pub(super) fn add_source(&mut self, topic: TopicName, is_late: bool) -> Result<(), Refusal> {
+        let in_id = topic_in_id(&topic, self.options.topics.len() != 1);
         let index = self.sources.len();
         if self.by_id.insert(in_id, index).is_some() {
             return Err(Refusal::permanent(format!(
@@ -123,6 +140,7 @@ impl Consumer {
             phase: Phase::Subscribing,
             in_id,
             is_late,
+            is_listed: true,
             permits: 0,
             message_bytes: INITIAL_MESSAGE_BYTES,
             epoch: 0,
@@ -148,6 +166,16 @@ impl Consumer {
         Ok(())
     }
 
+    /// Subscribes again to the deleted topics that have been created again.
+    fn reopen_listed(&mut self) {
+        for (index, source) in self.sources.iter_mut().enumerate() {
+            if source.phase == Phase::Gone && source.is_listed {
+                (source.phase, source.is_late, source.next) = (Phase::Subscribing, true, None);
+                self.client.open(index);
+            }
+        }
+    }
+
     /// Returns `true` if the broker redelivers what the source's consumer leaves unacknowledged.
     fn is_durable(&self, index: usize) -> bool {
         self.options.request.durable() && self.client.topic(index).is_persistent
@@ -168,12 +196,19 @@ impl Consumer {
                 return Err(Refusal::temporary("the consumer was closed while it was unsubscribing"));
             }
             Event::Lost(index) => self.on_lost(index),
+            Event::Failed(index, refusal)
+                if self.options.pattern.is_some() && refusal.code == ErrorCode::TopicNotFound =>
+            {
+                self.sources[index].phase = Phase::Gone;
+            }
+            Event::Topics(update) if !self.is_unsubscribing => self.on_topics_changed(&update)?,
             Event::Failed(_, refusal) | Event::Refused(refusal) => return Err(refusal),
             Event::Tick if !self.is_unsubscribing => {
                 self.redeliver_timed_out();
+                self.reopen_listed();
                 self.add_new_partitions()?;
             }
-            Event::Tick | Event::Command(..) => {}
+            Event::Tick | Event::Topics(_) | Event::Command(..) => {}
         }
         Ok(())
     }
@@ -192,6 +227,8 @@ impl Consumer {
     fn on_success(&mut self, index: usize) {
         let needs_position = !self.is_durable(index) && self.client.topic(index).is_persistent;
         let source = &mut self.sources[index];
+        // If a pattern's subscription is missing later, its topic has been replaced by a new one.
+        source.is_late |= self.options.pattern.is_some();
         if self.is_unsubscribing {
             self.client.forget(index);
         } else if needs_position && source.next.is_none() {
@@ -263,7 +300,7 @@ impl Consumer {
     ///
     /// The permits follow the size of the messages, so that the brokers can nearly always be read.
     pub(super) fn update_brokers(&mut self) {
-        let share = PREFETCH_BYTES / self.sources.len();
+        let share = PREFETCH_BYTES / self.sources.len().max(1);
         for (index, source) in self.sources.iter_mut().enumerate().filter(|(_, source)| source.is_ready()) {
             let consumer_id = index as u64;
             if let Some(position) =

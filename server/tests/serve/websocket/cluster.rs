@@ -16,13 +16,16 @@ fn any_broker_serves_all_partitions() {
         (0..16).map(|index| brokers.owner(&format!("orders-partition-{index}"))).collect();
     assert_eq!(owners.len(), 2);
     let mut consumer = open(brokers.server(0), CONSUMER);
+    let mut matching = open(brokers.server(1), "v3/consumer/all?topicsPattern=ord.*");
     let mut producer = open(brokers.server(1), &format!("{PRODUCER}?messageRoutingMode=RoundRobinPartition"));
     (0..16).for_each(|number| producer.publish(&number.to_string()));
     let messages: Vec<_> = (16..32).map(|number| json!({ "payload": number.to_string() })).collect();
     let (status, body) = post(brokers.server(0).http_address(), TOPIC, "", &json!({ "messages": messages }));
     assert!(status == 200 && !body.to_string().contains("errorMsg"), "{body}");
-    let received: BTreeSet<u32> = (0..32).map(|_| consumer.take().parse().unwrap()).collect();
-    assert_eq!(received, (0..32).collect());
+    for session in [&mut consumer, &mut matching] {
+        let received: BTreeSet<u32> = (0..32).map(|_| session.take().parse().unwrap()).collect();
+        assert_eq!(received, (0..32).collect());
+    }
 }
 
 #[test]

@@ -107,6 +107,21 @@ fn a_deleted_topic_is_created_again_or_ends_its_sessions() {
 }
 
 #[test]
+fn a_reader_gets_all_of_a_topic_that_is_created_again() {
+    let server = server();
+    let (mut reader, mut producer) = (open(&server, READER), open(&server, PRODUCER));
+    for _ in 0..3 {
+        producer.publish("old");
+        assert_eq!(reader.take(), "old");
+    }
+    change(&server, "DELETE", &format!("{TOPIC}?force=true"), "");
+    for number in 0..5 {
+        producer.publish(&number.to_string());
+    }
+    assert_eq!(reader.take(), "0");
+}
+
+#[test]
 fn sessions_follow_new_partitions() {
     let server = server();
     change(&server, "PUT", &format!("{TOPIC}/partitions"), "1");
@@ -124,6 +139,26 @@ fn sessions_follow_new_partitions() {
         partitions.insert(bytes[bytes.len() - 3]);
         partitions.len() == 2
     });
+}
+
+#[test]
+fn a_pattern_follows_topics_that_are_created_and_deleted() {
+    let server = server();
+    let mut consumer = open(&server, "v3/consumer/sub?topicsPattern=ord.*");
+    Client::producer(&server, "other").publish(0, b"other");
+    for round in ["first", "second"] {
+        Client::producer(&server, "orders").publish(0, round.as_bytes());
+        assert_eq!(consumer.take(), round);
+        await_backlog(&server, 0);
+        change(&server, "DELETE", &format!("{TOPIC}?force=true"), "");
+        // The consumer continues, and does not bring the topic back.
+        let partitioned = format!("{TOPIC}-{round}/partitions");
+        change(&server, "PUT", &partitioned, "2");
+        Client::producer(&server, &format!("orders-{round}-partition-1")).publish(0, b"partition");
+        assert_eq!(consumer.take(), "partition");
+        change(&server, "DELETE", &format!("{partitioned}?force=true"), "");
+        assert_eq!(http(&server, "GET", &format!("{TOPIC}/stats"), "").0, 404);
+    }
 }
 
 #[test]

@@ -70,6 +70,7 @@ fn each_endpoint_needs_its_permission() {
         (format!("{CONSUMER}?"), "app", "writer"),
         (format!("{READER}?"), "app", "writer"),
         (several.to_owned(), "app", "writer"),
+        ("v3/consumer/sub?topicsPattern=ord.*&".to_owned(), "app", "writer"),
     ] {
         let with = |token: &str| status(&server, &format!("{path}token={token}"), &[]);
         assert_eq!(
