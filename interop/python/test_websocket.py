@@ -7,6 +7,7 @@ from typing import Any
 
 import pulsar
 import pytest
+
 from support import messages
 from support.admin import Admin, topic_path
 from support.messages import EARLIEST, batching_producer, numbered, wait_until
@@ -188,9 +189,7 @@ def test_unsubscribing_deletes_the_subscription(admin: Admin, topic: str) -> Non
         wait_until(lambda: subscription(admin, topic) is None, "the subscription is deleted")
 
 
-@pytest.mark.parametrize(
-    ("scheme", "expected"), [("JavaStringHash", [1, 2, 0, 1]), ("Murmur3_32Hash", [2, 0, 0, 1])]
-)
+@pytest.mark.parametrize(("scheme", "expected"), [("JavaStringHash", [1, 2, 0, 1]), ("Murmur3_32Hash", [2, 0, 0, 1])])
 def test_keys_choose_the_partition(
     admin: Admin, client: pulsar.Client, topic: str, scheme: str, expected: list[int]
 ) -> None:
@@ -218,9 +217,13 @@ def test_the_routing_mode_spreads_messages_without_keys(
         assert sorted(payloads(reader.take(6))) == numbered(6)
 
 
-def test_one_consumer_reads_several_topics(admin: Admin, topic: str) -> None:
+@pytest.mark.parametrize("by_pattern", [False, True])
+def test_one_consumer_reads_several_topics(admin: Admin, topic: str, by_pattern: bool) -> None:
     topics = [f"{topic}-a", f"{topic}-b"]
-    with open_path(admin, "v3/consumer/sub", {"topics": ",".join(topics)}) as consumer:
+    for each in topics:
+        admin.change("PUT", topic_path(each, "subscription/sub"))
+    query = {"topicsPattern": f"{topic}-.*"} if by_pattern else {"topics": ",".join(topics)}
+    with open_path(admin, "v3/consumer/sub", query) as consumer:
         for each in topics:
             with session(admin, "producer", each) as producer:
                 producer.publish([each.encode()])

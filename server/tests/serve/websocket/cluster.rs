@@ -16,13 +16,16 @@ fn any_broker_serves_all_partitions() {
         (0..16).map(|index| brokers.owner(&format!("orders-partition-{index}"))).collect();
     assert_eq!(owners.len(), 2);
     let mut consumer = open(brokers.server(0), CONSUMER);
+    let mut matching = open(brokers.server(1), "v3/consumer/all?topicsPattern=ord.*");
     let mut producer = open(brokers.server(1), &format!("{PRODUCER}?messageRoutingMode=RoundRobinPartition"));
     (0..16).for_each(|number| producer.publish(&number.to_string()));
     let messages: Vec<_> = (16..32).map(|number| json!({ "payload": number.to_string() })).collect();
     let (status, body) = post(brokers.server(0).http_address(), TOPIC, "", &json!({ "messages": messages }));
     assert!(status == 200 && !body.to_string().contains("errorMsg"), "{body}");
-    let received: BTreeSet<u32> = (0..32).map(|_| consumer.take().parse().unwrap()).collect();
-    assert_eq!(received, (0..32).collect());
+    for session in [&mut consumer, &mut matching] {
+        let received: BTreeSet<u32> = (0..32).map(|_| session.take().parse().unwrap()).collect();
+        assert_eq!(received, (0..32).collect());
+    }
 }
 
 #[test]
@@ -44,4 +47,24 @@ fn sessions_survive_the_loss_of_their_topics_owner() {
     while !missing.is_empty() {
         missing.remove(&consumer.take().parse().unwrap());
     }
+}
+
+#[test]
+fn a_message_that_an_isolated_owner_cannot_store_goes_to_the_next_owner() {
+    let mut brokers = Brokers::start(1);
+    let isolated = brokers.add_with(|builder| builder.set("brokerLeaseSeconds", "2").unwrap());
+    let topic = brokers.topic_on(isolated, "topic");
+    let [mut reader, mut producer] =
+        [READER, PRODUCER].map(|path| open(brokers.server(0), &path.replace("orders", &topic)));
+    let mut stranded = open(brokers.server(isolated), &READER.replace("orders", &topic));
+    producer.publish("before");
+    assert_eq!([reader.take(), stranded.take()], ["before"; 2]);
+    brokers.link(isolated).set_bucket_reachable(false);
+    producer.send_payload("held");
+    brokers.link(isolated).set_etcd_reachable(false);
+    assert_eq!(producer.receive()["result"], "ok");
+    assert_eq!(reader.take(), "held");
+    stranded.assert_closed(1011, "closed the connection");
+    brokers.link(isolated).set_bucket_reachable(true);
+    brokers.link(isolated).set_etcd_reachable(true);
 }
