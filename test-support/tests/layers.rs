@@ -5,8 +5,9 @@ use std::io;
 use std::path::Path;
 
 /// Layers from the bottom up. Modules joined by `+` form one unit and may import each other.
-const BROKER: &str = "error util < consumer < options < compacted transaction < backlog delivery_limits \
-                      < publish dispatch replicate < compact subscription < topic < broker < client < compat lib";
+const BROKER: &str = "error util < consumer < options < stall < compacted transaction \
+                      < backlog delivery_limits < publish dispatch replicate < compact subscription < topic \
+                      < broker < client < compat lib";
 const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \
                       < managed+cursor < catalog < inspect repair < compat lib";
 const SERVER: &str = "error refusal limits transport util < names transient < catalog \

@@ -69,7 +69,7 @@ pub(super) struct Deliveries {
     /// The entry, its batch size, and the acknowledged indexes as set bits. The oldest is first.
     named: VecDeque<(Position, u32, Vec<u64>)>,
     words: usize,
-    is_used: bool,
+    sends_ack_sets: bool,
 }
 
 /// Returns the index that `named` adds to `earlier`, if it adds just one and lacks none.
@@ -83,8 +83,8 @@ fn added(earlier: &[u64], named: &[u64]) -> Option<u32> {
 
 impl Deliveries {
     /// Returns `true` if the consumer sends ack sets, so that a whole entry stands for only one of its messages.
-    pub(super) fn is_used(&self) -> bool {
-        self.is_used
+    pub(super) fn sends_ack_sets(&self) -> bool {
+        self.sends_ack_sets
     }
 
     /// Returns the batch size if the consumer has acknowledged a part of the entry at `position`.
@@ -97,7 +97,7 @@ impl Deliveries {
     /// Returns `None` if that is unknown: the delivery was on another connection, two deliveries fit, or several
     /// indexes are new. Those deliveries are forgotten, so their later acknowledgements have no newest index either.
     pub(super) fn newest(&mut self, position: Position, ack_set: &[u64], size: u32) -> Option<Vec<u64>> {
-        self.is_used = true;
+        self.sends_ack_sets = true;
         let named = complement(ack_set, size);
         let of_entry = self.named.iter().enumerate().filter(|(_, (known, ..))| *known == position);
         let fits: Vec<_> =

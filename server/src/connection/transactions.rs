@@ -123,11 +123,11 @@ impl Acknowledger {
         check_ack_set(&id.ack_set)?;
         // Java sends the batch size, and Go does not.
         let sent = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
-        let (known, is_used) = {
+        let (known, sends_ack_sets) = {
             let deliveries = self.deliveries.lock();
-            (deliveries.size(position), deliveries.is_used())
+            (deliveries.size(position), deliveries.sends_ack_sets())
         };
-        if id.ack_set.is_empty() && (!is_used || sent.is_some() || is_cumulative) {
+        if id.ack_set.is_empty() && (!sends_ack_sets || sent.is_some() || is_cumulative) {
             return Ok(ack);
         }
         let size = match sent.or(known) {
