@@ -253,7 +253,7 @@ async fn run(
         slot.mark_authenticated();
     }
     let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
-    let (max, reserved) =
+    let (max, mut reserved) =
         if authorized.is_ok() && access == Access::Produce && head.uri.path().starts_with("/topics/") {
             let max = produce::max_body_bytes(service);
             (max, Some(produce::reserve(published_bytes, &body, max).await?))
@@ -270,6 +270,10 @@ async fn run(
         body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
     let too_large = format!("the body must be complete and at most {max} bytes long");
     let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
+    // A body of unknown size has reserved the maximum.
+    if let Some(permit) = &mut reserved {
+        drop(permit.split(permit.num_permits().saturating_sub(body.len())));
+    }
     let is_limited = !service.member.is_single() && placement != Placement::ThisProcess;
     let Ok(permit) = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose() else {
         return Ok(overloaded());

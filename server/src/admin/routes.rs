@@ -4,7 +4,7 @@
 
 use axum::Router;
 use axum::handler::Handler;
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::{from_fn_with_state, map_request, map_response};
 use axum::routing::{self, MethodRouter};
 
@@ -47,11 +47,20 @@ impl Routes {
         let wrong_method = async || {
             Failure::new(StatusCode::METHOD_NOT_ALLOWED, "this admin route does not have this method")
         };
+        let unknown = async |uri: Uri| {
+            let expected = "expected /ws/v2/{producer|reader}/persistent/TENANT/NAMESPACE/TOPIC, \
+                            or /ws/v2/consumer/persistent/TENANT/NAMESPACE/TOPIC/SUBSCRIPTION";
+            if uri.path().starts_with("/ws/") {
+                Failure::new(StatusCode::NOT_FOUND, expected)
+            } else {
+                unknown_route()
+            }
+        };
         let guard = from_fn_with_state(admin.clone(), guard::guard_unknown);
         let router = self.0.into_iter().fold(Router::new(), add);
         router
             .method_not_allowed_fallback(wrong_method.layer(guard.clone()))
-            .fallback((async || unknown_route()).layer(guard))
+            .fallback(unknown.layer(guard))
             .layer(map_response(rejection_to_json))
             .with_state(admin)
     }

@@ -1,6 +1,7 @@
 //! The consumer and reader endpoints: delivers single messages at the pace that the client allows.
 
 mod acks;
+mod batches;
 mod chunks;
 mod pattern;
 mod sources;
@@ -19,6 +20,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use self::acks::{Key, Receipt, Unacked};
+use self::batches::Batches;
 use self::sources::{Received, Source};
 use self::unpack::{Single, Unpacker};
 use super::client::{Client, OPEN_TIMEOUT, timed_out};
@@ -36,6 +38,8 @@ const MAX_OUTBOX_BYTES: usize = 64 << 10;
 const MAX_INBOX_BYTES: usize = 512 << 10;
 /// The number of remembered deliveries at which a consumer in pull mode must acknowledge some.
 const MAX_UNACKED: usize = 50_000;
+/// The room for the metadata that a dead letter gains.
+const DEAD_LETTER_BYTES: usize = 2 << 10;
 /// The number of events, and of messages, that one poll handles.
 const STEPS_PER_TURN: usize = 1_024;
 
@@ -74,6 +78,7 @@ pub(crate) struct Consumer {
     /// The negatively acknowledged messages, each with the time of its redelivery.
     nacked: VecDeque<(Instant, Receipt)>,
     nack_timer: Timer,
+    batches: Batches,
     dead_letters: DeadLetters,
     is_unsubscribing: bool,
 }
@@ -94,6 +99,7 @@ impl Consumer {
             unacked: BTreeMap::new(),
             nacked: VecDeque::new(),
             nack_timer: Timer::default(),
+            batches: Batches::default(),
             dead_letters: DeadLetters::Unused,
             is_unsubscribing: false,
         };
@@ -129,6 +135,7 @@ impl Consumer {
         let Some(current) = &mut self.current else {
             let Some(received) = self.inbox.pop_front() else { return Ok(false) };
             self.inbox_bytes -= received.weight();
+            self.on_copy((received.source, received.position()));
             self.current = self.unpack(received)?;
             return Ok(true);
         };
@@ -155,7 +162,12 @@ impl Consumer {
         let Some(mut single) = single else { return Ok(true) };
         (single.id.topic, single.id.partition) = self.sources[source].in_id;
         let receipt = Receipt { source, id: single.id, chunks: std::mem::take(&mut single.chunks) };
-        if is_dead {
+        // A payload may fit in an entry only because it was compressed or chunked.
+        let max_bytes = self.client.caller.service().limits.max_message_bytes;
+        if self.is_surplus(&receipt) {
+            return Ok(true);
+        } else if is_dead && single.draft.weight() + DEAD_LETTER_BYTES <= max_bytes {
+            self.batches.note_ack(&receipt);
             self.send_dead_letter(single, receipt);
         } else {
             outbox.push(&single.to_json());
@@ -243,13 +255,19 @@ impl Endpoint for Consumer {
                 self.credit = self.credit.saturating_add(request.permit_messages.ok_or_else(missing)?.into());
             }
             (Some("unsubscribe"), _) => self.unsubscribe()?,
-            (kind, _) => {
+            (kind @ (None | Some("" | "ack" | "acknowledge" | "negativeAcknowledge")), _) => {
                 let receipt = self.take_receipt(request.message_id.as_deref()).map_err(Closure::invalid)?;
                 if kind == Some("negativeAcknowledge") {
                     self.schedule_redelivery(receipt);
                 } else {
                     self.acknowledge(&receipt);
                 }
+            }
+            // Acknowledging a misspelled negative acknowledgement would lose the message.
+            (Some(_), _) => {
+                let known =
+                    "`type` must be absent, `negativeAcknowledge`, `permit`, `isEndOfTopic` or `unsubscribe`";
+                return Err(Closure::invalid(known.to_owned()));
             }
         }
         Ok(())

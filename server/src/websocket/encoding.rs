@@ -49,6 +49,17 @@ impl MessageId {
         Self::decode(&*bytes).ok()
     }
 
+    /// Parses `ledger:entry[:partition[:batch]]`, as the REST producer and the console show it.
+    pub(super) fn parse_printed(text: &str) -> Option<Self> {
+        let numbers: Vec<i64> = text.split(':').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let (&[ledger, entry], rest @ ([] | [_] | [_, _])) = numbers.split_first_chunk()? else {
+            return None;
+        };
+        let [partition, batch_index] =
+            [0, 1].map(|at| rest.get(at).and_then(|number| (*number).try_into().ok()));
+        Some(Self { ledger, entry, partition, batch_index, ..Self::default() })
+    }
+
     pub(super) fn text(&self) -> String {
         STANDARD.encode(self.encode_to_vec())
     }

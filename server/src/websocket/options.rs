@@ -258,9 +258,10 @@ impl ConsumerOptions {
     /// Parses the options of a reader, whose subscription gets the name `subscription`.
     pub(crate) fn of_reader(query: &Query, topic: TopicName, subscription: String) -> Result<Self, String> {
         let (position, start) = match query.text("messageId").map(str::trim) {
-            None | Some("" | "latest") => (InitialPosition::Latest, None),
-            Some("earliest") => (InitialPosition::Earliest, None),
-            Some(text) => match MessageId::parse(text) {
+            None | Some("") => (InitialPosition::Latest, None),
+            Some(text) if text.eq_ignore_ascii_case("latest") => (InitialPosition::Latest, None),
+            Some(text) if text.eq_ignore_ascii_case("earliest") => (InitialPosition::Earliest, None),
+            Some(text) => match MessageId::parse(text).or_else(|| MessageId::parse_printed(text)) {
                 Some(id) if id.ledger == i64::MAX => (InitialPosition::Latest, None),
                 Some(id) => (InitialPosition::Earliest, Some(id).filter(|id| id.ledger >= 0)),
                 None => return Err("`messageId` must be `earliest`, `latest` or a message ID".to_owned()),

@@ -28,6 +28,12 @@ struct Tag {
     error: &'static str,
 }
 
+/// What is left to read of a message that has a field of the wrong type.
+#[derive(serde::Deserialize)]
+struct OnlyContext {
+    context: Option<String>,
+}
+
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Reply {
@@ -117,7 +123,11 @@ impl Endpoint for Producer {
             Ok(mut fields) => {
                 (fields.context.take(), self.draft(fields).map_err(|cause| (MALFORMED_PAYLOAD, cause)))
             }
-            Err(cause) => (None, Err((MALFORMED_JSON, cause))),
+            Err(cause) => {
+                let context =
+                    lenient::from_slice::<OnlyContext>(text.as_bytes()).ok().and_then(|only| only.context);
+                (context, Err((MALFORMED_JSON, cause)))
+            }
         };
         let bytes = context.as_ref().map_or(0, String::len);
         match draft {

@@ -122,11 +122,12 @@ impl<T> Publisher<T> {
         Ok(publisher)
     }
 
-    /// Opens the producers of the first `count` partitions, starting with the one for messages without a key.
+    /// Opens the producers of `count` partitions, usually starting with the one for messages without a key.
     pub(crate) async fn open(&mut self, count: usize) -> Result<(), Refusal> {
         let total = self.partitions.len();
-        let indexes: Vec<_> =
-            (0..count.min(total)).map(|offset| (self.turn % total + offset) % total).collect();
+        // Those that wait for one name take turns at partition 0. Otherwise they could wait for each other.
+        let first = if self.options.waits_for_name { 0 } else { self.turn % total };
+        let indexes: Vec<_> = (0..count.min(total)).map(|offset| (first + offset) % total).collect();
         for index in &indexes {
             self.client.open(*index);
         }
@@ -161,7 +162,7 @@ impl<T> Publisher<T> {
 
     /// Publishes a message. `tag_bytes` is the memory that `tag` holds.
     pub(crate) fn send(&mut self, draft: Draft, tag: T, tag_bytes: usize) {
-        let (index, weight) = (self.route(draft.key.as_deref()), draft.weight());
+        let (index, weight) = (self.route(&draft), draft.weight());
         let number = self.returned + self.slots.len() as u64;
         self.slots.push_back(Slot { tag, tag_bytes, added_at: Instant::now(), outcome: None });
         (self.pending, self.bytes) = (self.pending + 1, self.bytes + weight + tag_bytes);
@@ -211,8 +212,12 @@ impl<T> Publisher<T> {
     }
 
     /// Returns the partition that Pulsar's Java client chooses.
-    fn route(&mut self, key: Option<&str>) -> usize {
-        let hash = match key {
+    fn route(&mut self, draft: &Draft) -> usize {
+        // Each partition deduplicates on its own, so a repeated message must reach the same one.
+        if let (None, Some(sequence_id)) = (&draft.key, draft.sequence_id) {
+            return (sequence_id % self.partitions.len() as u64).try_into().unwrap_or(0);
+        }
+        let hash = match &draft.key {
             Some(key) if self.options.uses_murmur => murmur3::murmur3_32(&mut key.as_bytes(), 0).unwrap_or(0),
             Some(key) => {
                 key.encode_utf16().fold(0_u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()))

@@ -30,6 +30,8 @@ const FRAGMENT_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 8 << 10;
 /// The number of messages that are read before the endpoint is polled.
 const READS_PER_TURN: usize = 256;
+/// The size of the messages that may wait for a client's acknowledgements or permits without making it stalled.
+const MAX_IDLE_BYTES: usize = 2 << 20;
 /// How long a client may accept no output.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -311,8 +313,11 @@ impl<E: Endpoint> Session<E> {
         // The answer is not awaited, because some libraries send it only when the application reads. The ping
         // makes TCP notice a host that has gone.
         self.wants_ping |= self.active_at.elapsed() >= gateway.service.limits.keep_alive;
-        let is_stalled =
-            progress < MIN_PROGRESS_BYTES && (self.is_blocked || metered.partial > SMALL_FRAME_BYTES);
+        // An endpoint that takes no input waits for a broker, not for its client.
+        let is_holding =
+            self.endpoint.held_bytes() > MAX_IDLE_BYTES && self.endpoint.wants_input(&self.outbox);
+        let is_stalled = progress < MIN_PROGRESS_BYTES
+            && (self.is_blocked || metered.partial > SMALL_FRAME_BYTES || is_holding);
         let bytes = metered.partial + self.outbox.bytes + self.endpoint.held_bytes();
         self.stalled = None;
         self.stalled = is_stalled.then(|| gateway.stalled_bytes.add(bytes));

@@ -3,6 +3,7 @@
 mod cluster;
 mod lifecycle;
 mod limits;
+mod redelivery;
 mod rest;
 mod security;
 
@@ -165,6 +166,7 @@ fn an_invalid_message_closes_a_consumer_with_its_cause() {
     for (message, code, text) in [
         (Message::text("{"), 1007, "JSON"),
         (Message::text("{}"), 1007, "messageId"),
+        (Message::text(r#"{"type": "nack", "messageId": "CAUQADAA"}"#), 1007, "`type`"),
         (Message::text(r#"{"type": "permit"}"#), 1007, "permitMessages"),
         (Message::text(r#"{"messageId": "CAUQABgBMAA="}"#), 1007, "partition"),
         (Message::text(r#"{"messageId": "CAUQACAFMAA="}"#), 1007, "batch index"),
@@ -174,6 +176,22 @@ fn an_invalid_message_closes_a_consumer_with_its_cause() {
         consumer.0.send(message).unwrap();
         consumer.assert_closed(code, text);
     }
+}
+
+#[test]
+fn mistakes_keep_their_context_and_a_reader_takes_a_printed_id() {
+    let server = crate::client::server();
+    let mut producer = open(&server, PRODUCER);
+    producer.send(&json!({ "payload": { "a": 1 }, "context": "c" }));
+    let result = producer.receive();
+    assert_eq!([&result["result"], &result["context"]], ["send-error:3", "c"]);
+    let messages = json!({ "messages": [{ "payload": "a" }, { "payload": "b" }] });
+    let results = post(server.http_address(), TOPIC, "", &messages).1["messagePublishResults"].take();
+    for (start, expected) in [("Earliest", "a"), (results[0]["messageId"].as_str().unwrap(), "b")] {
+        assert_eq!(open(&server, &format!("{READER}?messageId={start}")).take(), expected);
+    }
+    let response = crate::console::send(server.http_address(), "GET", "/ws/v2/producer/orders", "");
+    assert!(response.status == 404 && response.body.contains("TENANT/NAMESPACE"), "{}", response.body);
 }
 
 #[test]

@@ -29,7 +29,12 @@ impl Receipt {
         Position { ledger: self.id.ledger, entry: self.id.entry }
     }
 
-    fn key(&self) -> Key {
+    /// Returns the source and the position.
+    pub(super) fn entry(&self) -> (usize, Position) {
+        (self.source, self.position())
+    }
+
+    pub(super) fn key(&self) -> Key {
         (self.source, self.position(), self.id.index())
     }
 
@@ -49,7 +54,10 @@ impl Consumer {
     pub(super) fn record_delivery(&mut self, receipt: Receipt) {
         let is_needed = match self.options.pacing {
             Pacing::Acks => true,
-            Pacing::Pull => self.options.ack_timeout.is_some() || !receipt.chunks.is_empty(),
+            Pacing::Pull => {
+                let may_die = self.options.dead_letters.is_some() && receipt.id.index().is_some();
+                self.options.ack_timeout.is_some() || !receipt.chunks.is_empty() || may_die
+            }
             Pacing::Replies => false,
         };
         if is_needed {
@@ -76,9 +84,10 @@ impl Consumer {
 
     /// Acknowledges a message. While its source is reconnecting, it is redelivered instead.
     pub(super) fn acknowledge(&mut self, receipt: &Receipt) {
-        if !self.client.topic(receipt.source).is_persistent {
+        if !self.client.topic(receipt.source).is_persistent || !self.client.is_open(receipt.source) {
             return;
         }
+        self.batches.note_ack(receipt);
         let mut message_ids: Vec<_> = receipt.entries().map(wire_id).collect();
         if let (Some(index), Ok(size @ 2..), [id]) =
             (receipt.id.index(), u32::try_from(receipt.id.batch_size), &mut message_ids[..])
@@ -105,13 +114,7 @@ impl Consumer {
         {
             due.extend(self.nacked.pop_front().map(|(_, receipt)| receipt));
         }
-        // An entry is redelivered as a whole, so the other messages of a batch need no request of their own.
-        if due.iter().any(|receipt| receipt.id.index().is_some()) {
-            let entries: std::collections::BTreeSet<_> =
-                due.iter().map(|it| (it.source, it.position())).collect();
-            self.nacked.retain(|(_, receipt)| !entries.contains(&(receipt.source, receipt.position())));
-        }
-        self.redeliver(&due);
+        self.redeliver(due);
     }
 
     pub(super) fn redeliver_timed_out(&mut self) {
@@ -121,10 +124,16 @@ impl Consumer {
         let keys: Vec<_> = timed_out.map(|(key, _)| *key).collect();
         let receipts: Vec<_> =
             keys.iter().filter_map(|key| Some(self.unacked.remove(key)?.receipt)).collect();
-        self.redeliver(&receipts);
+        self.redeliver(receipts);
     }
 
-    fn redeliver(&mut self, receipts: &[Receipt]) {
+    fn redeliver(&mut self, receipts: Vec<Receipt>) {
+        let receipts = self.take_requestable(receipts);
+        // An entry is redelivered as a whole, so the other messages of a batch need no request of their own.
+        if receipts.iter().any(|receipt| receipt.id.index().is_some()) {
+            let entries: std::collections::BTreeSet<_> = receipts.iter().map(Receipt::entry).collect();
+            self.nacked.retain(|(_, receipt)| !entries.contains(&receipt.entry()));
+        }
         let mut entries: Vec<_> = receipts
             .iter()
             .flat_map(|receipt| receipt.entries().map(|entry| (receipt.source, entry)))

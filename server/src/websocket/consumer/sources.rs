@@ -47,6 +47,8 @@ pub(super) struct Source {
     pub(super) epoch: u64,
     /// Where a subscription that is not durable starts again after a reconnection.
     next: Option<Position>,
+    /// The position after the newest entry that has arrived. Only an ordered subscription may resume there.
+    received_to: Option<Position>,
     /// The first entry that was asked for again and has not arrived since.
     pub(super) requested: Option<Position>,
     /// The entry up to which a reader has yet to acknowledge.
@@ -145,6 +147,7 @@ impl Consumer {
             message_bytes: INITIAL_MESSAGE_BYTES,
             epoch: 0,
             next,
+            received_to: None,
             requested: None,
             read_up_to: None,
             has_ended: false,
@@ -202,9 +205,14 @@ impl Consumer {
                 self.sources[index].phase = Phase::Gone;
             }
             Event::Topics(update) if !self.is_unsubscribing => self.on_topics_changed(&update)?,
+            // The next tick repeats a request of `follow_positions`.
+            Event::Refused(_)
+                if !self.is_unsubscribing
+                    && self.sources.iter().all(|source| source.phase != Phase::Locating) => {}
             Event::Failed(_, refusal) | Event::Refused(refusal) => return Err(refusal),
             Event::Tick if !self.is_unsubscribing => {
                 self.redeliver_timed_out();
+                self.follow_positions();
                 self.reopen_listed();
                 self.add_new_partitions()?;
             }
@@ -234,11 +242,26 @@ impl Consumer {
         } else if needs_position && source.next.is_none() {
             // Starting at "latest" again would skip what is published during a reconnection.
             source.phase = Phase::Locating;
-            let request =
-                message!(command::ConsumerRequest { consumer_id: index as u64, request_id: index as u64 });
-            self.client.send(index, &Command::GetLastMessageId(request), &[]);
+            self.locate(index);
         } else {
             source.phase = Phase::Ready;
+        }
+    }
+
+    /// Asks for the subscription's first unacknowledged entry.
+    fn locate(&mut self, index: usize) {
+        let request =
+            message!(command::ConsumerRequest { consumer_id: index as u64, request_id: index as u64 });
+        self.client.send(index, &Command::GetLastMessageId(request), &[]);
+    }
+
+    /// Updates where unordered subscriptions that are not durable resume. An earlier entry may still be delayed.
+    fn follow_positions(&mut self) {
+        for index in 0..if self.options.is_ordered() { 0 } else { self.sources.len() } {
+            let source = &self.sources[index];
+            if source.is_ready() && source.next.is_some() && source.next < source.received_to {
+                self.locate(index);
+            }
         }
     }
 
@@ -250,8 +273,10 @@ impl Consumer {
             source.permits -= i64::from(permits);
             return;
         }
-        if source.next.is_some() {
-            source.next = Some(after(command.message_id.ledger, command.message_id.entry));
+        let following = Some(after(command.message_id.ledger, command.message_id.entry));
+        source.received_to = source.received_to.max(following);
+        if source.next.is_some() && self.options.is_ordered() {
+            source.next = following;
         }
         let received = Received { source: index, command, entry, permits };
         source.requested.take_if(|requested| *requested == received.position());
@@ -260,7 +285,7 @@ impl Consumer {
     }
 
     fn on_lost(&mut self, index: usize) {
-        if self.is_durable(index) {
+        if self.is_durable(index) || self.sources[index].next.is_some() && !self.options.is_ordered() {
             self.discard(index);
         } else {
             // These are still delivered. They are not acknowledged for a reader, whose subscription may have
@@ -272,6 +297,7 @@ impl Consumer {
             source.next = source.next.map(|next| owed.fold(next, Position::min));
         }
         self.nacked.retain(|(_, receipt)| receipt.source != index);
+        self.batches.forget(index);
         let source = &mut self.sources[index];
         (source.phase, source.permits, source.read_up_to) = (Phase::Subscribing, 0, None);
         source.has_ended = false;
@@ -312,7 +338,8 @@ impl Consumer {
             }
             let fitting = u32::try_from(share / source.message_bytes.max(1)).unwrap_or(u32::MAX);
             let wanted = i64::from(fitting.clamp(1, self.options.queue_size));
-            if source.permits <= wanted / 2 {
+            // What a client has not asked for stays available to the other consumers.
+            if source.permits <= wanted / 2 && (self.options.pacing != Pacing::Pull || self.credit > 0) {
                 let permits = (wanted - source.permits).try_into().unwrap_or(u32::MAX);
                 source.permits += i64::from(permits);
                 self.client.send(

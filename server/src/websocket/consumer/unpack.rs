@@ -93,6 +93,8 @@ pub(super) struct Unpacker {
     received: Received,
     /// The rest of the payload, after joining and decompression.
     rest: Bytes,
+    /// The size of the whole payload, which `rest` retains.
+    bytes: usize,
     chunks: Vec<Position>,
     /// The number of messages, if the entry is a batch that can be split.
     batch_size: Option<u32>,
@@ -106,12 +108,16 @@ impl Unpacker {
         self.received.source
     }
 
+    pub(super) fn entry(&self) -> (usize, Position) {
+        (self.received.source, self.received.position())
+    }
+
     pub(super) fn redelivery_count(&self) -> u32 {
         self.received.command.redelivery_count()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.rest.len()
+        self.bytes
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -246,6 +252,6 @@ impl Consumer {
             self.options.start.take().filter(|id| (id.ledger, id.entry) == (position.ledger, position.entry));
         let first_index =
             start.and_then(|id| id.index()).filter(|_| action.is_none()).map_or(0, |index| index + 1);
-        Ok(Some(Unpacker { received, rest, chunks, batch_size, index: 0, first_index }))
+        Ok(Some(Unpacker { received, bytes: rest.len(), rest, chunks, batch_size, index: 0, first_index }))
     }
 }

@@ -94,6 +94,30 @@ fn stalled_sessions_are_closed_when_they_hold_too_much_together() {
     healthy.publish("a");
 }
 
+#[test]
+fn consumers_that_hold_large_messages_without_acknowledging_count_as_stalled() {
+    let server =
+        server_with(|limits| (limits.max_message_bytes, limits.max_buffered_bytes) = (3 << 20, 6 << 20));
+    let path = |name| format!("{}{name}?receiverQueueSize=1", CONSUMER);
+    let mut consumers = [0, 1, 2, 3].map(|name| open(&server, &path(name)));
+    let mut producer = Client::producer(&server, "orders");
+    producer.publish(0, b"small");
+    producer.publish(1, &vec![0; 5 << 19]);
+    for consumer in &mut consumers {
+        consumer.receive();
+    }
+    wait_until("only two stalled sessions remain", || {
+        let stats = stats(&server);
+        stats["subscriptions"]
+            .as_object()
+            .unwrap()
+            .values()
+            .filter(|each| each["consumers"] != json!([]))
+            .count()
+            == 2
+    });
+}
+
 /// Sends `text` until the server stops reading, and returns the number of bytes.
 fn flood(session: &mut Session, text: &str) -> usize {
     socket2::SockRef::from(session.0.get_ref()).set_recv_buffer_size(64 << 10).unwrap();

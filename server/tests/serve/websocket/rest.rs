@@ -74,3 +74,44 @@ fn a_repeated_request_with_sequence_ids_is_deduplicated() {
     let (numbered, plain) = (json!({ "payload": "a", "sequenceId": 5 }), json!({ "payload": "a" }));
     assert_eq!([numbered.clone(), numbered, plain.clone(), plain].map(send), [true, false, true, true]);
 }
+
+#[test]
+fn concurrent_repetitions_on_a_partitioned_topic_store_each_message_once() {
+    let server = server();
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    change(&server, "PUT", &format!("{TOPIC}/partitions"), "4");
+    let messages: Vec<_> = (0..6).map(|id| json!({ "payload": "a", "sequenceId": id })).collect();
+    let body = json!({ "producerName": "p", "messages": messages });
+    std::thread::scope(|scope| {
+        for _ in 0..6 {
+            scope.spawn(|| {
+                let results = post(server.http_address(), TOPIC, "", &body).1["messagePublishResults"].take();
+                assert!(
+                    results.as_array().unwrap().iter().all(|result| result["errorCode"] == 0),
+                    "{results}"
+                );
+            });
+        }
+    });
+    let stats = http(&server, "GET", &format!("{TOPIC}/partitioned-stats"), "").1;
+    assert_eq!(serde_json::from_str::<Value>(&stats).unwrap()["msgInCounter"], 6);
+}
+
+#[test]
+fn waiting_requests_of_unknown_size_hold_only_their_own_bytes() {
+    let server = server();
+    let _name = open(&server, &format!("{}?producerName=p", super::PRODUCER));
+    let body = r#"{"producerName": "p", "messages": [{"payload": "a"}]}"#;
+    let head = format!("POST /topics/{TOPIC} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked");
+    let _waiting = [(); 8].map(|()| {
+        let mut client = crate::client::Client::open(server.http_address());
+        client.write(format!("{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len()).as_bytes());
+        client
+    });
+    // Each has a connection to the broker once its body has been read.
+    folio_test_support::wait_until("all requests are waiting for the name", || {
+        let metrics = crate::console::send(server.http_address(), "GET", "/metrics", "").body;
+        metrics.contains("pulsar_active_connections{cluster=\"standalone\"} 9\n")
+    });
+    assert_eq!(publish(&server, &["b"]).0, 200);
+}
