@@ -1,8 +1,9 @@
 //! The server's rates and backlog during the last ten minutes.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
+use folio_broker::Broker;
 use folio_sync::Mutex;
 
 use super::{RATE_PERIOD, ServerSnapshot};
@@ -33,6 +34,17 @@ pub(crate) struct History {
     backlogs: Mutex<Option<HashMap<String, u64>>>,
 }
 
+/// Reads the backlogs of the topics that are not open, and omits those that cannot be read.
+fn stored_backlogs(broker: &Broker) -> HashMap<String, u64> {
+    let open: HashSet<_> = broker.open_topics().into_iter().collect();
+    let is_wanted = |name: &str| !open.contains(name) && TopicName::from_stored(name).is_some();
+    let stored = folio_broker::wait(broker.stored_topics(is_wanted)).unwrap_or_default();
+    let backlogs = stored.into_iter().filter_map(|(name, topic)| {
+        Some((name, topic.ok()?.subscriptions.iter().map(|(cursor, _)| cursor.backlog).sum()))
+    });
+    backlogs.filter(|(_, backlog)| *backlog > 0).collect()
+}
+
 impl History {
     pub(crate) fn samples(&self) -> Vec<Sample> {
         self.samples.lock().iter().copied().collect()
@@ -54,15 +66,14 @@ impl History {
         self.backlogs.lock().as_mut().map(|backlogs| backlogs.remove(stored_name));
     }
 
-    pub(super) fn is_started(&self) -> bool {
-        self.backlogs.lock().is_some()
-    }
-
     /// Adds a sample with these rates and the current backlog.
     pub(super) fn sample(&self, topics: &Topics, (rate_in, rate_out): (f64, f64)) {
         if !topics.member.is_single() {
             // A topic that is not open belongs to no broker.
             *self.backlogs.lock() = Some(HashMap::new());
+        } else if self.backlogs.lock().is_none() {
+            let stored = stored_backlogs(&topics.broker);
+            self.backlogs.lock().get_or_insert(stored);
         }
         topics.broker.visit_open_topics(|topic| {
             let backlog = topic.backlog();

@@ -54,9 +54,6 @@ impl Stats {
                 .then(|| started - std::mem::replace(&mut minute_started, started));
             let updated = tokio::task::spawn_blocking(move || {
                 let rates = stats.update_rates(elapsed);
-                if !stats.history.is_started() {
-                    stats.history.correct(&ServerSnapshot::take(&stats, &topics));
-                }
                 stats.history.sample(&topics, rates);
                 if let Some(elapsed) = minute {
                     stats.update_storage(&topics.broker, elapsed);
