@@ -44,7 +44,8 @@ def test_batches_are_shown_as_single_decoded_messages(
         compression_type=getattr(pulsar.CompressionType, codec),
     )
     for count, item in enumerate(["lamp", "desk", "chair"]):
-        order, properties = Order(item=item, count=count), {"region": "eu" if count else "us"}
+        order = Order(item=item, count=count)  # type: ignore[no-untyped-call]
+        properties = {"region": "eu" if count else "us"}
         producer.send_async(order, None, properties=properties, partition_key=f"customer-{count}")
     producer.flush()
     browser.get(server.page("orders/messages"))
@@ -104,7 +105,7 @@ def test_a_test_message_reaches_a_consumer(
     message = consumer.receive(10_000)
     assert (message.partition_key(), message.properties()) == ("k", {"a": "b=c", "d": "e"})
     value = message.value()
-    assert (value.item, value.count) == ("é", 2) if isinstance(value, Order) else message.data() == text.encode()
+    assert (value.item, value.count) == ("é", 2) if hasattr(value, "item") else message.data() == text.encode()
     wait_until(lambda: [json.loads(each) for each in texts(browser, ".message pre")] == [json.loads(text)])
     assert server.request("GET", "/admin/v2/schemas/public/default/orders/schemas") == schemas
 
@@ -133,10 +134,10 @@ def test_skip_reset_and_delete_wait_for_a_confirmation(
     ask("reset")
     fill(browser, "#reset", id="third")
     assert "Expected a message ID" in confirm(browser)
+    check_page(browser, "reset")
     fill(browser, "#reset", id="9999:3")
     assert "does not have this message" in confirm(browser)
     fill(browser, "#reset", id=str(ids[8]))
-    check_page(browser, "reset")
     assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 2)
     ask("reset")
     assert (confirm(browser), subscriptions(server)["billing"]) == ("Reset the subscription.", 10)
