@@ -98,7 +98,7 @@ fn stalled_sessions_are_closed_when_they_hold_too_much_together() {
 fn consumers_that_hold_large_messages_without_acknowledging_count_as_stalled() {
     let server =
         server_with(|limits| (limits.max_message_bytes, limits.max_buffered_bytes) = (3 << 20, 6 << 20));
-    let path = |name| format!("{}{name}?receiverQueueSize=1", CONSUMER);
+    let path = |name| format!("{CONSUMER}{name}?receiverQueueSize=1");
     let mut consumers = [0, 1, 2, 3].map(|name| open(&server, &path(name)));
     let mut producer = Client::producer(&server, "orders");
     producer.publish(0, b"small");
