@@ -1,6 +1,7 @@
 //! Pulsar's REST producer.
 
 mod avro;
+mod exact;
 mod schema;
 
 use std::future::poll_fn;
@@ -154,11 +155,14 @@ async fn publish(
     // Concurrent requests with one name take turns.
     options.waits_for_name = options.name.is_some();
     (options.may_create, options.schema) = (!topic.is_persistent, codec.schema);
+    let is_named = options.name.is_some();
     let mut publisher = Publisher::new(caller, topic, options).await.map_err(refused)?;
     // A new schema is registered here, by the rules for any producer.
     publisher.open(1).await.map_err(refused)?;
     let version = codec.version.or_else(|| crate::schema::parse_version(publisher.schema_version()));
     let drafts = drafts.into_iter().map(|mut draft| {
+        // Pulsar's request class writes 0 for "unset". Without a name, it cannot identify a repeated message.
+        draft.sequence_id = draft.sequence_id.filter(|id| is_named || *id > 0);
         draft.extras.schema_version = version.map(|number| number.to_be_bytes().to_vec());
         draft
     });

@@ -1,5 +1,8 @@
 //! Converts payloads to readable text by their schema.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
 use super::avro::{Avro, Datums};
 use super::definition::{Definition, Type};
 use super::{Error, key_value};
@@ -83,6 +86,10 @@ impl Decoder<'_> {
                 }
                 "}".to_owned()
             }
+            (Kind::Raw, _) if str::from_utf8(payload).is_err() => {
+                serde_json::json!({ "base64": STANDARD.encode(&payload[..payload.len().min(max_bytes)]) })
+                    .to_string()
+            }
             (Kind::Raw, _) => {
                 let text = String::from_utf8_lossy(&payload[..payload.len().min(max_bytes)]);
                 serde_json::json!(text).to_string()
@@ -139,7 +146,7 @@ mod tests {
         let payload = b"\x81\x01\x02\x04a\"\x02\x01\x0a\x02k\x02\x01\0\0\x04\xff\0\x07\0\0\xc0\x3f\0";
         let expected = concat!(
             r#"{"größe":-65,"note":"a\"","state":"BEZAHLT_É","tags":{"k":[true]},"#,
-            r#""raw":"0xff00","id":"0x07","price":1.5,"next":null}"#
+            r#""raw":"\u00ff\u0000","id":"\u0007","price":1.5,"next":null}"#
         );
         assert_eq!(decode("AVRO", &order(), payload).unwrap(), expected);
         assert_eq!(decode("AVRO", &order(), &payload[..9]).unwrap_err(), "the value is incomplete");

@@ -3,6 +3,7 @@
 mod access;
 mod cluster;
 mod messages;
+mod values;
 
 use std::io::Read;
 use std::net::SocketAddr;

@@ -85,6 +85,21 @@ fn batched_messages_have_their_own_metadata() {
 }
 
 #[test]
+fn properties_that_are_not_text_are_also_in_base64() {
+    let shell = Shell::new();
+    let mut message = BatchMessage::new(b"a");
+    message.properties = (&[("raw", "?"), ("text", "b")]).into();
+    let mut payload = Vec::new();
+    message.encode_into(&mut payload).unwrap();
+    *payload.iter_mut().find(|byte| **byte == b'?').unwrap() = 0xff;
+
+    let mut metadata = metadata();
+    metadata.messages_in_batch = Some(1);
+    shell.publish(&[Entry::new(metadata, &payload).encode().unwrap()]);
+    assert_eq!(shell.consume_json("-n 1")[0]["properties_base64"], json!({ "cmF3": "/w==" }));
+}
+
+#[test]
 fn count_within_a_batch_acknowledges_only_the_printed_messages() {
     let shell = Shell::new();
     let lines: Vec<_> = (0..70).map(|number| format!("{number}\n")).collect();

@@ -56,7 +56,10 @@ fn unescape(rest: &str) -> Option<(char, usize)> {
     let parse =
         |length| Some((serde_json::from_str(&format!("\"\\{}\"", rest.get(..length)?)).ok()?, length));
     let found = rest.starts_with('u').then(|| parse(5).or_else(|| parse(11))).flatten();
-    found.filter(|(char, _): &(char, usize)| !char.is_ascii() && !char.is_control())
+
+    // A no-break space or a soft hyphen may not survive being copied from a page.
+    let is_visible = |char: char| !char.is_control() && !char.is_whitespace() && char != '\u{ad}';
+    found.filter(|(char, _): &(char, usize)| !char.is_ascii() && is_visible(*char))
 }
 
 /// Indents JSON, or the start of it, and spells out escaped letters. Numbers and the order of fields are not changed.

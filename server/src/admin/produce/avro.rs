@@ -7,8 +7,26 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
+use super::exact;
+
 /// Bounds the recursion through defaults and names, which the depth of the input does not.
 const MAX_DEPTH: usize = 256;
+/// The strings that stand for the floating-point values that JSON lacks.
+const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
+
+/// Returns the text of a floating-point value. Converting through `f64` would round a `float` twice.
+fn real_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// Returns `true` if `real` is the number `value`.
+#[expect(clippy::cast_possible_truncation, reason = "it was converted from an integer")]
+fn is_same_number(real: f64, value: &Value) -> bool {
+    match value.as_number().and_then(serde_json::Number::as_i128) {
+        Some(integer) => real as i128 == integer,
+        None => value.as_f64().map(f64::to_bits) == Some(real.to_bits()),
+    }
+}
 
 /// A type, and the namespace that encloses it.
 #[derive(Clone, Copy)]
@@ -61,13 +79,46 @@ impl<'a> Type<'a> {
             "boolean" => value.is_boolean(),
             "int" => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
             "long" => value.is_i64(),
-            "float" | "double" => value.is_number(),
+            "float" | "double" => value.is_number() || NOT_FINITE.iter().any(|name| value == name),
             "enum" => self.list("symbols").contains(value),
             "string" | "bytes" | "fixed" => value.is_string(),
             "array" => value.is_array(),
             "map" | "record" | "error" => value.is_object(),
             _ => false,
         }
+    }
+
+    /// Returns `true` if this type takes `value`, and neither rounds it nor reads text as something else.
+    fn preserves(self, value: &Value) -> bool {
+        self.takes(value)
+            && match self.kind() {
+                "float" => {
+                    real_text(value).parse::<f32>().is_ok_and(|real| is_same_number(real.into(), value))
+                }
+                "double" => value.as_f64().is_some_and(|real| is_same_number(real, value)),
+                "bytes" => value.as_str().is_some_and(str::is_ascii),
+                "fixed" => value
+                    .as_str()
+                    .is_some_and(|text| self.definition["size"] == text.len() && text.is_ascii()),
+                _ => true,
+            }
+    }
+
+    /// Fails if this is a decimal type, and `bytes` exceed its precision. They are then likely to be a number's text.
+    fn check_decimal(self, bytes: &[u8]) -> Result<(), String> {
+        let precision =
+            self.definition["precision"].as_f64().filter(|_| self.definition["logicalType"] == "decimal");
+        let (Some(precision), [first, rest @ ..]) = (precision, bytes) else { return Ok(()) };
+
+        // The margin keeps rounding from refusing the largest valid values.
+        let unscaled =
+            rest.iter().fold(f64::from(first.cast_signed()), |sum, byte| sum * 256.0 + f64::from(*byte));
+        if unscaled.abs() > 10_f64.powf(precision) * (1.0 + 1e-12) {
+            return Err(format!(
+                "expected the big-endian bytes of an unscaled decimal of at most {precision} digits"
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -143,9 +194,14 @@ impl<'a> Encoder<'a> {
             (kind, _) if !of.takes(value) => return Err(format!("expected a value of the type {kind}")),
             ("boolean", _) => self.bytes.push((value == true).into()),
             ("int" | "long", _) => self.long(value.as_i64().unwrap_or(0)),
-            #[expect(clippy::cast_possible_truncation, reason = "the schema asks for the lower precision")]
-            ("float", _) => self.bytes.extend((value.as_f64().unwrap_or(0.0) as f32).to_le_bytes()),
-            ("double", _) => self.bytes.extend(value.as_f64().unwrap_or(0.0).to_le_bytes()),
+            ("float", _) => {
+                let real = exact::real::<f32>(&real_text(value));
+                self.bytes.extend(real.ok_or_else(|| format!("a float cannot hold {value}"))?.to_le_bytes());
+            }
+            ("double", _) => {
+                let real = exact::real::<f64>(&real_text(value));
+                self.bytes.extend(real.ok_or_else(|| format!("a double cannot hold {value}"))?.to_le_bytes());
+            }
             ("enum", _) => {
                 self.count(of.list("symbols").iter().position(|symbol| symbol == value).unwrap_or(0));
             }
@@ -153,6 +209,7 @@ impl<'a> Encoder<'a> {
             (kind, Value::String(text)) => {
                 let bytes: Result<Vec<_>, _> = text.chars().map(u8::try_from).collect();
                 let bytes = bytes.map_err(|_| "expected bytes, as characters below U+0100")?;
+                of.check_decimal(&bytes)?;
                 if kind == "bytes" {
                     self.sized(&bytes);
                 } else if of.definition["size"] == bytes.len() {
@@ -208,9 +265,16 @@ impl<'a> Encoder<'a> {
         let branches = || of.branches().map(|branch| self.resolve(branch)).enumerate();
         let wrapper =
             value.as_object().filter(|object| object.len() == 1).and_then(|object| object.iter().next());
-        let named =
-            wrapper.and_then(|(label, inner)| Some((branches().find(|it| it.1.is_called(label))?, inner)));
-        let chosen = named.or_else(|| Some((branches().find(|(_, branch)| branch.takes(value))?, value)));
+        let named = wrapper.and_then(|(label, inner)| {
+            // A full name comes first, because types of several namespaces can share a short name.
+            let by_full_name = branches().find(|(_, branch)| branch.name() == Some(Type::qualify(label, "")));
+            Some((by_full_name.or_else(|| branches().find(|(_, branch)| branch.is_called(label)))?, inner))
+        });
+
+        let chosen = named.or_else(|| {
+            let preserving = branches().find(|(_, branch)| branch.preserves(value));
+            Some((preserving.or_else(|| branches().find(|(_, branch)| branch.takes(value)))?, value))
+        });
         let ((index, branch), value) = chosen.ok_or("the value fits no branch of the union")?;
         self.count(index);
         self.write(branch, value, depth)

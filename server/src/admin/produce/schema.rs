@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use folio_wire::protocol::command;
 use serde_json::Value;
 
-use super::{Failure, Request, avro, invalid};
+use super::{Failure, Request, avro, exact, invalid};
 use crate::names::TopicName;
 use crate::schema::Definition;
 use crate::service::Service;
@@ -152,7 +152,8 @@ impl Format {
             }
             "AVRO" => {
                 let value = serde_json::from_str(&text).map_err(not_json)?;
-                let encoded = avro::encode(&self.definition, &value, max_bytes, budget);
+                let encoded = exact::check_json(&text, &value)
+                    .and_then(|()| avro::encode(&self.definition, &value, max_bytes, budget));
                 Some(encoded.map_err(|cause| format!("does not match the AVRO schema: {cause}"))?)
             }
             "BOOLEAN" => number(&text.to_ascii_lowercase(), |flag: bool| [flag.into()]),
@@ -160,8 +161,8 @@ impl Format {
             "INT16" => number(&text, i16::to_be_bytes),
             "INT32" => number(&text, i32::to_be_bytes),
             "INT64" | "TIME" | "TIMESTAMP" => number(&text, i64::to_be_bytes),
-            "FLOAT" => number(&text, f32::to_be_bytes),
-            "DOUBLE" => number(&text, f64::to_be_bytes),
+            "FLOAT" => exact::real::<f32>(text.trim()).map(|real| real.to_be_bytes().to_vec()),
+            "DOUBLE" => exact::real::<f64>(text.trim()).map(|real| real.to_be_bytes().to_vec()),
             kind => {
                 return Err(format!("cannot be encoded: the REST producer does not support {kind} schemas"));
             }

@@ -12,6 +12,14 @@ use super::resolve::Side;
 use super::{Avro, names};
 
 const MAX_DEPTH: usize = 100;
+/// The branches of a larger union are always named, which bounds the work for each value.
+const MAX_COMPARED_BRANCHES: usize = 16;
+const OUT_OF_RANGE: Stop = Stop::Invalid("the index of a symbol or of a union's type is out of range");
+
+/// Flags for the kinds of JSON that more than one branch of a union can take.
+const NUMBER: u8 = 1;
+const STRING: u8 = 2;
+const OBJECT: u8 = 4;
 
 /// Converts the values of one schema.
 pub(in crate::schema) struct Datums<'a>(Side<'a>);
@@ -23,7 +31,8 @@ impl<'a> Datums<'a> {
 
     /// Appends the value in `data` to `out`, and stops once that is longer than `max_bytes`.
     ///
-    /// A union is written as its value, and bytes as a hexadecimal string. The error is the cause.
+    /// The text is Avro's JSON encoding, so the REST producer stores the same value for it. A union's branch is
+    /// named only if its value could be taken for another. The error is the cause.
     pub(in crate::schema) fn write(
         &self,
         data: &[u8],
@@ -90,14 +99,87 @@ impl<'a, 'b> Reader<'a, 'b> {
         self.put(json!(text.chars().take(self.max_bytes).collect::<String>()))
     }
 
-    fn hex(&mut self, bytes: &[u8]) -> Result<(), Stop> {
-        self.put("\"0x")?;
-        bytes.iter().try_for_each(|byte| self.put(format_args!("{byte:02x}")))?;
+    /// Writes a string with one character for each byte.
+    fn binary(&mut self, bytes: &[u8]) -> Result<(), Stop> {
+        self.put('"')?;
+        for byte in bytes {
+            if matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\') {
+                self.put(char::from(*byte))?;
+            } else {
+                self.put(format_args!("\\u{byte:04x}"))?;
+            }
+        }
         self.put('"')
     }
 
-    fn real(&mut self, is_finite: bool, value: impl std::fmt::Debug) -> Result<(), Stop> {
-        if is_finite { self.put(format_args!("{value:?}")) } else { self.put(format_args!("\"{value:?}\"")) }
+    fn real(&mut self, value: impl std::fmt::Debug + Into<f64> + Copy) -> Result<(), Stop> {
+        match value.into() {
+            f64::INFINITY => self.put("\"Infinity\""),
+            f64::NEG_INFINITY => self.put("\"-Infinity\""),
+            wide if wide.is_nan() => self.put("\"NaN\""),
+            _ => self.put(format_args!("{value:?}")),
+        }
+    }
+
+    /// Returns the name of a union's branch, and the kinds of JSON that it takes.
+    fn describe(&self, branch: &'a Schema) -> (&'a str, u8) {
+        let name = || self.side.full_name(branch).unwrap_or_default();
+        match self.side.follow(branch) {
+            Schema::Null => ("null", 0),
+            Schema::Boolean => ("boolean", 0),
+            Schema::Array(_) => ("array", 0),
+            Schema::Int => ("int", NUMBER),
+            Schema::Long => ("long", NUMBER),
+            Schema::Float => ("float", NUMBER | STRING),
+            Schema::Double => ("double", NUMBER | STRING),
+            Schema::Bytes => ("bytes", STRING),
+            Schema::String => ("string", STRING),
+            Schema::Map(_) => ("map", OBJECT),
+            Schema::Record(_) => (name(), OBJECT),
+            _ => (name(), STRING),
+        }
+    }
+
+    /// Returns the first key of the map that follows, without consuming it.
+    fn peek_key(&mut self) -> Result<&'b [u8], Stop> {
+        let start = self.data;
+        let count = self.long()?;
+        if count < 0 {
+            let _block_bytes = self.long()?;
+        }
+        let key = if count == 0 { &[] } else { self.bytes()? };
+        self.data = start;
+        Ok(key)
+    }
+
+    fn union(&mut self, branches: &'a [Schema], depth: usize) -> Result<(), Stop> {
+        let index = self.size()?;
+        let branch = branches.get(index).ok_or(OUT_OF_RANGE)?;
+        let (label, kinds) = self.describe(branch);
+
+        // An object with a single member could be read as the name of a branch and its value.
+        let member = match self.side.follow(branch) {
+            Schema::Map(_) => self.peek_key()?,
+            Schema::Record(record) if record.fields.len() == 1 => {
+                self.side.avro.name_of(&record.fields[0]).as_bytes()
+            }
+            _ => &[],
+        };
+        let short_member = member.rsplit(|byte| *byte == b'.').next().unwrap_or(member);
+        let is_confusable = |(other_index, other)| {
+            let (other_label, other_kinds) = self.describe(other);
+            other_index != index && kinds & other_kinds != 0
+                || names::split(other_label).1.as_bytes() == short_member
+        };
+        let needs_label = kinds != 0
+            && (branches.len() > MAX_COMPARED_BRANCHES || branches.iter().enumerate().any(is_confusable));
+        if !needs_label {
+            return self.value(branch, depth + 1);
+        }
+
+        self.put(format_args!("{{{}:", json!(label)))?;
+        self.value(branch, depth + 1)?;
+        self.put('}')
     }
 
     /// Writes the items of an array or the entries of a map, which are encoded in blocks.
@@ -126,26 +208,22 @@ impl<'a, 'b> Reader<'a, 'b> {
         if depth > MAX_DEPTH {
             return Err(Stop::Invalid("the value is nested too deeply"));
         }
-        let out_of_range = || Stop::Invalid("the index of a symbol or of a union's type is out of range");
         match self.side.follow(schema) {
             Schema::Null => self.put("null"),
             Schema::Boolean => self.array().and_then(|[byte]| self.put(byte != 0)),
             Schema::Int | Schema::Long => self.long().and_then(|value| self.put(value)),
-            Schema::Float => self.array().map(f32::from_le_bytes).and_then(|x| self.real(x.is_finite(), x)),
-            Schema::Double => self.array().map(f64::from_le_bytes).and_then(|x| self.real(x.is_finite(), x)),
-            Schema::Bytes => self.bytes().and_then(|bytes| self.hex(bytes)),
-            Schema::Fixed(fixed) => self.take(fixed.size).and_then(|bytes| self.hex(bytes)),
+            Schema::Float => self.array().map(f32::from_le_bytes).and_then(|x| self.real(x)),
+            Schema::Double => self.array().map(f64::from_le_bytes).and_then(|x| self.real(x)),
+            Schema::Bytes => self.bytes().and_then(|bytes| self.binary(bytes)),
+            Schema::Fixed(fixed) => self.take(fixed.size).and_then(|bytes| self.binary(bytes)),
             Schema::String => self.string(),
             Schema::Array(array) => self.items(&array.items, false, depth),
             Schema::Map(map) => self.items(&map.types, true, depth),
             Schema::Enum(each) => {
-                let symbol = each.symbols.get(self.size()?).ok_or_else(out_of_range)?;
+                let symbol = each.symbols.get(self.size()?).ok_or(OUT_OF_RANGE)?;
                 self.put(json!(names::unescape(symbol)))
             }
-            Schema::Union(union) => {
-                let branch = union.variants().get(self.size()?).ok_or_else(out_of_range)?;
-                self.value(branch, depth + 1)
-            }
+            Schema::Union(union) => self.union(union.variants(), depth),
             Schema::Record(record) => {
                 self.put('{')?;
                 for (index, field) in record.fields.iter().enumerate() {

@@ -60,7 +60,7 @@ impl<'a> Side<'a> {
         }
     }
 
-    fn full_name(&self, schema: &Schema) -> Option<&'a str> {
+    pub(super) fn full_name(&self, schema: &Schema) -> Option<&'a str> {
         self.avro.names.get(schema.name()?.name()).map(String::as_str)
     }
 

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use folio_wire::{BatchMessage, Metadata};
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
@@ -73,9 +75,14 @@ fn start(text: &str, max_bytes: usize) -> &str {
     &text[..(0..=max_bytes.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]
 }
 
+/// Returns the start of `bytes` as text, with `\xNN` for each byte that is not UTF-8.
 pub(super) fn field(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_FIELD_BYTES + 4)]);
-    if text.len() > MAX_FIELD_BYTES { format!("{}…", start(&text, MAX_FIELD_BYTES)) } else { text.into() }
+    let mut text = String::new();
+    for chunk in bytes[..bytes.len().min(MAX_FIELD_BYTES + 4)].utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    if text.len() > MAX_FIELD_BYTES { format!("{}…", start(&text, MAX_FIELD_BYTES)) } else { text }
 }
 
 pub(super) fn is_chunk(metadata: &Metadata<'_>) -> bool {
@@ -93,7 +100,7 @@ pub(super) struct Candidate<'a> {
     pub(super) decoder: Option<&'a Decoder<'a>>,
 }
 
-/// Returns a pattern for `text` that also matches it in JSON with another layout, or with escaped letters.
+/// Returns a pattern for `text` that also matches it in JSON with another layout.
 fn pattern(text: &str) -> String {
     let (mut pattern, mut previous, mut has_gap) = (String::new(), None, false);
     let is_mark = |char: char| "{}[],:".contains(char);
@@ -108,23 +115,57 @@ fn pattern(text: &str) -> String {
             _ if is_after_gap => pattern.push_str(r"\s+"),
             _ => {}
         }
-        let mut forms = vec![regex::escape(&char.to_string())];
-        for case in char.to_lowercase().chain(char.to_uppercase()).filter(|case| !case.is_ascii()) {
-            let units = case
-                .encode_utf16(&mut [0; 2])
-                .iter()
-                .map(|unit| format!(r"\\u{unit:04x}"))
-                .collect::<Vec<_>>();
-            forms.push(units.concat());
-        }
-        pattern.extend(["(?:", &forms.join("|"), ")"]);
+        pattern.push_str(&regex::escape(&char.to_string()));
     }
     pattern
 }
 
+/// Returns the character whose JSON escape starts `text`, and the length of that escape.
+fn escaped_char(text: &[u8]) -> Option<(char, usize)> {
+    let unit = |start: usize| {
+        let digits = text.get(start..start + 6)?.strip_prefix(b"\\u")?;
+        u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+    };
+
+    let char = match text.strip_prefix(b"\\")?.first()? {
+        b'u' => {
+            let char = char::decode_utf16([0, 6].into_iter().map_while(unit)).next()?.ok()?;
+            return Some((char, 6 * char.len_utf16()));
+        }
+        byte @ (b'"' | b'\\' | b'/') => char::from(*byte),
+        b'b' => '\u{8}',
+        b'f' => '\u{c}',
+        b'n' => '\n',
+        b'r' => '\r',
+        b't' => '\t',
+        _ => return None,
+    };
+    Some((char, 2))
+}
+
+/// Returns `true` if `pattern` matches `content` as it is, or with its JSON escapes replaced.
+fn is_found(pattern: &Regex, content: &[u8]) -> bool {
+    pattern.is_match(content) || content.contains(&b'\\') && pattern.is_match(&unescape(content))
+}
+
+/// Replaces the JSON escapes in `content`, which need not be JSON.
+fn unescape(content: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::with_capacity(content.len());
+    let mut rest = content;
+    while let Some(start) = rest.iter().position(|byte| *byte == b'\\') {
+        let (char, length) = escaped_char(&rest[start..]).unwrap_or(('\\', 1));
+        plain.extend_from_slice(&rest[..start]);
+        plain.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes());
+        rest = &rest[start + length..];
+    }
+    plain.extend_from_slice(rest);
+    plain
+}
+
 /// Returns `true` if `value` is what the user has typed, with or without the spaces around that.
 fn is_typed(value: &[u8], typed: &str) -> bool {
-    value == typed.as_bytes() || value == typed.trim().as_bytes()
+    let is_shown_form = || typed.contains("\\x") && field(value) == typed.trim();
+    value == typed.as_bytes() || value == typed.trim().as_bytes() || is_shown_form()
 }
 
 /// Returns `payload` if it is text, which may have terminal colours. A chunk may split a character at each end.
@@ -149,7 +190,13 @@ pub(super) struct Selector {
 
 impl Selector {
     pub(super) fn new(filter: Filter, max_text_bytes: usize) -> Result<Self, Refusal> {
-        let pattern = Some(pattern(&filter.text)).filter(|pattern| !pattern.is_empty());
+        // The console shows some escapes and replaces others, so text that is copied from it can have both forms.
+        let unescaped = String::from_utf8_lossy(&unescape(filter.text.as_bytes())).into_owned();
+        let mut forms = vec![pattern(&filter.text), pattern(&unescaped)];
+        forms.retain(|form| !form.is_empty());
+        forms.dedup();
+
+        let pattern = Some(forms.join("|")).filter(|pattern| !pattern.is_empty());
         let text = pattern.map(|pattern| RegexBuilder::new(&pattern).case_insensitive(true).build());
         Ok(Self { text: text.transpose().map_err(Refusal::permanent)?, filter, max_text_bytes })
     }
@@ -160,9 +207,15 @@ impl Selector {
             let is_pair = |(at, _)| is_typed(name, &property[..at]) && is_typed(value, &property[at + 1..]);
             is_typed(name, property) || property.match_indices('=').any(is_pair)
         };
-        (key.is_empty()
-            || [body.partition_key, body.ordering_key].into_iter().flatten().any(|own| is_typed(own, key)))
-            && (property.is_empty() || body.properties.iter().any(is_wanted))
+        let has_key = || {
+            let encoded = body.partition_key.filter(|_| body.partition_key_is_base64);
+            let decoded = encoded.and_then(|encoded| STANDARD.decode(encoded).ok());
+            [body.partition_key, decoded.as_deref(), body.ordering_key]
+                .into_iter()
+                .flatten()
+                .any(|own| is_typed(own, key))
+        };
+        (key.is_empty() || has_key()) && (property.is_empty() || body.properties.iter().any(is_wanted))
     }
 
     /// Describes `candidate` if the filter selects it. Adds the length of what it has decoded to `work`.
@@ -181,7 +234,7 @@ impl Selector {
         }
         let is_decoded = result == Some(Ok(()));
         let content = if is_decoded { json.as_bytes() } else { body.payload };
-        if self.text.as_ref().is_some_and(|text| !is_readable || !text.is_match(content)) {
+        if self.text.as_ref().is_some_and(|text| !is_readable || !is_found(text, content)) {
             return None;
         }
         let text = if is_decoded { Some(json.as_str()) } else { as_text(content, is_chunk(metadata)) };
@@ -211,6 +264,7 @@ impl Selector {
                 .filter(|count| *count > 0)
                 .map(|count| format!("{count} more properties").into()),
             body.partition_key_is_base64.then_some(Cow::from("key in Base64")),
+            text.is_some_and(|text| text.contains(ESCAPE)).then_some(Cow::from("␛ stands for ESC")),
         ];
         notes.extend(remarks.into_iter().flatten().map(String::from));
         Some(Message {

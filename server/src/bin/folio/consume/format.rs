@@ -86,6 +86,9 @@ struct Record<'a> {
     #[serde(flatten)]
     key: Option<Key<'a>>,
     properties: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
+    /// The properties that are not UTF-8, and so are inexact in `properties`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    properties_base64: BTreeMap<String, String>,
     #[serde(flatten)]
     payload: Payload<'a>,
 }
@@ -123,6 +126,10 @@ fn write_json(message: &Message<'_>, out: &mut impl Write) -> io::Result<()> {
         Err(_) => Payload::Base64(body.payload),
     };
     let text = String::from_utf8_lossy;
+    let binary = body
+        .properties
+        .iter()
+        .filter(|(name, value)| str::from_utf8(name).and(str::from_utf8(value)).is_err());
     let record = Record {
         topic,
         id: delivery.id.to_string(),
@@ -133,6 +140,9 @@ fn write_json(message: &Message<'_>, out: &mut impl Write) -> io::Result<()> {
         redelivery_count: delivery.redelivery_count,
         key,
         properties: body.properties.iter().map(|(name, value)| (text(name), text(value))).collect(),
+        properties_base64: binary
+            .map(|(name, value)| (STANDARD.encode(name), STANDARD.encode(value)))
+            .collect(),
         payload,
     };
     Ok(serde_json::to_writer(out, &record)?)

@@ -1,0 +1,71 @@
+//! Parses numbers and JSON, and refuses the text that parsing would change.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use serde_json::Value;
+
+/// Parses a floating-point number. Returns `None` if it is out of range, or an integer that `T` would change.
+///
+/// A fraction becomes the nearest value, because few have a binary form.
+pub(super) fn real<T: FromStr + Display + Into<f64> + Copy>(text: &str) -> Option<T> {
+    let value: T = text.parse().ok()?;
+    let magnitude = value.into().abs();
+
+    if magnitude == 0.0 || !magnitude.is_finite() {
+        let mantissa = text.split(['e', 'E']).next()?;
+        return (!mantissa.contains(|char| matches!(char, '1'..='9'))).then_some(value);
+    }
+
+    // Programs print a large value either with all its digits, or with the fewest that identify it.
+    let digits = text.trim_start_matches(['+', '-', '0']);
+    let is_preserved = text.contains(['.', 'e', 'E'])
+        || digits == value.to_string().trim_start_matches('-')
+        || digits == format!("{magnitude:.0}");
+    is_preserved.then_some(value)
+}
+
+/// Checks that `parsed` has all numbers and members of its JSON `text`. The error says what was lost.
+pub(super) fn check_json(text: &str, parsed: &Value) -> Result<(), String> {
+    let mut members = 0;
+    let mut rest = text;
+    while let Some(start) = rest.find(|char| matches!(char, '"' | ':' | '-' | '0'..='9')) {
+        rest = &rest[start..];
+        let length = if rest.starts_with('"') {
+            string_length(rest.as_bytes())
+        } else if rest.starts_with(':') {
+            members += 1;
+            1
+        } else {
+            let number = rest.split([',', ']', '}']).next().unwrap_or(rest).trim_end();
+            if number.parse::<i64>().is_err() && real::<f64>(number).is_none() {
+                return Err(format!("no Avro type can hold the number {number:.40}"));
+            }
+            number.len()
+        };
+        rest = &rest[length..];
+    }
+
+    if members == count_members(parsed) {
+        Ok(())
+    } else {
+        Err("an object has the same name twice".to_owned())
+    }
+}
+
+/// Returns the length of the valid JSON string at the start of `text`, with its quotes.
+fn string_length(text: &[u8]) -> usize {
+    let mut index = 1;
+    while text[index] != b'"' {
+        index += if text[index] == b'\\' { 2 } else { 1 };
+    }
+    index + 1
+}
+
+fn count_members(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter().map(count_members).sum(),
+        Value::Object(members) => members.values().map(|member| 1 + count_members(member)).sum(),
+        _ => 0,
+    }
+}
