@@ -125,17 +125,37 @@ impl FromRequestParts<Admin> for Handshake {
     }
 }
 
+/// Logs and lists the parameters that the endpoint does not know, if there are any.
+///
+/// They are not refused, because Pulsar accepts them, and proxies add their own.
+fn ignored_parameters(query: &Query) -> Option<String> {
+    // Anything but a short word may be a secret that lacks its name.
+    let is_word = |name: &&str| {
+        (1..=48).contains(&name.len())
+            && name.chars().all(|char| char.is_ascii_alphabetic() || "_-".contains(char))
+    };
+    let names: Vec<_> = query.unread().filter(|name| *name != "token").filter(is_word).take(16).collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    let names = names.join(", ");
+    tracing::warn!(names, "ignoring unknown parameters of a WebSocket session");
+    Some(names)
+}
+
 impl Handshake {
     /// Returns the response that starts the session of `endpoint`.
     fn accept(self, endpoint: impl Endpoint) -> Response {
-        let Self { caller, accept_key, upgrade, .. } = self;
+        let Self { caller, accept_key, upgrade, query } = self;
+        let ignored = ignored_parameters(&query).map(|names| [("folio-ignored-parameters", names)]);
         tokio::spawn(async move {
             if let Ok(Ok(parts)) = upgrade.await.map(hyper::upgrade::Upgraded::downcast::<TokioIo<Stream>>) {
                 websocket::serve(parts.io.into_inner(), parts.read_buf, endpoint, caller).await;
             }
         });
         let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, "websocket")];
-        (StatusCode::SWITCHING_PROTOCOLS, headers, [(header::SEC_WEBSOCKET_ACCEPT, accept_key)])
+        (StatusCode::SWITCHING_PROTOCOLS, headers, ignored, [(header::SEC_WEBSOCKET_ACCEPT, accept_key)])
             .into_response()
     }
 

@@ -19,6 +19,9 @@ use crate::security::Principal;
 pub(crate) struct Participation {
     /// The last position that consumers may receive.
     pub(crate) max_read_position: String,
+    /// The position of the last entry, even if it is withheld. Empty from a broker of an earlier release.
+    #[serde(default)]
+    pub(crate) last_position: String,
     /// The position of the first message of each open transaction that publishes.
     pub(crate) writers: BTreeMap<u64, String>,
     pub(crate) retained_aborted: usize,
@@ -119,6 +122,7 @@ impl Service {
                 .min()
                 .unwrap_or(ledger.last_confirmed())
                 .to_string(),
+            last_position: ledger.before(ledger.last_confirmed().next()).to_string(),
             writers: status.open.iter().map(|(id, after)| (*id, start(after))).collect(),
             retained_aborted: status.retained_aborted,
             holders,

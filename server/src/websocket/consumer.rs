@@ -1,5 +1,6 @@
 //! The consumer and reader endpoints: delivers single messages at the pace that the client allows.
 
+mod abandoned;
 mod acks;
 mod batches;
 mod chunks;
@@ -19,6 +20,7 @@ use futures_util::future::BoxFuture;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
+use self::abandoned::Probe;
 use self::acks::{Key, Receipt, Unacked};
 use self::batches::Batches;
 use self::sources::{Received, Source};
@@ -38,8 +40,6 @@ const MAX_OUTBOX_BYTES: usize = 64 << 10;
 const MAX_INBOX_BYTES: usize = 512 << 10;
 /// The number of remembered deliveries at which a consumer in pull mode must acknowledge some.
 const MAX_UNACKED: usize = 50_000;
-/// The room for the metadata that a dead letter gains.
-const DEAD_LETTER_BYTES: usize = 2 << 10;
 /// The number of events, and of messages, that one poll handles.
 const STEPS_PER_TURN: usize = 1_024;
 
@@ -80,6 +80,7 @@ pub(crate) struct Consumer {
     nack_timer: Timer,
     batches: Batches,
     dead_letters: DeadLetters,
+    probe: Option<Probe>,
     is_unsubscribing: bool,
 }
 
@@ -101,6 +102,7 @@ impl Consumer {
             nack_timer: Timer::default(),
             batches: Batches::default(),
             dead_letters: DeadLetters::Unused,
+            probe: None,
             is_unsubscribing: false,
         };
         consumer.add_topics().await?;
@@ -143,7 +145,8 @@ impl Consumer {
         let dead_letters = dead_letters.filter(|(max, _)| current.redelivery_count() > *max);
         match (dead_letters, &self.dead_letters) {
             (Some((_, topic)), DeadLetters::Unused) => {
-                let options = ProducerOptions::new(Routing::RoundRobin);
+                let options =
+                    ProducerOptions { may_chunk: true, ..ProducerOptions::new(Routing::RoundRobin) };
                 let opening = Publisher::new(Arc::clone(&self.client.caller), topic.clone(), options);
                 self.dead_letters = DeadLetters::Opening(opening.boxed());
                 return Ok(true);
@@ -162,11 +165,10 @@ impl Consumer {
         let Some(mut single) = single else { return Ok(true) };
         (single.id.topic, single.id.partition) = self.sources[source].in_id;
         let receipt = Receipt { source, id: single.id, chunks: std::mem::take(&mut single.chunks) };
-        // A payload may fit in an entry only because it was compressed or chunked.
         let max_bytes = self.client.caller.service().limits.max_message_bytes;
         if self.is_surplus(&receipt) {
             return Ok(true);
-        } else if is_dead && single.draft.weight() + DEAD_LETTER_BYTES <= max_bytes {
+        } else if is_dead && single.draft.chunk_bytes(max_bytes).is_some() {
             self.batches.note_ack(&receipt);
             self.send_dead_letter(single, receipt);
         } else {
@@ -282,6 +284,7 @@ impl Endpoint for Consumer {
             steps += 1;
         }
         self.redeliver_due(context);
+        self.poll_probe(context);
         let has_events = std::mem::take(&mut steps) > 0;
         while steps < STEPS_PER_TURN && self.may_deliver(outbox) && self.deliver(outbox)? {
             steps += 1;

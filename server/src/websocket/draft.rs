@@ -14,6 +14,8 @@ const SIZE: usize = 6;
 const METADATA: usize = 10;
 /// An estimate of the memory that a message or a property takes apart from its text.
 const OVERHEAD: usize = 64;
+/// The room for the metadata that a message gains when it is sent, or becomes a dead letter.
+const ADDED_METADATA_BYTES: usize = 2 << 10;
 
 /// The JSON form of a message, for the WebSocket producer and the REST producer.
 #[derive(serde::Deserialize)]
@@ -50,6 +52,7 @@ pub(crate) struct Draft {
     pub(crate) payload: Bytes,
     pub(crate) key: Option<String>,
     pub(crate) is_key_base64: bool,
+    pub(super) is_null: bool,
     /// Assigned when the message is first sent, unless it is set.
     pub(crate) sequence_id: Option<u64>,
     pub(crate) extras: Extras,
@@ -67,6 +70,14 @@ pub(crate) struct Draft {
 impl Fields {
     /// Returns the message with `payload`. The error says which field is invalid.
     pub(crate) fn into_draft(self, payload: Vec<u8>) -> Result<Draft, String> {
+        // The WebSocket producer takes these fields if it has encryption keys. No consumer could read the payload.
+        let is_compressed = self.uncompressed_message_size.is_some()
+            && self.compression_type.is_some_and(|name| name != "NONE");
+        if is_compressed || self.encryption_param.is_some_and(|text| !text.is_empty()) {
+            return Err("a compressed or encrypted payload needs a WebSocket producer with `encryptionKeys`"
+                .to_owned());
+        }
+
         let invalid = "`eventTime` must be an RFC 3339 time, or milliseconds since the Unix epoch";
         let event_time = self.event_time.filter(|text| !text.is_empty());
         let delay = self.deliver_after_ms.filter(|ms| *ms > 0);
@@ -99,13 +110,24 @@ impl Draft {
             + texts.map(|bytes| bytes + OVERHEAD).sum::<usize>()
     }
 
-    /// Encodes the entry. Fails if it has more than `max_bytes`.
+    /// Returns the payload size of entries that carry the message within `max_bytes`, unless there is none.
+    pub(super) fn chunk_bytes(&self, max_bytes: usize) -> Option<usize> {
+        let metadata_bytes = self.weight() - self.payload.len() + ADDED_METADATA_BYTES;
+        let available = max_bytes.checked_sub(metadata_bytes)?;
+
+        // Clients do not join the chunks of a batch, and each chunk repeats the metadata.
+        let can_split = self.batch_size.is_none() && available >= metadata_bytes;
+        (can_split || self.payload.len() <= available).then_some(available)
+    }
+
+    /// Encodes the entry, or the chunks if the payload exceeds `chunk_bytes`. Fails if one exceeds `max_bytes`.
     pub(super) fn encode(
         &self,
         producer: &str,
         sequence_id: u64,
+        chunk_bytes: Option<usize>,
         max_bytes: usize,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<Vec<u8>>, String> {
         let properties: Vec<_> = self.properties.iter().map(|(name, value)| (&**name, &**value)).collect();
         let clusters: Vec<_> = self.clusters.iter().map(String::as_str).collect();
         let mut metadata = Metadata::new(producer, sequence_id, now_ms());
@@ -118,15 +140,40 @@ impl Draft {
         (metadata.compression, metadata.uncompressed_bytes) =
             self.compression.unwrap_or((0, self.payload.len().try_into().unwrap_or(0)));
         metadata.messages_in_batch = self.batch_size;
-        let mut entry = Entry::new(metadata, &[]).encode().map_err(|error| error.to_string())?;
+        metadata.null_value = self.is_null;
+        let Some(chunk_bytes) = chunk_bytes.filter(|bytes| self.payload.len() > *bytes) else {
+            return Ok(vec![self.encode_entry(&metadata, &self.payload, max_bytes)?]);
+        };
+
+        let uuid = format!("{producer}-{sequence_id}");
+        let chunks = self.payload.chunks(chunk_bytes);
+        metadata.chunk_uuid = Some(&uuid);
+        metadata.chunks = chunks.len().try_into().ok();
+        metadata.chunked_bytes = self.payload.len().try_into().ok();
+        let encode_chunk = |(index, chunk)| {
+            metadata.chunk_id = Some(index);
+            self.encode_entry(&metadata, chunk, max_bytes)
+        };
+        (0..).zip(chunks).map(encode_chunk).collect()
+    }
+
+    fn encode_entry(
+        &self,
+        metadata: &Metadata<'_>,
+        payload: &[u8],
+        max_bytes: usize,
+    ) -> Result<Vec<u8>, String> {
+        let mut entry = Entry::new(*metadata, &[]).encode().map_err(|error| error.to_string())?;
         entry.extend(self.extras.encode_to_vec());
-        let bytes = entry.len() - METADATA + self.payload.len();
+
+        let bytes = entry.len() - METADATA + payload.len();
         let size = u32::try_from(entry.len() - METADATA).ok().filter(|_| bytes <= max_bytes);
         let size = size.ok_or_else(|| {
             format!("the message has {bytes} bytes with its metadata, but `maxMessageSize` is {max_bytes}")
         })?;
         entry[SIZE..METADATA].copy_from_slice(&size.to_be_bytes());
-        entry.extend_from_slice(&self.payload);
+        entry.extend_from_slice(payload);
+
         let checksum = crc32c::crc32c(&entry[SIZE..]);
         entry[CHECKSUM..SIZE].copy_from_slice(&checksum.to_be_bytes());
         Ok(entry)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use folio_wire::message;
@@ -15,16 +16,31 @@ use crate::names::TopicName;
 const MAX_QUEUE_SIZE: u32 = 1_000;
 const MIN_ACK_TIMEOUT_MS: u32 = 1_000;
 
+struct Parameter {
+    value: String,
+    /// Atomic only so that the query can be shared.
+    is_read: AtomicBool,
+}
+
 /// The first value of each parameter of a query. Errors name the parameter.
-pub(crate) struct Query(BTreeMap<String, String>);
+pub(crate) struct Query(BTreeMap<String, Parameter>);
 
 impl Query {
     pub(crate) fn new(pairs: Vec<(String, String)>) -> Self {
-        Self(pairs.into_iter().rev().collect())
+        let unread = |(name, value)| (name, Parameter { value, is_read: AtomicBool::new(false) });
+        Self(pairs.into_iter().rev().map(unread).collect())
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        let parameter = self.0.get(name)?;
+        parameter.is_read.store(true, Ordering::Relaxed);
+        Some(&parameter.value)
+    }
+
+    /// Returns the names of the parameters that have not been read, and so have no effect.
+    pub(crate) fn unread(&self) -> impl Iterator<Item = &str> {
+        let unread = self.0.iter().filter(|(_, parameter)| !parameter.is_read.load(Ordering::Relaxed));
+        unread.map(|(name, _)| name.as_str())
     }
 
     /// Returns the parameter, or a random name. The names of consumers decide which keys each gets.
@@ -63,6 +79,8 @@ pub(crate) struct ProducerOptions {
     pub(crate) waits_for_name: bool,
     /// Whether a missing topic is created, if the policies allow that.
     pub(crate) may_create: bool,
+    /// Whether a message that exceeds `maxMessageSize` is split into chunks.
+    pub(super) may_chunk: bool,
     pub(crate) routing: Routing,
     pub(crate) schema: Option<command::Schema>,
     pub(super) initial_sequence_id: Option<i64>,
@@ -78,6 +96,7 @@ impl ProducerOptions {
             name: None,
             waits_for_name: false,
             may_create: true,
+            may_chunk: false,
             routing,
             schema: None,
             initial_sequence_id: None,
@@ -176,6 +195,8 @@ pub(crate) struct ConsumerOptions {
     pub(super) on_encrypted: OnEncrypted,
     pub(super) ack_timeout: Option<Duration>,
     pub(super) nack_delay: Duration,
+    /// The time without a further chunk after which an incomplete message counts as abandoned.
+    pub(super) chunk_timeout: Option<Duration>,
     /// The number of redeliveries after which a message moves to this topic.
     pub(super) dead_letters: Option<(u32, TopicName)>,
     /// The message after which a reader starts.
@@ -198,6 +219,7 @@ impl ConsumerOptions {
             on_encrypted: query.choice("cryptoFailureAction", &actions)?,
             ack_timeout: None,
             nack_delay: Duration::ZERO,
+            chunk_timeout: None,
             dead_letters: None,
             start: None,
         })
@@ -250,6 +272,8 @@ impl ConsumerOptions {
             pattern,
             ack_timeout,
             nack_delay: query.millis("negativeAckRedeliveryDelay", 60_000)?,
+            chunk_timeout: Some(query.millis("expireTimeOfIncompleteChunkedMessageMillis", 60_000)?)
+                .filter(|time| !time.is_zero()),
             dead_letters,
             ..Self::new(query, topics, request)?
         })
@@ -267,6 +291,15 @@ impl ConsumerOptions {
                 None => return Err("`messageId` must be `earliest`, `latest` or a message ID".to_owned()),
             },
         };
+        let named_partition = start.and_then(|id| u32::try_from(id.partition?).ok());
+        if let Some((named, (_, index))) = named_partition.zip(topic.parent())
+            && named != index
+        {
+            return Err(format!(
+                "`messageId` is of partition {named}, but the reader is of partition {index}"
+            ));
+        }
+
         let request = message!(command::Subscribe {
             subscription,
             consumer_name: Some(query.name("readerName")),

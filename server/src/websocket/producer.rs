@@ -78,7 +78,7 @@ impl Producer {
         // The client has compressed and encrypted the payload, and describes how.
         let parameter =
             fields.encryption_param.take().map(|text| decode("encryptionParam", &text)).transpose()?;
-        let codec = fields.compression_type.as_deref().map(|name| {
+        let codec = fields.compression_type.take().map(|name| {
             let known = CODECS.iter().find(|(known, _)| *known == name);
             known.map(|(_, codec)| *codec).ok_or("`compressionType` must be NONE, LZ4, ZLIB, ZSTD or SNAPPY")
         });

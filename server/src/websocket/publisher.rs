@@ -56,6 +56,12 @@ struct Pending {
     number: u64,
     draft: Draft,
     weight: usize,
+    /// The number of its entries in flight. Only a chunked message has several.
+    unanswered: usize,
+    /// Why one of its chunks was refused.
+    refusal: Option<Refusal>,
+    /// Whether an earlier message had the same or a higher sequence ID. `None` until it is first sent.
+    is_out_of_order: Option<bool>,
 }
 
 #[derive(Default)]
@@ -64,6 +70,7 @@ struct Partition {
     name: Option<String>,
     epoch: u64,
     next_sequence_id: u64,
+    highest_sent: Option<u64>,
     unsent: VecDeque<Pending>,
     in_flight: VecDeque<Pending>,
 }
@@ -166,7 +173,14 @@ impl<T> Publisher<T> {
         let number = self.returned + self.slots.len() as u64;
         self.slots.push_back(Slot { tag, tag_bytes, added_at: Instant::now(), outcome: None });
         (self.pending, self.bytes) = (self.pending + 1, self.bytes + weight + tag_bytes);
-        self.partitions[index].unsent.push_back(Pending { number, draft, weight });
+        self.partitions[index].unsent.push_back(Pending {
+            number,
+            draft,
+            weight,
+            unanswered: 0,
+            refusal: None,
+            is_out_of_order: None,
+        });
         self.client.open(index);
         self.transmit(index);
     }
@@ -304,11 +318,20 @@ impl<T> Publisher<T> {
             let partition = &mut self.partitions[index];
             let sequence_id = *pending.draft.sequence_id.get_or_insert(partition.next_sequence_id);
             partition.next_sequence_id = partition.next_sequence_id.max(sequence_id.saturating_add(1));
-            match pending.draft.encode(partition.name.as_deref().unwrap_or_default(), sequence_id, max_bytes)
-            {
-                Ok(entry) => {
-                    let send = message!(command::Send { producer_id: index as u64, sequence_id });
-                    self.client.send(index, &Command::Send(send), &entry);
+            pending.is_out_of_order.get_or_insert(Some(sequence_id) <= partition.highest_sent);
+            partition.highest_sent = partition.highest_sent.max(Some(sequence_id));
+
+            let name = partition.name.as_deref().unwrap_or_default();
+            let chunk_bytes =
+                if self.options.may_chunk { pending.draft.chunk_bytes(max_bytes) } else { None };
+            match pending.draft.encode(name, sequence_id, chunk_bytes, max_bytes) {
+                Ok(entries) => {
+                    pending.unanswered = entries.len();
+                    pending.refusal = None;
+                    for entry in entries {
+                        let send = message!(command::Send { producer_id: index as u64, sequence_id });
+                        self.client.send(index, &Command::Send(send), &entry);
+                    }
                     partition.in_flight.push_back(pending);
                 }
                 Err(cause) => self.settle(&pending, Err(Refusal::permanent(cause))),
@@ -316,11 +339,25 @@ impl<T> Publisher<T> {
         }
     }
 
-    /// Settles the oldest message in flight, because a broker answers in order.
+    /// Applies an answer to the oldest message in flight, because a broker answers in order.
     fn answer(&mut self, index: usize, outcome: Outcome) {
-        if let Some(pending) = self.partitions[index].in_flight.pop_front() {
-            self.settle(&pending, outcome);
+        let in_flight = &mut self.partitions[index].in_flight;
+        let Some(mut pending) = in_flight.pop_front() else { return };
+        let mut outcome = pending.refusal.take().map_or(outcome, Err);
+
+        pending.unanswered -= 1;
+        if pending.unanswered > 0 {
+            pending.refusal = outcome.err();
+            return in_flight.push_front(pending);
         }
+
+        // The broker has taken it for a copy of another message, so confirming it would hide its loss.
+        let is_duplicate = self.topic.is_persistent && outcome.as_ref().is_ok_and(|stored| stored.ledger < 0);
+        if is_duplicate && pending.is_out_of_order == Some(true) {
+            let cause = "the topic has deduplication, so `sequenceId` must be higher than those of the earlier messages";
+            outcome = Err(Refusal::permanent(cause));
+        }
+        self.settle(&pending, outcome);
     }
 
     /// Returns the slot of `pending`, unless that has timed out.

@@ -1,5 +1,6 @@
 //! Tests the WebSocket endpoints and the REST producer. `interop/python` compares their messages with Pulsar's.
 
+mod chunks;
 mod cluster;
 mod lifecycle;
 mod limits;
@@ -195,11 +196,30 @@ fn mistakes_keep_their_context_and_a_reader_takes_a_printed_id() {
 }
 
 #[test]
+fn unknown_parameters_are_reported_and_unusable_fields_are_refused() {
+    let server = crate::client::server();
+    let url = format!("ws://{}/ws/{PRODUCER}?producerName=p&producername=q&token=t", server.http_address());
+    let (socket, response) = tungstenite::client(url, Client::open(server.http_address()).0).unwrap();
+    assert_eq!(response.headers()["folio-ignored-parameters"], "producername");
+
+    let mut producer = Session(socket);
+    for message in [
+        json!({ "payload": "QQ==", "encryptionParam": "QQ==" }),
+        json!({ "payload": "QQ==", "compressionType": "LZ4", "uncompressedMessageSize": 7 }),
+    ] {
+        producer.send(&message);
+        assert_eq!(producer.receive()["result"], "send-error:7");
+        assert_eq!(post(server.http_address(), TOPIC, "", &json!({ "messages": [message] })).0, 400);
+    }
+}
+
+#[test]
 fn options_that_folio_lacks_are_refused() {
     let server = crate::client::server();
     for path in [
         format!("{PRODUCER}?encryptionKeys=name"),
         "v3/consumer/sub?topicsPattern=non-persistent://a/b/c.*".to_owned(),
+        format!("{READER}-partition-0?messageId=3:4:1"),
     ] {
         assert_eq!(Session::try_open(server.http_address(), &path, &[]).err(), Some(400), "{path}");
     }

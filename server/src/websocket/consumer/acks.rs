@@ -60,8 +60,17 @@ impl Consumer {
             }
             Pacing::Replies => false,
         };
-        if is_needed {
+
+        // Such a subscription resumes at its first unacknowledged message. Tracking that must not pause a client
+        // that never acknowledges, so beyond a limit only the first position is remembered.
+        let must_resume = self.options.pacing == Pacing::Pull
+            && self.options.is_ordered()
+            && self.sources[receipt.source].is_resumed_by_session();
+        if is_needed || must_resume && self.unacked.len() < self.options.queue_size as usize {
             self.unacked.insert(receipt.key(), Unacked { receipt, delivered_at: Instant::now() });
+        } else if must_resume {
+            let first = self.sources[receipt.source].first_untracked.get_or_insert(receipt.position());
+            *first = receipt.position().min(*first);
         }
     }
 
@@ -127,7 +136,7 @@ impl Consumer {
         self.redeliver(receipts);
     }
 
-    fn redeliver(&mut self, receipts: Vec<Receipt>) {
+    pub(super) fn redeliver(&mut self, receipts: Vec<Receipt>) {
         let receipts = self.take_requestable(receipts);
         // An entry is redelivered as a whole, so the other messages of a batch need no request of their own.
         if receipts.iter().any(|receipt| receipt.id.index().is_some()) {

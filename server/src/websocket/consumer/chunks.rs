@@ -4,9 +4,26 @@ use std::collections::VecDeque;
 
 use folio_broker::Position;
 use folio_wire::Metadata;
+use tokio::time::Instant;
 
 /// The number of incomplete messages at which the oldest is forgotten. Its chunks stay unacknowledged.
 const MAX_INCOMPLETE: usize = 1_000;
+
+/// How far an incomplete message is from counting as [abandoned](super::abandoned).
+#[derive(Clone, Copy, Default)]
+enum Expiry {
+    /// It never expires: the session may have forgotten its first chunks, or replication may still bring the rest.
+    #[default]
+    Never,
+    /// Its newest chunk has arrived at this time.
+    Waiting(Instant),
+    /// It has timed out, and the log ended at this position afterwards.
+    TimedOut(Position),
+    /// Its chunks were given back to the broker, and this one was the newest.
+    GivenBack(Position),
+    /// Its chunks have been redelivered to this session.
+    Returned,
+}
 
 /// The chunks of one message so far.
 #[derive(Default)]
@@ -16,18 +33,77 @@ pub(super) struct Joined {
     next_chunk: u32,
     /// Whether the payload was dropped to make room for other messages.
     is_evicted: bool,
+    expiry: Expiry,
     pub(super) payload: Vec<u8>,
     /// The entries before the last chunk, including those that the producer has sent twice.
     pub(super) entries: Vec<Position>,
 }
 
-/// The incomplete messages of one partition, oldest first. Their chunks may be interleaved.
+impl Joined {
+    fn has_timed_out(&self, cutoff: Instant) -> bool {
+        matches!(self.expiry, Expiry::Waiting(since) if since <= cutoff)
+    }
+
+    /// Returns `true` if it has timed out, and the entries up to `read_to` show that no chunk was on hold.
+    fn is_overdue(&self, read_to: Option<Position>) -> bool {
+        matches!(self.expiry, Expiry::TimedOut(end) if read_to >= Some(end))
+    }
+}
+
+/// The incomplete messages of one partition. Their chunks may be interleaved.
 #[derive(Default)]
-pub(super) struct Chunks(VecDeque<Joined>);
+pub(super) struct Chunks {
+    /// Ordered by the arrival of their newest chunks.
+    incomplete: VecDeque<Joined>,
+    /// Whether a message was forgotten at [`MAX_INCOMPLETE`].
+    has_forgotten: bool,
+    /// The entry, of any kind, that was unpacked last.
+    pub(super) read_to: Option<Position>,
+}
 
 impl Chunks {
     pub(super) fn bytes(&self) -> usize {
-        self.0.iter().map(|joined| joined.payload.len()).sum()
+        self.incomplete.iter().map(|joined| joined.payload.len()).sum()
+    }
+
+    pub(super) fn first_position(&self) -> Option<Position> {
+        self.incomplete.iter().flat_map(|joined| &joined.entries).copied().min()
+    }
+
+    /// Returns `true` if a message has had no chunk since `cutoff`, and needs the end of the log.
+    pub(super) fn has_timed_out(&self, cutoff: Instant) -> bool {
+        self.incomplete.iter().any(|joined| joined.has_timed_out(cutoff))
+    }
+
+    /// Records the end of the log for the messages that have had no chunk since `cutoff`.
+    pub(super) fn set_log_end(&mut self, cutoff: Instant, end: Position) {
+        for joined in self.incomplete.iter_mut().filter(|joined| joined.has_timed_out(cutoff)) {
+            joined.expiry = Expiry::TimedOut(end);
+        }
+    }
+
+    /// Drops the chunks of the overdue messages, and returns their positions for redelivery.
+    pub(super) fn give_back(&mut self) -> Vec<Position> {
+        let mut positions = Vec::new();
+        for joined in self.incomplete.iter_mut().filter(|joined| joined.is_overdue(self.read_to)) {
+            let expiry = joined.entries.iter().copied().max().map_or(Expiry::Never, Expiry::GivenBack);
+            positions.append(&mut joined.entries);
+            *joined = Joined { uuid: std::mem::take(&mut joined.uuid), expiry, ..Joined::default() };
+        }
+        positions
+    }
+
+    /// Removes the overdue and the returned messages, and returns the positions of the chunks of each.
+    pub(super) fn take_abandoned(&mut self) -> Vec<Vec<Position>> {
+        let mut abandoned = Vec::new();
+        self.incomplete.retain_mut(|joined| {
+            let is_abandoned = matches!(joined.expiry, Expiry::Returned) || joined.is_overdue(self.read_to);
+            if is_abandoned {
+                abandoned.push(std::mem::take(&mut joined.entries));
+            }
+            !is_abandoned
+        });
+        abandoned
     }
 
     /// Adds a chunk, and returns its message if that is now complete. The payloads may total `max_bytes`.
@@ -46,7 +122,11 @@ impl Chunks {
             return Err("is a chunk without a UUID or an index".to_owned());
         };
         let uuid = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, uuid.as_bytes()).as_ref().to_vec();
-        let known = self.0.iter().position(|joined| joined.uuid == uuid).and_then(|at| self.0.remove(at));
+        let known = self
+            .incomplete
+            .iter()
+            .position(|joined| joined.uuid == uuid)
+            .and_then(|at| self.incomplete.remove(at));
         let mut joined = known.unwrap_or_else(|| Joined { uuid, ..Joined::default() });
         if index == 0 {
             // A producer that starts again may split the message differently.
@@ -60,25 +140,34 @@ impl Chunks {
             joined.payload.extend_from_slice(chunk);
             joined.next_chunk += 1;
         }
-        if index + 1 >= count {
-            // Otherwise the subscription has started within the message, or a chunk has expired.
-            return Ok(is_next.then_some(joined));
+        // A last chunk is out of turn if the subscription has started within the message, or a chunk has expired.
+        if is_next && index + 1 >= count {
+            return Ok(Some(joined));
         }
+
+        joined.expiry = match joined.expiry {
+            _ if self.has_forgotten && joined.next_chunk == 0 => Expiry::Never,
+            _ if metadata.replicated_from.is_some() && joined.next_chunk > 0 => Expiry::Never,
+            Expiry::GivenBack(newest) if position == newest => Expiry::Returned,
+            Expiry::GivenBack(newest) if position < newest => Expiry::GivenBack(newest),
+            _ => Expiry::Waiting(Instant::now()),
+        };
         if !joined.entries.contains(&position) {
             joined.entries.push(position);
         }
         // The messages that have not grown for the longest have most likely been abandoned by their producers.
         let mut total = self.bytes() + joined.payload.len();
-        for other in &mut self.0 {
+        for other in &mut self.incomplete {
             if total > max_bytes {
                 total -= std::mem::take(&mut other.payload).len();
                 other.is_evicted = true;
             }
         }
-        if self.0.len() == MAX_INCOMPLETE {
-            self.0.pop_front();
+        if self.incomplete.len() == MAX_INCOMPLETE {
+            self.incomplete.pop_front();
+            self.has_forgotten = true;
         }
-        self.0.push_back(joined);
+        self.incomplete.push_back(joined);
         Ok(None)
     }
 }

@@ -51,6 +51,8 @@ pub(super) struct Source {
     received_to: Option<Position>,
     /// The first entry that was asked for again and has not arrived since.
     pub(super) requested: Option<Position>,
+    /// The first entry that may be unacknowledged although the session does not remember its delivery.
+    pub(super) first_untracked: Option<Position>,
     /// The entry up to which a reader has yet to acknowledge.
     pub(super) read_up_to: Option<Position>,
     pub(super) has_ended: bool,
@@ -60,6 +62,11 @@ pub(super) struct Source {
 impl Source {
     fn is_ready(&self) -> bool {
         self.phase == Phase::Ready
+    }
+
+    /// Returns `true` if the session, and not the broker, knows where the subscription continues.
+    pub(super) fn is_resumed_by_session(&self) -> bool {
+        self.next.is_some()
     }
 
     /// Returns `true` unless it is subscribing.
@@ -149,6 +156,7 @@ impl Consumer {
             next,
             received_to: None,
             requested: None,
+            first_untracked: None,
             read_up_to: None,
             has_ended: false,
             chunks: Chunks::default(),
@@ -189,9 +197,7 @@ impl Consumer {
             Event::Routed(index) => self.subscribe(index),
             Event::Command(index, Command::Success(_), _) => self.on_success(index),
             Event::Command(index, Command::GetLastMessageIdResponse(response), _) => {
-                let source = &mut self.sources[index];
-                source.next = response.mark_delete_position.map(|id| after(id.ledger, id.entry));
-                source.phase = Phase::Ready;
+                self.on_located(index, response.mark_delete_position.map(|id| after(id.ledger, id.entry)));
             }
             Event::Command(index, Command::Message(command), entry) => self.on_entry(index, command, entry),
             Event::Command(index, Command::ReachedEndOfTopic(_), _) => self.sources[index].has_ended = true,
@@ -212,6 +218,7 @@ impl Consumer {
             Event::Failed(_, refusal) | Event::Refused(refusal) => return Err(refusal),
             Event::Tick if !self.is_unsubscribing => {
                 self.redeliver_timed_out();
+                self.check_incomplete();
                 self.follow_positions();
                 self.reopen_listed();
                 self.add_new_partitions()?;
@@ -255,11 +262,25 @@ impl Consumer {
         self.client.send(index, &Command::GetLastMessageId(request), &[]);
     }
 
-    /// Updates where unordered subscriptions that are not durable resume. An earlier entry may still be delayed.
+    fn on_located(&mut self, index: usize, first_unacked: Option<Position>) {
+        let source = &mut self.sources[index];
+        if source.phase == Phase::Locating || !self.options.is_ordered() {
+            source.next = first_unacked;
+        } else if source.first_untracked.is_some() {
+            source.first_untracked =
+                source.first_untracked.max(first_unacked).filter(|first| Some(*first) < source.received_to);
+        }
+        source.phase = Phase::Ready;
+    }
+
+    /// Updates where subscriptions that are not durable resume, if the remembered deliveries do not show that.
+    ///
+    /// In an unordered subscription they never do, because an earlier entry may still be delayed.
     fn follow_positions(&mut self) {
-        for index in 0..if self.options.is_ordered() { 0 } else { self.sources.len() } {
+        for index in 0..self.sources.len() {
             let source = &self.sources[index];
-            if source.is_ready() && source.next.is_some() && source.next < source.received_to {
+            let known = if self.options.is_ordered() { source.first_untracked } else { source.next };
+            if source.is_ready() && known.is_some() && known < source.received_to {
                 self.locate(index);
             }
         }
@@ -284,17 +305,36 @@ impl Consumer {
         self.inbox.push_back(received);
     }
 
+    /// Makes an ordered subscription that is not durable resume at the first entry that may be unacknowledged.
+    fn rewind(&mut self, index: usize) {
+        let delivered = self.first_unacked(index);
+        let current = self.current.as_ref().filter(|it| it.source() == index).map(|it| it.entry().1);
+        let queued = self.inbox.iter().find(|received| received.source == index).map(Received::position);
+
+        let source = &mut self.sources[index];
+        let owed = [
+            delivered,
+            current,
+            queued,
+            source.requested.take(),
+            source.first_untracked.take(),
+            source.chunks.first_position(),
+        ];
+        source.next = source.next.map(|next| owed.into_iter().flatten().fold(next, Position::min));
+    }
+
     fn on_lost(&mut self, index: usize) {
-        if self.is_durable(index) || self.sources[index].next.is_some() && !self.options.is_ordered() {
+        if self.options.pacing != Pacing::Replies && self.client.topic(index).is_persistent {
+            // The new subscription must include the queued entries, or it could not redeliver them on request.
+            if self.options.is_ordered() && self.sources[index].is_resumed_by_session() {
+                self.rewind(index);
+            }
             self.discard(index);
         } else {
             // These are still delivered. They are not acknowledged for a reader, whose subscription may have
             // been moved back.
             self.inbox.iter_mut().filter(|it| it.source == index).for_each(|received| received.permits = 0);
             self.current.iter_mut().filter(|it| it.source() == index).for_each(super::Unpacker::mark_stale);
-            let (first, source) = (self.first_unacked(index), &mut self.sources[index]);
-            let owed = first.into_iter().chain(source.requested.take());
-            source.next = source.next.map(|next| owed.fold(next, Position::min));
         }
         self.nacked.retain(|(_, receipt)| receipt.source != index);
         self.batches.forget(index);

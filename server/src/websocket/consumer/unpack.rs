@@ -173,27 +173,32 @@ impl Unpacker {
     }
 }
 
+/// Returns an empty message with `key`. A key that is not UTF-8 is encoded like any other binary key.
+fn with_key(key: Option<&[u8]>, is_base64: bool) -> Draft {
+    let is_binary = key.is_some_and(|key| str::from_utf8(key).is_err());
+    let key = key.map(|key| if is_binary { STANDARD.encode(key) } else { text(key) });
+    Draft { key, is_key_base64: is_base64 || is_binary, ..Draft::default() }
+}
+
 fn from_batch(message: &BatchMessage<'_>, entry: &Metadata<'_>, payload: Bytes) -> Draft {
     Draft {
         payload,
-        key: message.partition_key.map(text),
-        is_key_base64: message.partition_key_is_base64,
+        is_null: message.null_value,
         ordering_key: message.ordering_key.map(Vec::from),
         properties: message.properties.iter().map(|(name, value)| (text(name), text(value))).collect(),
         event_time_ms: message.event_time_ms.or(entry.event_time_ms),
-        ..Draft::default()
+        ..with_key(message.partition_key, message.partition_key_is_base64)
     }
 }
 
 fn from_entry(metadata: &Metadata<'_>, payload: Bytes) -> Draft {
     let mut draft = Draft {
         payload,
-        key: metadata.partition_key.map(text),
-        is_key_base64: metadata.partition_key_is_base64,
+        is_null: metadata.null_value,
         ordering_key: metadata.ordering_key.map(Vec::from),
         properties: metadata.properties.iter().map(|(name, value)| (text(name), text(value))).collect(),
         event_time_ms: metadata.event_time_ms,
-        ..Draft::default()
+        ..with_key(metadata.partition_key, metadata.partition_key_is_base64)
     };
     if metadata.is_encrypted() {
         let keys = metadata.encryption_keys().filter_map(|bytes| EncryptionKey::decode(bytes).ok());
@@ -210,6 +215,7 @@ impl Consumer {
     pub(super) fn unpack(&mut self, received: Received) -> Result<Option<Unpacker>, Refusal> {
         self.release(&received);
         let (source, position) = (received.source, received.position());
+        self.sources[source].chunks.read_to = Some(position);
         self.try_unpack(received).map_err(|cause| undeliverable(position, self.client.topic(source), &cause))
     }
 

@@ -58,19 +58,71 @@ fn a_rejected_message_does_not_wait_for_the_others_of_its_batch() {
     await_backlog(&server, 0);
 }
 
-#[test]
-fn a_message_that_is_too_large_for_a_dead_letter_is_delivered_again() {
-    let server = server_with(|limits| limits.max_message_bytes = 100_000);
-    let mut consumer = open(&server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1"));
-    let (mut metadata, compressed) =
-        (Metadata::new("p", 0, 1), lz4_flex::block::compress(&vec![b'x'; 100_001]));
-    (metadata.compression, metadata.uncompressed_bytes) = (1, 100_001);
-    let mut producer = Client::producer(&server, "orders");
-    producer.write(&send_entry(0, &Entry::new(metadata, &compressed).encode().unwrap()));
-    for count in 0..4 {
+/// Publishes a message, and rejects it until it has become a dead letter.
+fn make_dead_letter(server: &Server, metadata: &Metadata<'_>, payload: &[u8]) {
+    let mut consumer = open(server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1"));
+    let mut producer = Client::producer(server, "orders");
+    producer.write(&send_entry(0, &Entry::new(*metadata, payload).encode().unwrap()));
+    for _ in 0..2 {
         let message = consumer.receive();
-        assert_eq!(message["redeliveryCount"], count);
         reject(&mut consumer, &message);
+    }
+    await_backlog(server, 0);
+}
+
+#[test]
+fn a_dead_letter_that_exceeds_the_maximum_size_is_chunked() {
+    let server = server_with(|limits| limits.max_message_bytes = 100_000);
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    let mut dead = open(&server, DEAD_LETTERS);
+    let text = "0123456".repeat(40_000);
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.compression = 1;
+    metadata.uncompressed_bytes = text.len().try_into().unwrap();
+
+    make_dead_letter(&server, &metadata, &lz4_flex::block::compress(text.as_bytes()));
+    let letter = dead.receive();
+    assert_eq!(payload(&letter), text);
+    assert_eq!(letter["properties"]["REAL_SUBSCRIPTION"], "sub");
+}
+
+#[test]
+fn a_dead_letter_keeps_a_null_value_and_a_binary_key() {
+    let server = server();
+    let mut dead = Client::consumer(&server, "orders-sub-DLQ", "sub");
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.null_value = true;
+    metadata.partition_key = Some(b"\xff");
+
+    make_dead_letter(&server, &metadata, b"");
+    dead.flow(1);
+    let (_, entry) = dead.read().unwrap();
+    let letter = Entry::parse(&entry).unwrap().metadata;
+    assert!(letter.null_value && letter.partition_key_is_base64);
+    assert_eq!(letter.partition_key, Some(&b"/w=="[..]));
+}
+
+#[test]
+fn a_non_durable_pull_consumer_gets_its_unacknowledged_messages_after_an_unload() {
+    // With a queue of 1, the session remembers only the first delivery. Without permits for "b", it is still queued.
+    for (kind, queue, delivered) in [("Exclusive", 1_000, 3), ("Failover", 1, 3), ("Exclusive", 1_000, 1)] {
+        let server = server();
+        let options = "subscriptionMode=NonDurable&pullMode=true&negativeAckRedeliveryDelay=0";
+        let mut consumer =
+            open(&server, &format!("{CONSUMER}?{options}&subscriptionType={kind}&receiverQueueSize={queue}"));
+        crate::replication::publish(&server, "orders", "abc");
+        consumer.send(&json!({ "type": "permit", "permitMessages": delivered }));
+        let messages: Vec<_> = (0..delivered).map(|_| consumer.receive()).collect();
+        consumer.acknowledge(&messages[0]);
+        await_backlog(&server, 2);
+
+        change(&server, "PUT", &format!("{TOPIC}/unload"), "");
+        await_backlog(&server, 2);
+        consumer.send(&json!({ "type": "permit", "permitMessages": 10 }));
+        let again = [consumer.receive(), consumer.receive()];
+        assert_eq!(again.each_ref().map(payload), ["b", "c"]);
+        reject(&mut consumer, &again[0]);
+        assert_eq!([consumer.take(), consumer.take()], ["b", "c"]);
     }
 }
 

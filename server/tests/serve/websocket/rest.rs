@@ -76,6 +76,31 @@ fn a_repeated_request_with_sequence_ids_is_deduplicated() {
 }
 
 #[test]
+fn messages_with_repeated_sequence_ids_are_stored_or_refused() {
+    let server = server();
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    let mut consumer = open(&server, CONSUMER);
+
+    for (name, ids, codes) in [
+        (None, [0, 0, 0, 0, 0], [0, 0, 0, 0, 0]),
+        (None, [5, 5, 3, 6, 6], [0, 2, 2, 0, 2]),
+        (Some("p"), [0, 0, 2, 1, 3], [0, 2, 0, 2, 0]),
+    ] {
+        let messages: Vec<_> =
+            (0..5).map(|index| json!({ "payload": index, "sequenceId": ids[index] })).collect();
+        let body =
+            post(server.http_address(), TOPIC, "", &json!({ "producerName": name, "messages": messages })).1;
+
+        for (index, code) in codes.into_iter().enumerate() {
+            assert_eq!(body["messagePublishResults"][index]["errorCode"], code, "{body}");
+            if code == 0 {
+                assert_eq!(consumer.take(), index.to_string());
+            }
+        }
+    }
+}
+
+#[test]
 fn concurrent_repetitions_on_a_partitioned_topic_store_each_message_once() {
     let server = server();
     change(&server, "POST", "namespaces/public/default/deduplication", "true");
