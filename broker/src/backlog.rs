@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use folio_ledger::{CursorError, CursorInfo, ManagedLedger, Properties};
 
-use crate::options::{BacklogQuota, BacklogQuotaPolicy};
+use crate::options::BacklogQuota;
 
 /// Number of unread entries above which a dispatcher or replicator may pause writes.
 pub(crate) const PAUSE_ABOVE: u64 = 8_192;
@@ -152,13 +152,4 @@ pub(crate) fn log_over_quota<T: Send + 'static>(ledger: &ManagedLedger<T>, quota
             "backlog quota exceeded"
         );
     }
-}
-
-/// Returns the policy to apply if any subscription exceeds `quota`.
-pub(crate) fn over_quota<T: Send + 'static>(
-    ledger: &ManagedLedger<T>,
-    quota: Option<BacklogQuota>,
-) -> Option<BacklogQuotaPolicy> {
-    let quota = quota?;
-    (largest_backlog(ledger) > quota.bytes).then_some(quota.then)
 }

@@ -26,7 +26,6 @@ use super::{
     AccessMode, Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest,
     ProducerState, ProducerTable, PublishLimiters, QuotaEnforcer, Sources,
 };
-use crate::backlog::over_quota;
 use crate::delivery_limits::DeliveryLimits;
 use crate::error::{CloseReason, MAX_PRODUCER_NAME_BYTES, ProducerError, PublishError};
 use crate::options::{BacklogQuotaPolicy, PayloadFormat, TopicOptions, TopicPolicies};
@@ -185,7 +184,7 @@ impl Publisher {
     /// Reconsiders all waiting requests in order, and admits or rejects those that need not wait any longer.
     pub(super) fn admit_waiting(this: &Arc<Self>) {
         let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
-        let quota_policy = over_quota(&this.ledger, this.backlog_quota());
+        let quota_policy = this.exceeded_quota().map(|quota| quota.then);
         let mut registry = this.registry.lock();
         for request in std::mem::take(&mut registry.waiting) {
             let is_exempt =

@@ -2,16 +2,20 @@
 //!
 //! The backlog is not measured for every message. After each measurement, the *headroom* says how many more
 //! bytes can be stored before the quota could be exceeded. The next measurement is taken when it runs out.
+//!
+//! The entries that open transactions withhold do not count, up to [`MAX_WITHHELD_BYTES`]. No consumer can
+//! acknowledge them, so a transaction that is larger than the quota would wait for itself, or evict itself.
 
 use std::time::Duration;
 
+use folio_ledger::Position;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Mutex};
 
 use super::Publisher;
 use super::registry::DeferredCallbacks;
 use super::unfinished::Unfinished;
-use crate::backlog::{largest_backlog, log_over_quota, over_quota};
+use crate::backlog::{largest_backlog, log_over_quota};
 use crate::error::CloseReason;
 use crate::options::{BacklogQuota, BacklogQuotaPolicy};
 use crate::util::retry::schedule;
@@ -21,6 +25,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// With `DropOldest`, the backlog may exceed the quota by this fraction of it between evictions. Each
 /// eviction reads the oldest ledger, which would be too costly for every write.
 const EVICTION_SLACK_DIVISOR: u64 = 8;
+/// The size of the withheld entries that the quota exempts. It bounds what a forgotten transaction lets pile up.
+const MAX_WITHHELD_BYTES: u64 = 256 << 20;
 
 /// Starts dropping the oldest entries of the subscriptions that exceed the quota.
 pub(crate) type Evict = dyn Fn(EvictionGuard) + Send + Sync;
@@ -40,7 +46,8 @@ struct State {
     headroom: u64,
     /// The number of bytes stored since the last measurement began.
     stored: u64,
-    /// The backlog that eviction leaves for chunked messages: of this maintenance period, and of the last one.
+    /// The backlog that eviction leaves for chunked messages and ended transactions: of this maintenance period,
+    /// and of the last one.
     reserved: [u64; 2],
     is_evicting: bool,
     is_recheck_scheduled: bool,
@@ -82,6 +89,15 @@ impl QuotaEnforcer {
     }
 }
 
+/// The limits of one eviction.
+#[derive(Clone, Copy)]
+pub(crate) struct EvictionLimits {
+    /// The quota, enlarged by the reserved and the exempt bytes.
+    pub(crate) quota: BacklogQuota,
+    /// The first position that must not be evicted.
+    pub(crate) end: Position,
+}
+
 /// Marks an eviction as in progress until it is dropped.
 pub(crate) struct EvictionGuard(Arc<Publisher>);
 
@@ -101,22 +117,63 @@ impl Publisher {
         self.quota.get()?.state.lock().quota
     }
 
-    /// Returns the quota that eviction must enforce now, if the policy is to drop the oldest entries.
-    pub(crate) fn eviction_quota(&self) -> Option<BacklogQuota> {
-        let state = self.quota.get()?.state.lock();
+    /// Returns the position of the first entry that open transactions withhold, if any transaction publishes.
+    fn first_withheld(&self) -> Option<Position> {
+        let stable = self.delivery_limits.participants()?.stable();
+        (stable != Position::LATEST).then(|| stable.next())
+    }
+
+    /// Returns the size of the withheld entries that do not count towards the quota.
+    fn exempt_bytes(&self) -> u64 {
+        self.first_withheld().map_or(0, |first| self.ledger.bytes_from(first).min(MAX_WITHHELD_BYTES))
+    }
+
+    /// Returns the part of the largest backlog that counts towards the quota.
+    fn counted_backlog(&self) -> u64 {
+        // In this order, a concurrent write of a transaction cannot make the result too large.
+        let backlog = largest_backlog(&self.ledger);
+        backlog.saturating_sub(self.exempt_bytes())
+    }
+
+    /// Returns the quota if a subscription exceeds it.
+    pub(super) fn exceeded_quota(&self) -> Option<BacklogQuota> {
+        self.backlog_quota().filter(|quota| self.counted_backlog() > quota.bytes)
+    }
+
+    /// Returns what eviction must enforce now, if the policy is to drop the oldest entries.
+    pub(crate) fn eviction_limits(&self) -> Option<EvictionLimits> {
+        let enforcer = self.quota.get()?;
+
+        // A transaction that begins during the eviction has all its entries after the present end.
+        let log_end = self.ledger.last_confirmed().next();
+        let exempt_bytes = self.exempt_bytes();
+        let first_exempt = self.first_withheld().filter(|_| exempt_bytes < MAX_WITHHELD_BYTES);
+
+        // Read last, because an ending transaction makes its reservation before it loses its exemption.
+        let state = enforcer.state.lock();
         let quota = state.quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest)?;
-        Some(BacklogQuota { bytes: state.limit(quota), ..quota })
+        Some(EvictionLimits {
+            quota: BacklogQuota { bytes: state.limit(quota).saturating_add(exempt_bytes), ..quota },
+            end: first_exempt.unwrap_or(log_end),
+        })
+    }
+
+    /// Gives consumers time to read the withheld entries before eviction applies. Call this before releasing them.
+    pub(crate) fn reserve_withheld(&self) {
+        if let Some(enforcer) = self.quota.get() {
+            // Twice the size, which is an estimate, also leaves room for the next messages.
+            enforcer.reserve(2 * self.exempt_bytes());
+        }
     }
 
     /// Returns `true` if new producers must wait because a subscription exceeds the quota.
     pub(crate) fn is_holding_producers(&self) -> bool {
-        over_quota(&self.ledger, self.backlog_quota()) == Some(BacklogQuotaPolicy::HoldProducers)
+        self.exceeded_quota().is_some_and(|quota| quota.then == BacklogQuotaPolicy::HoldProducers)
     }
 
     /// Returns `true` if new producers must wait or are rejected because a subscription exceeds the quota.
     pub(crate) fn is_blocked_by_quota(&self) -> bool {
-        over_quota(&self.ledger, self.backlog_quota())
-            .is_some_and(|policy| policy != BacklogQuotaPolicy::DropOldest)
+        self.exceeded_quota().is_some_and(|quota| quota.then != BacklogQuotaPolicy::DropOldest)
     }
 
     /// Counts newly stored bytes, and applies the quota's policy if a subscription now exceeds it.
@@ -129,7 +186,7 @@ impl Publisher {
         state.stored = 0;
         let limit = state.limit(quota);
         drop(state);
-        let backlog = largest_backlog(&this.ledger);
+        let backlog = this.counted_backlog();
         let drops_oldest = quota.then == BacklogQuotaPolicy::DropOldest;
         let slack = if drops_oldest { quota.bytes / EVICTION_SLACK_DIVISOR } else { 0 };
         let must_evict = drops_oldest && backlog > limit;
@@ -160,8 +217,9 @@ impl Publisher {
 
     /// Closes the producers if the backlog quota requires it, then reconsiders waiting requests.
     pub(crate) fn enforce_quota(this: &Arc<Self>) {
-        let quota = this.backlog_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest);
-        if let Some(quota) = quota.filter(|_| over_quota(&this.ledger, quota).is_some()) {
+        if let Some(quota) =
+            this.exceeded_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest)
+        {
             this.close_for_quota(quota);
         }
         Self::admit_waiting(this);

@@ -99,7 +99,7 @@ impl Publisher {
     }
 
     fn quota_stall(&self) -> Option<StallCause> {
-        let quota = self.backlog_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest)?;
+        let quota = self.exceeded_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest)?;
         let oldest = subscription_cursors(&self.ledger).min_by_key(|cursor| cursor.mark_deleted)?;
         let bytes = self.ledger.bytes_from(oldest.mark_deleted);
         (bytes > quota.bytes).then_some(StallCause::BacklogQuota { quota, subscription: oldest.name, bytes })

@@ -82,14 +82,14 @@ impl Subscription {
         });
     }
 
-    /// Discards the fewest oldest entries that bring the backlog down to at most `max_bytes`.
+    /// Discards the fewest oldest entries before `end` that bring the backlog down to at most `max_bytes`.
     ///
     /// `bytes_from` is dropped when that is done.
-    pub(crate) fn drop_oldest(&self, max_bytes: u64, bytes_from: Arc<BytesFrom>) {
+    pub(crate) fn drop_oldest(&self, max_bytes: u64, end: Position, bytes_from: Arc<BytesFrom>) {
         let cursor = &self.0.state.cursor;
         let mut start = cursor.first_unacked();
         while bytes_from(next_ledger(start)) > max_bytes {
-            self.evict_before(start, next_ledger(start));
+            self.evict_before(start, next_ledger(start).min(end));
             let next = cursor.first_unacked();
             if next <= start {
                 return;
@@ -117,7 +117,7 @@ impl Subscription {
                 is_over_quota
             });
             if let (Some((last, _)), Ok(_)) = (excess.last(), result) {
-                subscription.evict_before(start, last.next());
+                subscription.evict_before(start, last.next().min(end));
             }
         });
     }

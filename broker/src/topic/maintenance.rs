@@ -58,13 +58,13 @@ impl TopicState {
     ///
     /// If `eviction` is given, only the quota is applied, and the guard is dropped when that is done.
     pub(crate) fn expire_and_evict(this: &StdArc<Self>, eviction: Option<EvictionGuard>) {
-        let eviction_quota = this.publisher.eviction_quota();
+        let limits = this.publisher.eviction_limits();
         let expiry =
             this.publisher.delivery_limits.expiry(&*this.context.clock).filter(|_| eviction.is_none());
         let eviction = Arc::new(eviction);
         for cursor in backlog::subscription_cursors(&this.ledger) {
             let exceeded_quota =
-                eviction_quota.filter(|quota| backlog::exceeds(&this.ledger, &cursor, *quota));
+                limits.filter(|limits| backlog::exceeds(&this.ledger, &cursor, limits.quota));
             if expiry.is_none() && exceeded_quota.is_none() {
                 continue;
             }
@@ -75,8 +75,12 @@ impl TopicState {
             };
             let on_opened = Done::new(move |subscription: Result<Subscription, _>| {
                 let Ok(subscription) = subscription else { return };
-                if let Some(quota) = exceeded_quota {
-                    subscription.drop_oldest(quota.bytes, arc_dyn!(bytes_from => BytesFrom));
+                if let Some(limits) = exceeded_quota {
+                    subscription.drop_oldest(
+                        limits.quota.bytes,
+                        limits.end,
+                        arc_dyn!(bytes_from => BytesFrom),
+                    );
                 }
                 if let Some(expiry) = expiry {
                     subscription.expire(expiry);

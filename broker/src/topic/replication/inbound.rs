@@ -6,9 +6,9 @@ use folio_ledger::{CursorError, CursorInfo, CursorOptions, Done, LedgerError, Ma
 use folio_sync::{Arc, Mutex};
 
 use super::receiver::{Inbound, InboundListener};
-use crate::backlog::{CursorKind, over_quota};
+use crate::backlog::CursorKind;
 use crate::error::{CloseReason, ProducerError, RemoteError, ReplicationError};
-use crate::options::{BacklogQuotaPolicy, PayloadFormat};
+use crate::options::PayloadFormat;
 use crate::publish::{Producer, ProducerOptions, Sources, stream_producer_name};
 use crate::replicate::{RemoteListener, RemoteProducer, ReplicationStream};
 use crate::topic::{Topic, TopicState};
@@ -55,8 +55,7 @@ impl Topic {
         if self.0.publisher.options.contents == PayloadFormat::Raw {
             return done.complete(Err(RemoteError::retryable(ReplicationError::RawTopic)));
         }
-        if over_quota(&self.0.ledger, self.0.publisher.backlog_quota())
-            == Some(BacklogQuotaPolicy::HoldProducers)
+        if self.0.publisher.is_holding_producers()
             && !self.0.publisher.has_unfinished_message(&stream_producer_name(request.stream.id))
         {
             // Waiting for admission would hide the cause from the source.

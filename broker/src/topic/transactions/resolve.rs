@@ -56,7 +56,12 @@ impl TopicState {
             // A former owner fails here. For it, a missing record may be a commit that the next owner has applied.
             Store::write(store, has_entries.then_some(id)).await?;
         }
+        this.publisher.reserve_withheld();
         if participants.remove_writer(id, outcome) {
+            // The released entries now count towards the backlog quota.
+            if let Some(enforcer) = this.publisher.quota.get() {
+                enforcer.invalidate();
+            }
             this.wake_readers();
         }
         let mut releases = Vec::new();
