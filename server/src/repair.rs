@@ -14,6 +14,7 @@ use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use crate::policy::table::SCHEMA_AUTO_UPDATE;
 use crate::policy::topic_key;
 use crate::replication::{CLUSTERS, MANAGED, MANAGED_FOR_TOPIC};
+use crate::service::is_valid_field;
 use crate::topics::partitions::PARTITIONS;
 
 const LOST_TRANSACTIONS: &str = "possibly the state of transactions; topics that have used any may deliver aborted or uncommitted messages";
@@ -63,7 +64,7 @@ struct Evidence {
 
 /// Holds the topics that depend on lost records, and replaces those records. Returns a description of each.
 fn protect(ledgers: &mut BTreeMap<String, SalvagedLedger>, values: &mut SalvagedValues) -> Vec<String> {
-    let mut records = SalvagedRecords::new(ledgers, values);
+    let mut records = SalvagedRecords::new(ledgers, values, is_valid_field);
     drop_conflicting_records(ledgers, &mut records);
     let lost = std::mem::take(&mut records.lost);
     let (mut evidence, mut held) = (Evidence::default(), BTreeSet::new());

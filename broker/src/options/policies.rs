@@ -249,6 +249,12 @@ impl TopicPolicies {
         Self::decode(topic, properties).with_stored_delivery(topic, properties)
     }
 
+    /// Returns `true` if `properties` have a deduplication policy that cannot be decoded.
+    pub(crate) fn has_damaged_deduplication(properties: &Properties) -> bool {
+        let mut pairs = properties.get(POLICIES_PROPERTY).map_or("", String::as_str).split(';');
+        pairs.any(|pair| pair.starts_with("deduplication") && Self::new().with_decoded(pair).is_none())
+    }
+
     /// Returns the policies in [`POLICIES_PROPERTY`].
     fn decode(topic: &str, properties: &Properties) -> Self {
         let Some(text) = properties.get(POLICIES_PROPERTY) else { return Self::new() };

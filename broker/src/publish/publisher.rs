@@ -93,7 +93,7 @@ impl Publisher {
             has_max_delay: AtomicBool::new(options.max_delay.is_some()),
             is_metered: AtomicBool::new(false),
             delivery_limits: Arc::new(DeliveryLimits::new()),
-            registry: Mutex::new(ProducerRegistry::new(&ledger)),
+            registry: Mutex::new(ProducerRegistry::new(&ledger, &*clock)),
             counters: PublishCounters::default(),
             dedup: cell,
             sources: OnceLock::new(),

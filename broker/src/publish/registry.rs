@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use folio_ledger::{LedgerState, ManagedLedger};
 use folio_sync::Arc;
+use folio_sync::time::Clock;
 use folio_sync::unwind::contained;
 
 use super::stalls::StallNotes;
 use super::{AccessMode, PendingPublish, Producer, ProducerOptions, ProducerRequest, ProducerState};
 use crate::error::{CloseReason, ProducerError};
 use crate::options::BacklogQuotaPolicy;
+use crate::util::time::unix_millis;
 
 /// The ledger property that stores the topic epoch.
 pub(super) const EPOCH_PROPERTY: &str = "folio.topic-epoch";
@@ -98,8 +100,23 @@ impl DeferredCallbacks {
     }
 }
 
+/// Returns the stored topic epoch, or one that fences every earlier exclusive producer if it is damaged.
+fn stored_epoch(ledger: &ManagedLedger<PendingPublish>, clock: &dyn Clock) -> u64 {
+    let properties = ledger.properties();
+    let Some(text) = properties.get(EPOCH_PROPERTY) else { return 0 };
+
+    text.parse().unwrap_or_else(|_| {
+        tracing::warn!(
+            topic = ledger.name(),
+            "cannot decode the topic epoch; fencing earlier exclusive producers"
+        );
+        // Epochs count from 0, with a write for each, so none has reached this number.
+        unix_millis(clock)
+    })
+}
+
 impl ProducerRegistry {
-    pub(crate) fn new(ledger: &ManagedLedger<PendingPublish>) -> Self {
+    pub(crate) fn new(ledger: &ManagedLedger<PendingPublish>, clock: &dyn Clock) -> Self {
         let is_terminated = ledger.state() == LedgerState::Terminated;
         Self {
             state: if is_terminated { State::Closed(CloseReason::Terminated) } else { State::Open },
@@ -107,7 +124,7 @@ impl ProducerRegistry {
             draining: Vec::new(),
             waiting: VecDeque::new(),
             awaiting_epoch: None,
-            epoch: ledger.properties().get(EPOCH_PROPERTY).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
+            epoch: stored_epoch(ledger, clock),
             generated_names: 0,
             stall_notes: None,
         }

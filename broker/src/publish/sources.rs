@@ -3,10 +3,13 @@
 //! As for [sequence IDs](super::dedup), a snapshot in the mark-delete properties of a durable cursor covers
 //! the entries before the cursor, and recovery replays the [stamps](Stamp) of the entries after it.
 
-use folio_ledger::{Entry, ManagedCursor, Position, Properties, ScanError, ScanOptions, ScanOutcome};
+use folio_ledger::{
+    Entry, ManagedCursor, ManagedLedger, Position, Properties, ScanError, ScanOptions, ScanOutcome,
+};
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::{Arc, Mutex};
 
+use super::PendingPublish;
 use crate::util::stamp::Stamp;
 
 /// Maximum number of streams to track, which keeps a snapshot within the size limit of cursor properties.
@@ -61,16 +64,35 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// Loads the snapshot from `cursor`, replays the entries after it, and calls `done` with the result.
+    ///
+    /// If the snapshot is damaged, all entries that `ledger` retains are replayed.
     pub(crate) fn recover(
+        ledger: &ManagedLedger<PendingPublish>,
         cursor: ManagedCursor,
         done: impl FnOnce(Result<Self, ScanError>) + Send + 'static,
     ) {
         let mut table = StreamTable::default();
-        for stamp in cursor.mark_properties().values().filter_map(|stamp| Stamp::parse(stamp)) {
-            table.restore(stamp);
+        let mut is_intact = true;
+        for text in cursor.mark_properties().values() {
+            match Stamp::parse(text) {
+                Some(stamp) => table.restore(stamp),
+                None => is_intact = false,
+            }
         }
-        let (table, cursor) = (Arc::new(Mutex::new(table)), Arc::new(cursor));
-        let (scan_table, scan_cursor) = (Arc::clone(&table), Arc::clone(&cursor));
+
+        let cursor = Arc::new(cursor);
+        let scan_cursor = if is_intact {
+            Arc::clone(&cursor)
+        } else {
+            tracing::warn!(
+                topic = ledger.name(),
+                "cannot decode a replicated position; searching the log for it"
+            );
+            Arc::new(ledger.cursor(Position::EARLIEST, || ()))
+        };
+
+        let table = Arc::new(Mutex::new(table));
+        let scan_table = Arc::clone(&table);
         let visit = move |entry: &Entry| {
             let entry = folio_wire::Entry::parse_trusted(&entry.payload);
             if let Some(stamp) = entry.ok().and_then(|entry| Stamp::of(&entry.metadata)) {
@@ -78,7 +100,9 @@ impl Sources {
             }
             true
         };
-        scan_cursor.scan(ScanOptions::default(), visit, move |scanned| {
+        Arc::clone(&scan_cursor).scan(ScanOptions::default(), visit, move |scanned| {
+            // Dropping the cursor earlier would end its scan.
+            drop(scan_cursor);
             let table = Mutex::new(std::mem::take(&mut *table.lock()));
             let sources = Self { cursor, table, entries_since_snapshot: AtomicU64::new(0) };
             done(match scanned {

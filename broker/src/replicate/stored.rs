@@ -41,26 +41,47 @@ impl StoredRemote {
     }
 
     /// Reads the settings. Those that are missing have their default values.
+    ///
+    /// A remote with a damaged setting is paused, because that setting may have paused or limited it.
     pub(crate) fn decode(properties: &Properties) -> Self {
-        fn get<T: FromStr>(properties: &Properties, name: &str) -> Option<T> {
-            properties.get(name)?.parse().ok()
-        }
-        let text = |name| get::<String>(properties, name);
+        let (intact, is_damaged) = Self::decode_intact(properties);
+        Self { is_paused: intact.is_paused || is_damaged, ..intact }
+    }
+
+    /// Reads the settings that are intact. Also returns whether any other is damaged.
+    pub(crate) fn decode_intact(properties: &Properties) -> (Self, bool) {
+        let mut reader = Reader { properties, is_damaged: false };
         let mut options = RemoteOptions::geo(
-            text("local-cluster").unwrap_or_default(),
-            text("cluster").unwrap_or_default(),
+            reader.get::<String>("local-cluster").unwrap_or_default(),
+            reader.get::<String>("cluster").unwrap_or_default(),
         );
-        options.shadow_topic = text("shadow-topic");
-        if get(properties, "start-at-latest") == Some(true) {
+        options.shadow_topic = reader.get("shadow-topic");
+        if reader.get("start-at-latest") == Some(true) {
             options.start = InitialPosition::Latest;
         }
-        options.max_pending = get(properties, "max-pending").unwrap_or(options.max_pending);
-        options.max_pending_bytes = get(properties, "max-pending-bytes").unwrap_or(options.max_pending_bytes);
-        options.read_batch = get(properties, "read-batch").unwrap_or(options.read_batch);
-        options.rate.messages = get(properties, "rate-messages").unwrap_or(0);
-        options.rate.bytes = get(properties, "rate-bytes").unwrap_or(0);
-        options.is_rate_relative = get(properties, "rate-relative") == Some(true);
-        options.step_budget = get(properties, "step-budget").unwrap_or(options.step_budget);
-        Self { options, is_paused: get(properties, "paused") == Some(true) }
+        options.max_pending = reader.get("max-pending").unwrap_or(options.max_pending);
+        options.max_pending_bytes = reader.get("max-pending-bytes").unwrap_or(options.max_pending_bytes);
+        options.read_batch = reader.get("read-batch").unwrap_or(options.read_batch);
+        options.rate.messages = reader.get("rate-messages").unwrap_or(0);
+        options.rate.bytes = reader.get("rate-bytes").unwrap_or(0);
+        options.is_rate_relative = reader.get("rate-relative") == Some(true);
+        options.step_budget = reader.get("step-budget").unwrap_or(options.step_budget);
+
+        let is_paused = reader.get("paused") == Some(true);
+        (Self { options, is_paused }, reader.is_damaged)
+    }
+}
+
+/// Parses properties, and notes whether any is damaged.
+struct Reader<'a> {
+    properties: &'a Properties,
+    is_damaged: bool,
+}
+
+impl Reader<'_> {
+    fn get<T: FromStr>(&mut self, name: &str) -> Option<T> {
+        let value = self.properties.get(name)?.parse().ok();
+        self.is_damaged |= value.is_none();
+        value
     }
 }

@@ -84,7 +84,7 @@ impl Topic {
         defaults: SharedOptions,
         done: Done<Self, TopicError>,
     ) {
-        let policies = TopicPolicies::stored(ledger.name(), &ledger.properties());
+        let policies = policies::stored(&ledger);
         let mut options = Arc::clone(&defaults.topic);
         if policies != TopicPolicies::new() {
             options = Arc::new(defaults.with_policies(&policies));

@@ -1,19 +1,32 @@
 //! Applies and stores the policies of an open topic.
 
-use folio_ledger::{Done, HELD_PROPERTY, LedgerError, Promise, detach};
+use folio_ledger::{Done, HELD_PROPERTY, LedgerError, ManagedLedger, Promise, detach};
 use folio_sync::{Arc, Job};
 
 use super::{SharedOptions, Topic, TopicState, compaction};
+use crate::backlog::DEDUP_CURSOR;
 use crate::error::TopicError;
 use crate::options::{BacklogQuotaPolicy, DELIVERY_PROPERTY, POLICIES_PROPERTY, TopicOptions, TopicPolicies};
-use crate::publish::{EvictionGuard, Publisher, QuotaEnforcer};
+use crate::publish::{EvictionGuard, PendingPublish, Publisher, QuotaEnforcer};
 use crate::subscription::Subscription;
 use crate::util::StdArc;
+
+/// Returns the policies that are stored with `ledger`.
+pub(super) fn stored(ledger: &ManagedLedger<PendingPublish>) -> TopicPolicies {
+    let properties = ledger.properties();
+    let mut policies = TopicPolicies::stored(ledger.name(), &properties);
+
+    // An inherited value could delete the sequence IDs, or drop messages. The cursor shows what was in effect.
+    if TopicPolicies::has_damaged_deduplication(&properties) {
+        policies.deduplication = Some(ledger.cursors().iter().any(|cursor| cursor.name == DEDUP_CURSOR));
+    }
+    policies
+}
 
 impl Topic {
     /// Returns the stored [policies](crate::Broker::set_policies) that override the broker's options.
     pub fn policies(&self) -> TopicPolicies {
-        TopicPolicies::stored(self.name(), &self.0.ledger.properties())
+        stored(&self.0.ledger)
     }
 
     /// Persists `policies`, without applying them.

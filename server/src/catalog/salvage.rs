@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use folio_ledger::SalvagedLedger;
 
-use super::{Key, Record, marker};
+use super::{FieldCheck, Key, Record, marker};
 
 /// The metadata values that the repaired store gets. `None` is a damaged one.
 pub(crate) type SalvagedValues = BTreeMap<String, Option<Bytes>>;
@@ -21,6 +21,7 @@ impl<'a> SalvagedRecords<'a> {
     pub(crate) fn new(
         ledgers: &mut BTreeMap<String, SalvagedLedger>,
         values: &'a mut SalvagedValues,
+        is_valid: FieldCheck,
     ) -> Self {
         let mut records = Self { values, lost: BTreeSet::new() };
         for (key, ledger) in
@@ -35,7 +36,10 @@ impl<'a> SalvagedRecords<'a> {
             }
         }
         let keys = records.values.keys().filter_map(|key| Key::from_metadata_key(key));
-        let damaged: Vec<_> = keys.filter(|key| records.get(key).is_none()).collect();
+        // A record with an invalid field would keep the repaired store from starting too.
+        let is_damaged =
+            |key: &Key| records.get(key).is_none_or(|record| record.validate(key, is_valid).is_err());
+        let damaged: Vec<_> = keys.filter(is_damaged).collect();
         for key in damaged {
             records.discard(key);
         }

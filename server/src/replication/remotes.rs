@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use folio_broker::ledger::{HELD_PROPERTY, Properties, StoredLedger, ask};
-use folio_broker::{InitialPosition, RemoteOptions, Topic};
+use folio_broker::{InitialPosition, RemoteOptions, RemoteState, Topic};
 
 use super::Replication;
 use crate::catalog::{Key, Kind};
@@ -70,7 +70,7 @@ impl Replication {
             *key == topic_key(name) || !plan.has_own_list && *key == Key::namespace(&name.namespace)
         });
         let mut current: BTreeMap<_, _> =
-            topic.remotes().into_iter().map(|remote| (remote.name, remote.options)).collect();
+            topic.remotes().into_iter().map(|remote| (remote.name.clone(), remote)).collect();
         for cluster in destinations {
             let existing = current.remove(&cluster);
             if existing.is_some() && !managed.contains(&cluster) {
@@ -88,8 +88,11 @@ impl Replication {
             let is_held = topic.ledger().properties().contains_key(HELD_PROPERTY);
             let start =
                 if is_new_cluster && !is_held { InitialPosition::Latest } else { InitialPosition::Earliest };
-            options.start = existing.as_ref().map_or(start, |existing| existing.start);
-            if existing.as_ref() != Some(&options) {
+            options.start = existing.as_ref().map_or(start, |existing| existing.options.start);
+            // A damaged setting pauses a remote until it is added again.
+            if existing
+                .is_none_or(|existing| existing.options != options || existing.state == RemoteState::Paused)
+            {
                 plan.add.push(options);
             }
             plan.wanted.insert(cluster);

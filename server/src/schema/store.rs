@@ -135,7 +135,9 @@ impl Store<'_> {
                     entries.push(entry);
                 }
             }
-            let counted = ledger.properties().get(NEXT_VERSION).and_then(|text| text.parse().ok());
+            // Without the count, the number of a lost version could be given to another schema.
+            let counted = ledger.properties().get(NEXT_VERSION).map(|text| text.parse::<u64>()).transpose();
+            let counted = counted.map_err(|_| self.damaged("the count of versions is malformed"))?;
             let next = entries.last().map_or(0, |last| last.version + 1);
             if counted.unwrap_or(0) < next {
                 // The server stopped between an append and its count, or a repair lost the properties.

@@ -49,6 +49,12 @@ impl Scope {
     }
 }
 
+/// Returns `true` if `marker` blocks `name`. A damaged marker blocks every topic until it is removed.
+fn blocks(marker: &[u8], name: &TopicName) -> bool {
+    let is_damaged = serde_json::from_slice::<serde_json::Map<_, _>>(marker).is_err();
+    is_damaged || Scope::decode(marker).is_some_and(|scope| scope.covers(name))
+}
+
 fn unavailable(error: impl Display) -> Refusal {
     Refusal::temporary(format!("cannot reach the cluster's metadata: {error}"))
 }
@@ -111,7 +117,9 @@ impl Service {
     ///
     /// The caller must have registered its open, and must refresh the catalogue afterwards.
     pub(super) async fn check_cluster_block(&self, name: &TopicName) -> Result<(), Refusal> {
-        if self.member.is_single() || !self.blocked_scope().await?.is_some_and(|scope| scope.covers(name)) {
+        if self.member.is_single()
+            || !self.read_marker().await?.is_some_and(|marker| blocks(&marker.value, name))
+        {
             return Ok(());
         }
         let (runtime, service) = self.peers.context().await?;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::catalog::{Key, Kind};
 use crate::policy;
+use crate::policy::table::DEDUPLICATION;
 use crate::replication::{ALLOWED_CLUSTERS, CLUSTER_DATA, CLUSTERS, Cluster};
 use crate::security::{ADMIN_ROLES, PERMISSIONS, Permissions, SUBSCRIPTION_ROLES, SubscriptionRoles};
 use crate::topics::partitions::PARTITIONS;
@@ -16,7 +17,7 @@ fn is<T: DeserializeOwned>(value: &Value) -> bool {
 }
 
 /// Accepts unknown fields, which a later release may have added, and the broker's policies, which are
-/// [lifted](policy::for_broker) if they cannot be decoded.
+/// [lifted](policy::for_broker) if they cannot be decoded. Deduplication is checked, because neither value is safe.
 pub(crate) fn is_valid(key: &Key, field: &str, value: &Value) -> bool {
     match (key.kind(), field) {
         (Kind::Cluster, CLUSTER_DATA) => is::<Cluster>(value),
@@ -27,9 +28,10 @@ pub(crate) fn is_valid(key: &Key, field: &str, value: &Value) -> bool {
         (Kind::Namespace, SUBSCRIPTION_ROLES) => is::<SubscriptionRoles>(value),
         (Kind::Topic, PARTITIONS) => is::<std::num::NonZeroU32>(value),
         (Kind::Namespace | Kind::Topic, "properties") => is::<BTreeMap<String, String>>(value),
-        (Kind::Namespace | Kind::Topic, _) => {
-            policy::find(field).is_none_or(|policy| policy.is_for_broker() || !policy.is_damaged(value))
-        }
+        (Kind::Namespace | Kind::Topic, _) => policy::find(field).is_none_or(|policy| {
+            let can_be_lifted = policy.is_for_broker() && field != DEDUPLICATION.name();
+            can_be_lifted || !policy.is_damaged(value)
+        }),
         (Kind::Server, _) => match (key.name(), field) {
             ("configuration", _) => value.is_string(),
             ("deleted", _) => value.is_boolean(),

@@ -10,12 +10,13 @@
 //! entries from that position on. The IDs are read after the position is chosen, so a snapshot may cover
 //! later entries too, but never misses an earlier one.
 
+mod damage;
 mod sequences;
 mod shards;
 mod switch;
 mod table;
 
-use folio_ledger::{Entry, ManagedLedger, Position, ScanError, ScanOptions, ScanOutcome, ask};
+use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, ScanError, ScanOptions, ScanOutcome, ask};
 use folio_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex, OnceLock};
@@ -60,6 +61,23 @@ struct Active {
     last_periodic_at: Instant,
 }
 
+/// Visits all unacknowledged entries of `cursor`.
+async fn scan(
+    cursor: &ManagedCursor,
+    visit: impl FnMut(&Entry) -> bool + Send + 'static,
+) -> Result<(), TopicError> {
+    ask(|done| {
+        cursor.scan(ScanOptions::default(), visit, move |scanned| {
+            done.complete(match scanned {
+                Ok(ScanOutcome::Completed) => Ok(()),
+                Ok(_) => Err(TopicError::Deduplication(ScanError::new(None, None))),
+                Err(error) => Err(TopicError::Deduplication(error)),
+            });
+        });
+    })
+    .await
+}
+
 impl Dedup {
     /// Loads the snapshot and replays the entries after it.
     pub(crate) async fn recover(
@@ -69,7 +87,8 @@ impl Dedup {
     ) -> Result<Self, TopicError> {
         let shards = Shards::open(ledger, options.repair).await.map_err(TopicError::Cursor)?;
         let cursors = shards.cursors();
-        let snapshot: Vec<_> = cursors.iter().map(|cursor| cursor.mark_properties()).collect();
+        let mut snapshot: Vec<_> = cursors.iter().map(|cursor| cursor.mark_properties()).collect();
+        damage::restore(ledger, &mut snapshot).await?;
         let table = SequenceTable::load(&snapshot);
         let recovered = Arc::new(Mutex::new((table, 0_u64)));
         let scan_state = Arc::clone(&recovered);
@@ -80,16 +99,7 @@ impl Dedup {
         };
         // This is the main cursor, unless another one was repaired.
         let oldest = cursors.iter().min_by_key(|cursor| cursor.first_unacked()).unwrap_or(&cursors[0]);
-        ask(|done| {
-            oldest.scan(ScanOptions::default(), visit, move |scanned| {
-                done.complete(match scanned {
-                    Ok(ScanOutcome::Completed) => Ok(()),
-                    Ok(_) => Err(TopicError::Deduplication(ScanError::new(None, None))),
-                    Err(error) => Err(TopicError::Deduplication(error)),
-                });
-            });
-        })
-        .await?;
+        scan(oldest, visit).await?;
         let (mut table, unreadable) = std::mem::take(&mut *recovered.lock());
         table.reset_to_stored();
         if table.len() > options.max_names {

@@ -16,7 +16,7 @@ use crate::util::stamp::Stamp;
 const NAME_OVERHEAD_BYTES: usize = 26;
 /// Follows a name in the snapshot key of its [`ChunkPrefix`]. A broker that does not know these keys reads one
 /// as a name without a sequence ID.
-const CHUNKS_SUFFIX: &str = "#chunks";
+pub(super) const CHUNKS_SUFFIX: &str = "#chunks";
 /// Snapshot bytes reserved for a [`ChunkPrefix`], in addition to the length of the name.
 const CHUNKS_OVERHEAD_BYTES: usize = CHUNKS_SUFFIX.len() + 48;
 /// Precedes the sequence ID of a recently used name in a snapshot. The value still parses as a number.

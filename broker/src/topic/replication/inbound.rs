@@ -149,7 +149,7 @@ impl TopicState {
         let topic = StdArc::clone(this);
         let on_opened = Done::new(move |cursor: Result<ManagedCursor, CursorError>| match cursor {
             Ok(cursor) if CursorKind::Sources.matches(&cursor.properties()) => {
-                Sources::recover(cursor, move |sources| {
+                Sources::recover(&Arc::clone(&topic.ledger), cursor, move |sources| {
                     topic.on_sources_recovered(sources.map_err(|error| recovery_error(&error, None)));
                 });
             }

@@ -41,6 +41,8 @@ impl Topic {
     ///
     /// Such a remote is listed as the damaged subscription `folio.remote.NAME`, and makes `add_remote` fail.
     /// It restarts, unpaused, at the oldest retained entry. The destination discards what it already has.
+    ///
+    /// A remote with a setting that cannot be decoded is paused. This resumes it at its position.
     pub fn repair_remote(&self, options: RemoteOptions, done: Done<(), ReplicationError>) {
         self.configure_remote(options, Operation::Repair, done);
     }

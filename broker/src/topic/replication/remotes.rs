@@ -84,6 +84,12 @@ impl Remotes {
         (cursor.properties.is_empty() && CursorKind::Remote.may_be(&cursor)).then_some(expected)
     }
 
+    /// Returns `true` if the remote whose cursor is `name` is paused, and not only because a setting is damaged.
+    fn is_paused_on_request(&self, name: &str) -> bool {
+        let cursor = self.ledger.cursors().into_iter().find(|cursor| cursor.name == name);
+        cursor.is_some_and(|cursor| StoredRemote::decode_intact(&cursor.properties).0.is_paused)
+    }
+
     /// Returns the progress of the remote `name`, creating its slot if necessary.
     pub(super) fn progress(&self, name: &str) -> Arc<Mutex<Progress>> {
         let max_sent = unchecked::max_sent(&self.ledger, name);
@@ -212,8 +218,9 @@ impl Remotes {
         };
         let state = self.progress(name).lock().state;
         let target = match operation {
-            Operation::Add(options) | Operation::Repair(options) => {
-                StoredRemote { options, ..stored.clone() }
+            Operation::Add(options) => StoredRemote { options, ..stored.clone() },
+            Operation::Repair(options) => {
+                StoredRemote { options, is_paused: self.is_paused_on_request(&cursor) }
             }
             Operation::Pause => StoredRemote { is_paused: true, ..stored.clone() },
             Operation::Resume => StoredRemote { is_paused: false, ..stored.clone() },

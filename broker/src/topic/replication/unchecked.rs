@@ -19,7 +19,11 @@ fn property(remote: &str) -> String {
 
 /// Returns the first unchecked ledger of the stream to `remote`, if it has one.
 pub(super) fn first(ledger: &Ledger, remote: &str) -> Option<i64> {
-    ledger.properties().get(&property(remote))?.parse().ok()
+    let properties = ledger.properties();
+    let text = properties.get(&property(remote)).filter(|text| !text.is_empty())?;
+
+    // If the ID is damaged, every ledger is unchecked. A new stream then repeats entries, but skips none.
+    Some(text.parse().unwrap_or(0))
 }
 
 /// Returns the lowest ID that the ledgers of the current owner can have.

@@ -1,5 +1,7 @@
 //! Starting a server whose stored records are damaged.
 
+mod properties;
+
 use std::path::Path;
 
 use folio::{Error, Server};
@@ -127,13 +129,14 @@ fn a_damaged_topic_fails_alone_and_is_not_created_again() {
 }
 
 #[test]
-fn a_field_of_the_wrong_type_stops_the_start() {
+fn a_field_of_the_wrong_type_stops_the_start_until_a_repair() {
     for (record, field, value) in [
         ("folio://cluster/west", "data", "7"),
         ("folio://tenant/shop", "allowedClusters", "{"),
         ("folio://namespace/shop/eu", "permissions", r#"{"role":"produce"}"#),
         ("folio://namespace/shop/eu", "replicationClusters", "west"),
         ("folio://namespace/shop/eu", "schemaCompatibilityStrategy", r#""FULM""#),
+        ("folio://namespace/shop/eu", "deduplication", "trud"),
         ("folio://topic/persistent://shop/eu/wide", "partitions", "-2"),
         ("folio://server/deleted", "public", "trud"),
     ] {
@@ -143,6 +146,11 @@ fn a_field_of_the_wrong_type_stops_the_start() {
         wait(ask(|done| ledger.set_property(field, value, done))).unwrap();
         wait(broker.close()).unwrap();
         assert_refused(directory.path(), &format!("{record} is damaged: its field {field:?}"));
+
+        let repaired = TempDir::new("serve-field-repaired");
+        let report = folio::repair(directory.path(), repaired.path(), drop).unwrap();
+        assert!(!report.other_losses.is_empty(), "{record}");
+        open(repaired.path()).unwrap();
     }
 }
 

@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 use std::process::Command as Process;
 
-use folio_broker::ledger::{LedgerFactory, LedgerOptions, wait};
+use folio_broker::ledger::{LedgerFactory, LedgerOptions, ask, wait};
 use folio_test_support::TempDir;
 
 use super::*;
@@ -114,6 +114,23 @@ fn an_entry_of_a_newer_format_is_an_error_until_a_forced_deletion() {
     drop((ledger, factory));
     let server = open(data.path());
     assert_damaged(&server, "t/schema", "newer format");
+    assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
+    assert_eq!(register(&server, "t", "a"), Ok(0));
+}
+
+#[test]
+fn a_damaged_count_of_versions_is_an_error_until_a_forced_deletion() {
+    let data = TempDir::new("serve-schemas-count");
+    fill(data.path());
+    let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
+    let factory = LedgerFactory::builder().options(options).open(data.path()).unwrap();
+    let ledger = wait(factory.ledger("folio://schema/persistent://public/default/t")).unwrap();
+    wait(ask(|done| ledger.set_property("nextVersion", "?", done))).unwrap();
+    wait(factory.close()).unwrap();
+    drop((ledger, factory));
+
+    let server = open(data.path());
+    assert_damaged(&server, "t/schema", "count of versions");
     assert_eq!(request(&server, "DELETE", "t/schema?force=true", "").0, 200);
     assert_eq!(register(&server, "t", "a"), Ok(0));
 }

@@ -101,6 +101,20 @@ fn a_block_stops_clients_on_every_broker_and_ends_if_its_broker_has_died() {
 }
 
 #[test]
+fn a_damaged_block_stops_clients_until_it_is_removed() {
+    let brokers = settled(Brokers::start(1));
+    let cluster = brokers.engines.link().connect().unwrap();
+    let topic = brokers.topic_on(0, "orders");
+    let marker =
+        Change { key: "server/blocked".to_owned(), expected: Expected::Absent, value: Some("{\"top".into()) };
+    wait(ask(|done| cluster.metadata().commit(vec![marker], done))).unwrap();
+
+    let response = Client::connect(brokers.server(0).address()).request(&producer(&topic, 1));
+    assert!(matches!(&response, Command::Error(error) if error.message.contains("deleted")), "{response:?}");
+    brokers.producer(&topic).publish(0, b"message");
+}
+
+#[test]
 fn operations_follow_topics_that_move() {
     let mut brokers = with_orders(2);
     change(brokers.server(0), "PUT", &format!("{TOPICS}/orders/subscription/s"), "");
