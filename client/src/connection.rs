@@ -25,6 +25,11 @@ const MIN_READ_BYTES: usize = 4 << 10;
 const MAX_READ_BYTES: usize = 256 << 10;
 /// The capacity above which an output buffer is not passed on to other connections.
 const MAX_SPARE_BYTES: usize = 1 << 20;
+/// The size of the frames that are accepted whatever limit the server announces.
+///
+/// A server also delivers the messages that it stored under a higher limit. Folio's highest is 32 MiB, to which
+/// it can add metadata.
+const MIN_FRAME_LIMIT: usize = 33 << 20;
 
 thread_local! {
     /// An output buffer that has been drained. Connections that send in turn share it, so that
@@ -227,7 +232,8 @@ impl Connection {
             return Err(error.clone());
         }
         loop {
-            let split = Frame::split(&self.input, self.max_message_bytes + FRAME_PADDING);
+            let split =
+                Frame::split(&self.input, MIN_FRAME_LIMIT.max(self.max_message_bytes + FRAME_PADDING));
             let Some((frame, rest)) = split.map_err(|error| self.malformed(&error))? else { return Ok(None) };
             let (decoded, payload_bytes) = (frame.decode(), frame.payload.len());
             let head_bytes = self.input.len() - rest.len() - payload_bytes;

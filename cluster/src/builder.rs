@@ -222,7 +222,7 @@ impl ClusterBuilder {
     }
 }
 
-fn validate(log: &LogOptions) -> Result<(), Error> {
+pub(crate) fn validate(log: &LogOptions) -> Result<(), Error> {
     let problem = if !(Duration::from_millis(1)..=MAX_FLUSH_INTERVAL).contains(&log.flush_interval) {
         format!("the flush interval must be from 1 ms to 10 s, but is {:?}", log.flush_interval)
     } else if !(MIN_COLLECT_INTERVAL..=MAX_COLLECT_INTERVAL).contains(&log.collect_interval) {

@@ -65,6 +65,14 @@ impl Limits {
         self.max_message_bytes + FRAME_PADDING
     }
 
+    /// Returns the size of the largest entry that the log must accept.
+    ///
+    /// Replication and transactions add metadata to a message. The log also holds entries other than messages,
+    /// so the result does not shrink with a small `max_message_bytes`.
+    pub(crate) fn max_entry_bytes(&self) -> usize {
+        self.max_frame_bytes().max(MAX_MESSAGE_BYTES) + SMALL_FRAME_BYTES
+    }
+
     /// Returns a description of the first invalid limit.
     pub(crate) fn validate(&self) -> Result<(), &'static str> {
         if !(1..=32 << 20).contains(&self.max_message_bytes) {

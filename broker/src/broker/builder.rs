@@ -134,6 +134,14 @@ impl BrokerBuilder {
         self
     }
 
+    /// Raises the store's limit on the size of an entry to at least `bytes`.
+    ///
+    /// A [`TopicOptions::max_message_bytes`] above 5 MiB needs this. See [`FactoryBuilder::allow_entry_bytes`].
+    pub fn allow_entry_bytes(mut self, bytes: usize) -> Self {
+        self.factory = self.factory.allow_entry_bytes(bytes);
+        self
+    }
+
     /// Sets how long a topic stays open while nothing uses it, or `None` for no limit. Defaults to 10
     /// minutes.
     ///

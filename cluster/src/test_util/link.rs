@@ -10,6 +10,7 @@ use folio_sync::Mutex;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
+use crate::builder::{ClusterBuilder, validate};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::kv::{Kv, KvError, KvFuture, LeaseId, Reply, Txn};
@@ -111,6 +112,15 @@ impl Link {
             ..LogOptions::default()
         };
         Ok(self.connect_with(Threads::start()?, options))
+    }
+
+    /// Like [`connect`](Self::connect), with the log settings of `builder`. Its addresses are not used.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid or a thread cannot be started.
+    pub fn connect_like(&self, builder: ClusterBuilder) -> Result<Cluster, Error> {
+        validate(&builder.log)?;
+        Ok(self.connect_with(Threads::start()?, builder.log))
     }
 
     pub(crate) fn connect_with(&self, threads: Threads, options: LogOptions) -> Cluster {

@@ -42,11 +42,13 @@ impl<'a> Destination<'a> {
         let options = FileOptions {
             // Closing each ledger syncs it.
             durability: Durability::Written,
-            // Any entry of the source then fits.
             segment_bytes: (source.segment_bytes / 4096 * 4096).max(32 << 10),
             max_entry_bytes: usize::MAX,
             ..FileOptions::default()
         };
+        // Compaction may have moved an entry to a smaller segment than the one that accepted it.
+        let options = options.allowing_entry_bytes(source.largest_entry_bytes);
+
         let (log, _) = FileStorage::open(RealDirectory::new(path), options)?;
         let metadata = RedbMetadata::open(path.join(METADATA_FILE), &RedbOptions::default())?;
         Ok(Self { source, log, metadata, report, progress })

@@ -26,6 +26,7 @@ const MAX_BATCH_BYTES: usize = 16 << 20;
 #[derive(Debug)]
 pub struct MemoryStorage {
     max_bytes: usize,
+    max_entry_bytes: usize,
     state: Mutex<LogState>,
 }
 
@@ -77,7 +78,14 @@ impl MemoryStorage {
     ///
     /// Each entry counts as its payload plus 64 bytes. Appends over the limit fail with [`StoreError::Full`].
     pub fn with_max_bytes(max_bytes: usize) -> Self {
-        Self { max_bytes, state: Mutex::default() }
+        Self { max_bytes, max_entry_bytes: super::log::DEFAULT_MAX_ENTRY_BYTES, state: Mutex::default() }
+    }
+
+    /// Raises the limit on entries to at least `bytes`.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn allowing_entry_bytes(mut self, bytes: usize) -> Self {
+        self.max_entry_bytes = self.max_entry_bytes.max(bytes);
+        self
     }
 
     /// Appends synchronously. Moves the entries out of `append` only on success.
@@ -159,12 +167,8 @@ impl Default for MemoryStorage {
 
 impl LogStorage for MemoryStorage {
     fn capabilities(&self) -> Capabilities {
-        Capabilities::new(
-            Durability::Memory,
-            FenceScope::Group,
-            super::log::DEFAULT_MAX_ENTRY_BYTES,
-            MAX_BATCH_BYTES,
-        )
+        let max_batch_bytes = MAX_BATCH_BYTES.max(self.max_entry_bytes.saturating_add(ENTRY_OVERHEAD));
+        Capabilities::new(Durability::Memory, FenceScope::Group, self.max_entry_bytes, max_batch_bytes)
     }
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {

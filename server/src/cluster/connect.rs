@@ -20,6 +20,6 @@ pub(crate) fn connect(settings: &Settings) -> Result<Cluster, Error> {
         .saturating_mul(3)
         .saturating_add(limits.max_connections.saturating_mul(SMALL_FRAME_BYTES));
     let builder = settings.storage.builder().map_err(Error::Config)?;
-    let builder = builder.buffer_bytes(admitted.saturating_add(settings.storage.object_bytes));
-    Ok(builder.max_entry_bytes(limits.max_frame_bytes() + SMALL_FRAME_BYTES).connect()?)
+    let buffer_bytes = admitted.saturating_add(settings.storage.object_bytes).max(limits.max_entry_bytes());
+    Ok(builder.buffer_bytes(buffer_bytes).max_entry_bytes(limits.max_entry_bytes()).connect()?)
 }

@@ -67,6 +67,7 @@ impl Topics {
         let builder = member
             .restrict(&catalog, Broker::builder())
             .allow_inline(true)
+            .allow_entry_bytes(settings.limits.max_entry_bytes())
             .split_hash_ranges(!settings.uses_consistent_hashing)
             .options(broker_options(settings.broker.clone(), &settings.limits))
             .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
@@ -120,6 +121,7 @@ impl Topics {
             .member
             .restrict(&self.catalog, Broker::builder())
             .threads(1)
+            .allow_entry_bytes(self.settings.limits.max_entry_bytes())
             .delete_on_unload(true)
             .split_hash_ranges(!self.settings.uses_consistent_hashing)
             .options(options)

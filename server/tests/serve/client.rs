@@ -6,11 +6,13 @@ use std::net::{SocketAddr, TcpStream};
 use folio::{Limits, Server};
 use folio_test_support::HANG_TIMEOUT;
 use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
-use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, PROTOCOL_VERSION};
+use folio_wire::protocol::{Command, Frame, PROTOCOL_VERSION};
 use folio_wire::{Entry, Metadata, message};
 
 /// The ID of the producer and of the consumer that the helpers create.
 pub(crate) const ID: u64 = 1;
+/// More than a server sends under its highest `maxMessageSize`.
+const MAX_FRAME_BYTES: usize = 33 << 20;
 
 /// Starts an in-memory server with the default limits.
 pub(crate) fn server() -> Server {

@@ -1,5 +1,7 @@
 //! Each of the `Limits` is enforced, and affects only the clients that reach it.
 
+mod large;
+
 use std::io::Write;
 use std::time::Duration;
 

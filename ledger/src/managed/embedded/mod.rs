@@ -60,6 +60,7 @@ pub struct FactoryBuilder {
     options: LedgerOptions,
     cache: CacheOptions,
     files: FileOptions,
+    allowed_entry_bytes: usize,
 }
 
 impl FactoryBuilder {
@@ -98,6 +99,16 @@ impl FactoryBuilder {
         self
     }
 
+    /// Raises the store's limit on the size of an entry to at least `bytes`.
+    ///
+    /// This applies to [`open`](Self::open) and [`in_memory`](Self::in_memory), whose default limit is 5 MiB
+    /// plus 64 KiB. New segment files get at least eight times this size, so on disk the limit stays below
+    /// 512 MiB. Larger entries that are already stored remain readable under any limit.
+    pub fn allow_entry_bytes(mut self, bytes: usize) -> Self {
+        self.allowed_entry_bytes = bytes;
+        self
+    }
+
     /// Opens the store in the directory `path`, and creates both if necessary.
     ///
     /// Blocks while the store is recovered.
@@ -111,7 +122,7 @@ impl FactoryBuilder {
 
     /// Not generic, so that it is compiled once instead of in each calling crate.
     fn open_path(self, path: &Path) -> Result<LedgerFactory, StartError> {
-        let files = self.files.clone();
+        let files = self.files.clone().allowing_entry_bytes(self.allowed_entry_bytes);
         let interval = if self.allow_inline { pacer::INLINE_INTERVAL } else { pacer::INTERVAL };
         self.start(None, || {
             let created = if path.as_os_str().is_empty() {
@@ -135,7 +146,8 @@ impl FactoryBuilder {
     /// Fails if an option is invalid or a thread cannot be started.
     pub fn in_memory(mut self) -> Result<LedgerFactory, StartError> {
         self.options = self.options.tuned_for_memory();
-        self.start(Some(Pairing::random_id()), || Ok((MemoryStorage::new(), MemoryMetadata::new())))
+        let log = MemoryStorage::new().allowing_entry_bytes(self.allowed_entry_bytes);
+        self.start(Some(Pairing::random_id()), || Ok((log, MemoryMetadata::new())))
     }
 
     /// Creates a factory on the given stores.
@@ -243,6 +255,7 @@ impl LedgerFactory {
             options: LedgerOptions::default(),
             cache: CacheOptions::default(),
             files: FileOptions::default(),
+            allowed_entry_bytes: 0,
         }
     }
 

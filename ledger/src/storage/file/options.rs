@@ -94,8 +94,22 @@ impl Default for FileOptions {
 /// One file each for the active segment, its successor, a segment being allocated, and a read.
 const MIN_OPEN_FILES: usize = 4;
 const MIN_SEGMENT_BYTES: u32 = 32 * 1024;
+/// An entry is limited to the size of a segment divided by this number.
+const MIN_ENTRIES_PER_SEGMENT: usize = 8;
 
 impl FileOptions {
+    /// Raises the limit on entries to at least `bytes`, and enlarges the segments if that needs it.
+    pub(crate) fn allowing_entry_bytes(self, bytes: usize) -> Self {
+        let blocks = bytes.saturating_mul(MIN_ENTRIES_PER_SEGMENT).div_ceil(4096);
+        let needed = u32::try_from(blocks).unwrap_or(u32::MAX).min(u32::MAX / 4096) * 4096;
+
+        Self {
+            segment_bytes: self.segment_bytes.max(needed),
+            max_entry_bytes: self.max_entry_bytes.max(bytes),
+            ..self
+        }
+    }
+
     pub(crate) fn validate(&self) -> Result<Capabilities, OpenError> {
         if self.durability > Durability::Synced {
             return Err(OpenError::Options("`durability` must be `Memory`, `Written` or `Synced`"));
@@ -112,7 +126,7 @@ impl FileOptions {
             return Err(OpenError::Options("`max_open_files` must be at least 4"));
         }
         let bytes = self.segment_bytes as usize;
-        let max_entry_bytes = self.max_entry_bytes.min(bytes / 8);
+        let max_entry_bytes = self.max_entry_bytes.min(bytes / MIN_ENTRIES_PER_SEGMENT);
         Ok(Capabilities::new(self.durability, FenceScope::Group, max_entry_bytes, bytes / 4))
     }
 

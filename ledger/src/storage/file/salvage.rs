@@ -35,6 +35,8 @@ pub(crate) struct SalvageReader<D: Directory> {
     pub(crate) unattributed_damage: Vec<Damage>,
     /// The size of the largest segment.
     pub(crate) segment_bytes: u32,
+    /// An upper bound on the size of the intact entries: the largest payload of their records.
+    pub(crate) largest_entry_bytes: usize,
     _lock: Option<D::Lock>,
 }
 
@@ -48,6 +50,7 @@ impl<D: Directory> SalvageReader<D> {
             table: LedgerTable::default(),
             unattributed_damage: Vec::new(),
             segment_bytes: 0,
+            largest_entry_bytes: 0,
         };
         let segments = log.find_segments()?;
         let unreadable = std::mem::take(&mut log.unattributed_damage);
@@ -135,6 +138,7 @@ impl<D: Directory> SalvageReader<D> {
                     // A record whose payload is damaged is visited without it.
                     if !record.payload.is_empty() {
                         runs.push(record.ledger, &extent);
+                        self.largest_entry_bytes = self.largest_entry_bytes.max(record.payload.len());
                     }
                 } else if record.kind != RecordKind::Snapshot {
                     apply_record(&mut self.table, &mut runs, (generation, start), end, record);
