@@ -137,6 +137,12 @@ fn finds_coordinator(service: &Service, target: &Target, request: &Parts) -> boo
     request.method == Method::GET && request.uri.path() == route
 }
 
+/// Returns `true` if `request` asks to grow a partitioned topic.
+fn adds_partitions(request: &Parts) -> bool {
+    let segments: Vec<_> = request.uri.path().split('/').collect();
+    request.method == Method::POST && matches!(segments[..], ["", "admin", "v2", _, _, _, _, "partitions"])
+}
+
 async fn authorize(
     service: &Service,
     (access, placement): (Access, Placement),
@@ -281,6 +287,8 @@ async fn run(
     // Only a tenant's administrator creates a namespace, so that route is exempt.
     match &target.topic {
         Some(_) if finds_coordinator(service, target, &head) => {}
+        // As in Pulsar, this route has one status for all that is not a partitioned topic.
+        Some(_) if adds_partitions(&head) => {}
         Some(name) => service.check_namespace_of(name).await?,
         None if access != Access::TenantAdmin && validate_namespace(&target.scope).is_ok() => {
             service.check_namespace(&target.scope).await?;

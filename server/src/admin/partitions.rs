@@ -10,7 +10,7 @@ use super::topics::properties::{self, PROPERTIES, Properties};
 use super::topics::{conflict_at_limit, existing};
 use super::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body};
 use crate::catalog::{Key, Record};
-use crate::names::{MAX_PARTITIONS, TopicName};
+use crate::names::{MAX_PARTITIONS, PARTITION_INFIX, TopicName};
 use crate::service::exclusion::Scope;
 use crate::service::partitions;
 use crate::service::steps::Step;
@@ -98,6 +98,12 @@ async fn create(
         (parse_body(&body, "a number")?, None)
     };
     let (service, partitions) = (&admin.service, validate(&name, count)?);
+    // As in Pulsar, this route is stricter than the creation on first use.
+    if name.local.contains(PARTITION_INFIX) {
+        let reason = format!("the name of a partitioned topic must not contain `{PARTITION_INFIX}`");
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    }
+
     let _changing = admin.service.catalog.lock_changes().await?;
     let creation = async {
         if service.existing_partitions(&name).await?.is_some() {
@@ -124,6 +130,8 @@ async fn grow(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let (name, count) = (path.name()?, parse_body::<i64>(&body, "a number")?);
+    partitions::validate_name(&name)?;
+
     let _changing = admin.service.catalog.lock_changes().await?;
     let current = admin.service.topics.partitions(&name);
     if current == 0 {
@@ -159,6 +167,8 @@ async fn delete(
     Query(flags): Query<Flags>,
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
+    partitions::validate_name(&name)?;
+
     let _changing = admin.service.catalog.lock_changes().await?;
     if existing(&admin, &name).await? == 0 {
         return Err(not_partitioned(&name));

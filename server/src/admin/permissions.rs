@@ -143,12 +143,24 @@ async fn revoke(
     store(&admin, &key, role, BTreeSet::new()).await
 }
 
+/// Fails if the topic `name` is missing, unless it can have permissions all the same.
+async fn check_topic(admin: &Admin, name: &TopicName) -> Result<(), Failure> {
+    // A topic that has a record need not exist, and its permissions must remain visible and revocable.
+    let has_record = admin.service.catalog.record(&Key::topic(name)).is_some();
+    if !has_record && !admin.service.settings.security.allows_missing_topics {
+        topics::existing(admin, name).await?;
+    }
+    Ok(())
+}
+
 /// Returns the permissions that apply to a topic: its own and those of its namespace.
 async fn of_topic(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Json<Permissions>, Failure> {
     let (service, name) = (&admin.service, path.name()?);
+    check_topic(&admin, &name).await?;
+
     let parent = name.parent().filter(|_| service.topics.is_partition(&name));
     let mut merged = permissions(service, &Key::namespace(&name.namespace));
     for (role, actions) in permissions(service, &Key::topic(&parent.map_or(name, |(parent, _)| parent))) {
@@ -175,12 +187,8 @@ async fn store_on_topic(
     if name.parent().is_some() && !actions.is_empty() {
         return Err(partition_refused(&name));
     }
-    let key = Key::topic(&name);
-    // A topic that has a record need not exist, and its permissions must remain revocable.
-    if service.catalog.record(&key).is_none() && !service.settings.security.allows_missing_topics {
-        topics::existing(admin, &name).await?;
-    }
-    store(admin, &key, role, actions).await
+    check_topic(admin, &name).await?;
+    store(admin, &Key::topic(&name), role, actions).await
 }
 
 async fn grant_on_topic(

@@ -65,7 +65,19 @@ struct Target {
 }
 
 impl Target {
-    const EXPECTED: &str = "a message ID with `ledgerId` and `entryId`";
+    fn parse(body: &[u8]) -> Result<Self, Failure> {
+        let id = match body.trim_ascii() {
+            br#""earliest""# => -1,
+            br#""latest""# => i64::MAX,
+            _ => {
+                return parse_body(
+                    body,
+                    r#""earliest", "latest" or a message ID with `ledgerId` and `entryId`"#,
+                );
+            }
+        };
+        Ok(Self { ledger_id: id, entry_id: id, batch_index: None, excluded: false, properties: None })
+    }
 
     fn position(&self) -> Position {
         let (ledger, entry) = (self.ledger_id, self.entry_id.max(-1));
@@ -153,8 +165,10 @@ async fn create(
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
     let (name, subscription) = (path.name()?, subscription.name());
-    let target: Option<Target> =
-        if body.trim_ascii().is_empty() { None } else { parse_body(&body, Target::EXPECTED)? };
+    let target = match body.trim_ascii() {
+        b"" | b"null" => None,
+        body => Some(Target::parse(body)?),
+    };
     if !name.is_persistent {
         let reason = "only a consumer can create a subscription of a non-persistent topic";
         return Err(Failure::new(StatusCode::BAD_REQUEST, reason));
@@ -269,7 +283,7 @@ async fn expire_by_id(
     Path(subscription): Path<SubscriptionPath>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let (name, last) = (path.name()?, parse_body::<Target>(&body, Target::EXPECTED)?.position());
+    let (name, last) = (path.name()?, Target::parse(&body)?.position());
     let (topic, subscription) = find_single(&admin, &name, &subscription.name()).await?;
     if last > topic.ledger().last_confirmed() {
         return Err(Failure::new(
@@ -318,7 +332,7 @@ async fn reset_to_id(
     Path(subscription): Path<SubscriptionPath>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let target: Target = parse_body(&body, Target::EXPECTED)?;
+    let target = Target::parse(&body)?;
     let name = subscription.name();
     let (topic, subscription) = find_single(&admin, &path.name()?, &name).await?;
     admin.service.stats.activity.record(topic.name(), Some(&name));

@@ -246,15 +246,22 @@ struct QuotaJson {
 }
 
 fn parse_quota(quota: QuotaJson) -> Result<BacklogQuota, Rejection> {
-    if quota.limit_time.is_some_and(|seconds| seconds > 0) {
-        return Err(Rejection::NotEnforced("time-based backlog quotas".to_owned()));
+    let QuotaJson { limit, limit_size, limit_time, policy } = quota;
+    let size = limit_size.or(limit);
+
+    // As in Pulsar, a quota on the size may also carry a time. Without a size, nothing would be limited.
+    if limit_time.is_some_and(|seconds| seconds > 0) {
+        if size.is_none_or(|bytes| bytes <= 0) {
+            return Err(Rejection::NotEnforced("time-based backlog quotas".to_owned()));
+        }
+        tracing::warn!("`limitTime` has no effect in a backlog quota of the type `destination_storage`");
     }
-    let QuotaJson { limit, limit_size, policy, .. } = quota;
+
     let Some(&(then, _)) = QUOTA_POLICIES.iter().find(|(_, name)| *name == policy) else {
         let names = QUOTA_POLICIES.map(|(_, name)| name).join(", ");
         return Err(malformed(format!("`policy` must be one of {names}")));
     };
-    let Some(bytes) = limit_size.or(limit) else {
+    let Some(bytes) = size else {
         return Err(malformed("missing field `limitSize`"));
     };
     Ok(BacklogQuota { bytes: bytes.try_into().unwrap_or(u64::MAX), then })

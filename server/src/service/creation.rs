@@ -40,7 +40,9 @@ impl Service {
     }
 
     fn topic_creation(&self, name: &TopicName) -> TopicCreation {
-        self.policies.get(&TOPIC_CREATION, name).unwrap_or(self.settings.topic_creation)
+        self.policies
+            .get(&TOPIC_CREATION, name)
+            .map_or(self.settings.topic_creation, |policy| policy.effect())
     }
 
     /// Returns the limit that the creation of `name` is subject to. Non-persistent topics have none.

@@ -6,16 +6,23 @@ use super::Service;
 use super::exclusion::Scope;
 use super::steps::{Step, TopicState};
 use crate::catalog::Key;
-use crate::names::{MAX_PARTITIONS, PARTITION_INFIX, Prefix, TopicName};
+use crate::names::{MAX_PARTITIONS, Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::topics::partitions::PARTITIONS;
 
+/// Checks that a partitioned topic can have the name `name`.
+pub(crate) fn validate_name(name: &TopicName) -> Result<(), Refusal> {
+    if name.parent().is_some() {
+        return Err(Refusal::permanent(format!(
+            "{name} is the name of a partition, not of a partitioned topic"
+        )));
+    }
+    Ok(())
+}
+
 /// Checks that `name` can be a topic with `count` partitions.
 pub(crate) fn validate(name: &TopicName, count: u32) -> Result<(), Refusal> {
-    if name.local.contains(PARTITION_INFIX) {
-        let message = format!("the name of a partitioned topic must not contain `{PARTITION_INFIX}`");
-        return Err(Refusal::permanent(message));
-    }
+    validate_name(name)?;
     if !(1..=MAX_PARTITIONS).contains(&count) {
         return Err(Refusal::permanent(format!(
             "the number of partitions must be between 1 and {MAX_PARTITIONS}"

@@ -107,9 +107,15 @@ fn take_policy(
     by_key.keys().next().map_or(Ok(value), |other| Err(not_enforced(&format!("`{field}` for {other:?}"))))
 }
 
-/// Returns `true` for the thresholds that the Java and the Go client send if none is set.
-fn is_default_threshold(value: &Value) -> bool {
-    *value == -1 || *value == 0
+/// Returns `true` if `value` is a number that stands for no policy in `field`, unlike on the policy's route.
+fn is_unset_number(field: &str, value: &Value) -> bool {
+    let Ok(number) = lenient::from_value::<i64>(value) else { return false };
+    match field {
+        "subscription_expiration_time_minutes" | "deduplicationSnapshotIntervalSeconds" => number < 0,
+        _ if field.starts_with("max_") => number < 0,
+        // The Java and the Go client send these if no threshold is set.
+        _ => field.contains("_threshold") && matches!(number, -1 | 0),
+    }
 }
 
 fn take_policies(service: &Service, fields: &mut Map<String, Value>) -> Result<Record, Failure> {
@@ -118,7 +124,7 @@ fn take_policies(service: &Service, fields: &mut Map<String, Value>) -> Result<R
         let row = policy.row();
         for field in row.fields {
             let value = take_policy(service, fields, field, row.shape)?;
-            if field.contains("_threshold") && is_default_threshold(&value) {
+            if is_unset_number(field, &value) {
                 continue;
             }
             let subject =

@@ -44,7 +44,9 @@ pub(in crate::admin) fn of(admin: &Admin, name: &TopicName) -> Properties {
 }
 
 pub(super) async fn store(admin: &Admin, name: &TopicName, properties: Properties) -> Result<(), Failure> {
-    let properties = Some(properties).filter(|properties| !properties.is_empty());
+    // An empty field is kept only where it differs from a missing one: see `get`.
+    let is_partitioned = admin.service.topics.partitions(name) > 0;
+    let properties = Some(properties).filter(|properties| is_partitioned || !properties.is_empty());
     Ok(admin.service.catalog.set(&Key::topic(name), PROPERTIES, properties).await?)
 }
 
@@ -66,10 +68,16 @@ async fn change(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn get(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Properties>, Failure> {
+/// Returns the properties. As in Pulsar, they are `null` for a partitioned topic that has never had any.
+async fn get(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+) -> Result<Json<Option<Properties>>, Failure> {
     let name = path.name()?;
-    existing(&admin, &name).await?;
-    Ok(Json(of(&admin, &name)))
+    if existing(&admin, &name).await? > 0 {
+        return Ok(Json(admin.service.catalog.get(&Key::topic(&name), PROPERTIES)));
+    }
+    Ok(Json(Some(of(&admin, &name))))
 }
 
 async fn update(

@@ -6,7 +6,7 @@ mod forms;
 
 use serde_json::json;
 
-use self::forms::SUBSCRIPTION_TYPE_LIST;
+use self::forms::{SUBSCRIPTION_TYPE_LIST, TopicCreationOverride};
 pub(crate) use self::forms::{SUBSCRIPTION_TYPE_NAMES, SubscribeRate, SubscriptionTypes, TopicCreation};
 use super::SWITCH;
 use crate::policy::forms::{FLAG, LIMIT};
@@ -18,7 +18,7 @@ const LIST: Route = Route { unset: Unset::Value(|| json!([])), ..POST };
 
 policies! {
     /// The server's value is `Settings::topic_creation`, which has a number of partitions for either type.
-    TOPIC_CREATION: TopicCreation = Policy::new("autoTopicCreation", forms::TOPIC_CREATION)
+    TOPIC_CREATION: TopicCreationOverride = Policy::new("autoTopicCreation", forms::TOPIC_CREATION)
         .command(commands::TOPIC_CREATION)
         .namespace(POST, &["autoTopicCreationOverride"]);
 

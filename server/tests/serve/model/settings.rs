@@ -229,6 +229,8 @@ pub(super) fn check(world: &World) {
             let found = world.get(&path).pointer(setting.get.1).cloned().unwrap_or_default();
             let unset = serde_json::from_str(setting.unset).unwrap();
             let expected = world.model.settings.get(&(scope, setting.name)).unwrap_or(&unset);
+            // A partitioned topic that has never had properties shows none at all.
+            let found = if setting.name == "properties" && found.is_null() { unset.clone() } else { found };
             assert!(includes(&found, expected), "{path} is {found}, not {expected}");
         }
     }

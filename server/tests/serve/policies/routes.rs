@@ -86,7 +86,7 @@ fn invalid_and_unenforced_policies_are_refused_and_not_stored() {
     let server = server();
     Client::producer(&server, "orders");
     change(&server, "PUT", &format!("{PARTITIONED}/partitions"), "2");
-    let timed = json!({ "limitSize": 5, "limitTime": 60, "policy": "producer_exception" });
+    let timed = json!({ "limitSize": -1, "limitTime": 60, "policy": "producer_exception" });
     for owner in [NAMESPACE, TOPIC, PARTITIONED] {
         for (route, body, status, text) in [
             ("retention", retention(0, 5), 400, "both limits to 0"),

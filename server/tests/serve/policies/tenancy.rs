@@ -82,7 +82,7 @@ fn invalid_requests_are_refused_and_change_nothing() {
         (json!({ "replication_clusters": ["mars"] }), 403, "mars"),
         (json!({ "schema_compatibility_strategy": "SOMETIMES" }), 400, "SOMETIMES"),
         (json!({ "message_ttl_in_seconds": 5, "migrated": true }), 501, "migrated"),
-        (json!({ "max_producers_per_topic": -3 }), 412, "0 or more"),
+        (json!({ "compaction_threshold": -3 }), 412, "0 or more"),
         (json!({ "colours": ["red"] }), 400, "colours"),
         (json!({ "topicDispatchRate": { "mars": daily(1) } }), 501, "mars"),
         (

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use folio_wire::protocol::command::SubscriptionType;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::names::{MAX_PARTITIONS, PARTITION_INFIX, TopicName};
+use crate::names::{MAX_PARTITIONS, TopicName};
 use crate::policy::Rejection;
 use crate::policy::forms::{Form, Parsed, malformed, typed};
 use crate::util::lenient;
@@ -25,46 +25,66 @@ impl TopicCreation {
 
     /// Returns the number of partitions that `name` gets. As in Pulsar, dead letter and retry topics get none.
     pub(crate) fn partitions_of(self, name: &TopicName) -> u32 {
-        let is_exempt = name.local.contains(PARTITION_INFIX)
-            || ["-DLQ", "-RETRY"].iter().any(|suffix| name.local.ends_with(suffix));
+        let is_exempt =
+            name.parent().is_some() || ["-DLQ", "-RETRY"].iter().any(|suffix| name.local.ends_with(suffix));
         if self.is_partitioned && !is_exempt { self.partitions } else { 0 }
     }
 }
 
-#[derive(Default, Deserialize)]
+/// A namespace's [`TopicCreation`] as it was set, so that clients read back the same fields.
+#[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase", expecting = "an object")]
-struct TopicCreationJson {
+pub(crate) struct TopicCreationOverride {
     allow_auto_topic_creation: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
     topic_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     default_num_partitions: Option<i32>,
 }
 
-fn parse_topic_creation(value: &Value) -> Parsed<TopicCreation> {
-    let json: TopicCreationJson = typed(value)?;
-    let (is_allowed, kind) = (json.allow_auto_topic_creation, json.topic_type.unwrap_or_default());
-    let kind = TopicCreation::TYPES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(&kind));
-    let count = json.default_num_partitions.map(|count| u32::try_from(count).unwrap_or(0));
-    let invalid = |reason: &str| Err(Rejection::Invalid(reason.to_owned()));
-    match (kind, count) {
-        (Some((_, true)), Some(partitions @ 1..=MAX_PARTITIONS)) => {
-            Ok(Some(TopicCreation { is_allowed, is_partitioned: true, partitions }))
+impl TopicCreationOverride {
+    /// Returns `None` if the type is missing or unknown.
+    fn is_partitioned(&self) -> Option<bool> {
+        let kind = self.topic_type.as_deref()?;
+        let known = TopicCreation::TYPES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(kind));
+        known.map(|(_, is_partitioned)| is_partitioned)
+    }
+
+    /// Returns `None` if the number is missing or out of range.
+    fn partitions(&self) -> Option<u32> {
+        let count = self.default_num_partitions?.try_into().ok()?;
+        (1..=MAX_PARTITIONS).contains(&count).then_some(count)
+    }
+
+    pub(crate) fn effect(&self) -> TopicCreation {
+        TopicCreation {
+            is_allowed: self.allow_auto_topic_creation,
+            is_partitioned: self.is_partitioned() == Some(true),
+            partitions: self.partitions().unwrap_or(1),
         }
-        (Some((_, false)), _) if is_allowed => Ok(Some(TopicCreation::DEFAULT)),
-        _ if !is_allowed => Ok(Some(TopicCreation { is_allowed, ..TopicCreation::DEFAULT })),
-        (None, _) => invalid("`topicType` must be partitioned or non-partitioned"),
-        (Some(_), _) => invalid(&format!("`defaultNumPartitions` must be between 1 and {MAX_PARTITIONS}")),
     }
 }
 
-pub(super) const TOPIC_CREATION: Form<TopicCreation> = Form::new(parse_topic_creation, |creation| {
-    let (kind, _) = TopicCreation::TYPES[usize::from(creation.is_partitioned)];
-    let mut json = json!({ "allowAutoTopicCreation": creation.is_allowed, "topicType": kind });
-    if creation.is_partitioned {
-        json["defaultNumPartitions"] = creation.partitions.into();
+fn parse_topic_creation(value: &Value) -> Parsed<TopicCreationOverride> {
+    let policy: TopicCreationOverride = typed(value)?;
+    if !policy.allow_auto_topic_creation {
+        return Ok(Some(policy));
     }
-    json
-})
-.object(&["allowAutoTopicCreation", "topicType", "defaultNumPartitions"]);
+
+    let reason = match (policy.is_partitioned(), policy.partitions()) {
+        (None, _) => "`topicType` must be partitioned or non-partitioned".to_owned(),
+        (Some(true), None) => format!("`defaultNumPartitions` must be between 1 and {MAX_PARTITIONS}"),
+        _ => return Ok(Some(policy)),
+    };
+    Err(Rejection::Invalid(reason))
+}
+
+pub(super) const TOPIC_CREATION: Form<TopicCreationOverride> =
+    Form::new(parse_topic_creation, |policy| json!(policy)).object(&[
+        "allowAutoTopicCreation",
+        "topicType",
+        "defaultNumPartitions",
+    ]);
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", expecting = "an object")]
