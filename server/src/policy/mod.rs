@@ -122,6 +122,11 @@ impl Policies {
         self.applied(policy, &topic.namespace, Some(topic))
     }
 
+    /// Returns the value of `policy` for a topic of `namespace` that has none of its own.
+    pub(crate) fn of_namespace<T>(&self, policy: &Policy<T>, namespace: &str) -> Option<T> {
+        self.applied(policy, namespace, None)
+    }
+
     /// Returns the value of `policy` in the record `key`.
     pub(crate) fn own<T>(&self, policy: &Policy<T>, key: &Key) -> Option<T> {
         policy.decode(&self.catalog.get(key, policy.name())?)

@@ -8,6 +8,8 @@
 //! brokers, and after an error. What a sweep finds due is checked again as it is [deleted](delete).
 
 mod delete;
+mod patterns;
+mod safeguards;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -71,7 +73,7 @@ pub(crate) async fn expire(service: Arc<Service>) {
     if settings.deletes_topics {
         tracing::warn!(
             "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
-             policies and permissions, unless they retain messages"
+             policies and permissions, unless that would lose messages"
         );
     }
     let intervals = [settings.topic_interval, settings.subscription_interval];
@@ -127,6 +129,10 @@ impl Sweeper {
     async fn sweep(&mut self, checks: Checks) -> Result<(), Refusal> {
         let started = Instant::now();
         self.observe().await?;
+        if checks.topics {
+            self.delete_under_patterns(started).await;
+        }
+
         for (name, mut watch) in std::mem::take(&mut self.watches) {
             match self.delete_due(&name, &mut watch, checks, started).await {
                 Ok(true) => {}
@@ -158,7 +164,8 @@ impl Sweeper {
                 if let Some(name) =
                     TopicName::from_stored(topic.name()).filter(|name| service.is_watched(name))
                 {
-                    open.insert(name, Observed::open(topic));
+                    let observed = Observed::open(&service, &name, topic);
+                    open.insert(name, observed);
                 }
             });
         }

@@ -66,6 +66,8 @@ pub(crate) enum Task {
     TopicsChanged { sender: String, topics: Vec<(String, bool)> },
     /// Records new topics that a watcher is about to report.
     AnnounceTopics(Vec<String>),
+    /// Returns whether a watcher's pattern matches this topic.
+    HasWatcher(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

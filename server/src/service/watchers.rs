@@ -138,6 +138,13 @@ impl Watchers {
         self.namespaces.lock().get(name)?.upgrade()
     }
 
+    /// Returns `true` if a watcher on this broker reports the changes of the topic `name`.
+    pub(super) async fn covers(&self, name: &TopicName) -> bool {
+        let Some(namespace) = self.namespace(&name.namespace) else { return false };
+        let state = namespace.state.lock().await;
+        state.watchers.iter().filter_map(Weak::upgrade).any(|watcher| watcher.pattern.matches(name))
+    }
+
     /// Takes note that any broker has created, grown or deleted the topic `name`.
     pub(super) fn on_change(&self, name: &TopicName, was_deleted: bool) {
         let mut recent = self.recent.lock();

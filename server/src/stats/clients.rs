@@ -11,6 +11,10 @@ use crate::transport::Client;
 const MAX_METADATA_PAIRS: usize = 32;
 /// The maximum total length of the keys and values that are retained.
 const MAX_METADATA_BYTES: usize = 1_024;
+/// The version prefixes of the Go client, which polls for the topics of a pattern.
+///
+/// It cannot notice that a topic was deleted and created again between two polls.
+const POLLING_CLIENTS: [&str; 2] = ["Pulsar-Go", "Pulsar Go"];
 
 /// The application behind a producer or consumer.
 pub(crate) struct Peer {
@@ -47,11 +51,20 @@ pub(crate) struct ConsumerDetails {
     pub(super) peer: Arc<Peer>,
     pub(super) kind: SubscriptionType,
     pub(super) is_durable: bool,
+    /// Whether the consumer subscribes again when a watcher reports that its topic has been created again.
+    pub(super) follows_pattern: bool,
 }
 
 impl ConsumerDetails {
     pub(crate) fn new(client: &Arc<Client>, request: &command::Subscribe, is_durable: bool) -> Self {
-        Self { peer: Peer::new(client, &request.metadata), kind: request.subscription_type(), is_durable }
+        let is_polling = POLLING_CLIENTS.iter().any(|name| client.version.starts_with(name));
+        Self {
+            peer: Peer::new(client, &request.metadata),
+            kind: request.subscription_type(),
+            is_durable,
+            // Only pattern consumers ask not to create the topic.
+            follows_pattern: is_durable && !request.force_topic_creation() && !is_polling,
+        }
     }
 }
 

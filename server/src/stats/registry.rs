@@ -67,6 +67,7 @@ pub(super) struct SubscriptionEntry {
 
 pub(super) struct ConsumerEntry {
     pub(super) handle: Arc<ConsumerHandle>,
+    follows_pattern: bool,
     peer: Arc<Peer>,
     meter: Arc<Meter>,
     tally: Tally,
@@ -181,7 +182,7 @@ impl Stats {
         topic: &Topic,
         name: &str,
         handle: &Arc<ConsumerHandle>,
-        ConsumerDetails { peer, kind, is_durable }: ConsumerDetails,
+        ConsumerDetails { peer, kind, is_durable, follows_pattern }: ConsumerDetails,
     ) -> ConsumerStats {
         self.activity.record(topic.name(), is_durable.then_some(name));
         let (shared, meter) = (self.get_or_insert(topic.name()), Arc::<Meter>::default());
@@ -196,6 +197,7 @@ impl Stats {
         (subscription.kind, subscription.is_durable) = (Some(kind), is_durable);
         let consumer = ConsumerEntry {
             handle: Arc::clone(handle),
+            follows_pattern,
             peer: Arc::clone(&peer),
             meter: Arc::clone(&meter),
             tally: Tally::default(),
@@ -210,6 +212,15 @@ impl Stats {
             peer,
             meter,
         }
+    }
+
+    /// Returns the number of consumers of `topic` if all of them follow a pattern.
+    pub(crate) fn only_pattern_consumers(&self, topic: &str) -> Option<usize> {
+        let shared = Arc::clone(self.topics.lock().get(topic)?);
+        let entry = shared.lock();
+        let consumers =
+            || entry.subscriptions.values().flat_map(|subscription| subscription.consumers.values());
+        consumers().all(|consumer| consumer.follows_pattern).then(|| consumers().count())
     }
 
     /// Waits until the statistics of `topic` include the acknowledgements received so far.

@@ -3,6 +3,8 @@
 mod delivery;
 mod enforcement;
 mod expiry;
+mod forms;
+mod inactive;
 mod inert;
 mod routes;
 mod tenancy;

@@ -26,7 +26,11 @@ fn local(names: &[String]) -> Vec<&str> {
 
 /// Creates a watcher, and returns its connection and its first response.
 #[track_caller]
-fn watch(server: &Server, pattern: &str, known: Option<&str>) -> (Client, command::WatchTopicsSuccess) {
+pub(crate) fn watch(
+    server: &Server,
+    pattern: &str,
+    known: Option<&str>,
+) -> (Client, command::WatchTopicsSuccess) {
     let mut client = Client::connect(server.address());
     match client.request(&request(ID, pattern, known)) {
         Command::WatchTopicsSuccess(success) => (client, success),
@@ -36,7 +40,7 @@ fn watch(server: &Server, pattern: &str, known: Option<&str>) -> (Client, comman
 
 /// Asserts that the next updates list these changes. `+` marks a created topic, and `-` a deleted one.
 #[track_caller]
-fn expect(watcher: &mut Client, expected: &[&str]) {
+pub(crate) fn expect(watcher: &mut Client, expected: &[&str]) {
     let mut changes = Vec::new();
     while changes.len() < expected.len() {
         let Command::WatchTopicsUpdate(update) = watcher.response() else { panic!("expected an update") };
@@ -47,7 +51,7 @@ fn expect(watcher: &mut Client, expected: &[&str]) {
 }
 
 /// Subscribes at the latest message, as a pattern consumer does.
-fn subscribe(topic: &str, subscription: &str) -> Command {
+pub(crate) fn subscribe(topic: &str, subscription: &str) -> Command {
     Command::Subscribe(message!(command::Subscribe {
         topic: topic.to_owned(),
         subscription: subscription.to_owned(),
@@ -56,7 +60,7 @@ fn subscribe(topic: &str, subscription: &str) -> Command {
     }))
 }
 
-fn pattern_consumer(server: &Server, topic: &str, subscription: &str) -> Client {
+pub(crate) fn pattern_consumer(server: &Server, topic: &str, subscription: &str) -> Client {
     let mut consumer = Client::connect(server.address());
     consumer.succeed(&subscribe(topic, subscription));
     consumer.flow(10);

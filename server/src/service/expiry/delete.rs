@@ -24,13 +24,18 @@ impl Sweeper {
         time: Instant,
     ) -> Result<bool, Refusal> {
         let service = &*self.service;
+        let is_topic_due =
+            |watch: &Watch| checks.topics && !watch.has_consumers() && self.is_due(name, watch, time);
         let has_due_subscriptions =
             checks.subscriptions && !self.due_subscriptions(name, watch, time).is_empty();
-        if !(has_due_subscriptions || checks.topics && self.is_due(name, watch, time)) {
+        if !(has_due_subscriptions || is_topic_due(watch)) {
             return Ok(false);
         }
         // A partitioned topic is watched only while it has no stored partition.
         if service.topics.partitions(name) > 0 {
+            if !self.may_delete_partitioned(name) {
+                return Ok(false);
+            }
             let _changing = service.catalog.lock_changes().await?;
             if self.is_due(name, watch, time) {
                 service.while_blocked(Scope::topic(name), self.delete_partitioned(name)).await?;
@@ -42,11 +47,11 @@ impl Sweeper {
         let Some(topic) = service.topics.stored(name).await? else { return Ok(true) };
         // The topic may not have the remotes yet that its messages must be copied to.
         service.replication.attach(name, &topic).await?;
-        watch.update(Observed::open(&topic));
+        watch.update(Observed::open(service, name, &topic));
         if has_due_subscriptions {
             self.delete_subscriptions(name, &topic, watch, time).await?;
         }
-        if !(checks.topics && self.is_due(name, watch, time)) {
+        if !is_topic_due(watch) {
             return Ok(false);
         }
         let _changing = service.catalog.lock_changes().await?;
@@ -59,7 +64,7 @@ impl Sweeper {
         limit.map(|limit| watch.due_subscriptions(limit, time)).unwrap_or_default()
     }
 
-    fn is_due(&self, name: &TopicName, watch: &Watch, time: Instant) -> bool {
+    pub(super) fn is_due(&self, name: &TopicName, watch: &Watch, time: Instant) -> bool {
         let service = &*self.service;
         let retention = || {
             if !name.is_persistent {
@@ -102,7 +107,7 @@ impl Sweeper {
     /// Deletes a topic or partition if it is still due once no client can get it. Returns whether it did.
     ///
     /// The caller must hold the lock on administrative changes, and block the topic.
-    async fn delete_topic(
+    pub(super) async fn delete_topic(
         &self,
         name: &TopicName,
         topic: Topic,
@@ -113,7 +118,7 @@ impl Sweeper {
         let (result, (confirming, confirmed)) = (&mut prepared, oneshot::channel::<()>());
         let confirm = move |topic: Topic| async move {
             let _confirming = confirming;
-            watch.update(Observed::open(&topic));
+            watch.update(Observed::open(service, name, &topic));
             if !self.is_due(name, watch, time) {
                 return false;
             }
@@ -142,12 +147,21 @@ impl Sweeper {
         Ok(is_deleted)
     }
 
+    /// Returns `true` if the partitioned topic `name` is to be deleted with its last partition.
+    pub(super) fn may_delete_partitioned(&self, name: &TopicName) -> bool {
+        let service = &*self.service;
+        service.settings.expiry.deletes_partitioned
+            && service.topics.partitions(name) > 0
+            && !service.record_has_safeguards(name)
+            && !service.stats.activity.contains(&name.stored(), None)
+    }
+
     /// Deletes the partitioned topic `name` if the settings allow that, and it has no stored partition.
     ///
     /// The caller must hold the lock on administrative changes, and block the topic.
     async fn delete_partitioned(&self, name: &TopicName) -> Result<(), Refusal> {
         let (service, prefix) = (&*self.service, Prefix::partitions(name));
-        if !service.settings.expiry.deletes_partitioned || service.topics.partitions(name) == 0 {
+        if !self.may_delete_partitioned(name) {
             return Ok(());
         }
         let stored = if name.is_persistent {
@@ -155,7 +169,10 @@ impl Sweeper {
         } else {
             service.non_persistent_topics(&prefix).await?
         };
-        if stored.is_empty() && !service.stats.activity.contains(&name.stored(), None) {
+
+        // The prefix also selects topics such as `NAME-partition-0-DLQ`.
+        let is_partition = |topic: &TopicName| topic.parent().is_some_and(|(parent, _)| parent == *name);
+        if !stored.iter().any(is_partition) && self.may_delete_partitioned(name) {
             service.finish_deletion(name).await?;
             tracing::info!(topic = %name, "inactive partitioned topic deleted");
         }

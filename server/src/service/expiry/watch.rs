@@ -7,7 +7,9 @@ use folio_broker::ledger::{CursorInfo, HELD_PROPERTY};
 use folio_broker::{Position, StoredTopic, Topic};
 use tokio::time::Instant;
 
+use crate::names::TopicName;
 use crate::policy::table::expiry::DeleteMode;
+use crate::service::Service;
 use crate::stats::Use;
 
 /// How long what is known of a closed topic is reused. It may have been opened briefly between two sweeps.
@@ -27,8 +29,9 @@ impl Count {
 
 #[derive(Default)]
 struct SubscriptionState {
-    /// Whether it has consumers or is unreadable. An unreadable cursor may be that of a remote.
-    must_stay: bool,
+    consumers: usize,
+    /// An unreadable cursor may be that of a remote.
+    is_unreadable: bool,
     has_backlog: bool,
     delivered: Count,
 }
@@ -36,7 +39,7 @@ struct SubscriptionState {
 /// The state of a topic at one time. The default is that of a topic with nothing stored.
 #[derive(Default)]
 pub(super) struct Observed {
-    /// Whether it has clients, remotes or open transactions.
+    /// Whether it has remotes, open transactions, or clients other than pattern consumers.
     is_used: bool,
     bytes: u64,
     appended: Count,
@@ -53,10 +56,12 @@ struct Own {
     is_protected: bool,
     /// Whether it has compacted values, or entries that wait for compaction. These outlive its retention.
     is_compacted: bool,
+    /// Whether deleting it would delete [settings that protect later messages](super::safeguards).
+    has_safeguards: bool,
 }
 
 impl Observed {
-    pub(super) fn open(topic: &Topic) -> Self {
+    pub(super) fn open(service: &Service, name: &TopicName, topic: &Topic) -> Self {
         let (ledger, statistics) = (topic.ledger(), topic.ledger().statistics());
         let compaction = topic.compaction_status();
         let uncompacted =
@@ -64,36 +69,50 @@ impl Observed {
         let unreadable = ledger.cursors().into_iter().filter(|cursor| cursor.error.is_some());
         let unreadable: BTreeSet<_> = unreadable.map(|cursor| cursor.name).collect();
         let subscriptions = topic.subscriptions().into_iter().map(|info| {
-            let (has_consumers, delivered) =
-                info.statistics.map_or((false, 0), |open| (!open.consumers.is_empty(), open.delivered));
+            let (consumers, delivered) =
+                info.statistics.map_or((0, 0), |open| (open.consumers.len(), open.delivered));
             let state = SubscriptionState {
-                must_stay: has_consumers || unreadable.contains(&info.name),
+                consumers,
+                is_unreadable: unreadable.contains(&info.name),
                 has_backlog: info.backlog > 0,
                 delivered: Count(ledger.epoch(), delivered),
             };
             (info.name, state)
         });
+        let subscriptions: BTreeMap<_, _> = subscriptions.collect();
+
+        // The statistics do not list the consumers of a program that embeds the server.
+        let consumers: usize = subscriptions.values().map(|state| state.consumers).sum();
+        let has_only_pattern_consumers = consumers > 0
+            && service.stats.only_pattern_consumers(topic.name()) == Some(consumers)
+            && topic.statistics().producers.is_empty();
+
         Self {
-            is_used: topic.is_in_use()
+            is_used: topic.is_in_use() && !has_only_pattern_consumers
                 || !topic.remotes().is_empty()
                 || !topic.transactions().open.is_empty(),
             bytes: statistics.bytes,
             appended: Count(ledger.epoch(), statistics.appended_entries),
-            subscriptions: subscriptions.collect(),
+            subscriptions,
             own: Some(Own {
                 retention: topic.policies().retention.map(|(time, _)| time),
                 is_protected: ledger.properties().contains_key(HELD_PROPERTY)
                     || statistics.rescued_entries > 0
                     || statistics.unlisted_ledgers > 0,
                 is_compacted: compaction.is_enabled && (compaction.entries > 0 || uncompacted() > 0),
+                has_safeguards: service.topic_has_safeguards(name, topic),
             }),
         }
     }
 
     pub(super) fn closed(stored: StoredTopic) -> Self {
         let state = |(cursor, _): (CursorInfo, u64)| {
-            let (must_stay, has_backlog) = (cursor.error.is_some(), cursor.backlog > 0);
-            (cursor.name, SubscriptionState { must_stay, has_backlog, delivered: Count::default() })
+            let state = SubscriptionState {
+                is_unreadable: cursor.error.is_some(),
+                has_backlog: cursor.backlog > 0,
+                ..SubscriptionState::default()
+            };
+            (cursor.name, state)
         };
         Self {
             is_used: !stored.remotes.is_empty(),
@@ -140,7 +159,8 @@ impl Watch {
             self.inactive_since = None;
         }
         let previous = std::mem::take(&mut self.subscriptions_since);
-        for (name, state) in observed.subscriptions.iter().filter(|(_, state)| !state.must_stay) {
+        let can_expire = |state: &SubscriptionState| state.consumers == 0 && !state.is_unreadable;
+        for (name, state) in observed.subscriptions.iter().filter(|(_, state)| can_expire(state)) {
             let delivered = last.subscriptions.get(name).map(|last| last.delivered).unwrap_or_default();
             let since = previous.get(name).filter(|_| !state.delivered.has_grown_since(delivered));
             self.subscriptions_since.insert(name.clone(), since.copied().unwrap_or(now));
@@ -162,9 +182,14 @@ impl Watch {
     }
 
     fn is_inactive(&self, mode: DeleteMode) -> bool {
-        let is_caught_up = |state: &SubscriptionState| !state.must_stay && !state.has_backlog;
+        let is_caught_up = |state: &SubscriptionState| !state.is_unreadable && !state.has_backlog;
         let mut subscriptions = self.last.subscriptions.values();
         !self.last.is_used && subscriptions.all(|state| mode == DeleteMode::CaughtUp && is_caught_up(state))
+    }
+
+    /// Returns `true` if a durable subscription has consumers. On a topic that is due, they follow a pattern.
+    pub(super) fn has_consumers(&self) -> bool {
+        self.last.subscriptions.values().any(|state| state.consumers > 0)
     }
 
     fn own(&self) -> Own {
@@ -186,6 +211,7 @@ impl Watch {
             && self.is_inactive(mode)
             && !self.own().is_protected
             && !self.own().is_compacted
+            && !self.own().has_safeguards
             && (self.last.bytes == 0 || has_passed(self.own().retention.unwrap_or_else(inherited_retention)))
     }
 

@@ -85,6 +85,9 @@ impl Service {
                     self.watchers.announced.add(TopicName::parse(name)?);
                 }
             }
+            Task::HasWatcher(topic) => {
+                return Ok(self.watchers.covers(&TopicName::parse(topic)?).await.into());
+            }
             Task::RestartStreams(topic) => {
                 self.replication.restart_streams(&TopicName::parse(topic)?).await?;
             }

@@ -32,7 +32,7 @@ impl Service {
     }
 
     /// Records on all brokers that a watcher is about to report these new topics.
-    pub(super) async fn announce(&self, topics: Vec<TopicName>) {
+    pub(in crate::service) async fn announce(&self, topics: Vec<TopicName>) {
         let task =
             |names: &[TopicName]| Task::AnnounceTopics(names.iter().map(ToString::to_string).collect());
         let tasks: Vec<_> = topics.chunks(NAMES_PER_CALL).map(task).collect();

@@ -1,8 +1,11 @@
 //! The policies that delete inactive topics and subscriptions, and those that have no effect.
 
 use folio_test_support::wait_until;
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
 use serde_json::Value;
 
+use super::link::Link;
 use super::world::World;
 use super::{catalog, lifecycle};
 
@@ -49,6 +52,19 @@ pub(super) fn change(world: &mut World) -> Option<()> {
     Some(())
 }
 
+/// Connects a watcher and a pattern consumer for the topic `idle` of `namespace`.
+fn follow_pattern(world: &World, namespace: &str) -> [Link; 2] {
+    let watch = message!(command::WatchTopics { namespace: namespace.to_owned(), pattern: ".*".to_owned() });
+    let subscribe = crate::watchers::subscribe(&format!("{namespace}/idle"), "pattern");
+
+    [Command::WatchTopics(watch), subscribe].map(|request| {
+        let mut link = Link::connect(world.server.address);
+        let response = link.request(&request);
+        assert!(matches!(response, Command::WatchTopicsSuccess(_) | Command::Success(_)), "{response:?}");
+        link
+    })
+}
+
 /// Creates a topic that is deleted as soon as possible, and checks that nothing else is.
 pub(super) fn delete_inactive(world: &mut World) -> Option<()> {
     let namespace = world.random.pick(&world.model.namespaces)?.clone();
@@ -58,6 +74,7 @@ pub(super) fn delete_inactive(world: &mut World) -> Option<()> {
     }
     let (list, path) = (format!("persistent/{namespace}"), format!("persistent/{namespace}/idle"));
     world.change("PUT", &path, "");
+    let _clients = world.random.one_in(2).then(|| follow_pattern(world, &namespace));
     world.change("POST", &format!("{path}/{INACTIVE}"), &POLICIES[1].1.replace("36000", "0"));
     if world.random.one_in(2) {
         lifecycle::crash(world);

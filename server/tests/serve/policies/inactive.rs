@@ -1,0 +1,171 @@
+//! The inactive topics that must stay although they are empty, and those that go although they have consumers.
+
+use folio::{Server, ServerBuilder};
+use folio_broker::wait;
+use folio_test_support::wait_until;
+use folio_wire::message;
+use folio_wire::protocol::{Command, PROTOCOL_VERSION, command};
+use serde_json::json;
+
+use super::{NAMESPACE, get, quota, retention, set};
+use crate::client::{Client, ID, change, http};
+use crate::cluster::Brokers;
+use crate::compaction::{compact, compacted, put, values};
+use crate::security::{http_as, secured};
+use crate::watchers::{expect, pattern_consumer, subscribe, watch};
+
+const TOPICS: &str = "persistent/public/default";
+const POLICY: &str = "namespaces/public/default/inactiveTopicPolicies";
+const AT_ONCE: &str = r#"{"deleteWhileInactive": true, "maxInactiveDurationSeconds": 0,
+    "inactiveTopicDeleteMode": "delete_when_subscriptions_caught_up"}"#;
+
+fn configure(builder: ServerBuilder) -> ServerBuilder {
+    let settings = [
+        ("brokerDeleteInactiveTopicsFrequencySeconds", "1"),
+        ("brokerDeleteInactivePartitionedTopicMetadataEnabled", "true"),
+        ("defaultRetentionTimeInMinutes", "0"),
+        ("defaultRetentionSizeInMB", "0"),
+    ];
+    settings.iter().fold(builder, |builder, (key, value)| builder.set(key, value).unwrap())
+}
+
+fn stored(server: &Server) -> Vec<String> {
+    wait(server.broker().topics()).unwrap()
+}
+
+/// Waits until a sweep has deleted all that is due now. A sweep proceeds by name, and this topic is the last.
+fn await_sweep(server: &Server) {
+    wait(server.broker().create_topic("zz")).unwrap();
+    wait_until("the last topic is deleted", || !stored(server).contains(&"zz".to_owned()));
+}
+
+#[test]
+fn an_empty_topic_stays_only_for_the_policies_that_preserve_more_than_its_namespace() {
+    let server = configure(Server::builder()).in_memory().unwrap();
+    let creation = |is_allowed| json!({ "allowAutoSubscriptionCreation": is_allowed });
+    set(&server, NAMESPACE, "messageTTL", &json!(600));
+    set(&server, NAMESPACE, "backlogQuota", &quota(5_000, "consumer_backlog_eviction"));
+    set(&server, NAMESPACE, "subscriptionExpirationTime", &json!(10));
+    set(&server, NAMESPACE, "autoSubscriptionCreation", &creation(false));
+
+    let policies = [
+        ("autoSubscriptionCreation", creation(true), creation(false)),
+        ("backlogQuota", quota(10, "producer_exception"), quota(10, "consumer_backlog_eviction")),
+        ("compactionThreshold", json!(1), json!(0)),
+        ("deduplicationEnabled", json!(true), json!(false)),
+        ("messageTTL", json!(0), json!(5)),
+        ("retention", retention(1, 1), retention(0, 0)),
+        ("subscriptionExpirationTime", json!(0), json!(5)),
+    ];
+    for (policy, preserving, other) in &policies {
+        for (name, value) in [(policy.to_string(), preserving), (format!("other-{policy}"), other)] {
+            change(&server, "PUT", &format!("{TOPICS}/{name}"), "");
+            change(&server, "PUT", &format!("{TOPICS}/wide-{name}/partitions"), "2");
+            set(&server, &format!("{TOPICS}/{name}"), policy, value);
+            set(&server, &format!("{TOPICS}/wide-{name}"), policy, value);
+        }
+    }
+    change(&server, "PUT", &format!("{TOPICS}/retention/unload"), "");
+
+    change(&server, "POST", POLICY, AT_ONCE);
+    await_sweep(&server);
+    let names = policies.map(|(policy, ..)| policy);
+    assert_eq!(stored(&server), names);
+    let partitioned = names.map(|name| format!("persistent://public/default/wide-{name}"));
+    assert_eq!(get(&server, &format!("{TOPICS}/partitioned")), json!(partitioned));
+
+    put(&mut Client::producer(&server, "compactionThreshold"), "a=1 b=2 c=3 d=4 e=5");
+    await_sweep(&server);
+    let mut reader = Client::connect(server.address());
+    reader.succeed(&compacted("compactionThreshold", |_| ()));
+    assert_eq!(values(&mut reader), ["1", "2", "3", "4", "5"]);
+}
+
+#[test]
+fn an_empty_topic_stays_if_it_was_compacted_or_has_its_own_clusters() {
+    let server = configure(Server::builder()).in_memory().unwrap();
+    put(&mut Client::producer(&server, "prices"), "a=1 a=");
+    compact(&server);
+    change(&server, "PUT", &format!("{TOPICS}/local"), "");
+    assert!(http(&server, "POST", &format!("{TOPICS}/local/replication"), r#"["standalone"]"#).0 < 300);
+
+    change(&server, "POST", POLICY, AT_ONCE);
+    await_sweep(&server);
+    assert_eq!(stored(&server), ["local", "prices"]);
+}
+
+#[test]
+fn an_empty_topic_stays_if_it_grants_a_consumer_its_permission() {
+    let server = configure(secured(&[])).in_memory().unwrap();
+    let change =
+        |method, path: &str, body: &str| assert_eq!(http_as(&server, "root", method, path, body).0, 204);
+    for action in ["consume", "produce"] {
+        change("PUT", &format!("{TOPICS}/{action}"), "");
+        change("POST", &format!("{TOPICS}/{action}/permissions/app"), &json!([action]).to_string());
+    }
+
+    change("POST", POLICY, AT_ONCE);
+    await_sweep(&server);
+    assert_eq!(stored(&server), ["consume"]);
+}
+
+#[test]
+fn only_caught_up_pattern_consumers_with_a_watcher_lose_their_topic() {
+    let server = configure(Server::builder()).in_memory().unwrap();
+    let staying = ["t-backlog", "t-named", "t-polled", "t-produced", "t-reader", "unwatched"];
+    let mut kept = Vec::new();
+    for topic in staying {
+        change(&server, "PUT", &format!("{TOPICS}/{topic}"), "");
+        kept.push(pattern_consumer(&server, topic, "s"));
+    }
+
+    change(&server, "PUT", &format!("{TOPICS}/t-backlog/subscription/away"), "");
+    Client::producer(&server, "t-backlog").publish(0, b"message");
+    kept[0].message();
+    kept.push(Client::consumer(&server, "t-named", "named"));
+    kept.push(Client::producer(&server, "t-produced"));
+
+    let mut reader = Client::connect(server.address());
+    reader.succeed(&compacted("t-reader", |request| request.read_compacted = None));
+    let mut polling = Client::open(server.address());
+    polling.request(&Command::Connect(message!(command::Connect {
+        client_version: "Pulsar Go v0.16.0".to_owned(),
+        protocol_version: Some(PROTOCOL_VERSION),
+    })));
+    polling.succeed(&subscribe("t-polled", "polling"));
+
+    change(&server, "PUT", &format!("{TOPICS}/t-idle"), "");
+    change(&server, "PUT", &format!("{TOPICS}/t-wide/partitions"), "2");
+    let closed = ["t-idle", "t-wide-partition-0", "t-wide-partition-1"]
+        .map(|topic| pattern_consumer(&server, topic, "s"));
+    let (mut watcher, _) = watch(&server, "t-.*", None);
+
+    change(&server, "POST", POLICY, AT_ONCE);
+    await_sweep(&server);
+    expect(&mut watcher, &["-t-idle", "-t-wide-partition-0", "-t-wide-partition-1"]);
+    assert_eq!(stored(&server), staying);
+    kept.iter_mut().for_each(Client::assert_open);
+    for mut consumer in closed {
+        assert!(matches!(consumer.response(), Command::CloseConsumer(closed) if closed.consumer_id == ID));
+    }
+}
+
+#[test]
+fn a_pattern_consumer_in_a_cluster_gets_the_first_message_after_a_deletion() {
+    let brokers = Brokers::start_with(2, configure);
+    let topic = brokers.topic_on(1, "orders");
+    brokers.producer(&topic);
+    let _consumer = brokers.attach(&topic, &subscribe(&topic, "s"));
+    let (mut watcher, _) = watch(brokers.server(0), "orders.*", None);
+
+    change(brokers.server(0), "POST", POLICY, AT_ONCE);
+    expect(&mut watcher, &[&format!("-{topic}")]);
+
+    // Without the watcher, only the deletion can have announced the topic.
+    drop(watcher);
+    let mut producer = brokers.producer(&topic);
+    producer.publish(0, b"first");
+    let mut consumer = brokers.attach(&topic, &subscribe(&topic, "s"));
+    consumer.flow(1);
+    assert_eq!(consumer.message().2, b"first");
+}
