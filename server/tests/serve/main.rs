@@ -27,6 +27,7 @@ mod model;
 mod monitoring;
 mod policies;
 mod publish;
+mod ranges;
 mod replication;
 mod requests;
 mod schemas;

@@ -6,6 +6,7 @@ mod issuer;
 mod keys;
 mod openid;
 mod passwords;
+pub(crate) mod ranges;
 mod refusals;
 mod resources;
 mod tls;

@@ -14,7 +14,7 @@ use super::{connect_as, connect_with, secured, try_connect, wait_for_entries};
 use crate::client::{Client, ID, frame, http, http_with, subscribe};
 use crate::replication::{publish, start};
 
-fn trusting(issuer: &str, settings: &[(&str, &str)]) -> ServerBuilder {
+pub(super) fn trusting(issuer: &str, settings: &[(&str, &str)]) -> ServerBuilder {
     let base = [
         ("authenticationProviders", "AuthenticationProviderOpenID,AuthenticationProviderToken"),
         ("openIDAllowedTokenIssuers", issuer),
@@ -24,7 +24,7 @@ fn trusting(issuer: &str, settings: &[(&str, &str)]) -> ServerBuilder {
     secured(&[&base, settings].concat())
 }
 
-fn status(server: &Server, token: &str) -> u16 {
+pub(super) fn status(server: &Server, token: &str) -> u16 {
     http_with(server, "GET", "tenants", &format!("Authorization: Bearer {token}\r\n"), "").0
 }
 

@@ -18,14 +18,14 @@ use crate::client::{Client, ID, connect, frame, producer, send, subscribe};
 type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
 /// Writes a new key and a certificate for `localhost` to `folder`.
-fn issue(folder: &Path) -> CertificateDer<'static> {
+pub(super) fn issue(folder: &Path) -> CertificateDer<'static> {
     let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     std::fs::write(folder.join("key.pem"), issued.signing_key.serialize_pem()).unwrap();
     std::fs::write(folder.join("cert.pem"), issued.cert.pem()).unwrap();
     issued.cert.der().clone()
 }
 
-fn with_tls(folder: &Path) -> ServerBuilder {
+pub(super) fn with_tls(folder: &Path) -> ServerBuilder {
     builder(&[
         ("brokerServicePortTls", "0"),
         ("webServicePortTls", "0"),
@@ -35,7 +35,7 @@ fn with_tls(folder: &Path) -> ServerBuilder {
     ])
 }
 
-fn open(address: SocketAddr, trusted: &CertificateDer<'static>) -> std::io::Result<TlsStream> {
+pub(super) fn open(address: SocketAddr, trusted: &CertificateDer<'static>) -> std::io::Result<TlsStream> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.clone()).unwrap();
     let builder =
