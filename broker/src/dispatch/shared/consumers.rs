@@ -201,8 +201,18 @@ impl Consumers {
         Some(index)
     }
 
+    /// Ends the current round. A consumer keeps its turn if it has received nothing, as while a replay is awaited.
     pub(super) fn end_round(&mut self) {
-        if self.round.take().is_some() {
+        if self.round.take().is_some_and(|(_, remaining)| remaining < MESSAGES_PER_ROUND) {
+            self.round_robin.advance();
+        }
+    }
+
+    /// Moves the consumer to the back of its priority level if it is next in the round robin.
+    ///
+    /// A consumer that requests redelivery has failed to process the messages, so another should try first.
+    pub(super) fn yield_turn(&mut self, index: ConsumerIndex) {
+        if self.first_ready() == Some(index) {
             self.round_robin.advance();
         }
     }

@@ -39,15 +39,21 @@ impl SharedDispatcher {
                 self.consumers.subtract_unacked(consumer, acked.into(), max_unacked);
             }
         }
-        for (consumer, positions) in events.redeliver.drain(..) {
+        for (consumer, positions) in &mut events.redeliver {
             if let Some(index) = consumer.index() {
-                consumer.redelivered.add(self.redeliver(reader, index, positions));
+                consumer.redelivered.add(self.redeliver(reader, index, positions.take()));
             }
         }
         // The last permits of a closed consumer never enter the total, so its removal does not subtract them.
         for consumer in events.ready.drain(..).filter(|consumer| !consumer.is_closed()) {
             if let Some(index) = consumer.index() {
                 self.consumers.take_permits(index);
+            }
+        }
+        // After the permits, so that the consumers which have just become ready go first too.
+        for (consumer, _) in events.redeliver.drain(..) {
+            if let Some(index) = consumer.index() {
+                self.consumers.yield_turn(index);
             }
         }
         events.wake_on_ack = false;
