@@ -47,32 +47,27 @@ impl<'a> Writer<'a> {
         self.drain_to(max_in_flight).await
     }
 
-    fn summarize(&mut self, Record { position, contents, entry, .. }: &Record) {
+    fn summarize(&mut self, record: &Record) {
         let summary = &mut self.summary;
-        let whole = Some((*position, None));
-        let (messages, last_value, last_hidden) = match contents {
-            Contents::Value => (1, whole, None),
-            Contents::Hidden | Contents::Fragment => (0, None, whole),
-            Contents::Batch { values, hidden, .. } => {
-                let last = |indexes| mask::last(indexes).map(|index| (*position, Some(index)));
-                (mask::count(values), last(values), last(hidden))
-            }
+        let messages = match &record.contents {
+            Contents::Value => 1,
+            Contents::Hidden | Contents::Fragment => 0,
+            Contents::Batch { values, .. } => mask::count(values),
             Contents::Opaque => {
                 summary.opaque += 1;
-                let size = folio_wire::Entry::parse_trusted(entry)
-                    .ok()
-                    .and_then(|entry| entry.metadata.messages_in_batch);
-                (1, Some((*position, size.map(|size| size - 1))), None)
+                1
             }
             Contents::Unfinished => {
-                summary.first_unfinished.get_or_insert(*position);
-                (1, None, None)
+                summary.first_unfinished.get_or_insert(record.position);
+                1
             }
         };
         summary.entries += u64::from(messages > 0);
         summary.messages += u64::from(messages);
-        summary.last_value = last_value.or(summary.last_value);
-        summary.last_message = last_value.max(last_hidden).or(summary.last_message);
+
+        let last = record.last_messages();
+        summary.last_value = last.value.or(summary.last_value);
+        summary.last_message = last.any.or(summary.last_message);
     }
 
     fn end_block(&mut self) {

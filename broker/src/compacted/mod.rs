@@ -14,7 +14,7 @@ mod store;
 
 pub(crate) use self::manifest::{MANIFEST_PROPERTY, Manifest, MessageId, Summary, Version};
 pub(crate) use self::reader::{Snapshot, SnapshotReader};
-pub(crate) use self::record::{Contents, FORMAT, Record, SUMMARY};
+pub(crate) use self::record::{Contents, FORMAT, LastMessages, Record, SUMMARY};
 pub use self::salvage::StoredSnapshots;
 pub(crate) use self::salvage::{FILLER_MARKER, filler};
 pub(crate) use self::store::Snapshots;

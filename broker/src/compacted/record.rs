@@ -15,6 +15,7 @@
 use bytes::Bytes;
 use folio_ledger::Position;
 
+use super::MessageId;
 use crate::util::mask;
 
 pub(crate) const FORMAT: u8 = 1;
@@ -53,6 +54,15 @@ pub(crate) struct Record {
     pub(crate) since_ms: u64,
     pub(crate) contents: Contents,
     pub(crate) entry: Bytes,
+}
+
+/// The last messages that consumers receive from one or more records.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LastMessages {
+    /// The last message that is not hidden.
+    pub(crate) value: Option<MessageId>,
+    /// The last message, whether or not it is hidden.
+    pub(crate) any: Option<MessageId>,
 }
 
 fn put_varint(block: &mut Vec<u8>, mut number: u64) {
@@ -137,6 +147,25 @@ impl Record {
             records.push((Self { position, since_ms: since_ms?, contents, entry }, missing));
         }
         Some(records)
+    }
+
+    pub(crate) fn last_messages(&self) -> LastMessages {
+        let whole = Some((self.position, None));
+        let (value, hidden) = match &self.contents {
+            Contents::Value => (whole, None),
+            Contents::Hidden | Contents::Fragment => (None, whole),
+            Contents::Batch { values, hidden, .. } => {
+                let last = |indexes| mask::last(indexes).map(|index| (self.position, Some(index)));
+                (last(values), last(hidden))
+            }
+            Contents::Opaque => {
+                let entry = folio_wire::Entry::parse_trusted(&self.entry).ok();
+                let size = entry.and_then(|entry| entry.metadata.messages_in_batch);
+                (Some((self.position, size.map(|size| size - 1))), None)
+            }
+            Contents::Unfinished => (None, None),
+        };
+        LastMessages { value, any: value.max(hidden) }
     }
 
     /// Returns `None` if a consumer receives nothing of the entry, and otherwise the batch indexes that it receives.

@@ -5,9 +5,10 @@ use std::time::Duration;
 use folio_sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained};
-use folio_sync::{Arc, Counter, arc_dyn, step};
+use folio_sync::{Arc, Counter, OnceLock, arc_dyn, step};
 
 use super::ack_gate::AckGate;
+use super::key_filter::KeyFilter;
 use super::shared::ConsumerIndex;
 use crate::consumer::{Batch, Consumer, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
@@ -50,6 +51,8 @@ pub(crate) struct ConsumerState {
     pub(crate) is_shared: bool,
     /// Whether the consumer reads the compacted snapshot.
     pub(crate) is_compacted: bool,
+    /// Set if an Exclusive consumer receives only some keys.
+    pub(crate) key_filter: OnceLock<Arc<KeyFilter>>,
     pub(crate) ack_gate: AckGate,
     /// The consumer's index in the shared dispatcher plus 1, or 0 for none. Only the dispatcher uses it.
     index: AtomicU32,
@@ -85,6 +88,7 @@ impl ConsumerState {
             holding_since: Counter::default(),
             is_shared: kind.is_shared(),
             is_compacted,
+            key_filter: OnceLock::new(),
             ack_gate: AckGate::default(),
             index: AtomicU32::new(0),
         }

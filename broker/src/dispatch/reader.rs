@@ -9,7 +9,7 @@ use folio_turn::Turn;
 use super::compacted::{CompactedEntries, CompactedSource, SnapshotRead};
 use super::priority::DispatchPriority;
 use super::throttle::Throttle;
-use super::{DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
+use super::{ConsumerState, DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
 use crate::consumer::Message;
 use crate::delivery_limits::ReadLimits;
 use crate::error::CloseReason;
@@ -234,7 +234,9 @@ impl Reader {
     }
 
     /// Takes the result of the completed read and returns its outcome. Updates the backoff and batch size.
-    pub(super) fn take_result(&mut self) -> ReadOutcome {
+    ///
+    /// The entries that the key filter of the `active` consumer removes do not count towards the dispatch rate.
+    pub(super) fn take_result(&mut self, active: Option<&ConsumerState>) -> ReadOutcome {
         let Some(result) = step!("dispatch.fetch", self.state.read_result.lock().take()) else {
             return ReadOutcome::Nothing;
         };
@@ -270,7 +272,14 @@ impl Reader {
                 self.backoff.halve();
                 self.batch_size = self.batch_size.saturating_mul(2);
                 if !is_stale {
-                    let outcome = self.without_expired(self.without_uncommitted(outcome));
+                    let mut outcome = self.without_expired(self.without_uncommitted(outcome));
+                    // The filter acknowledges entries, which a seek must wait for.
+                    if let Some(consumer) = active
+                        && let Some(key_filter) = consumer.key_filter.get()
+                        && let Some(_ack) = consumer.ack_gate.begin()
+                    {
+                        key_filter.apply(&self.state, &mut outcome);
+                    }
                     if let Some(throttle) = &mut self.throttle {
                         throttle.charge(&self.state, &self.options, self.is_delay_enabled, &outcome);
                     }

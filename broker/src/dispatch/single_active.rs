@@ -136,7 +136,7 @@ impl SingleActiveDispatcher {
             self.rewind(reader);
         }
         if demand.contains(READ_DONE) {
-            match reader.take_result() {
+            match reader.take_result(self.active.as_ref().map(|flow| &*flow.consumer)) {
                 ReadOutcome::Messages(mut messages) => {
                     self.deliver_from_log(reader, &mut messages);
                     reader.recycle(messages);

@@ -1,5 +1,6 @@
 //! The subscriptions of a topic.
 
+mod last_message;
 mod unused;
 
 use std::collections::BTreeMap;

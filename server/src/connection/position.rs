@@ -24,6 +24,13 @@ pub(super) fn position(id: &command::MessageId) -> Position {
     if id.ledger < 0 { Position::EARLIEST } else { Position { ledger: id.ledger, entry: id.entry.max(-1) } }
 }
 
+/// Returns a time or a duration from a command, or 0 if it is negative.
+///
+/// The protocol declares these fields as unsigned, but clients put signed numbers in them.
+pub(super) fn zero_if_negative(value: u64) -> u64 {
+    value.cast_signed().max(0).cast_unsigned()
+}
+
 pub(super) fn check_ack_set(ack_set: &[u64]) -> Result<(), Refusal> {
     if ack_set.len() > MAX_ACK_SET_WORDS {
         return Err(Refusal::permanent(format!("an ack set must have at most {MAX_ACK_SET_WORDS} words")));
@@ -51,7 +58,9 @@ impl Connection {
                     check_ack_set(&id.ack_set)?;
                     ask(|done| subscription.seek_into_batch(position(&id), id.ack_set, done))
                 }
-                (None, Some(time_ms)) => ask(|done| subscription.seek_to_time(time_ms, done)),
+                (None, Some(time_ms)) => {
+                    ask(|done| subscription.seek_to_time(zero_if_negative(time_ms), done))
+                }
                 (None, None) => {
                     return Err(Refusal::permanent("a seek needs a message ID or a publish time"));
                 }
@@ -72,11 +81,8 @@ impl Connection {
         // A snapshot can have entries from before the start of the log.
         let previous = Position { entry: first_unacked.entry.max(0) - 1, ..first_unacked };
         let mark_delete = topic.ledger().before(first_unacked).min(previous);
-        let handle = Arc::downgrade(&consumer.handle);
+        let last = topic.last_message_for(&consumer.handle);
         self.respond_later(request_id, async move {
-            let in_log = last_in_log(&topic).await?;
-            let last = handle.upgrade().map(|handle| handle.last_message(in_log));
-            let last = last.ok_or_else(|| Refusal::temporary("the consumer has been closed"))?;
             let last = last.await?;
             // Clients compare the two, and the log may start after a snapshot's last message.
             let mark_delete = last.map_or(mark_delete, |(last, _)| last.min(mark_delete));
@@ -89,12 +95,6 @@ impl Connection {
             })))
         });
     }
-}
-
-/// Returns the position and the batch index of the last retained message that is committed.
-async fn last_in_log(topic: &Topic) -> Result<Option<(Position, Option<u32>)>, Refusal> {
-    let last = topic.last_committed().await?;
-    Ok(last.map(|entry| (entry.position, batch_size(&entry).map(|size| size.wrapping_sub(1)))))
 }
 
 /// Returns -1:-1 if there is no last message.

@@ -17,7 +17,7 @@ use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 use super::batch_acks::{Deliveries, Omitted};
 use super::consume::Callbacks;
 use super::mailbox::{ConsumerEvent, Event, Key, Mailbox};
-use super::position::position;
+use super::position::{position, zero_if_negative};
 use super::{Client, Connection, NO_REQUEST, success};
 use crate::limits::Share;
 use crate::names::TopicName;
@@ -273,7 +273,11 @@ impl Joinable {
     fn join(self, stats: &Stats, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
         let attach =
             if self.is_compacted { Subscription::compacted_consumer } else { Subscription::consumer };
+        let hashes = self.options.hashes.clone();
         let handle = Arc::new(attach(&self.subscription, self.options, callbacks)?);
+        if self.source.kind == command::SubscriptionType::Exclusive && !hashes.is_empty() {
+            handle.restrict_keys(&hashes)?;
+        }
         if let Some(transient) = &self.source.transient {
             transient.occupy();
         }
@@ -321,11 +325,19 @@ fn consumer_options(request: &command::Subscribe) -> Result<ConsumerOptions, Ref
     };
     let ranges =
         request.key_shared.iter().filter(|policy| policy.is_sticky).flat_map(|policy| &policy.hash_ranges);
+    let hashes: Vec<_> = ranges.map(range).collect::<Option<_>>().ok_or(SubscribeError::Hashes)?;
+
+    // A later consumer of the subscription would never receive the keys that this consumer skips.
+    let is_exclusive = request.subscription_type() == command::SubscriptionType::Exclusive;
+    if is_exclusive && request.durable() && !hashes.is_empty() {
+        return Err(Refusal::permanent("hash ranges need a reader or a Key_Shared subscription"));
+    }
+
     Ok(ConsumerOptions {
         name: request.consumer_name().to_owned(),
         priority: request.priority_level(),
         epoch: request.consumer_epoch(),
-        hashes: ranges.map(range).collect::<Option<_>>().ok_or(SubscribeError::Hashes)?,
+        hashes,
     })
 }
 
@@ -342,9 +354,10 @@ fn subscription_properties(request: &command::Subscribe) -> Result<Properties, R
 
 /// Returns the first entry of a new subscription. The client itself skips it if the start is exclusive.
 async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<Position, Refusal> {
-    if request.rollback_seconds() > 0 {
+    let rollback = Duration::from_secs(zero_if_negative(request.rollback_seconds()));
+    if !rollback.is_zero() {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let time_ms = now.saturating_sub(Duration::from_secs(request.rollback_seconds())).as_millis();
+        let time_ms = now.saturating_sub(rollback).as_millis();
         return Ok(ask(|done| topic.position_at_time(time_ms.try_into().unwrap_or(u64::MAX), done)).await?);
     }
     // Clients send the ID for "latest" when they have none.

@@ -1,5 +1,6 @@
 //! Delivery to consumers.
 
+mod key_ranges;
 mod readers;
 
 use folio::Server;
@@ -210,4 +211,53 @@ fn a_consumer_whose_unsubscribe_fails_is_made_to_reconnect() {
     consumer.flow(1);
     producer.publish(0, b"new");
     assert_eq!(consumer.message().2, b"new");
+}
+
+#[test]
+fn a_redelivery_goes_to_an_idle_consumer_before_the_one_that_requested_it() {
+    let server = server();
+    let ids = publish(&server, 0..10);
+    let shared = || consumer_with(&server, |request| request.set_subscription_type(SubscriptionType::Shared));
+    let receive_all = |client: &mut Client| (0..10).for_each(|number| assert_eq!(client.message().1, number));
+
+    let mut holder = shared();
+    holder.flow(100);
+    receive_all(&mut holder);
+    let mut idle = shared();
+    idle.flow(100);
+    folio_test_support::wait_until("the dispatcher has the permits", || {
+        let request = Command::ConsumerStats(message!(command::ConsumerStats { consumer_id: ID }));
+        matches!(idle.request(&request), Command::ConsumerStatsResponse(stats) if stats.permits() == 100)
+    });
+
+    for message_ids in [Vec::new(), ids] {
+        let request = message!(command::Redeliver { consumer_id: ID, message_ids });
+        holder.write(&crate::client::frame(&Command::Redeliver(request), &[]));
+        receive_all(&mut idle);
+        std::mem::swap(&mut holder, &mut idle);
+    }
+}
+
+#[test]
+fn a_negative_time_is_before_all_messages() {
+    let server = server();
+    let ids = publish(&server, 0..10);
+
+    for (time_ms, is_durable) in [(-60, false), (-1, true), (i64::MIN, true)] {
+        let request = subscribe_with(|request| {
+            request.subscription = time_ms.to_string();
+            request.durable = Some(is_durable);
+            request.initial_position = None;
+        });
+        let mut client = Client::connect(server.address());
+        client.succeed(&request);
+
+        let seek =
+            message!(command::Seek { consumer_id: ID, publish_time_ms: Some(time_ms.cast_unsigned()) });
+        assert!(matches!(client.request(&Command::Seek(seek)), Command::CloseConsumer(_)));
+        assert!(matches!(client.response(), Command::Success(_)));
+        client.succeed(&request);
+        client.flow(1);
+        assert_eq!(client.message().0.message_id, ids[0]);
+    }
 }

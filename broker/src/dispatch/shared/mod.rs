@@ -34,9 +34,7 @@ use self::acked::AckedRange;
 use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
-use self::routing::{
-    DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata, RoutingParser,
-};
+use self::routing::{DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata};
 use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
 use super::stalls::WaitingKeys;
@@ -46,7 +44,7 @@ use super::{
 };
 use crate::options::SubscriptionType;
 
-pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS};
+pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS, RoutingParser};
 
 /// Distributes a cursor's entries over several consumers.
 pub(super) struct SharedDispatcher {
@@ -132,7 +130,7 @@ impl SharedDispatcher {
         }
         let mut read_error = None;
         if demand.contains(READ_DONE) {
-            match reader.take_result() {
+            match reader.take_result(None) {
                 ReadOutcome::Messages(mut messages) => {
                     self.unmatched_acks.remove_acked(&reader.state.cursor, &mut messages);
                     self.assign_new(reader, &mut messages);

@@ -27,13 +27,29 @@ impl Topic {
     /// # Cancel safety
     /// This method is cancel safe: it changes nothing.
     pub async fn last_committed(&self) -> Result<Option<Entry>, Error> {
+        self.find_last_committed(Position::EARLIEST, self.last_decided(), |_| true).await
+    }
+
+    /// Returns the position of the last entry that no open transaction withholds.
+    pub(crate) fn last_decided(&self) -> Position {
         let ledger = &self.0.ledger;
         // In this order, so that each transaction with an entry up to `last` is already a writer.
-        let mut last = ledger.before(Position::LATEST);
-        let participants = self.0.publisher.delivery_limits.participants();
-        if let Some(stable) = participants.as_ref().map(|participants| participants.stable()) {
-            last = last.min(ledger.before(stable.next()));
+        let last = ledger.before(Position::LATEST);
+        match self.0.publisher.delivery_limits.participants() {
+            Some(participants) => last.min(ledger.before(participants.stable().next())),
+            None => last,
         }
+    }
+
+    /// Returns the last committed entry that `matches`, among those after `after` and up to `last`.
+    pub(crate) async fn find_last_committed(
+        &self,
+        after: Position,
+        mut last: Position,
+        mut matches: impl FnMut(&[u8]) -> bool + Send,
+    ) -> Result<Option<Entry>, Error> {
+        let ledger = &self.0.ledger;
+        let participants = self.0.publisher.delivery_limits.participants();
         let is_visible = |entry: &Entry| {
             participants.as_ref().is_none_or(|participants| {
                 participants.state_of(&entry.payload) == TransactionState::Committed
@@ -41,9 +57,10 @@ impl Topic {
                         .is_ok_and(|entry| entry.metadata.marker_type.is_some())
             })
         };
+
         let mut step = 1;
-        while ledger.contains(last) {
-            let first = Position { entry: (last.entry + 1 - step).max(0), ..last };
+        while last > after && ledger.contains(last) {
+            let first = Position { entry: (last.entry + 1 - step).max(0), ..last }.max(after.next());
             let (cursor, mut found) = (ledger.cursor(first, || ()), None);
             let bounds =
                 ReadBounds { max_entries: usize::MAX, max_bytes: MAX_STEP_BYTES, max_position: last };
@@ -53,7 +70,8 @@ impl Topic {
                 if entries.is_empty() {
                     break;
                 }
-                found = entries.into_iter().rfind(is_visible).map(Entry::detach).or(found);
+                let newest = entries.into_iter().rfind(|entry| is_visible(entry) && matches(&entry.payload));
+                found = newest.map(Entry::detach).or(found);
             }
             if found.is_some() {
                 return Ok(found);

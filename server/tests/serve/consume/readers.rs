@@ -105,3 +105,22 @@ fn a_new_consumer_does_not_undo_the_seek_of_a_shared_non_durable_subscription() 
     seek(&mut first, ids.get(5));
     assert_eq!(first_message(&mut join("second")), 5);
 }
+
+#[test]
+fn a_rollback_starts_that_long_ago_unless_it_is_negative() {
+    let server = server();
+    let now_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    publish(&server, 0..1);
+    publish(&server, now_ms..now_ms + 1);
+
+    for (seconds, expected) in [(i64::MAX, 0), (3_600, now_ms), (-3_600, now_ms + 1)] {
+        let mut client = consumer_with(&server, |request| {
+            request.subscription = seconds.to_string();
+            request.durable = Some(false);
+            request.initial_position = None;
+            request.rollback_seconds = Some(seconds.cast_unsigned());
+        });
+        publish(&server, now_ms + 1..now_ms + 2);
+        assert_eq!(first_message(&mut client), expected, "{seconds}");
+    }
+}
