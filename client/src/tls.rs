@@ -28,9 +28,12 @@ pub(crate) struct Trust(Option<Arc<RootCertStore>>);
 
 impl Trust {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        // The parser skips a section whose first line starts with a byte order mark.
-        let text = std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""));
-        let parse = |text: String| CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        let text = std::fs::read(path);
+        let parse = |mut bytes: Vec<u8>| {
+            // PEM is ASCII, so this removes byte order marks and converts UTF-16. The parser accepts neither.
+            bytes.retain(|byte| byte.is_ascii() && *byte != 0);
+            CertificateDer::pem_slice_iter(&bytes).collect()
+        };
         let problem = match text.map_err(pem::Error::Io).and_then(parse).map(roots) {
             Ok(roots) if !roots.is_empty() => return Ok(Self(Some(roots))),
             Err(pem::Error::Io(error)) => error.to_string(),

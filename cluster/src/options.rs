@@ -100,12 +100,27 @@ impl fmt::Debug for Url {
     }
 }
 
+/// Reads UTF-8, or UTF-16 with a byte order mark. Invalid sequences become U+FFFD.
+pub(crate) fn read_text(path: &Path) -> std::io::Result<String> {
+    let bytes = std::fs::read(path)?;
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(&bytes).into_owned(),
+    };
+
+    // Concatenated files can have several marks, and PEM parsers skip a section that starts with one.
+    Ok(text.replace('\u{feff}', ""))
+}
+
 /// Reads a PEM file that must have a section whose label ends with `label`, such as `CERTIFICATE`.
 pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
-    let pem = std::fs::read(path)
-        .map_err(|error| Error::Config(format!("cannot read {}: {error}", path.display())))?;
-    // Parsers skip a section whose first line starts with a byte order mark.
-    let pem = String::from_utf8_lossy(&pem).replace('\u{feff}', "");
+    let pem =
+        read_text(path).map_err(|error| Error::Config(format!("cannot read {}: {error}", path.display())))?;
     if !pem.contains(&format!("{label}-----")) {
         return Err(Error::Config(format!(
             "{} has no {} in PEM format",

@@ -4,6 +4,7 @@
 
 mod call;
 mod clusters;
+mod escape;
 mod http;
 mod messages;
 mod namespaces;
@@ -26,7 +27,9 @@ use self::http::Client;
 use self::policies::Level;
 use self::spec::Group;
 
+pub use self::escape::Escaped;
 pub use self::profile::read_token;
+pub use crate::util::text::decode_text;
 
 fn groups() -> Vec<Group> {
     let group = |name, about, commands: Vec<_>, level: Option<Level>| Group {
@@ -72,7 +75,7 @@ pub fn run(arguments: &[OsString], version: &'static str) -> ExitCode {
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(Failure::Usage(help)) if !help.use_stderr() => ExitCode::from(u8::from(help.print().is_err())),
         Err(failure) => {
-            let _written = writeln!(io::stderr(), "{}", failure.to_string().trim_end());
+            let _written = writeln!(Escaped(io::stderr()), "{}", failure.to_string().trim_end());
             ExitCode::FAILURE
         }
     }

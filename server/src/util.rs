@@ -1,6 +1,7 @@
-//! Runs futures concurrently, and formats numbers. The submodules read the JSON of requests.
+//! Runs futures concurrently, and formats numbers. The submodules read text, and the JSON of requests.
 
 pub(crate) mod lenient;
+pub(crate) mod text;
 pub(crate) mod unknown;
 
 use futures_util::{FutureExt, StreamExt, stream};

@@ -12,6 +12,8 @@ mod admin;
 mod formats;
 #[path = "shell/support.rs"]
 mod support;
+#[path = "shell/text.rs"]
+mod text;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;

@@ -17,7 +17,7 @@ use super::proto::{AuthenticateRequest, Call};
 use super::status::{classify, is_connection_rejected, needs_new_token};
 use crate::error::{Error, root_cause};
 use crate::kv::KvError;
-use crate::options::{EtcdOptions, Url, read_pem};
+use crate::options::{EtcdOptions, Url, read_pem, read_text};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// By default, etcd drops a client that pings more often than every 5 seconds, or while it has no request.
@@ -107,7 +107,7 @@ impl Member {
         if let Some((_, error)) = login.refusal.as_ref().filter(|(at, _)| at.elapsed() < LOGIN_PAUSE) {
             return Err(Failure::Refused(error.clone()));
         }
-        let text = self.options.password_file.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
+        let text = self.options.password_file.as_ref().and_then(|path| read_text(path).ok());
         let newer = text.as_ref().and_then(|text| text.lines().next()).filter(|line| !line.is_empty());
         let request =
             AuthenticateRequest { name: name.clone(), password: newer.unwrap_or(&password.0).to_owned() };

@@ -1,5 +1,7 @@
 //! Parses the paths, queries and bodies of requests.
 
+use std::borrow::Cow;
+
 use axum::body::{Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
@@ -8,6 +10,7 @@ use serde::de::DeserializeOwned;
 use super::Failure;
 use crate::names::{TopicName, validate_namespace};
 use crate::util::lenient;
+use crate::util::text::decode_text;
 
 /// The route of a topic, whose parameters are a [`TopicPath`].
 pub(super) const TOPIC: &str = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}";
@@ -18,6 +21,7 @@ pub(super) const NAMESPACE: &str = "/admin/v2/namespaces/{tenant}/{namespace}";
 const FLAGS: &[&str] = &[
     "applied",
     "checkAllowAutoCreation",
+    "compareTopicPartitions",
     "excludeConsumers",
     "excludePublishers",
     "force",
@@ -83,7 +87,7 @@ pub(super) async fn normalize(request: Request) -> Result<Request, Failure> {
         head.uri = uri;
     }
     let body = to_bytes(body, usize::MAX).await.map_err(|_| malformed("the body must be complete"))?;
-    let body = to_utf8(body).ok_or_else(|| malformed("the body must be encoded as UTF-8 or UTF-16"))?;
+    let body = to_utf8(&body).ok_or_else(|| malformed("the body must be encoded as UTF-8 or UTF-16"))?;
     Ok(Request::from_parts(head, if body.trim_ascii().is_empty() { Bytes::new() } else { body }.into()))
 }
 
@@ -100,19 +104,11 @@ fn with_lowercase_flags(uri: &Uri) -> Option<Uri> {
 }
 
 /// Converts JSON to UTF-8 without a byte order mark. Returns `None` if it is neither UTF-8 nor UTF-16.
-fn to_utf8(body: Bytes) -> Option<Bytes> {
-    let checked = |body: Bytes| str::from_utf8(&body).is_ok().then_some(body);
-    // JSON starts with an ASCII character, so a zero byte shows the order if there is no mark.
-    let unit = match body[..] {
-        [0xef, 0xbb, 0xbf, ..] => return checked(body.slice(3..)),
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
-        _ => return checked(body),
-    };
-    let (pairs, []) = body.as_chunks() else { return None };
-    let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()?;
-    // Zeros remain if the body is UTF-32.
-    (!text.contains('\0')).then(|| text.trim_start_matches('\u{feff}').to_owned().into())
+fn to_utf8(body: &Bytes) -> Option<Bytes> {
+    Some(match decode_text(body)? {
+        Cow::Borrowed(text) => body.slice_ref(text.as_bytes()),
+        Cow::Owned(text) => text.into(),
+    })
 }
 
 /// Parses a JSON body, which should be `expected`. Values are [converted](lenient) between types.

@@ -12,9 +12,9 @@ use serde_json::Value;
 use super::call::{Call, Failure};
 use super::http::Response;
 use super::namespaces::SUBSCRIPTION;
-use super::print;
 use super::spec::Target::Topic;
 use super::spec::{Show, Spec};
+use super::{Escaped, print};
 use crate::policy::command::Opt;
 use crate::policy::command::kinds::{INTEGER, Kind};
 
@@ -189,7 +189,7 @@ fn peek(call: &Call) -> Result<(), Failure> {
             // The end of the backlog has the same status as a missing topic or subscription.
             Err(Failure::Refused(StatusCode::NOT_FOUND, reason)) => {
                 if printed == 0 {
-                    let _written = writeln!(io::stderr(), "{reason}");
+                    let _written = writeln!(Escaped(io::stderr()), "{reason}");
                 }
                 break;
             }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use serde_json::Value;
 
+use super::Escaped;
 use super::call::Failure;
 use super::http::Response;
 use super::spec::Show;
@@ -18,7 +19,7 @@ pub(super) enum Layout {
 }
 
 pub(super) fn line(text: impl Display) -> Result<(), Failure> {
-    writeln!(io::stdout(), "{text}").map_err(Failure::Output)
+    writeln!(Escaped(io::stdout()), "{text}").map_err(Failure::Output)
 }
 
 /// Formats a value as Java does: a string without quotes, and a list as `[a, b]`.

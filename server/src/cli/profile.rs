@@ -16,6 +16,7 @@ use crate::policy::command::Opt;
 use crate::policy::command::kinds::{self, FILE, FLAG, Kind, TEXT};
 use crate::security::tls::ClientTls;
 use crate::security::{Login, Plugin, Secret, SecuritySettings};
+use crate::util::text::decode_text;
 
 const FILE_VARIABLE: &str = "PULSAR_CLIENT_CONF";
 const TOKEN_VARIABLE: &str = "FOLIO_TOKEN";
@@ -53,7 +54,8 @@ pub(super) const OPTIONS: &[Opt] = &[
 
 /// Returns the token in `bytes`, without surrounding white space or a byte order mark.
 fn parse_token(source: &str, bytes: &[u8]) -> Result<String, String> {
-    let token = str::from_utf8(bytes).unwrap_or_default().trim_start_matches('\u{feff}').trim();
+    let text = decode_text(bytes).unwrap_or_default();
+    let token = text.trim();
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"\"'".contains(&byte);
     if token.is_empty() || bytes.len() > MAX_TOKEN_BYTES || !token.bytes().all(is_allowed) {
         return Err(format!(

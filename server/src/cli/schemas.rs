@@ -13,6 +13,7 @@ use super::spec::Spec;
 use super::spec::Target::Topic;
 use crate::policy::command::Opt;
 use crate::policy::command::kinds::{FILE, FLAG, INTEGER};
+use crate::util::text::decode_text;
 
 const MAX_FILE_BYTES: usize = 16 << 20;
 
@@ -43,14 +44,17 @@ pub(super) fn commands() -> Vec<Spec> {
 }
 
 fn read(call: &Call) -> Result<Value, String> {
-    let (path, mut text) = (call.arguments.text("filename").unwrap_or_default(), String::new());
+    let path = call.arguments.text("filename").unwrap_or_default();
+    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_string(&mut text))
+        .and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
         .map_err(|error| format!("cannot read {path}: {error}"))?;
-    if text.len() > MAX_FILE_BYTES {
+    if bytes.len() > MAX_FILE_BYTES {
         return Err(format!("{path} must be at most 16 MiB long"));
     }
-    match serde_json::from_str(text.trim_start_matches('\u{feff}')) {
+
+    let text = decode_text(&bytes).ok_or_else(|| format!("{path} must be encoded as UTF-8 or UTF-16"))?;
+    match serde_json::from_str(&text) {
         Ok(schema @ Value::Object(_)) => Ok(schema),
         Ok(_) => Err(format!("{path} must contain an object with `type`, `schema` and `properties`")),
         Err(error) => Err(format!("{path} is not JSON: {error}")),

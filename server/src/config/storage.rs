@@ -6,6 +6,7 @@ use std::time::Duration;
 use folio_cluster::{Cluster, ClusterBuilder};
 
 use crate::security::Secret;
+use crate::util::text::decode_text;
 
 /// Each field is the setting that its doc names.
 #[derive(Clone, Debug)]
@@ -92,8 +93,9 @@ fn pair<A, B>(values: (Option<A>, Option<B>), [first, second]: [&str; 2]) -> Res
 /// Returns the password itself, or the first line of the file that it names as `file://PATH`.
 fn read_password(Secret(password): &Secret) -> Result<String, String> {
     let Some(path) = password.strip_prefix("file://") else { return Ok(password.clone()) };
-    let text = std::fs::read_to_string(path);
-    let text = text.map_err(|error| format!("cannot read the file that `etcdPassword` names: {error}"))?;
+    let bytes = std::fs::read(path);
+    let bytes = bytes.map_err(|error| format!("cannot read the file that `etcdPassword` names: {error}"))?;
+    let text = decode_text(&bytes).ok_or("the file that `etcdPassword` names must be UTF-8 or UTF-16")?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 

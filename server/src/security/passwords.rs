@@ -100,7 +100,8 @@ fn read(setting: &Secret) -> Result<Vec<u8>, String> {
 impl Passwords {
     /// Loads the users. The error contains no part of the file.
     pub(super) fn new(setting: &Secret) -> Result<Self, String> {
-        let text = String::from_utf8(pem::without_marks(&read(setting)?)).map_err(|_| "must be UTF-8")?;
+        let text =
+            String::from_utf8(pem::normalize(&read(setting)?)).map_err(|_| "must be UTF-8 or UTF-16")?;
         let mut users = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if line.is_empty() || line.starts_with('#') {

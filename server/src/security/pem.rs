@@ -5,15 +5,22 @@ use std::path::Path;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Removes the UTF-8 byte order marks that start lines. Concatenated files can have one for each part.
-pub(super) fn without_marks(text: &[u8]) -> Vec<u8> {
+use crate::util::text::decode_text;
+
+/// Converts UTF-16 to UTF-8, and removes the byte order marks that start lines.
+///
+/// Concatenated files can have a mark for each part. Other encodings pass through, because comments can have any.
+pub(super) fn normalize(bytes: &[u8]) -> Vec<u8> {
+    let decoded = decode_text(bytes);
+    let text = decoded.as_deref().map_or(bytes, str::as_bytes);
+
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     lines.flat_map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)).copied().collect()
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let text = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    Ok(without_marks(&text))
+    Ok(normalize(&text))
 }
 
 /// Describes a failure without the parser's text, which can quote a line of a key.

@@ -111,7 +111,7 @@ fn secret_key(setting: &Secret) -> Result<(DecodingKey, Validation), String> {
 
 fn public_key(setting: &Secret, algorithm: &str) -> Result<(DecodingKey, Validation), String> {
     let bytes = read_key(setting).map_err(|cause| format!("`tokenPublicKey` {cause}"))?;
-    let mut pem = pem::without_marks(&bytes);
+    let mut pem = pem::normalize(&bytes);
     // Pulsar's tools write DER.
     if !pem.trim_ascii_start().starts_with(b"-----") {
         pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----", STANDARD.encode(bytes))
@@ -141,13 +141,25 @@ fn read_file(location: &str) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("cannot be read from {path}: {error}"))
 }
 
-/// Reads a key that is given as a `data:` URL, a `file:` URL or a path.
+/// Returns `true` if `text` is more likely a mistyped path than a key in base64.
+///
+/// A path can be valid base64, and would be a guessable key. Two in five characters of a random key are capitals.
+fn is_like_a_path(text: &str) -> bool {
+    let capitals = text.bytes().filter(u8::is_ascii_uppercase).count();
+    text.contains('/') && !text.ends_with('=') && capitals * 5 < text.len()
+}
+
+/// Reads a key that is given as a `data:` URL, a `file:` URL, a path or base64.
 pub(super) fn read_key(Secret(text): &Secret) -> Result<Vec<u8>, String> {
     if text.starts_with("file:") || Path::new(text).exists() {
         return read_file(text);
     }
-    let encoded = text.strip_prefix("data:").and_then(|url| url.split_once("base64,")).map(|(_, data)| data);
-    // Unlike Pulsar, this takes no plain base64: a mistyped path can be that, and would be a guessable key.
+
+    let encoded = match text.strip_prefix("data:") {
+        Some(url) => url.split_once("base64,").map(|(_, data)| data),
+        None if is_like_a_path(text) => None,
+        None => Some(text.as_str()),
+    };
     let decoded = encoded.and_then(|encoded| STANDARD.decode(encoded).ok());
     decoded.ok_or_else(|| "must be an existing file, `file:///PATH` or `data:;base64,KEY`".to_owned())
 }
@@ -159,7 +171,7 @@ pub(super) fn read_key(Secret(text): &Secret) -> Result<Vec<u8>, String> {
 pub(super) fn read_token(Secret(text): &Secret) -> Result<Secret, String> {
     let token = if text.starts_with("file:") {
         let bytes = read_file(text).map_err(|cause| format!("the token {cause}"))?;
-        String::from_utf8_lossy(&pem::without_marks(&bytes)).into_owned()
+        String::from_utf8_lossy(&pem::normalize(&bytes)).into_owned()
     } else if let Ok(Value::Object(fields)) = serde_json::from_str(text) {
         fields.get("token").and_then(Value::as_str).unwrap_or_default().to_owned()
     } else {

@@ -5,13 +5,14 @@ mod decode;
 mod format;
 
 use std::future::poll_fn;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
+use folio::cli::Escaped;
 use folio_client::{
     Client, Consumer, ConsumerBuilder, Delivery, Error, InitialPosition, MessageId, SubscriptionType,
 };
@@ -310,7 +311,12 @@ impl Reader<'_> {
         // Write on another thread, so that the connections stay alive while the output is blocked.
         let mut write = tokio::task::spawn_blocking(move || {
             let mut out = BufWriter::with_capacity(WRITE_BYTES, io::stdout().lock());
-            entries.iter().try_for_each(|entry| entry.write(&topic, is_json, &mut out))?;
+            // A pipe or a file gets the exact bytes.
+            if out.get_ref().is_terminal() {
+                entries.iter().try_for_each(|entry| entry.write(&topic, is_json, &mut Escaped(&mut out)))?;
+            } else {
+                entries.iter().try_for_each(|entry| entry.write(&topic, is_json, &mut out))?;
+            }
             out.flush()
         });
         let written = loop {

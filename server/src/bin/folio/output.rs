@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use folio::cli::Escaped;
 use folio_perf::{Progress, RunError};
 
 /// An error that ends the command.
@@ -66,14 +67,19 @@ impl From<io::Error> for Failure {
 
 /// Prints a line to standard output. Unlike `println!`, returns an error if the write fails.
 pub(crate) fn print(what: &dyn fmt::Display) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    let mut out = Escaped(io::stdout().lock());
     writeln!(out, "{what}")?;
     Ok(out.flush()?)
 }
 
 /// Prints a line to standard error, ignoring write errors.
 pub(crate) fn tell(what: fmt::Arguments<'_>) {
-    let _told = writeln!(io::stderr(), "{what}");
+    let _told = writeln!(Escaped(io::stderr()), "{what}");
+}
+
+/// Returns the writer of one log event. An error in an event can quote a client's text.
+pub(crate) fn log_writer() -> impl Write {
+    Escaped(io::stderr().lock())
 }
 
 /// Intervals between progress updates: `LINES` for redirected output, `OVER` for a terminal.

@@ -54,7 +54,10 @@ pub(crate) fn check_local(path: &Path) -> Result<(), Failure> {
 /// Returns the settings of the cluster that `store` names, or `None` if it is a directory.
 fn cluster(store: &Path, sources: &Sources) -> Result<Option<ServerBuilder>, Failure> {
     if is_url(store) {
-        tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(tracing::Level::WARN).init();
+        tracing_subscriber::fmt()
+            .with_writer(crate::output::log_writer)
+            .with_max_level(tracing::Level::WARN)
+            .init();
         return sources.apply(Server::builder(), store.to_str(), false).map(Some).map_err(Failure::begin);
     }
     if sources.is_empty() {

@@ -177,7 +177,7 @@ impl Serve {
     pub(crate) fn run(self) -> Result<(), Failure> {
         disable_huge_pages();
         let wait_for_signal = stop_signal().map_err(Failure::begin)?;
-        tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(self.log).init();
+        tracing_subscriber::fmt().with_writer(crate::output::log_writer).with_max_level(self.log).init();
         let builder = self.configure().map_err(Failure::begin)?;
         let [storage, etcd] = ["storageUrl", "etcdEndpoints"].map(|key| builder.get(key).unwrap_or_default());
         // An empty flag, as from an unset variable, must not select a local directory.

@@ -112,7 +112,8 @@ fn secret_key(path: &Path) -> Result<(Algorithm, EncodingKey), String> {
 }
 
 fn decode_private_key(bytes: &[u8]) -> Option<(Algorithm, EncodingKey)> {
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let decoded = folio::cli::decode_text(bytes);
+    let text = decoded.as_deref().map_or(bytes, str::as_bytes);
     let key = PrivateKeyDer::from_pem_slice(text).ok().or_else(|| PrivateKeyDer::try_from(bytes).ok())?;
     let der = key.secret_der();
     for (algorithm, curve) in [

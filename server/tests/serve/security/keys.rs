@@ -25,6 +25,16 @@ fn a_secret_key_can_be_a_path_or_a_file_url() {
 }
 
 #[test]
+fn a_secret_key_can_be_bare_base64() {
+    // The second has a slash and no padding, like a path.
+    for text in [&*STANDARD.encode(KEY), "q3Zk/8HvT0bLwYx1RmC7uJdEoP5sNfA2iGhK9tVyXcB4eUlW6rDnMz0aQjS/OpIg"] {
+        let server = secured(&[("tokenSecretKey", text)]).in_memory().unwrap();
+        let key = STANDARD.decode(text).unwrap();
+        assert!(accepts(&server, &sign(&json!({ "sub": "app" }), &key)), "{text}");
+    }
+}
+
+#[test]
 fn a_public_key_can_be_der_or_pem_and_is_never_used_as_a_secret() {
     let ec = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let rsa = aws_lc_rs::rsa::KeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap();
