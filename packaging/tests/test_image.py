@@ -128,7 +128,7 @@ def test_applied_values_stay_text(container: Container) -> None:
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        ("proxyRoles=proxy bin/pulsar standalone", "`proxyRoles` must be empty"),
+        ("entryFilterNames=filter bin/pulsar standalone", "`entryFilterNames` must be empty"),
         ("webServicePort=6650 bin/pulsar standalone", "cannot listen"),
         ("bin/pulsar standalone --bookkeeper-dir /volume", "does not support --bookkeeper-dir"),
         ("bin/pulsar standalone --wipe-data=false", "does not support --wipe-data"),

@@ -37,9 +37,12 @@ pub(super) fn add_routes(routes: &mut Routes) {
         overview(admin, reports, query).await.unwrap_or_else(layout::failure)
     });
     // The owner serves this page, because the admin API would redirect its actions to another origin.
-    routes.at(TOPIC).on(Placement::Owner).get(Access::Lookup, async |State(admin), Path(path)| {
-        show(&admin, &path, async |subject| topic::page(&admin, subject).await).await
-    });
+    routes.at(TOPIC).on(Placement::Owner).get(
+        Access::Lookup,
+        async |State(admin), Path(path), Extension(principal): Extension<Principal>| {
+            show(&admin, &path, async |subject| topic::page(&admin, subject, &principal).await).await
+        },
+    );
     routes.at(&format!("{TOPIC}/messages")).get(Access::Consume, async |State(admin), Path(path), query| {
         show(&admin, &path, async |subject| messages::page(&admin, subject, None, parameters(query)?).await)
             .await

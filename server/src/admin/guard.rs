@@ -17,7 +17,7 @@ use folio_wire::protocol::command::ErrorCode;
 use super::slots::{MAX_CLUSTER_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
 use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, websocket};
-use crate::names::{TopicName, validate_namespace};
+use crate::names::{COMPACTION_SUBSCRIPTION, TopicName, validate_namespace};
 use crate::refusal::Refusal;
 use crate::security::tls::CommonName;
 use crate::security::{Access, Principal, Proof, Resource, failed};
@@ -64,6 +64,16 @@ enum Subscriptions {
     None,
     Named(String),
     All,
+}
+
+/// Returns `true` if the subscription `name` can stand for state that all clients of a topic depend on.
+///
+/// The broker hides its own cursors, such as a replicator's, but lists a damaged one so that it can be deleted.
+fn is_shared_state(name: &str) -> bool {
+    const CURSOR_KINDS: [&str; 5] = ["remote", "sources", "sequences", "compaction", "transactions"];
+
+    let cursor = name.strip_prefix("folio.").and_then(|rest| rest.split_once('.'));
+    name == COMPACTION_SUBSCRIPTION || cursor.is_some_and(|(kind, _)| CURSOR_KINDS.contains(&kind))
 }
 
 /// Returns the credentials in the `Authorization` header, if the server needs any.
@@ -113,7 +123,9 @@ async fn identify(service: &Service, access: Access, request: &Parts) -> Result<
     if service.security.is_public(access) && !is_suspect {
         return Ok(Principal::default());
     }
-    let principal = authenticate(service, request).await?;
+    let sender = authenticate(service, request).await?;
+    let forwarded = request.headers.get_all("x-original-principal").iter().map(HeaderValue::as_bytes);
+    let principal = service.security.identify_request(sender, &forwarded.collect::<Vec<_>>())?;
     // A page has no credentials. Programs such as Node's `fetch` send the headers of a browser.
     if is_suspect && !principal.is_verified() {
         let reason =
@@ -173,8 +185,8 @@ async fn authorize(
     });
     match authorized {
         Ok(()) => Ok(principal),
-        // Credentials may help, so ask for them.
-        Err(refusal) if principal.is_anonymous => {
+        // Credentials may help, so ask for them. Pulsar also has this status for the client of a proxy.
+        Err(refusal) if principal.is_anonymous || principal.proxy().is_some() => {
             Err(Refusal::new(ErrorCode::Authentication, refusal.message))
         }
         Err(refusal) => Err(refusal),
@@ -222,6 +234,12 @@ pub(super) async fn guard(
         Ok(path) => Subscriptions::Named(path.name()),
         Err(_) if request.uri().path().split('/').nth(7) == Some("all_subscription") => Subscriptions::All,
         Err(_) => Subscriptions::None,
+    };
+    let access = match &subscriptions {
+        Subscriptions::Named(name) if request.method() == Method::DELETE && is_shared_state(name) => {
+            access.max(Access::NamespaceAdmin)
+        }
+        _ => access,
     };
     run(&admin, (access, placement), &Target { scope: parts.join("/"), topic, subscriptions }, request, next)
         .await

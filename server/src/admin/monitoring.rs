@@ -2,6 +2,7 @@
 
 pub(super) mod report;
 
+use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
@@ -12,7 +13,7 @@ use self::report::Reports;
 use super::topics::{existing, properties};
 use super::{Admin, Failure, Placement, Routes, TOPIC, TopicPath};
 use crate::names::TopicName;
-use crate::security::Access;
+use crate::security::{Access, Principal, Resource};
 use crate::service::steps::Step;
 use crate::stats::{self, JsonOptions, Report};
 
@@ -47,6 +48,22 @@ pub(super) fn add_routes(routes: &mut Routes) {
 
 fn parameters<T>(query: Parameters<T>) -> Result<T, Failure> {
     query.map(|Query(parameters)| parameters).map_err(|error| Failure::new(StatusCode::BAD_REQUEST, error))
+}
+
+/// Returns the request for the statistics of `name` that `principal` may see.
+pub(super) fn stats_report(
+    admin: &Admin,
+    principal: &Principal,
+    name: &TopicName,
+    mut options: JsonOptions,
+) -> Report {
+    let service = &admin.service;
+    let resource = Resource::of_topic(name, service.topics.is_partition(name));
+
+    // A key is part of a message, so reading it needs the same permission.
+    options.shows_keys =
+        service.security.authorize(&service.catalog, principal, Access::Consume, &resource).is_ok();
+    Report::Stats(options)
 }
 
 /// Responds with the result of `render`, which runs off the network threads because it may list many clients.
@@ -101,11 +118,14 @@ impl Partitioned {
 
 async fn topic_stats(
     State(admin): State<Admin>,
+    Extension(principal): Extension<Principal>,
     Path(path): Path<TopicPath>,
     query: Parameters<JsonOptions>,
 ) -> Result<Response, Failure> {
-    let report = Report::Stats(parameters(query)?);
-    single(&admin, path.name()?, report).await
+    let options = parameters(query)?;
+    let name = path.name()?;
+    let report = stats_report(&admin, &principal, &name, options);
+    single(&admin, name, report).await
 }
 
 async fn internal_stats(
@@ -117,11 +137,14 @@ async fn internal_stats(
 
 async fn partitioned_stats(
     State(admin): State<Admin>,
+    Extension(principal): Extension<Principal>,
     Path(path): Path<TopicPath>,
     query: Parameters<JsonOptions>,
 ) -> Result<Response, Failure> {
     let options = parameters(query)?;
-    let mut partitioned = Partitioned::read(&admin, &path.name()?, Report::Stats(options)).await?;
+    let name = path.name()?;
+    let report = stats_report(&admin, &principal, &name, options);
+    let mut partitioned = Partitioned::read(&admin, &name, report).await?;
     let render = move || {
         let sum = stats::sum_partitions(&partitioned.reports);
         if options.per_partition == Some(false) {

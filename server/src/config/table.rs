@@ -347,6 +347,8 @@ pub(super) const SECURITY: &[Setting] = &[
     field!("authorizationEnabled", Flag, security.is_authorizing),
     row!("encryptionRequireOnProducer", Flag, admission::ENCRYPTION_REQUIRED),
     field!("superUserRoles", Roles, security.superusers),
+    field!("proxyRoles", Roles, security.proxy_roles),
+    field!("authenticateOriginalAuthData", Flag, security.verifies_forwarded_credentials).default_if(""),
     field!("webSocketAllowedOrigins", List(Origin), websocket_origins),
     field!("allowAclChangesOnNonExistentTopics", Flag, security.allows_missing_topics).default_if(""),
     field!("brokerClientAuthenticationPlugin", Choice(&Plugin::NAMES), security.peer_plugin).default_if(""),
@@ -354,6 +356,7 @@ pub(super) const SECURITY: &[Setting] = &[
     field!("brokerClientCertificateFilePath", Optional(Text), security.peer_certificate),
     field!("brokerClientKeyFilePath", Optional(Text), security.peer_key),
     field!("brokerClientTrustCertsFilePath", Optional(Text), security.peer_trust),
+    field!("brokerClientTlsEnabled", Flag, security.requires_peer_tls).default_if(""),
 ];
 
 /// The settings that only a cluster has.

@@ -287,7 +287,7 @@ fn errors_name_the_variable() {
         ("FOLIO_SET_MAX_MSG_SIZE", "did you mean `maxMessageSize`?"),
         ("FOLIO_SET_COLOUR", "Folio has no setting `COLOUR`; docs/"),
         ("FOLIO_SET_WEB_SERVICE_PORT", "`webServicePort` must be an integer"),
-        ("PULSAR_PREFIX_proxyRoles", "`proxyRoles` must be empty"),
+        ("PULSAR_PREFIX_entryFilterNames", "`entryFilterNames` must be empty"),
         ("FOLIO_TOKEN_SECRET_KEY", "rename it to FOLIO_SET_TOKEN_SECRET_KEY"),
         ("FOLIO_AUTHENTICATON_ENABLED", "rename it to FOLIO_SET_"),
         ("FOLIO_WEB_SERVICE_PORT", "rename it to FOLIO_SET_WEB_SERVICE_PORT"),

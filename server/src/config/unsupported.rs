@@ -45,8 +45,7 @@ const PERMISSIONS: &str = "Folio has only its built-in permissions, for exact ro
 const KEY_STORES: &str = "Folio reads certificates and keys only from PEM files";
 const TLS_LIBRARY: &str = "Folio's TLS implementation and ciphers cannot be changed";
 const TLS_PORTS: &str = "set `brokerServicePortTls` and `webServicePortTls` to enable TLS";
-const PEER_TLS: &str = "give the cluster a TLS service URL to replicate over TLS";
-const PROXIES: &str = "Folio does not accept identities or addresses that a proxy forwards";
+const PROXIES: &str = "Folio does not accept the addresses that a proxy forwards";
 const PLUGINS: &str = "Folio does not run plugins";
 const BOOKKEEPER: &str = "Folio does not use BookKeeper";
 
@@ -75,8 +74,6 @@ pub(super) const FIXED: &[Fixed] = fixed! {
     "kinitCommand", &["/usr/bin/kinit"], PROVIDERS;
     "authorizationProvider", &["org.apache.pulsar.broker.authorization.PulsarAuthorizationProvider"], PERMISSIONS;
     "authorizationAllowWildcardsMatching", FALSE, PERMISSIONS;
-    "proxyRoles", &[], PROXIES;
-    "authenticateOriginalAuthData", FALSE, PROXIES;
     "haProxyProtocolEnabled", FALSE, PROXIES;
     "webServiceHaProxyProtocolEnabled", FALSE, PROXIES;
     "webServiceTrustXForwardedFor", FALSE, PROXIES;
@@ -84,8 +81,7 @@ pub(super) const FIXED: &[Fixed] = fixed! {
     "brokerInterceptors", &[], PLUGINS;
     "entryFilterNames", &[], PLUGINS;
     "tlsEnabled", FALSE, TLS_PORTS;
-    "brokerClientTlsEnabled", FALSE, PEER_TLS;
-    "replicationTlsEnabled", FALSE, PEER_TLS;
+    "replicationTlsEnabled", FALSE, "set `brokerClientTlsEnabled` instead";
     "tlsHostnameVerificationEnabled", &["false", "true"], "Folio always verifies host names";
     "tlsAllowInsecureConnection", FALSE, "Folio always verifies certificates";
     "tlsEnabledWithKeyStore", FALSE, KEY_STORES;

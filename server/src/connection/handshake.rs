@@ -1,4 +1,7 @@
 //! Authenticates a connection, and asks for a new token when the current one expires.
+//!
+//! A `CONNECT` has the credentials of its sender. If that is a proxy, it also has the role and the credentials of
+//! the proxy's client, which are verified second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,9 +50,19 @@ pub(super) struct Credentials {
     verifying: Option<JoinSet<()>>,
 }
 
-/// The result of verifying the credentials in a `CONNECT` command, or else in an `AUTH_RESPONSE`.
+/// The credentials that are being verified.
+enum Stage {
+    /// Those of the sender of a `CONNECT`.
+    Sender(command::Connect),
+    /// Those that `proxy` has forwarded for its client.
+    Forwarded { connect: command::Connect, proxy: Principal },
+    /// The token in an `AUTH_RESPONSE`.
+    Refresh,
+}
+
+/// The result of verifying credentials.
 pub(super) struct Verified {
-    connect: Option<command::Connect>,
+    stage: Stage,
     result: Result<Principal, Refusal>,
 }
 
@@ -65,13 +78,30 @@ impl Credentials {
     }
 
     pub(super) fn is_expired(&self) -> bool {
-        self.principal.time_left() == Some(Duration::ZERO)
+        self.principal.is_expired()
     }
 }
 
-/// Returns `true` if another broker connects for a WebSocket client whose certificate it cannot present.
+/// Returns `true` if another broker connects for an HTTP client whose credentials it cannot present.
+///
+/// `original_auth_data` is then the role of that client's proxy, if it has one.
 fn is_delegated(connect: &command::Connect) -> bool {
-    connect.client_version == WEBSOCKET_VERSION && !connect.original_principal().is_empty()
+    // A proxy repeats the version that its client has chosen, so the version alone does not identify a broker.
+    connect.client_version == WEBSOCKET_VERSION
+        && !connect.original_principal().is_empty()
+        && connect.original_auth_method.is_none()
+        && connect.proxy_version.is_none()
+}
+
+/// Returns `true` if `connect` has a field that only proxies set.
+fn is_from_proxy(connect: &command::Connect) -> bool {
+    let fields = [
+        connect.original_principal(),
+        connect.original_auth_data(),
+        connect.original_auth_method(),
+        connect.proxy_version(),
+    ];
+    fields.iter().any(|field| !field.is_empty())
 }
 
 impl Connection {
@@ -89,38 +119,71 @@ impl Connection {
         if self.credentials.verifying.is_some() {
             return self.reject_client(failed("the client has sent a second CONNECT"));
         }
-        self.verify(self.authenticate(connect), Some(connect.clone()));
+        self.verify(self.authenticate(connect), Stage::Sender(connect.clone()));
     }
 
     /// Calls [`on_verified`](Self::on_verified) once `attempt` has completed.
-    fn verify(&mut self, attempt: Attempt, connect: Option<command::Connect>) {
+    fn verify(&mut self, attempt: Attempt, stage: Stage) {
         match attempt {
-            Attempt::Done(result) => self.on_verified(Verified { connect, result }),
+            Attempt::Done(result) => self.on_verified(Verified { stage, result }),
             Attempt::Pending(result) => {
                 let mailbox = Arc::clone(&self.mailbox);
                 self.credentials.verifying.insert(JoinSet::new()).spawn(async move {
-                    mailbox.post(Event::Verified(Box::new(Verified { connect, result: result.await })));
+                    mailbox.post(Event::Verified(Box::new(Verified { stage, result: result.await })));
                 });
             }
         }
     }
 
-    pub(super) fn on_verified(&mut self, Verified { connect, result }: Verified) {
-        match (result, connect) {
-            _ if self.phase == Phase::Draining => {}
-            (Err(refusal), _) => self.reject_client(refusal),
-            (Ok(principal), Some(connect)) if is_delegated(&connect) => {
-                match self.service.security.delegate(&principal, connect.original_principal()) {
-                    Ok(principal) => self.accept_client(principal, &connect),
-                    Err(refusal) => self.reject_client(refusal),
-                }
-            }
-            (Ok(principal), Some(connect)) => self.accept_client(principal, &connect),
-            (Ok(principal), None) if principal.role == self.credentials.principal.role => {
-                self.credentials = Credentials::new(principal, OnExpiry::Challenge);
-            }
-            (Ok(_), None) => self.reject_client(failed("the new token is for another role")),
+    pub(super) fn on_verified(&mut self, Verified { stage, result }: Verified) {
+        if self.phase != Phase::Draining
+            && let Err(refusal) = result.and_then(|principal| self.complete_stage(stage, principal))
+        {
+            self.reject_client(refusal);
         }
+    }
+
+    fn complete_stage(&mut self, stage: Stage, principal: Principal) -> Result<(), Refusal> {
+        match stage {
+            Stage::Sender(connect) => self.on_sender_verified(principal, connect)?,
+            Stage::Forwarded { connect, proxy } => {
+                let client = self.service.security.forward(proxy, principal)?;
+                self.accept_client(client, &connect);
+            }
+            Stage::Refresh => {
+                let refreshed = self.credentials.principal.refresh(principal)?;
+                self.credentials = Credentials::new(refreshed, OnExpiry::Challenge);
+            }
+        }
+        Ok(())
+    }
+
+    /// Accepts `sender`, or goes on to the client that it acts for.
+    fn on_sender_verified(&mut self, sender: Principal, connect: command::Connect) -> Result<(), Refusal> {
+        let security = &self.service.security;
+        if !security.is_authenticating() {
+            self.accept_client(sender, &connect);
+            return Ok(());
+        }
+
+        if is_delegated(&connect) {
+            let proxy_role = connect.original_auth_data.as_deref();
+            let client = security.delegate(&sender, connect.original_principal(), proxy_role)?;
+            self.accept_client(client, &connect);
+            return Ok(());
+        }
+
+        if is_from_proxy(&connect) {
+            security.check_proxy(&sender)?;
+        }
+        if connect.original_principal().is_empty() {
+            let client = security.direct(sender)?;
+            self.accept_client(client, &connect);
+        } else {
+            let attempt = self.authenticate_forwarded(&connect);
+            self.verify(attempt, Stage::Forwarded { connect, proxy: sender });
+        }
+        Ok(())
     }
 
     fn accept_client(&mut self, principal: Principal, connect: &command::Connect) {
@@ -145,19 +208,42 @@ impl Connection {
         let security = &self.service.security;
         let proof = match connect.auth_method() {
             _ if !security.is_authenticating() => return Attempt::Done(security.anonymous()),
-            // The proxy's client would get the proxy's permissions.
-            _ if !connect.original_principal().is_empty() && !is_delegated(connect) => {
-                return Attempt::Done(Err(failed("Pulsar proxies are not supported")));
-            }
             TOKEN_METHOD => Proof::Token(connect.auth_data()),
             "basic" => Proof::Password(connect.auth_data(), self.client.address.ip()),
             "tls" => {
                 Proof::Certificate(self.credentials.common_name.as_ref().and_then(|name| name.0.as_deref()))
             }
+            // Only the oldest clients give the method as a number, and no provider takes those methods.
+            "" if !connect.auth_data().is_empty() => {
+                return Attempt::Done(Err(security.unsupported_method()));
+            }
             "" | "none" => return Attempt::Done(security.anonymous()),
             _ => return Attempt::Done(Err(security.unsupported_method())),
         };
         security.authenticate(proof)
+    }
+
+    /// Starts to identify the client of a proxy.
+    fn authenticate_forwarded(&self, connect: &command::Connect) -> Attempt {
+        let security = &self.service.security;
+        if !self.service.settings.security.verifies_forwarded_credentials {
+            return Attempt::Done(security.vouched(connect.original_principal()));
+        }
+
+        let data = connect.original_auth_data().as_bytes();
+        let unverifiable = || {
+            failed(
+                "the proxy has forwarded no token or password; set its `forwardAuthorizationCredentials`, or set \
+                 `authenticateOriginalAuthData=false` to trust the role that it names",
+            )
+        };
+        match connect.original_auth_method() {
+            TOKEN_METHOD => security.authenticate(Proof::Token(data)),
+            "basic" => security.authenticate(Proof::Password(data, self.client.address.ip())),
+            "" | "none" if data.is_empty() => Attempt::Done(security.anonymous().map_err(|_| unverifiable())),
+            // This includes `tls`, because the connection's certificate is the proxy's.
+            _ => Attempt::Done(Err(unverifiable())),
+        }
     }
 
     /// Sends `refusal`, and closes the connection.
@@ -168,8 +254,14 @@ impl Connection {
     }
 
     pub(super) fn on_auth_response(&mut self, response: &command::AuthResponse) {
+        let security = &self.service.security;
+        let method = response.response.as_ref().map(command::AuthData::method).unwrap_or_default();
+        if security.is_authenticating() && !["", TOKEN_METHOD].contains(&method) {
+            return self.reject_client(failed("only a token can be refreshed"));
+        }
+
         let token = response.response.as_ref().map(command::AuthData::data).unwrap_or_default();
-        self.verify(self.service.security.authenticate(Proof::Token(token)), None);
+        self.verify(security.authenticate(Proof::Token(token)), Stage::Refresh);
     }
 
     /// Returns the duration after which [`on_token_timer`](Self::on_token_timer) must be called, if that has
@@ -179,6 +271,11 @@ impl Connection {
     }
 
     pub(crate) fn on_token_timer(&mut self) -> Result<(), Violation> {
+        // A proxy passes a challenge on to its client, so its own token can be replaced only by reconnecting.
+        if self.credentials.principal.proxy().is_some_and(Principal::is_expired) {
+            return Err(Violation::Expired);
+        }
+
         if !self.credentials.is_expired() {
             self.credentials.restart_timer();
         } else if std::mem::take(&mut self.credentials.on_expiry) == OnExpiry::Challenge {

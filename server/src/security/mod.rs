@@ -6,6 +6,7 @@ mod passwords;
 mod pem;
 mod permissions;
 mod providers;
+mod proxies;
 mod settings;
 pub(crate) mod tls;
 mod token;
@@ -36,6 +37,8 @@ pub(crate) struct Principal {
     /// Whether the client sent no credentials, and was given the anonymous role.
     pub(crate) is_anonymous: bool,
     expires_at: Option<SystemTime>,
+    /// The proxy that has forwarded the role. A request needs the permission of both.
+    proxy: Option<Arc<Self>>,
 }
 
 impl Principal {
@@ -48,9 +51,36 @@ impl Principal {
         self.role.is_some() && !self.is_anonymous
     }
 
-    /// Returns the time until the client's token expires, or `None` if it never does.
+    /// Returns the time until the token of the client or of its proxy expires, or `None` if neither does.
     pub(crate) fn time_left(&self) -> Option<Duration> {
-        self.expires_at.map(|time| time.duration_since(SystemTime::now()).unwrap_or_default())
+        let first_expiry = self.parties().filter_map(|party| party.expires_at).min()?;
+        Some(first_expiry.duration_since(SystemTime::now()).unwrap_or_default())
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        self.time_left() == Some(Duration::ZERO)
+    }
+
+    pub(crate) fn proxy(&self) -> Option<&Self> {
+        self.proxy.as_deref()
+    }
+
+    /// Returns the client, and its proxy if it has one.
+    fn parties(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.proxy())
+    }
+
+    /// Returns the roles that must each have the permission for a request.
+    fn roles(&self) -> impl Iterator<Item = &str> {
+        self.parties().map(|party| party.role.as_deref().unwrap_or_default())
+    }
+
+    /// Returns this identity with the expiry of a new token. A proxy's limits continue to apply.
+    pub(crate) fn refresh(&self, token: Self) -> Result<Self, Refusal> {
+        if token.role != self.role {
+            return Err(failed("the new token is for another role"));
+        }
+        Ok(Self { proxy: self.proxy.clone(), ..token })
     }
 }
 
@@ -112,6 +142,10 @@ impl Security {
                 "`tlsTrustCertsFilePath` needs `brokerServicePortTls` or `webServicePortTls`".to_owned()
             );
         }
+        if settings.anonymous_role.as_ref().is_some_and(|role| settings.proxy_roles.contains(role)) {
+            return Err("`proxyRoles` must not include `anonymousUserRole`, or anyone could claim any role"
+                .to_owned());
+        }
         login::check(settings)?;
         let providers = Providers::new(settings)?;
         let tls = has_tls_port.then(|| ServerTls::new(settings).map(Arc::new)).transpose()?;
@@ -171,20 +205,11 @@ impl Security {
         providers.verify(proof).unwrap_or_else(|| Attempt::Done(Err(self.unsupported_method())))
     }
 
-    /// Returns the identity of a broker that acts for `role`. Only a verified superuser may do that.
-    pub(crate) fn delegate(&self, broker: &Principal, role: &str) -> Result<Principal, Refusal> {
-        if !broker.is_verified() || !self.is_superuser(broker) {
-            return Err(failed(
-                "to serve a client with a certificate from another broker, \
-                 `brokerClientAuthenticationParameters` must identify a superuser",
-            ));
-        }
-        validate_role(role).map_err(failed)?;
-        Ok(Principal { role: Some(role.into()), ..broker.clone() })
+    pub(crate) fn is_superuser(&self, principal: &Principal) -> bool {
+        principal.roles().all(|role| self.is_superuser_role(role))
     }
 
-    pub(crate) fn is_superuser(&self, principal: &Principal) -> bool {
-        let is_listed = |role| self.settings.superusers.contains(role);
-        !self.settings.is_authorizing || principal.role.as_deref().is_some_and(is_listed)
+    fn is_superuser_role(&self, role: &str) -> bool {
+        !self.settings.is_authorizing || !role.is_empty() && self.settings.superusers.contains(role)
     }
 }

@@ -110,7 +110,7 @@ impl Security {
         access == Access::Public || access == Access::Metrics && !self.settings.is_protecting_metrics
     }
 
-    /// Checks that `principal` has `access` to `resource`.
+    /// Checks that `principal`, and its proxy if it has one, have `access` to `resource`.
     ///
     /// Returns the widest permission that allows it, unless that lasts as long as the server runs.
     pub(crate) fn authorize(
@@ -120,10 +120,26 @@ impl Security {
         access: Access,
         resource: &Resource,
     ) -> Result<Option<Grant>, Refusal> {
-        if access <= Access::Authenticated || self.is_superuser(principal) {
+        let mut narrowest: Option<Grant> = None;
+        for role in principal.roles() {
+            let grant = self.authorize_role(catalog, role, access, resource)?;
+            // Both roles have the narrower grant. A tenant sorts before its namespaces, and those before topics.
+            narrowest = narrowest.into_iter().chain(grant).max_by(|a, b| a.resource.cmp(&b.resource));
+        }
+        Ok(narrowest)
+    }
+
+    fn authorize_role(
+        &self,
+        catalog: &Catalog,
+        role: &str,
+        access: Access,
+        resource: &Resource,
+    ) -> Result<Option<Grant>, Refusal> {
+        if access <= Access::Authenticated || self.is_superuser_role(role) {
             return Ok(None);
         }
-        let (role, scope) = (principal.role.as_deref().unwrap_or_default(), resource.scope());
+        let scope = resource.scope();
         let tenant = scope.split('/').next().unwrap_or(scope);
         let admins = catalog.get::<BTreeSet<String>>(&Key::tenant(tenant), ADMIN_ROLES);
         if access <= Access::TenantAdmin && admins.is_some_and(|admins| admins.contains(role)) {
@@ -166,10 +182,14 @@ impl Security {
         principal: &Principal,
         grant: &Grant,
     ) -> Result<(), Refusal> {
+        principal.roles().try_for_each(|role| self.check_role_grant(catalog, role, grant))
+    }
+
+    fn check_role_grant(&self, catalog: &Catalog, role: &str, grant: &Grant) -> Result<(), Refusal> {
         // A connection can have many of these, and the permissions of a namespace are costly to read.
         if let Resource::Topic(name) = &grant.resource
             && let Some(permissions) = catalog.get::<Permissions>(&Key::topic(name), PERMISSIONS)
-            && let Some(actions) = principal.role.as_deref().and_then(|role| permissions.get(role))
+            && let Some(actions) = permissions.get(role)
             && actions.iter().any(|action| {
                 matches!(
                     (grant.access, action),
@@ -179,7 +199,7 @@ impl Security {
         {
             return Ok(());
         }
-        self.authorize(catalog, principal, grant.access, &grant.resource).map(drop)
+        self.authorize_role(catalog, role, grant.access, &grant.resource).map(drop)
     }
 
     /// Checks that no subscription of `namespace` that `is_used` selects is reserved for other roles.
@@ -192,18 +212,19 @@ impl Security {
         namespace: &str,
         is_used: impl Fn(&str) -> bool,
     ) -> Result<(), Refusal> {
-        if self.is_superuser(principal) {
-            return Ok(());
+        for role in principal.roles().filter(|role| !self.is_superuser_role(role)) {
+            let reserved = catalog.get::<SubscriptionRoles>(&Key::namespace(namespace), SUBSCRIPTION_ROLES);
+            let denied =
+                reserved.into_iter().flatten().find(|(name, roles)| !roles.contains(role) && is_used(name));
+            let Some((name, _)) = denied else { continue };
+
+            let scope = Resource::Scope(namespace.to_owned());
+            if self.authorize_role(catalog, role, Access::NamespaceAdmin, &scope).is_err() {
+                let message =
+                    format!("the role {role:?} may not use the subscription {name:?} in {namespace:?}");
+                return Err(Refusal::new(ErrorCode::Authorization, message));
+            }
         }
-        let role = principal.role.as_deref().unwrap_or_default();
-        let reserved = catalog.get::<SubscriptionRoles>(&Key::namespace(namespace), SUBSCRIPTION_ROLES);
-        let denied =
-            reserved.into_iter().flatten().find(|(name, roles)| !roles.contains(role) && is_used(name));
-        let Some((name, _)) = denied else { return Ok(()) };
-        let scope = Resource::Scope(namespace.to_owned());
-        self.authorize(catalog, principal, Access::NamespaceAdmin, &scope).map(drop).map_err(|_| {
-            let message = format!("the role {role:?} may not use the subscription {name:?} in {namespace:?}");
-            Refusal::new(ErrorCode::Authorization, message)
-        })
+        Ok(())
     }
 }

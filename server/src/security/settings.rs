@@ -62,6 +62,10 @@ pub(crate) struct SecuritySettings {
     pub(crate) is_authorizing: bool,
     /// `superUserRoles`
     pub(crate) superusers: BTreeSet<String>,
+    /// `proxyRoles`
+    pub(crate) proxy_roles: BTreeSet<String>,
+    /// `authenticateOriginalAuthData`
+    pub(crate) verifies_forwarded_credentials: bool,
     /// `allowAclChangesOnNonExistentTopics`
     pub(crate) allows_missing_topics: bool,
     /// `brokerClientAuthenticationPlugin`
@@ -74,6 +78,8 @@ pub(crate) struct SecuritySettings {
     pub(crate) peer_key: Option<PathBuf>,
     /// `brokerClientTrustCertsFilePath`: the certificates that other clusters' must be signed by.
     pub(crate) peer_trust: Option<PathBuf>,
+    /// `brokerClientTlsEnabled`
+    pub(crate) requires_peer_tls: bool,
 }
 
 impl SecuritySettings {
@@ -106,12 +112,15 @@ impl Default for SecuritySettings {
             is_protecting_metrics: true,
             is_authorizing: false,
             superusers: BTreeSet::new(),
+            proxy_roles: BTreeSet::new(),
+            verifies_forwarded_credentials: true,
             allows_missing_topics: false,
             peer_plugin: Plugin::default(),
             peer_parameters: None,
             peer_certificate: None,
             peer_key: None,
             peer_trust: None,
+            requires_peer_tls: false,
         }
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct JsonOptions {
     exclude_publishers: bool,
     exclude_consumers: bool,
     pub(crate) per_partition: Option<bool>,
+    /// Whether stall reasons quote the keys of messages. The client's permissions decide this, not its query.
+    pub(crate) shows_keys: bool,
 }
 
 /// Returns the union of JSON objects, without their `null` fields.

@@ -67,9 +67,11 @@ pub(crate) async fn report(
         None => return Err(Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist"))),
     }
     let mut keys = Keys::new();
-    if let (Some(topic), Report::Stats(_)) = (&topic, report) {
+    if let (Some(topic), Report::Stats(options)) = (&topic, report) {
         recover_publish_time(&stats, topic).await;
-        let _read = tokio::time::timeout(MAX_READ_TIME, read_keys(&stats, topic, &mut keys)).await;
+        if options.shows_keys {
+            let _read = tokio::time::timeout(MAX_READ_TIME, read_keys(&stats, topic, &mut keys)).await;
+        }
     } else if let Some(topic) = &topic {
         // The size of the snapshot is known once it is open.
         let _opened = tokio::time::timeout(MAX_READ_TIME, topic.open_compacted()).await;

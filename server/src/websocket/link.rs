@@ -50,9 +50,14 @@ fn lost(cause: impl std::fmt::Display) -> Refusal {
 /// Returns the URL at which `caller`'s session reaches `owner`.
 pub(super) fn choose_url(caller: &Caller, owner: Urls) -> Result<String, Refusal> {
     let security = &caller.service().settings.security;
+    if security.requires_peer_tls {
+        let reason = "`brokerClientTlsEnabled` is set, but the topic's owner has no `brokerServicePortTls`";
+        return owner.binary_tls.ok_or_else(|| Refusal::permanent(reason));
+    }
+
     // Credentials that have arrived encrypted stay so, if the owner can accept that.
-    let prefers_tls =
-        security.peer_trust.is_some() || caller.client.has_tls && caller.principal.is_verified();
+    let has_credentials = caller.principal.is_verified() || caller.principal.proxy().is_some();
+    let prefers_tls = security.peer_trust.is_some() || caller.client.has_tls && has_credentials;
     let url = if prefers_tls { owner.binary_tls.or(owner.binary) } else { owner.binary.or(owner.binary_tls) };
     url.ok_or_else(|| Refusal::temporary("the topic's owner has no port for the binary protocol"))
 }
@@ -67,22 +72,27 @@ impl Link {
 
     /// Connects to another broker with the caller's credentials.
     ///
-    /// A certificate cannot be passed on, so this broker then presents its own credentials and names the role.
+    /// The owner cannot verify a certificate, or a role that a proxy has named in a header. This broker then
+    /// presents its own credentials, and names the roles.
     pub(super) async fn remote(caller: &Caller, url: &str) -> Result<Self, Refusal> {
         let security = &caller.service().settings.security;
-        let role = caller.principal.role.as_deref().filter(|_| caller.principal.is_verified());
-        let role = role.filter(|_| caller.credentials.is_none());
+        let proxy_role = caller.principal.proxy().and_then(|proxy| proxy.role.as_deref());
+        let has_certificate = caller.principal.is_verified() && caller.credentials.is_none();
+        let role = caller.principal.role.as_deref().filter(|_| has_certificate || proxy_role.is_some());
+
         let login = if role.is_some() { Login::of_server(security) } else { Login::for_peers(security) };
         let login = login.map_err(Refusal::permanent)?;
         let proof = match &caller.credentials {
+            _ if role.is_some() => Some(login.proof.clone().unwrap_or(("tls", Vec::new()))),
             Some(Credentials::Token(token)) => Some(("token", token.clone())),
             Some(Credentials::Password(pair)) => Some(("basic", pair.clone())),
-            None => role.map(|_| login.proof.clone().unwrap_or(("tls", Vec::new()))),
+            None => None,
         };
         let connect = message!(command::Connect {
             auth_method: proof.as_ref().map(|(method, _)| (*method).to_owned()),
             auth_data: proof.map(|(_, data)| data),
             original_principal: role.map(str::to_owned),
+            original_auth_data: proxy_role.map(str::to_owned),
         });
         let (scheme, authority) = url.split_once("://").unwrap_or_default();
         let connecting = async {

@@ -34,6 +34,7 @@ mod lifecycle;
 mod link;
 mod process;
 mod properties;
+mod proxies;
 mod publishing;
 mod replication;
 mod settings;
@@ -106,6 +107,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("set namespace property", 2, properties::set_of_namespace),
     ("delete namespace", 1, catalog::delete_namespace),
     ("update tenant", 1, catalog::update_tenant),
+    ("list through a proxy", 2, proxies::list_topics),
     ("check catalogue", 2, catalog::check),
     ("stop", 2, lifecycle::stop),
     ("crash", 3, lifecycle::crash),

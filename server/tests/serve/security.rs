@@ -2,13 +2,16 @@
 
 mod certificates;
 mod commands;
+mod handshake;
 mod issuer;
 mod keys;
 mod openid;
 mod passwords;
+mod proxies;
 pub(crate) mod ranges;
 mod refusals;
 mod resources;
+mod shared_state;
 mod tls;
 mod tokens;
 
@@ -41,7 +44,7 @@ pub(crate) fn secured(settings: &[(&str, &str)]) -> ServerBuilder {
     builder(&[&base, settings].concat())
 }
 
-fn sign(claims: &Value, key: &[u8]) -> String {
+pub(crate) fn sign(claims: &Value, key: &[u8]) -> String {
     jsonwebtoken::encode(&Header::default(), claims, &EncodingKey::from_secret(key).unwrap()).unwrap()
 }
 

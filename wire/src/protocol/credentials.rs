@@ -12,6 +12,8 @@ impl fmt::Debug for Connect {
             .field("proxy_to_broker_url", &self.proxy_to_broker_url)
             .field("auth_method", &self.auth_method)
             .field("original_principal", &self.original_principal)
+            .field("original_auth_method", &self.original_auth_method)
+            .field("proxy_version", &self.proxy_version)
             .field("features", &self.features)
             .finish_non_exhaustive()
     }

@@ -293,6 +293,15 @@ pub struct Connect {
     /// The role on whose behalf a proxy connects.
     #[prost(string, optional, tag = "7")]
     pub original_principal: ::core::option::Option<::prost::alloc::string::String>,
+    /// The credentials of a proxy's client. `Debug` omits them.
+    #[prost(string, optional, tag = "8")]
+    pub original_auth_data: ::core::option::Option<::prost::alloc::string::String>,
+    /// The kind of those credentials.
+    #[prost(string, optional, tag = "9")]
+    pub original_auth_method: ::core::option::Option<::prost::alloc::string::String>,
+    /// The name and version of the proxy that connects.
+    #[prost(string, optional, tag = "11")]
+    pub proxy_version: ::core::option::Option<::prost::alloc::string::String>,
     /// The optional features of the client.
     #[prost(message, optional, tag = "10")]
     pub features: ::core::option::Option<Features>,

@@ -9,10 +9,12 @@ use super::actions::subscription_buttons;
 use super::format::{number, rate, size, time};
 use super::layout::{Subject, Tab, stall, tiles, topic_link};
 use super::render;
+use crate::admin::monitoring::stats_report;
 use crate::admin::{Admin, Failure};
 use crate::names::COMPACTION_SUBSCRIPTION;
+use crate::security::Principal;
 use crate::service::steps::Step;
-use crate::stats::{JsonOptions, Report, sum_partitions};
+use crate::stats::{JsonOptions, sum_partitions};
 
 /// The maximum number of rows in a table, and of subscriptions.
 const MAX_LISTED: usize = 200;
@@ -220,9 +222,9 @@ fn summary(subject: &Subject, reports: &[Value]) -> Markup {
     }
 }
 
-pub(super) async fn page(admin: &Admin, subject: Subject) -> Result<Markup, Failure> {
-    let (parts, step) =
-        (admin.service.topics.parts(&subject.name), Step::Report(Report::Stats(JsonOptions::default())));
+pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal) -> Result<Markup, Failure> {
+    let parts = admin.service.topics.parts(&subject.name);
+    let step = Step::Report(stats_report(admin, principal, &subject.name, JsonOptions::default()));
     let reports = admin.service.values_from_owners(&parts, step).await?;
     render(move || Ok(subject.page(Tab::Summary, &summary(&subject, &reports)))).await
 }

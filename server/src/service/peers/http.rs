@@ -95,8 +95,13 @@ impl Peers {
 
     async fn exchange(&self, urls: &Urls, call: &Call) -> Result<(StatusCode, Bytes), Cause> {
         let security = &self.topics.settings.security;
-        let url =
-            choose_url(urls, security.peer_trust.is_some() || self.topics.settings.http.plain.is_none());
+        if security.requires_peer_tls && urls.https.is_none() {
+            return Err("`brokerClientTlsEnabled` is set, but it has no `webServicePortTls`".into());
+        }
+        let prefers_tls = security.requires_peer_tls
+            || security.peer_trust.is_some()
+            || self.topics.settings.http.plain.is_none();
+        let url = choose_url(urls, prefers_tls);
         let url: Uri = url.ok_or("it has no admin port")?.parse()?;
         let authority = url.authority().ok_or("its URL has no host")?;
         // Each commit makes such a call, so a connection for each would use up the local ports.

@@ -49,7 +49,7 @@ fn unprefixed_variables_override_files_and_yield_to_prefixed_ones() {
 fn unprefixed_variables_are_checked_or_reported() {
     let folder = TempDir::new("image-unknown");
     for (name, value, expected) in [
-        ("proxyRoles", "proxy", "must be empty"),
+        ("entryFilterNames", "filter", "must be empty"),
         ("authenticationEnabeld", "true", "did you mean `authenticationEnabled`"),
         ("authenticationRefreshCheckSeconds", "soon", "or a number of seconds"),
         ("maxMessageSize", "large", "`maxMessageSize` must be"),

@@ -51,7 +51,8 @@ const SETTINGS: &[&str] = &[
     "authorizationEnabled=true",
     "tokenSecretKey=data:;base64,MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=",
     "anonymousUserRole=root",
-    "superUserRoles=root",
+    "superUserRoles=root,proxy",
+    "proxyRoles=proxy",
 ];
 
 pub(super) struct World {

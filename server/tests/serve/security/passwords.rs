@@ -12,7 +12,7 @@ use crate::cluster::Brokers;
 use crate::replication::{publish, start};
 
 /// Hashes from OpenSSL and libxcrypt, in a file as an editor on Windows saves it.
-const USERS: &str = "\u{feff}root:$apr1$abcdefgh$EWlR/Uwk30wga2Q8DkkjJ/\r\n\
+pub(super) const USERS: &str = "\u{feff}root:$apr1$abcdefgh$EWlR/Uwk30wga2Q8DkkjJ/\r\n\
                      # A comment.\r\n\
                      long:$apr1$xy$xXGNl7PHXje3xu0S9/hz31\r\n\
                      empty:$apr1$s$e2aCb9PLCjZ2t55SoAxXn.\r\n\
@@ -25,7 +25,7 @@ fn inline(users: &str) -> String {
 }
 
 /// Returns a builder for a server that takes tokens, and the passwords of `users`.
-fn with_users(users: &str) -> ServerBuilder {
+pub(super) fn with_users(users: &str) -> ServerBuilder {
     let providers =
         "org.apache.pulsar.broker.authentication.AuthenticationProviderToken, AuthenticationProviderBasic";
     secured(&[("authenticationProviders", providers), ("basicAuthConf", &inline(users))])

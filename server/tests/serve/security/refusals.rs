@@ -27,7 +27,7 @@ fn a_program_with_a_token_may_send_a_browsers_headers_to_any_host_name() {
 fn a_refused_configuration_names_every_key_of_every_source() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("folio.conf");
-    std::fs::write(&file, "proxyRoles=hunter2\nclusterName=eu\ntlsKeyStorePassword=hunter2\n").unwrap();
+    std::fs::write(&file, "entryFilterNames=hunter2\nclusterName=eu\ntlsKeyStorePassword=hunter2\n").unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_folio"))
         .args(["serve", "--set", "tlsCiphers=hunter2", "--set", "colour=red", "--config"])
         .arg(&file)
@@ -37,7 +37,9 @@ fn a_refused_configuration_names_every_key_of_every_source() {
         .unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
-    for key in ["proxyRoles", "tlsKeyStorePassword", "tlsEnabled", "kinitCommand", "tlsCiphers", "colour"] {
+    for key in
+        ["entryFilterNames", "tlsKeyStorePassword", "tlsEnabled", "kinitCommand", "tlsCiphers", "colour"]
+    {
         assert!(error.contains(&format!("`{key}`")) && !error.contains("hunter2"), "{key}: {error}");
     }
 }

@@ -41,15 +41,6 @@ fn claims_are_checked() {
     }
 }
 
-#[test]
-fn other_methods_and_proxies_are_rejected() {
-    let server = secured(&[("anonymousUserRole", "guest")]).in_memory().unwrap();
-    let (mut basic, mut proxied) = (connect_with(&token("root")), connect_with(&token("root")));
-    (basic.auth_method, proxied.original_principal) = (Some("basic".into()), Some("guest".into()));
-    assert!(try_connect(&server, basic).err().unwrap().contains("only supported method"));
-    assert!(try_connect(&server, proxied).err().unwrap().contains("proxies"));
-}
-
 /// Connects with a token that is about to expire.
 fn expiring(server: &Server, can_refresh: bool) -> Client {
     // Retried, because a stalled machine can let the token expire before the handshake.

@@ -189,3 +189,42 @@ fn a_client_with_a_certificate_is_served_by_any_broker_with_only_its_own_permiss
         sessions.iter_mut().flatten().for_each(|session| session.assert_closed(1008, "app"));
     }
 }
+
+#[test]
+fn a_session_through_a_proxy_needs_both_roles_on_any_broker() {
+    let brokers = Brokers::start_with(2, |_| {
+        secured(&[
+            ("brokerLeaseSeconds", "120"),
+            ("proxyRoles", "edge"),
+            ("brokerClientAuthenticationParameters", &token("root")),
+        ])
+    });
+    let bearer = format!("Bearer {}", token("edge"));
+    let headers = [("Authorization", bearer.as_str()), ("X-Original-Principal", "app")];
+    // Only the topic's owner checks the topics in a query.
+    let path = "v3/consumer/sub?topics=orders&subscriptionType=Shared";
+
+    for revoked in ["app", "edge"] {
+        grant(brokers.server(0), "app", r#"["consume"]"#);
+        grant(brokers.server(0), "edge", r#"["consume"]"#);
+        let sessions =
+            [0, 1].map(|index| Session::try_open(brokers.server(index).http_address(), path, &headers));
+
+        grant(brokers.server(0), revoked, r#"["produce"]"#);
+        for session in sessions {
+            session.unwrap().assert_closed(1008, revoked);
+        }
+        for (_, server) in brokers.running() {
+            assert_eq!(status(server, path, &headers), 403, "{revoked}");
+            assert_eq!(status(server, READER, &headers), 401, "{revoked}");
+        }
+    }
+}
+
+#[test]
+fn brokers_that_need_tls_do_not_pass_a_session_on_without_it() {
+    let brokers = Brokers::start_with(2, |builder| builder.set("brokerClientTlsEnabled", "true").unwrap());
+    let owner = brokers.owner("orders");
+    assert_eq!(status(brokers.server(owner), PRODUCER, &[]), 101);
+    assert_eq!(status(brokers.server(1 - owner), PRODUCER, &[]), 412);
+}
