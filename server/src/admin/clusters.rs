@@ -1,5 +1,6 @@
 //! The routes for clusters, and the replication of namespaces.
 
+mod compare;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -7,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 
@@ -91,11 +92,12 @@ async fn get(
     Path(name): Path<String>,
 ) -> Result<Json<Cluster>, Failure> {
     let settings = &service.settings;
+    let shown = |cluster| Json(Cluster { has_declined_tls: false, ..cluster });
     if name != settings.cluster {
-        return stored(&service, &name).map(Json);
+        return stored(&service, &name).map(shown);
     }
     if let Some(updated) = service.catalog.get(&local_record(), &name) {
-        return Ok(Json(updated));
+        return Ok(shown(updated));
     }
     let url = |scheme: &str, listener: Option<SocketAddr>| {
         let port = listener?.port();
@@ -130,7 +132,9 @@ async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Byte
         return Ok(changing.finish(admin.service.change(&local_record(), &name, cluster)).await?);
     }
     stored(&admin.service, &name)?;
-    if let (Err(cause), Some(user)) = (cluster.address(), user_of(&admin.service, &name)) {
+    if let Err(cause) = cluster.addresses(&admin.service.settings.security)
+        && let Some(user) = user_of(&admin.service, &name)
+    {
         return Err(precondition(format!("{user} replicates to the cluster {name:?}, and {cause}")));
     }
     changing.finish(store(&admin.service, &name, Some(cluster))).await
@@ -153,22 +157,39 @@ async fn get_replication(
     Ok(Json(admin.service.replication.clusters_of(&existing(&admin, &path).await?)))
 }
 
+/// Checks that a namespace or topic of `tenant` may be replicated to `clusters`.
+fn check_allowed(service: &Service, tenant: &str, clusters: &[String]) -> Result<(), Failure> {
+    let validated = service.replication.validate_clusters(tenant, clusters);
+    validated.map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ReplicationFlags {
+    compare_topic_partitions: bool,
+}
+
 async fn set_replication(
     State(admin): State<Admin>,
     Path(path): Path<NamespacePath>,
+    Query(flags): Query<ReplicationFlags>,
     body: Bytes,
 ) -> Result<(), Failure> {
     let clusters = Vec::from_iter(parse_body::<BTreeSet<String>>(&body, "an array of cluster names")?);
     if clusters.is_empty() || clusters.iter().any(|name| name == "global") {
         return Err(precondition("the list of clusters must not be empty, or contain `global`"));
     }
+
+    if flags.compare_topic_partitions {
+        let namespace = existing(&admin, &path).await?;
+        // The server's credentials must not be used on a cluster that the tenant may not use.
+        check_allowed(&admin.service, &path.tenant, &clusters)?;
+        compare::namespace(&admin.service, &namespace, &clusters).await?;
+    }
+
     let changing = admin.service.catalog.lock_changes().await?;
     let namespace = existing(&admin, &path).await?;
-    admin
-        .service
-        .replication
-        .validate_clusters(&path.tenant, &clusters)
-        .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
+    check_allowed(&admin.service, &path.tenant, &clusters)?;
     changing.finish(admin.service.replication.set_clusters(&namespace, &clusters)).await?;
     Ok(())
 }

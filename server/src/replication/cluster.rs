@@ -8,7 +8,7 @@ use folio_wire::protocol::command::{LookupOutcome, LookupResponse};
 use serde_json::Value;
 
 use crate::catalog::{Catalog, Key, Kind};
-use crate::security::{Login, Plugin, Secret};
+use crate::security::{Login, Plugin, Secret, SecuritySettings};
 use crate::util::{lenient, unknown};
 
 /// The field of a cluster's record that holds its [`Cluster`].
@@ -71,6 +71,11 @@ pub(crate) struct Cluster {
     pub(crate) broker_client_tls_enabled: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) broker_client_trust_certs_file_path: Option<PathBuf>,
+    /// Whether a request has turned TLS off for a cluster with both broker URLs. It is not part of the admin API.
+    ///
+    /// The flag alone cannot say that: earlier releases stored it as false, and used TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_declined_tls: bool,
     /// The fields that a later release has stored. A request must have none.
     #[serde(flatten)]
     pub(crate) unknown: BTreeMap<String, Value>,
@@ -124,7 +129,14 @@ fn parse_url(field: &str, url: &str, scheme: &str, default_port: u16) -> Result<
         let is_valid = uri.scheme_str() == Some(scheme) && port > 0 && !host.is_empty();
         (is_valid && !host.contains([',', ';'])).then(|| (host.trim_matches(['[', ']']).to_owned(), port))
     });
-    parsed.ok_or_else(|| format!("`{field}` must be one URL, such as {scheme}://example.com:{default_port}"))
+    parsed.ok_or_else(|| format!("`{field}` must be a URL such as {scheme}://example.com:{default_port}"))
+}
+
+/// Splits a URL with several hosts, such as `pulsar://a:6650,b:6650`, into one URL for each.
+fn split_hosts(url: &str) -> impl Iterator<Item = String> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let (hosts, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    hosts.split([',', ';']).map(move |host| format!("{scheme}://{host}{path}"))
 }
 
 impl Cluster {
@@ -133,19 +145,34 @@ impl Cluster {
     }
 
     pub(crate) fn stored(catalog: &Catalog, name: &str) -> Option<Self> {
-        catalog.get(&Self::key(name), CLUSTER_DATA)
+        let mut cluster: Self = catalog.get(&Self::key(name), CLUSTER_DATA)?;
+
+        // The flag shows which URL is in use, so that a tool which reads a cluster and writes it back retains TLS.
+        if cluster.has_both_broker_urls() && !cluster.has_declined_tls {
+            cluster.broker_client_tls_enabled = true;
+        }
+        Some(cluster)
+    }
+
+    fn has_both_broker_urls(&self) -> bool {
+        self.broker_service_url.is_some() && self.broker_service_url_tls.is_some()
     }
 
     /// Parses the fields of a request. Fails if one that Folio does not support has a value.
     pub(crate) fn from_fields(mut fields: BTreeMap<String, Value>) -> Result<Self, String> {
         let unsupported = |cause| format!("unsupported cluster data: {cause}");
         unknown::ignore("a cluster", &fields, PULSAR_FIELDS).map_err(unsupported)?;
+        let has_tls_flag =
+            fields.get("brokerClientTlsEnabled").is_some_and(|flag| !flag.is_null() && flag != "");
         fields.retain(|field, value| {
             let is_default = value.as_str().is_some_and(|text| CLIENT_DEFAULTS.contains(&(field, text)));
             PULSAR_FIELDS.contains(&field.as_str()) && !unknown::is_unset(value) && !is_default
         });
-        let cluster: Self = lenient::from_value(&fields.into_iter().collect()).map_err(unsupported)?;
+        let mut cluster: Self = lenient::from_value(&fields.into_iter().collect()).map_err(unsupported)?;
         cluster.validate()?;
+
+        cluster.has_declined_tls =
+            has_tls_flag && !cluster.broker_client_tls_enabled && cluster.has_both_broker_urls();
         Ok(cluster)
     }
 
@@ -159,7 +186,9 @@ impl Cluster {
             ("brokerServiceUrl", &self.broker_service_url, "pulsar", 6650),
             ("brokerServiceUrlTls", &self.broker_service_url_tls, "pulsar+ssl", 6651),
         ] {
-            url.as_ref().map(|url| parse_url(field, url, scheme, port)).transpose()?;
+            for url in url.as_deref().into_iter().flat_map(split_hosts) {
+                parse_url(field, &url, scheme, port)?;
+            }
         }
         self.plugin()?;
         if self.authentication_plugin.is_some() && self.authentication_parameters.is_none() {
@@ -190,13 +219,20 @@ impl Cluster {
         self.plugin() == Ok(Plugin::Tls) || self.authentication_parameters.as_deref().is_some_and(is_file)
     }
 
-    /// Returns the address to replicate to, which is the one with TLS if there are two.
-    pub(crate) fn address(&self) -> Result<Address, String> {
-        match (&self.broker_service_url_tls, &self.broker_service_url) {
-            (Some(url), _) => Address::parse("brokerServiceUrlTls", url, true),
-            (None, Some(url)) => Address::parse("brokerServiceUrl", url, false),
-            (None, None) => Err("replication needs `brokerServiceUrl` or `brokerServiceUrlTls`".to_owned()),
-        }
+    /// Returns the addresses to replicate to, of which there is at least one.
+    pub(crate) fn addresses(&self, settings: &SecuritySettings) -> Result<Vec<Address>, String> {
+        let prefers_tls = settings.requires_peer_tls || !self.has_declined_tls;
+        let (field, url, has_tls) = match (&self.broker_service_url_tls, &self.broker_service_url) {
+            (Some(url), _) if prefers_tls => ("brokerServiceUrlTls", url, true),
+            _ if settings.requires_peer_tls => {
+                return Err("the setting `brokerClientTlsEnabled` needs its `brokerServiceUrlTls`".to_owned());
+            }
+            (_, Some(url)) => ("brokerServiceUrl", url, false),
+            (_, None) => {
+                return Err("replication needs `brokerServiceUrl` or `brokerServiceUrlTls`".to_owned());
+            }
+        };
+        split_hosts(url).map(|url| Address::parse(field, &url, has_tls)).collect()
     }
 }
 

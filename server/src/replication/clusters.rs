@@ -28,7 +28,9 @@ impl Replication {
             if name != local {
                 let cluster = Cluster::stored(&self.catalog, name);
                 let cluster = cluster.ok_or_else(|| format!("the cluster {name:?} does not exist"))?;
-                cluster.address().map_err(|cause| format!("cannot use the cluster {name:?}: {cause}"))?;
+                cluster
+                    .addresses(&self.settings.security)
+                    .map_err(|cause| format!("cannot use the cluster {name:?}: {cause}"))?;
             }
             if allowed.as_ref().is_some_and(|allowed| !allowed.is_empty() && !allowed.contains(name)) {
                 return Err(format!(

@@ -57,6 +57,7 @@ struct Routes {
 
 /// An established connection. It is closed when the last stream drops it.
 pub(super) struct Link {
+    pub(super) address: Address,
     output: mpsc::Sender<Vec<u8>>,
     routes: Mutex<Routes>,
     pub(super) max_frame_bytes: usize,
@@ -138,6 +139,7 @@ impl Link {
         let max_message_bytes = connected.max_message_size.and_then(|bytes| usize::try_from(bytes).ok());
         let (output, queued) = mpsc::channel(MAX_QUEUED_WRITES);
         let link = Arc::new(Self {
+            address: address.clone(),
             output,
             routes: Mutex::default(),
             max_frame_bytes: max_message_bytes.unwrap_or(MAX_MESSAGE_BYTES) + FRAME_PADDING,
@@ -226,6 +228,7 @@ impl Link {
             Command::ProducerSuccess(response) => response.request_id,
             Command::GetOrCreateSchemaResponse(response) => response.request_id,
             Command::LookupResponse(response) => response.request_id,
+            Command::PartitionedMetadataResponse(response) => response.request_id,
             Command::Error(response) => response.request_id,
             _ => return,
         };

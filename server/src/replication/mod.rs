@@ -8,6 +8,7 @@ mod cluster;
 mod clusters;
 mod header;
 mod link;
+mod partitions;
 mod peer;
 mod remotes;
 mod stream;

@@ -21,6 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Peer {
     pub(super) name: String,
     cluster: Cluster,
+    /// The index of the configured address that last accepted a connection.
+    last_reached: Mutex<usize>,
     brokers: Mutex<BTreeMap<Address, Arc<tokio::sync::Mutex<BrokerState>>>>,
 }
 
@@ -33,15 +35,29 @@ struct BrokerState {
 
 impl Peer {
     pub(super) fn new(name: &str, cluster: Cluster) -> Self {
-        Self { name: name.to_owned(), cluster, brokers: Mutex::default() }
+        Self { name: name.to_owned(), cluster, last_reached: Mutex::default(), brokers: Mutex::default() }
     }
 
-    /// Returns the link to the cluster's configured address.
+    /// Returns the link to one of the cluster's configured addresses.
     pub(super) async fn link(&self, settings: &Settings) -> Result<Arc<Link>, String> {
-        self.link_to(settings, &self.cluster.address()?).await
+        let addresses = self.cluster.addresses(&settings.security)?;
+        // Starting at the first address would make each stream wait for a host that is down.
+        let first = *self.last_reached.lock();
+
+        let mut errors = Vec::new();
+        for index in (first..addresses.len()).chain(0..first) {
+            match self.link_to(settings, &addresses[index]).await {
+                Ok(link) => {
+                    *self.last_reached.lock() = index;
+                    return Ok(link);
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(errors.join("; "))
     }
 
-    /// Returns the link to the broker that owns `topic`. `entry` is the link to the configured address.
+    /// Returns the link to the broker that owns `topic`. `entry` is the link to a configured address.
     pub(super) async fn link_to_owner(
         &self,
         settings: &Settings,
@@ -52,7 +68,7 @@ impl Peer {
             frame(&Command::Lookup(message!(command::Lookup { topic: topic.to_string(), request_id })))
         };
         let owner = match entry.request(lookup).await? {
-            Command::LookupResponse(response) => self.cluster.address()?.follow(&response),
+            Command::LookupResponse(response) => entry.address.follow(&response),
             other => Err(format!("it was answered with command type {}", other.kind())),
         };
         self.link_to(settings, &owner.map_err(|cause| format!("the lookup failed: {cause}"))?).await

@@ -8,7 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::precondition;
+use super::{check_allowed, compare, precondition};
 use crate::admin::policies::not_enforced;
 use crate::admin::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body, topics};
 use crate::names::TopicName;
@@ -68,7 +68,6 @@ async fn set(
 ) -> Result<StatusCode, Failure> {
     let clusters = parse_body::<Option<BTreeSet<String>>>(&body, "an array of cluster names")?;
     let (clusters, service) = (Vec::from_iter(clusters.unwrap_or_default()), &admin.service);
-    let changing = service.catalog.lock_changes().await?;
     let (name, local) = (resolve(&admin, &path, flags).await?, &service.settings.cluster);
     if !clusters.contains(local) {
         return Err(precondition(format!(
@@ -76,10 +75,13 @@ async fn set(
         )));
     }
     let (tenant, _) = name.namespace.split_once('/').unwrap_or_default();
-    service
-        .replication
-        .validate_clusters(tenant, &clusters)
-        .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
+    check_allowed(service, tenant, &clusters)?;
+    compare::topic(service, &name, &clusters).await?;
+
+    // The topic or a cluster may have been deleted during the comparison.
+    let changing = service.catalog.lock_changes().await?;
+    resolve(&admin, &path, flags).await?;
+    check_allowed(service, tenant, &clusters)?;
     changing.finish(service.replication.set_topic_clusters(&name, Some(&clusters))).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -4,7 +4,10 @@ use folio_test_support::TempDir;
 use serde_json::{Value, json};
 
 use super::forwarder::Forwarder;
-use super::{NAMESPACE, REPLICATION, builder, cluster_data, replicate, set_clusters, start};
+use super::{
+    NAMESPACE, REPLICATION, builder, cluster_data, publish, replicate, set_clusters, start,
+    wait_until_replicated,
+};
 use crate::client::{change, http, server};
 
 #[test]
@@ -49,6 +52,7 @@ fn cluster_fields_are_supported_or_refused() {
         (json!({ "tlsAllowInsecureConnection": true }), "tlsAllowInsecureConnection"),
         (json!({ "brokerServiceUrl": "http://localhost" }), "brokerServiceUrl"),
         (json!({ "brokerServiceUrl": "pulsar://user:secret@localhost" }), "brokerServiceUrl"),
+        (json!({ "serviceUrl": "http://a:8080,,b:8080" }), "serviceUrl"),
         (json!({ "brokerClientTlsEnabled": true }), "brokerServiceUrlTls"),
         (
             json!({ "authenticationPlugin": "Kerberos", "authenticationParameters": "secret" }),
@@ -90,4 +94,73 @@ fn replication_clusters_are_validated() {
     change(&server, "PUT", "namespaces/shop/orders", "");
     let response = http(&server, "POST", "namespaces/shop/orders/replication", r#"["us","eu"]"#);
     assert!(response.0 == 403 && response.1.contains("allowed clusters"), "{response:?}");
+}
+
+#[test]
+fn a_url_can_list_hosts_and_replication_uses_one_that_is_up() {
+    let [us, eu] = ["us", "eu"].map(start);
+    let down = Forwarder::new(None);
+    let data = json!({
+        "serviceUrl": "http://a:8080,b:8080/",
+        "brokerServiceUrl": format!("pulsar://{},{}", down.address, eu.address()),
+        "brokerClientTlsEnabled": false,
+    });
+    for method in ["PUT", "POST"] {
+        assert_eq!(http(&us, method, "clusters/eu", &data.to_string()).0, 200);
+    }
+    assert_eq!(http(&us, "GET", "clusters/eu", "").1.parse::<Value>().unwrap(), data);
+
+    set_clusters(&us, r#"["us","eu"]"#);
+    publish(&us, "orders", "a");
+    wait_until_replicated(&us, "orders");
+}
+
+#[test]
+fn replication_is_refused_if_the_partitions_differ() {
+    const TOPIC: &str = "persistent/public/default/t";
+    let create = |server: &folio::Server, partitions: u32| match partitions {
+        0 => change(server, "PUT", TOPIC, ""),
+        _ => change(server, "PUT", &format!("{TOPIC}/partitions"), &partitions.to_string()),
+    };
+    let paths = [format!("{REPLICATION}?compareTopicPartitions=True"), format!("{TOPIC}/replication")];
+
+    for (local, remote, statuses) in [
+        (4, Some(8), [409, 412]),
+        (0, Some(1), [409, 412]),
+        (2, Some(0), [409, 412]),
+        (3, Some(2), [409, 204]),
+        (2, Some(2), [200, 204]),
+        (2, None, [200, 204]),
+    ] {
+        for (path, expected) in paths.iter().zip(statuses) {
+            let [us, eu] = ["us", "eu"].map(start);
+            assert_eq!(http(&us, "PUT", "clusters/eu", &cluster_data(eu.address())).0, 200);
+            create(&us, local);
+            if let Some(remote) = remote {
+                create(&eu, remote);
+            }
+
+            let (status, body) = http(&us, "POST", path, r#"["us","eu"]"#);
+            assert_eq!(status, expected, "{local} {remote:?}: {body}");
+            if status >= 400 {
+                assert!(
+                    body.contains(&format!("default/t has different partitions here ({local})")),
+                    "{body}"
+                );
+                assert_eq!(http(&us, "GET", &format!("{TOPIC}/replication?applied=true"), "").1, r#"["us"]"#);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_cluster_that_is_down_fails_only_a_requested_comparison() {
+    let us = start("us");
+    let down = Forwarder::new(None);
+    assert_eq!(http(&us, "PUT", "clusters/eu", &cluster_data(down.address)).0, 200);
+    publish(&us, "t", "a");
+
+    let clusters = r#"["us","eu"]"#;
+    assert_eq!(http(&us, "POST", &format!("{REPLICATION}?compareTopicPartitions=true"), clusters).0, 503);
+    change(&us, "POST", "persistent/public/default/t/replication", clusters);
 }

@@ -89,6 +89,50 @@ fn a_stream_needs_a_trusted_certificate_a_valid_token_and_the_admin_permission()
 }
 
 #[test]
+fn a_cluster_with_both_urls_is_reached_without_tls_only_on_request() {
+    let folder = TempDir::new("replication-both");
+    let eu = secured(folder.path());
+
+    // Without the flag, the record is the one that earlier releases stored for `false`.
+    for (flag, setting, uses_tls) in [
+        (Some(false), "false", false),
+        (Some(true), "false", true),
+        (None, "false", true),
+        (Some(false), "true", true),
+    ] {
+        let us = builder("us").set("brokerClientTlsEnabled", setting).unwrap().in_memory().unwrap();
+        let mut data = json!({
+            "brokerServiceUrl": eu.url(),
+            "brokerServiceUrlTls": format!("pulsar+ssl://{}", eu.tls_address().unwrap()),
+            "brokerClientTlsEnabled": flag,
+            "authenticationParameters": token("root"),
+        });
+        assert_eq!(http(&us, "PUT", "clusters/eu", &data.to_string()).0, 200);
+        data["brokerClientTlsEnabled"] = flag.unwrap_or(true).into();
+        assert_eq!(http(&us, "GET", "clusters/eu", "").1.parse::<Value>().unwrap(), data);
+
+        set_clusters(&us, r#"["us","eu"]"#);
+        publish(&us, "orders", "a");
+        if uses_tls {
+            wait_for_error(&us, "orders", "certificate");
+        } else {
+            wait_until_replicated(&us, "orders");
+        }
+        assert_eq!(stored_entries(&eu, "orders"), 1);
+    }
+}
+
+#[test]
+fn a_server_that_needs_tls_does_not_replicate_to_a_plain_url() {
+    let us = builder("us").set("brokerClientTlsEnabled", "true").unwrap().in_memory().unwrap();
+    let eu = start("eu");
+    assert_eq!(http(&us, "PUT", "clusters/eu", &super::cluster_data(eu.address())).0, 200);
+
+    let (status, body) = http(&us, "POST", super::REPLICATION, r#"["us","eu"]"#);
+    assert!(status == 403 && body.contains("brokerServiceUrlTls"), "{status} {body}");
+}
+
+#[test]
 fn an_expired_token_is_replaced_from_its_file() {
     let folder = TempDir::new("replication-token");
     let (eu, file) = (secured(folder.path()), folder.path().join("token"));
