@@ -125,7 +125,8 @@ pub struct TopicOptions {
     pub deduplication: Option<Deduplication>,
     /// Maximum payload size in bytes. Must be greater than 0. Defaults to 5 MiB.
     ///
-    /// The storage backend's entry size limit applies if it is lower.
+    /// The storage backend's entry size limit applies if it is lower. To raise that, see
+    /// [`BrokerBuilder::allow_entry_bytes`](crate::BrokerBuilder::allow_entry_bytes).
     pub max_message_bytes: usize,
     /// Maximum delivery delay, measured from when the message is published. Defaults to `None` (no limit).
     pub max_delay: Option<Duration>,

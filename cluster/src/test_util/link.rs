@@ -13,7 +13,8 @@ use tokio::time::sleep;
 use crate::builder::{ClusterBuilder, validate};
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::kv::{Kv, KvError, KvFuture, LeaseId, Reply, Txn};
+use crate::identity;
+use crate::kv::{Kv, KvError, KvFuture, LeaseId, Op, Reply, Txn};
 use crate::log::LogOptions;
 use crate::objects::{ObjectError, ObjectFuture, Objects};
 use crate::threads::Threads;
@@ -120,7 +121,14 @@ impl Link {
     /// Fails if a setting is invalid or a thread cannot be started.
     pub fn connect_like(&self, builder: ClusterBuilder) -> Result<Cluster, Error> {
         validate(&builder.log)?;
-        Ok(self.connect_with(Threads::start()?, builder.log))
+        let threads = Threads::start()?;
+
+        // Etcd is copied to the bucket only once it names its cluster.
+        let kv = Arc::clone(&self.kv);
+        let name = Op::Put(identity::NAME.to_owned(), identity::encode(&"0".repeat(32)), None);
+        threads.handle.spawn(async move { kv.txn(Txn::always(vec![name])).await });
+
+        Ok(self.connect_with(threads, builder.log))
     }
 
     pub(crate) fn connect_with(&self, threads: Threads, options: LogOptions) -> Cluster {

@@ -38,7 +38,7 @@ pub(super) struct OffUnlessPositive;
 
 impl Form<u64> for OffUnlessPositive {
     fn parse(&self, text: &str) -> Result<u64, String> {
-        let number = text.parse::<i64>().map_err(|_| "an integer, or 0 for never")?;
+        let number = text.parse::<i64>().map_err(|_| "an integer, or 0 to turn it off")?;
         Ok(number.try_into().unwrap_or(0))
     }
 

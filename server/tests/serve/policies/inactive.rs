@@ -13,6 +13,7 @@ use crate::cluster::Brokers;
 use crate::compaction::{compact, compacted, put, values};
 use crate::security::{http_as, secured};
 use crate::watchers::{expect, pattern_consumer, subscribe, watch};
+use crate::websocket::Session;
 
 const TOPICS: &str = "persistent/public/default";
 const POLICY: &str = "namespaces/public/default/inactiveTopicPolicies";
@@ -168,4 +169,20 @@ fn a_pattern_consumer_in_a_cluster_gets_the_first_message_after_a_deletion() {
     let mut consumer = brokers.attach(&topic, &subscribe(&topic, "s"));
     consumer.flow(1);
     assert_eq!(consumer.message().2, b"first");
+}
+
+#[test]
+fn a_websocket_pattern_consumer_gets_the_first_message_after_a_deletion() {
+    let server = configure(Server::builder()).in_memory().unwrap();
+    let mut consumer = Session::open(server.http_address(), "v3/consumer/s?topicsPattern=ord.*");
+    Client::producer(&server, "orders").publish(0, b"before");
+    assert_eq!(consumer.take(), "before");
+
+    change(&server, "POST", POLICY, AT_ONCE);
+    wait_until("the topic is deleted", || stored(&server).is_empty());
+
+    // This change waits until the deletion has finished.
+    change(&server, "DELETE", POLICY, "");
+    Client::producer(&server, "orders").publish(0, b"after");
+    assert_eq!(consumer.take(), "after");
 }
