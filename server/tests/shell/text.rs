@@ -56,7 +56,7 @@ fn schemas_tokens_keys_and_certificates_can_be_utf16() {
             ("tlsKeyFilePath", &write("key", &issued.signing_key.serialize_pem())),
             ("authenticationEnabled", "true"),
             ("tokenPublicKey", &write("public", &issued.signing_key.public_key_pem())),
-            ("tokenPublicAlg", "ES256"),
+            ("tokenPublicAlg", "ES384"),
         ] {
             builder = builder.set(key, value).unwrap();
         }
