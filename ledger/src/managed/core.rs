@@ -29,8 +29,10 @@ use crate::storage_reader::StorageReader;
 pub(crate) enum WriterRequest {
     /// Checks whether any ledgers can be trimmed.
     Trim,
-    /// Rolls the current ledger once it is consumed, because the store is full.
+    /// Rolls the current ledger once it is consumed.
     Reclaim,
+    /// Like `Reclaim`, and also ends the grace period after the open.
+    StoreFull,
     /// Persists a durable cursor's changes.
     PersistCursor(Arc<AckState>),
     /// Starts the write pause with this ID.

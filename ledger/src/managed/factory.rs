@@ -172,6 +172,7 @@ struct Shared {
     cursor_budget: Option<Arc<WriteBudget>>,
     pairing: PairingCheck,
     defaults: Mutex<Arc<LedgerOptions>>,
+    reopen_grace: Mutex<Duration>,
     registry: Mutex<LedgerRegistry>,
     #[cfg(not(any(loom, shuttle)))]
     owned: Option<OwnedResources>,
@@ -190,6 +191,7 @@ impl Shared {
             parts,
             pairing: PairingCheck::default(),
             defaults: Mutex::new(Arc::new(defaults)),
+            reopen_grace: Mutex::default(),
             registry: Mutex::default(),
             #[cfg(not(any(loom, shuttle)))]
             owned: None,
@@ -268,6 +270,19 @@ impl LedgerFactory {
     /// Returns the default options, which [`open`](Self::open) uses.
     pub fn defaults(&self) -> LedgerOptions {
         (**self.0.defaults.lock()).clone()
+    }
+
+    /// Sets how long after an open the newest entries are exempt from the retention limits. Defaults to 0.
+    ///
+    /// Non-durable cursors do not survive a close, so this gives their readers time to return. It covers the last
+    /// ledger with entries, and the ledgers that were closed less than `period` before it. A full store or a
+    /// [truncation](ManagedLedger::truncate) overrides it. Managed ledgers that are already open are not affected.
+    pub fn set_reopen_grace(&self, period: Duration) {
+        *self.0.reopen_grace.lock() = period;
+    }
+
+    pub(super) fn reopen_grace(&self) -> Duration {
+        *self.0.reopen_grace.lock()
     }
 
     /// Opens the managed ledger `name` with the default options, and passes it or the error to `done`.
@@ -393,13 +408,13 @@ impl LedgerFactory {
         let mut registry = self.0.registry.lock();
         if registry.reclaimed_at.is_some_and(|at| now.since(at) < Duration::from_secs(1)) {
             drop(registry);
-            return requester.send_request(WriterRequest::Reclaim);
+            return requester.send_request(WriterRequest::StoreFull);
         }
         registry.reclaimed_at = Some(now);
         let open = registry.open_ledgers();
         drop(registry);
         for (_, core) in open {
-            core.send_request(WriterRequest::Reclaim);
+            core.send_request(WriterRequest::StoreFull);
         }
     }
 

@@ -101,6 +101,7 @@ impl<T: Send + 'static> OpenOp<T> {
                 request_target.post(&*worker, move |writer, _| writer.end_pause(&id));
             }
             WriterRequest::Reclaim => request_target.post(&*worker, LedgerWriter::reclaim),
+            WriterRequest::StoreFull => request_target.post(&*worker, LedgerWriter::free_space),
             WriterRequest::PersistCursor(ack_state) => {
                 request_target.post(&*worker, move |writer, turn| writer.persist_cursor(turn, ack_state));
             }

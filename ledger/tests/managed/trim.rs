@@ -370,3 +370,58 @@ fn time_retention_applies_to_a_terminated_ledger() {
     harness.advance(hour * 2);
     assert_eq!(harness.stores.ledgers(NAME), [2]);
 }
+
+/// Returns a harness with a grace period of an hour, on stores where a crash has left three entries in ledger 0.
+fn after_crash_with_grace() -> Harness {
+    let crashed = Harness::new();
+    let ledger = crashed.open(no_retention());
+    crashed.append(&ledger, 0..3);
+    crashed.crash(ledger);
+
+    let harness = Harness::with_stores(crashed.stores.clone());
+    harness.factory.set_reopen_grace(HOUR);
+    harness
+}
+
+#[test]
+fn the_last_ledger_is_trimmed_when_the_grace_period_after_an_open_ends() {
+    let harness = after_crash_with_grace();
+    let ledger = harness.open(no_retention());
+    ledger.reclaim();
+
+    for expected in [3, 0] {
+        harness.advance(HOUR / 2);
+        assert_eq!(ledger.statistics().entries, expected);
+    }
+}
+
+#[test]
+fn a_full_store_or_a_truncation_overrides_the_grace_period() {
+    for is_full in [true, false] {
+        let harness = after_crash_with_grace();
+        let ledger = harness.open(no_retention());
+        assert!(harness.stores.ledgers(NAME).contains(&0));
+
+        if is_full {
+            harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
+            harness.append(&ledger, 3..4);
+        } else {
+            harness.ask(|done| ledger.truncate(done)).unwrap();
+        }
+        assert!(!harness.stores.ledgers(NAME).contains(&0));
+    }
+}
+
+#[test]
+fn frequent_reopening_does_not_accumulate_ledgers() {
+    let harness = Harness::new();
+    harness.factory.set_reopen_grace(HOUR);
+
+    for round in 0..10 {
+        let ledger = harness.open(no_retention());
+        assert_eq!(ledger.statistics().entries, round.min(2));
+        harness.append(&ledger, 0..1);
+        harness.advance(HOUR / 2);
+        harness.ask(|done| ledger.close(done)).unwrap();
+    }
+}

@@ -15,6 +15,7 @@ mod lifecycle;
 mod metadata_op;
 mod pause;
 mod reclaim;
+mod reopen;
 mod rescued;
 mod retry;
 mod roll;
@@ -37,6 +38,7 @@ use self::cursor_writes::CursorWrites;
 use self::lifecycle::Lifecycle;
 use self::pause::Pauses;
 use self::reclaim::ReclaimState;
+use self::reopen::ReopenGrace;
 use self::roll::Rollover;
 use super::core::LedgerCore;
 use super::factory::LedgerFactory;
@@ -67,6 +69,7 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     retention: Retention,
     /// Retention does not apply to the ledgers with a lower ID.
     truncated_below: i64,
+    reopen_grace: Option<Box<ReopenGrace>>,
     state: LedgerState,
     /// Inserts entries into the cache. `None` until the first batch is cached.
     inserter: Option<EntryInserter<Bytes>>,
@@ -119,6 +122,10 @@ impl<T: Send + 'static> LedgerWriter<T> {
     ) -> Self {
         let confirmed = core.confirmed();
         let last = Arc::clone(core.spans.lock().last());
+        let now = core.clock.now();
+        let grace_period = factory.reopen_grace();
+        let reopen_grace = ReopenGrace::new(&core.spans.lock(), grace_period, now).map(Box::new);
+
         Self {
             sink,
             stop,
@@ -136,7 +143,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             roll_retries: 0,
             pauses: None,
             cursors_to_notify: Vec::new(),
-            rollover: Rollover::new(last, core.clock.now()),
+            rollover: Rollover::new(last, now),
             lifecycle: Lifecycle::new(record.terminated),
             metadata_writer: MetadataWriter::new(record, version),
             cursor_writes: CursorWrites::default(),
@@ -145,6 +152,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             is_trim_queued: false,
             previous_trim_offset: 0,
             truncated_below: 0,
+            reopen_grace,
             last_request_id: 0,
             retention: Retention::new(options.retention_time, options.retention_bytes),
             options,

@@ -30,6 +30,14 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.factory.reclaim_space(&self.core, self.now());
     }
 
+    /// Gives up all entries that neither a cursor nor the retention policy needs, because the store is full.
+    pub(crate) fn free_space(&mut self, turn: &Turn<Self>) {
+        if self.reopen_grace.take().is_some() {
+            self.request_trim(turn);
+        }
+        self.reclaim(turn);
+    }
+
     /// Rolls the current ledger as soon as the entries that it now holds are consumed.
     pub(crate) fn reclaim(&mut self, turn: &Turn<Self>) {
         let is_unlimited = self.retention.time().is_none() && self.retention.bytes().is_none();

@@ -159,6 +159,13 @@ impl<T: Send + 'static> LedgerWriter<T> {
                 plan.retained_for = retained_for;
                 break;
             }
+            if !is_truncated
+                && let Some(grace) = &self.reopen_grace
+                && let Some(remaining) = grace.remaining(span.ledger, self.now())
+            {
+                plan.retained_for = Some(remaining);
+                break;
+            }
             // Close times can be in the future, and must not extend the wait.
             let is_recent = span.closed_at() <= now && age < READER_GRACE;
             if is_recent && slowest_reader.is_some_and(|reader| reader < span.end()) {
