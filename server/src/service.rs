@@ -96,6 +96,7 @@ impl Service {
         let settings = Arc::new(settings);
         let topics =
             Arc::new(Topics::start(Arc::clone(&settings), Arc::clone(&catalog), Arc::clone(&member), open)?);
+        topics.broker.ledger_factory().set_reopen_grace(settings.reopen_grace);
         if let Err(error) = folio_broker::wait(catalog.load(&topics.broker)) {
             // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
             if member.is_single() {

@@ -11,6 +11,7 @@ COLLECT_SECONDS = 1
 SETTINGS = (
     "defaultRetentionTimeInMinutes=0",
     "defaultRetentionSizeInMB=0",
+    "retentionCheckIntervalInSeconds=0",
     "managedLedgerMinLedgerRolloverTimeMinutes=0",
     "managedLedgerMaxEntriesPerLedger=50",
     f"storageCollectIntervalSeconds={COLLECT_SECONDS}",

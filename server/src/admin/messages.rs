@@ -142,7 +142,7 @@ async fn id_at_time(
     Path(path): Path<TopicPath>,
     Path(time_ms): Path<NumberPath>,
 ) -> Result<Json<Value>, Failure> {
-    let (name, time_ms) = (path.name()?, time_ms.value()?);
+    let (name, time_ms) = (path.name()?, time_ms.time_ms()?);
     let position = match open(&admin, &name).await? {
         Some(topic) => ask(|done| topic.position_at_time(time_ms, done)).await?,
         None => Position::EARLIEST,

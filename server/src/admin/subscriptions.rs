@@ -41,6 +41,13 @@ pub(super) struct NumberPath {
 }
 
 impl NumberPath {
+    /// Returns the number as a time since the Unix epoch, or 0 if it is negative.
+    ///
+    /// `pulsar-admin` subtracts an age from the current time, which can give a time before 1970.
+    pub(super) fn time_ms(&self) -> Result<u64, Failure> {
+        if self.number.parse::<i64>().is_ok_and(i64::is_negative) { Ok(0) } else { self.value() }
+    }
+
     pub(super) fn value(&self) -> Result<u64, Failure> {
         self.number.parse().map_err(|_| {
             let reason =
@@ -366,8 +373,5 @@ async fn reset_to_time(
     Path(subscription): Path<SubscriptionPath>,
     Path(time_ms): Path<NumberPath>,
 ) -> Result<StatusCode, Failure> {
-    // `pulsar-admin` subtracts an age from the current time, which can give a time before 1970.
-    let time_ms =
-        if time_ms.number.parse::<i64>().is_ok_and(i64::is_negative) { 0 } else { time_ms.value()? };
-    move_all(&admin, &path.name()?, subscription.name(), Destination::Time(time_ms)).await
+    move_all(&admin, &path.name()?, subscription.name(), Destination::Time(time_ms.time_ms()?)).await
 }

@@ -105,6 +105,8 @@ pub(crate) struct Settings {
     pub(crate) is_delay_enabled: bool,
     /// Whether `Key_Shared` subscriptions use consistent hashing, instead of splitting ranges.
     pub(crate) uses_consistent_hashing: bool,
+    /// How long a topic that has been opened retains its newest messages for the readers that are reconnecting.
+    pub(crate) reopen_grace: Duration,
     pub(crate) cache_bytes: u64,
     /// `pulsar.managedLedger.maxReadCompletionDepth`, which applies to the whole process.
     pub(crate) completion_depth: Option<u32>,
@@ -167,6 +169,7 @@ impl Default for Settings {
             subscription,
             is_delay_enabled: true,
             uses_consistent_hashing: true,
+            reopen_grace: Duration::from_secs(120),
             cache_bytes: 64 << 20,
             completion_depth: None,
             status_file: None,

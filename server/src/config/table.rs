@@ -188,6 +188,7 @@ const GENERAL: &[Setting] = &[
     field!("delayedDeliveryEnabled", Flag, is_delay_enabled),
     policy!("defaultRetentionTimeInMinutes", MINUTES.unlimited_at(-1), retention or NO_RETENTION, 0),
     policy!("defaultRetentionSizeInMB", MEBIBYTES.unlimited_at(-1), retention or NO_RETENTION, 1),
+    field!("retentionCheckIntervalInSeconds", SECONDS, reopen_grace).default_if(""),
     field!("ttlDurationDefaultInSeconds", ZeroIsNone(SECONDS), policies.message_ttl),
     quota!("backlogQuotaDefaultLimitBytes", COUNT.unlimited_at(-1).min(1), bytes),
     quota!("backlogQuotaDefaultLimitGB", Decimal, gibibytes),

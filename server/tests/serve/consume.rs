@@ -2,6 +2,7 @@
 
 mod key_ranges;
 mod readers;
+mod reopening;
 
 use folio::Server;
 use folio_wire::protocol::command::SubscriptionType;
@@ -259,5 +260,8 @@ fn a_negative_time_is_before_all_messages() {
         client.succeed(&request);
         client.flow(1);
         assert_eq!(client.message().0.message_id, ids[0]);
+
+        let id_at = |time_ms: i64| http(&server, "GET", &format!("{TOPIC_PATH}/messageid/{time_ms}"), "");
+        assert_eq!(id_at(time_ms), (200, id_at(0).1));
     }
 }

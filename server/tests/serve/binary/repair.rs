@@ -20,6 +20,7 @@ const METADATA: &str = "data/metadata.redb";
 /// Starts a server whose defaults delete and expire the messages of the tests at once.
 fn open(folder: &TempDir, name: &str) -> Server {
     let builder = Server::builder().set("defaultRetentionTimeInMinutes", "0").unwrap();
+    let builder = builder.set("retentionCheckIntervalInSeconds", "0").unwrap();
     builder.set("ttlDurationDefaultInSeconds", "1").unwrap().open(folder.path().join(name)).unwrap()
 }
 

@@ -16,6 +16,7 @@ fn open(directory: &Path) -> Result<Server, Error> {
     Server::builder()
         .set("defaultRetentionTimeInMinutes", "0")?
         .set("defaultRetentionSizeInMB", "0")?
+        .set("retentionCheckIntervalInSeconds", "0")?
         .open(directory)
 }
 

@@ -82,6 +82,7 @@ impl World {
         let retention = if model.retains_by_default { -1 } else { 0 };
         let mut settings = vec![
             format!("defaultRetentionTimeInMinutes={retention}"),
+            format!("retentionCheckIntervalInSeconds={}", u8::from(seed.is_multiple_of(3))),
             format!("defaultRetentionSizeInMB={retention}"),
             format!("maxUnackedMessagesPerConsumer={}", random.pick([2, 8, 50_000]).unwrap()),
             format!("maxUnackedMessagesPerSubscription={}", random.pick([12, 200_000]).unwrap()),

@@ -13,7 +13,8 @@ use crate::client::{Client, ID, change, producer, send, send_entry, server};
 /// Runs `test` with the route of each owner of policies, and a topic that its policies apply to.
 fn for_each_owner(test: impl Fn(&Server, &str, &str)) {
     for (owner, topic) in [(NAMESPACE, "orders"), (TOPIC, "orders"), (TOPIC, "orders-partition-1")] {
-        let server = server();
+        let server =
+            Server::builder().set("retentionCheckIntervalInSeconds", "0").unwrap().in_memory().unwrap();
         if topic != "orders" {
             change(&server, "PUT", &format!("{TOPIC}/partitions"), "2");
         }

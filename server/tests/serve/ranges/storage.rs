@@ -33,6 +33,7 @@ pub(super) const CASES: &[Case] = &[
     (MAX_AGE, |end| rollover(&end.server(&[(MIN_AGE, "0")]), 1, end.time(MINUTE))),
     ("defaultRetentionTimeInMinutes", retention),
     ("defaultRetentionSizeInMB", retention),
+    ("retentionCheckIntervalInSeconds", retention_after_unload),
     (THRESHOLD, automatic_compaction),
     (THRESHOLD_INTERVAL, automatic_compaction),
     ("topicCompactionTombstoneRetentionSeconds", tombstones),
@@ -121,4 +122,12 @@ fn inactive_subscription(end: &End) {
     let server = end.server(&[(SUBSCRIPTION_TIME, "1"), (SUBSCRIPTION_INTERVAL, "1")]);
     change(&server, "PUT", &format!("{ROUTE}/subscription/s"), "");
     assert_after(end.time(MINUTE), || topic(&server).subscriptions().is_empty());
+}
+
+fn retention_after_unload(end: &End) {
+    let server = end.server(&[("defaultRetentionTimeInMinutes", "0")]);
+    publish(&server, 1, 1);
+
+    change(&server, "PUT", &format!("{ROUTE}/unload"), "");
+    assert_after(end.time(SECOND), || topic(&server).ledger().statistics().entries == 0);
 }
