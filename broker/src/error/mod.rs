@@ -114,8 +114,8 @@ pub enum ProducerError {
     #[error("the topic has a producer with the same name, or one with a conflicting access mode")]
     Busy,
     /// Another producer has had exclusive access since the given
-    /// [`topic_epoch`](crate::ProducerOptions::topic_epoch).
-    #[error("the producer is fenced: another producer has had exclusive access since its `topic_epoch`")]
+    /// [`topic_epoch`](crate::ProducerOptions::topic_epoch), or has fenced this producer while it waited.
+    #[error("the producer is fenced: another producer has taken exclusive access")]
     Fenced,
     /// The producer name is longer than [`MAX_PRODUCER_NAME_BYTES`].
     #[error("the producer name must be at most {MAX_PRODUCER_NAME_BYTES} bytes long, got {bytes}")]

@@ -27,6 +27,8 @@ pub enum AccessMode {
     /// Requires exclusive access, and fails with [`ProducerError::Busy`] if the topic has another producer.
     Exclusive,
     /// Takes exclusive access by closing all other producers.
+    ///
+    /// The producers that are waiting for exclusive access fail with [`ProducerError::Fenced`].
     ExclusiveWithFencing,
     /// Waits until the topic has no other producers, then takes exclusive access.
     WaitForExclusive,

@@ -188,6 +188,19 @@ impl ProducerRegistry {
         deferred.closed.push((producer, reason));
     }
 
+    /// Rejects the requests that wait for exclusive access, which would otherwise write after the fencing producer.
+    ///
+    /// While a request is being decided, `waiting` has only the requests that arrived before it.
+    fn fence_waiting(&mut self, deferred: &mut DeferredCallbacks) {
+        for request in std::mem::take(&mut self.waiting) {
+            if request.options.access == AccessMode::WaitForExclusive {
+                deferred.replies.push((request, Err(ProducerError::Fenced)));
+            } else {
+                self.waiting.push_back(request);
+            }
+        }
+    }
+
     pub(super) fn decide(
         &mut self,
         options: &ProducerOptions,
@@ -236,6 +249,7 @@ impl ProducerRegistry {
         }
         if options.access == AccessMode::ExclusiveWithFencing {
             self.close_all(CloseReason::Replaced, deferred);
+            self.fence_waiting(deferred);
         }
         match options.access {
             AccessMode::Shared if name.is_some_and(|name| self.is_draining(name)) => Decision::Wait,

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import java.util.List;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
 import org.apache.pulsar.client.api.*;
 import org.apache.pulsar.client.api.PulsarClientException.ProducerBusyException;
@@ -67,6 +68,17 @@ class AccessModeTest extends InteropCase {
         assertThrows(ProducerFencedException.class, () -> owner.send("fenced"));
         successor.send("after");
         expect(consumer, List.of("before", "after"));
+    }
+
+    @Test
+    void fencingProducerFailsAWaitingProducer() throws Exception {
+        withMode(ProducerAccessMode.Exclusive).create();
+        var waiting = withMode(ProducerAccessMode.WaitForExclusive).createAsync();
+        assertThrows(TimeoutException.class, () -> waiting.get(1, SECONDS));
+
+        withMode(ProducerAccessMode.ExclusiveWithFencing).create();
+        var error = assertThrows(ExecutionException.class, () -> await(waiting));
+        assertEquals(ProducerFencedException.class, error.getCause().getClass());
     }
 
     /** Uses a new client, because a refused send can close the connection that producers share. */
