@@ -30,6 +30,7 @@ mod consumer;
 mod consuming;
 mod delivery;
 mod expiry;
+mod key_ranges;
 mod lifecycle;
 mod link;
 mod process;
@@ -86,6 +87,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("truncate", 2, subscriptions::truncate),
     ("terminate", 1, topics::terminate),
     ("check trimming", 3, topics::check_trimming),
+    ("read key ranges", 3, key_ranges::read),
     ("browse", 4, browse::browse),
     ("compact", 7, compaction::compact),
     ("change compaction threshold", 2, compaction::change_threshold),

@@ -48,6 +48,39 @@ class ReaderTest extends InteropCase {
         assertEquals(numbered(4, 9), drain(reader().startMessageId(start).startMessageIdInclusive().create()));
     }
 
+    @ParameterizedTest(name = "compacted={0}")
+    @ValueSource(booleans = {false, true})
+    void keyHashRangeSelectsEntriesByTheirFirstKey(boolean compacted) throws Exception {
+        var producer = batchingProducer().create();
+        // The keys 5, 6 and 8 have low hashes.
+        for (String batch : List.of("0", "51", "26", "8", "9")) {
+            for (String key : batch.split("")) {
+                producer.newMessage().key(key).value(key).sendAsync();
+            }
+            producer.flush();
+        }
+        if (compacted) {
+            compact();
+        }
+
+        var builder = reader().startMessageId(MessageId.earliest).readCompacted(compacted);
+        assertEquals(List.of("0", "2", "6", "9"), drain(builder.keyHashRange(Range.of(32768, 65535)).create()));
+        var low = builder.keyHashRange(Range.of(0, 32767)).create();
+        for (String expected : List.of("5", "1", "8")) {
+            assertEquals(expected, read(low).getValue());
+        }
+        // Pulsar counts the last message, although it belongs to the other reader.
+        assertEquals(!Server.isFolio(), low.hasMessageAvailable());
+    }
+
+    @Test
+    void seekToANegativeTimeStartsAtTheFirstMessage() throws Exception {
+        send(producer().create(), numbered(0, 3));
+        var reader = reader().startMessageId(MessageId.latest).create();
+        reader.seek(-60L);
+        assertEquals(numbered(0, 3), drain(reader));
+    }
+
     @Test
     void rollbackDurationStartsAtAPublishTime() throws Exception {
         var producer = producer().create();
