@@ -25,6 +25,7 @@ mod subscribe;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod validate;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -306,8 +307,14 @@ impl Connection {
     }
 
     fn handle_command(&mut self, command: Command) {
+        if let Some((request_id, refusal)) = validate::refusal(&command) {
+            return self.refuse(request_id, refusal);
+        }
+
         let response = match command {
-            Command::Ack(ack) if ack.txn_least_bits.is_some() => return self.on_transactional_ack(ack),
+            Command::Ack(ack) if ack.txn_least_bits.is_some() || ack.txn_most_bits.is_some() => {
+                return self.on_transactional_ack(ack);
+            }
             Command::Ack(ack) => return self.on_ack(&ack),
             Command::Flow(flow) => return self.on_flow(&flow),
             Command::Redeliver(request) => return self.on_redeliver(&request),
@@ -331,8 +338,12 @@ impl Connection {
             Command::WatchScalableTopics(session) => layout::refuse_namespace(session),
             Command::Ping(empty) => Command::Pong(empty),
             Command::ConnectCoordinator(request) => self.connect_coordinator(&request),
-            // A pong, the end of a refused session, or a command that only brokers send.
-            _ => return,
+            // A pong has already counted as a sign of life, and the session that the other would end was refused.
+            Command::Pong(_) | Command::CloseScalableTopics(_) => return,
+            other => {
+                let message = format!("only brokers send commands of type {}", other.kind());
+                Refusal::permanent(message).into_command(NO_REQUEST)
+            }
         };
         self.output.push(&response);
     }

@@ -108,7 +108,8 @@ impl Client {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) {
-        self.0.write_all(bytes).unwrap();
+        let rewritten = crate::requests::protocol::removal::rewrite(&self.0, bytes);
+        self.0.write_all(rewritten.as_deref().unwrap_or(bytes)).unwrap();
     }
 
     /// Returns the next command and its payload, or `None` if the server has closed the connection.

@@ -1,4 +1,6 @@
-//! Malformed, unsupported and cancelled requests.
+//! Malformed, unsupported and cancelled requests, and the fields of all requests.
+
+pub(crate) mod protocol;
 
 use folio_wire::message;
 use folio_wire::protocol::Command;

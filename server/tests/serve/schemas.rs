@@ -101,6 +101,19 @@ fn ask(server: &Server, request: &SchemaRequest) -> Command {
     client.response()
 }
 
+pub(crate) fn get_or_create(
+    server: &Server,
+    topic: &str,
+    schema: command::Schema,
+) -> Result<Option<u64>, ErrorCode> {
+    let request = message!(command::GetOrCreateSchema { topic: topic.to_owned(), schema });
+    match ask(server, &SchemaRequest::GetOrCreate(request)) {
+        Command::GetOrCreateSchemaResponse(response) if response.error.is_some() => Err(response.error()),
+        Command::GetOrCreateSchemaResponse(response) => Ok(number(response.schema_version)),
+        other => panic!("{other:?}"),
+    }
+}
+
 pub(crate) fn get_schema(server: &Server, topic: &str, version: Option<&[u8]>) -> command::SchemaResponse {
     let request =
         message!(command::GetSchema { topic: topic.to_owned(), schema_version: version.map(Vec::from) });

@@ -178,7 +178,8 @@ fn decode_ack(mut fields: Reader<'_>) -> Option<Command> {
     if fields.varint(ACK << 3 | NESTED)? != fields.0.len() as u64 {
         return None;
     }
-    let (consumer_id, is_cumulative) = (fields.number(1)?, fields.number(2)? != 0);
+    let consumer_id = fields.number(1)?;
+    let is_cumulative = fields.number(2).filter(|ack_type| *ack_type <= 1)? == 1;
     // A typical ID takes at least this many bytes.
     let mut message_ids = Vec::with_capacity(fields.0.len() / 8);
     while let Some(id) = fields.id(3) {
@@ -188,6 +189,7 @@ fn decode_ack(mut fields: Reader<'_>) -> Option<Command> {
         consumer_id,
         is_cumulative,
         message_ids,
+        validation_error: None,
         txn_least_bits: None,
         txn_most_bits: None,
         request_id: fields.number(8),
@@ -266,6 +268,7 @@ mod tests {
                     consumer_id,
                     is_cumulative,
                     message_ids,
+                    validation_error: None,
                     txn_least_bits: None,
                     txn_most_bits: None,
                     request_id,

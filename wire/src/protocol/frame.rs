@@ -13,6 +13,7 @@ use crate::field::{Fields, Out};
 const SIZE_BYTES: usize = 4;
 /// The field of the envelope that holds the command's type.
 const KIND: u32 = 1;
+const ACK_TYPE: u32 = 2;
 const PING: i32 = 18;
 const PONG: i32 = 19;
 
@@ -123,6 +124,9 @@ impl<'a> Frame<'a> {
         let Envelope { kind, command } =
             Envelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
         match (command, kind) {
+            (Some(Command::Ack(ack)), _) if ack.is_cumulative && self.has_unknown_ack_type(kind) => {
+                Err(FrameError::Command("the type of an acknowledgement must be 0 or 1".to_owned()))
+            }
             (Some(command), _) if command.kind() == kind => Ok(command),
             // Some clients omit the empty body.
             (None, PING) => Ok(Command::Ping(Empty {})),
@@ -134,6 +138,13 @@ impl<'a> Frame<'a> {
                 _ => Err(FrameError::Command(format!("the body does not match type {kind}"))),
             },
         }
+    }
+
+    /// Checks the enum that `Ack` decodes as a flag. An unknown type must not acknowledge all earlier messages.
+    fn has_unknown_ack_type(&self, kind: i32) -> bool {
+        let mut fields = Fields(self.body(kind).unwrap_or_default());
+        std::iter::from_fn(|| fields.next().ok()?)
+            .any(|field| field.number == ACK_TYPE && field.u64().is_ok_and(|value| value > 1))
     }
 
     /// Returns the envelope's field for the command type `kind`.

@@ -347,6 +347,9 @@ pub struct KeySharedPolicy {
     /// Whether a reassigned key is delivered without waiting for its previous consumer.
     #[prost(bool, optional, tag = "4")]
     pub allow_out_of_order: ::core::option::Option<bool>,
+    /// Whether entries are routed by the hash buckets that the producers of a scalable topic give them.
+    #[prost(bool, optional, tag = "5")]
+    pub entry_bucket_dispatch: ::core::option::Option<bool>,
 }
 /// A request to create a consumer.
 #[non_exhaustive]
@@ -571,6 +574,9 @@ pub struct Ack {
     /// The entries to acknowledge. One with an ack set is acknowledged partially.
     #[prost(message, repeated, tag = "3")]
     pub message_ids: ::prost::alloc::vec::Vec<MessageId>,
+    /// Why the client discards the messages: 0 to 4 for a wrong size, compression, checksum, batch or encryption.
+    #[prost(int32, optional, tag = "4")]
+    pub validation_error: ::core::option::Option<i32>,
     /// The low bits of the ID of the transaction that the acknowledgement belongs to.
     #[prost(uint64, optional, tag = "6")]
     pub txn_least_bits: ::core::option::Option<u64>,
@@ -780,6 +786,9 @@ pub struct ConsumerStatsResponse {
     /// The bytes delivered per second, as the bits of an `f64`.
     #[prost(fixed64, optional, tag = "5")]
     pub byte_rate_bits: ::core::option::Option<u64>,
+    /// The messages per second whose redelivery is requested, as the bits of an `f64`.
+    #[prost(fixed64, optional, tag = "6")]
+    pub redelivery_rate_bits: ::core::option::Option<u64>,
     /// The consumer's name.
     #[prost(string, optional, tag = "7")]
     pub consumer_name: ::core::option::Option<::prost::alloc::string::String>,
@@ -789,6 +798,9 @@ pub struct ConsumerStatsResponse {
     /// The number of delivered but unacknowledged messages.
     #[prost(uint64, optional, tag = "9")]
     pub unacked_messages: ::core::option::Option<u64>,
+    /// Whether the limit on unacknowledged messages blocks the consumer.
+    #[prost(bool, optional, tag = "10")]
+    pub is_blocked: ::core::option::Option<bool>,
     /// The client's address.
     #[prost(string, optional, tag = "11")]
     pub address: ::core::option::Option<::prost::alloc::string::String>,

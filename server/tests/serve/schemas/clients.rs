@@ -6,15 +6,6 @@ use folio_wire::{Entry, Metadata};
 use super::*;
 use crate::client::{send_entry, server};
 
-fn get_or_create(server: &Server, topic: &str, schema: command::Schema) -> Result<Option<u64>, ErrorCode> {
-    let request = message!(command::GetOrCreateSchema { topic: topic.to_owned(), schema });
-    match ask(server, &SchemaRequest::GetOrCreate(request)) {
-        Command::GetOrCreateSchemaResponse(response) if response.error.is_some() => Err(response.error()),
-        Command::GetOrCreateSchemaResponse(response) => Ok(number(response.schema_version)),
-        other => panic!("{other:?}"),
-    }
-}
-
 #[test]
 fn producers_register_compatible_schemas_that_all_partitions_share() {
     let server = server();
