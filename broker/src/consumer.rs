@@ -28,11 +28,34 @@ pub struct Batch<'a> {
     ///
     /// Always empty in Exclusive and Failover subscriptions.
     pub redeliveries: &'a [u32],
-    /// The batch indexes to deliver of each entry from a compacted snapshot. Empty if the entries are from the log.
+    /// The batch indexes to deliver of each entry, or empty. The consumer must skip the other indexes.
     ///
-    /// Each has the layout of an [ack set](crate::ConsumerHandle::ack_set), or is empty for the whole entry. Only a
-    /// [compacted consumer](crate::Subscription::compacted_consumer) receives any, and must skip the other indexes.
+    /// Each has the layout of an [ack set](crate::ConsumerHandle::ack_set), or is empty for the whole entry. Entries
+    /// from a [compacted](crate::Subscription::compacted_consumer) snapshot always have them. Entries from the log have
+    /// them only for a consumer with [`BatchAcks`].
     pub ack_sets: &'a [Vec<u64>],
+    /// Whether the subscription must be [flushed](crate::Subscription::flush) before the client receives the entries.
+    ///
+    /// This is set only with [`BatchAcks::IncludeOmitted`], when a held message is omitted. After a crash, the broker
+    /// could not otherwise tell that the client's acknowledgement does not cover that message.
+    pub needs_flush: bool,
+}
+
+/// How a remote client acknowledges a batch from which its [ack set](Batch::ack_sets) omits messages.
+///
+/// A server [sets](crate::ConsumerHandle::set_batch_acks) this, and then passes acknowledgements on as they arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BatchAcks {
+    /// The client may acknowledge the omitted messages along with its own, as Pulsar's Java client does.
+    ///
+    /// Its individual acknowledgements then cover only the messages that were delivered to it.
+    IncludeOmitted,
+    /// The client counts omitted messages as unacknowledged, as Pulsar's clients for C++ and Go do.
+    ///
+    /// It may never acknowledge such a batch. A durable compacted consumer therefore receives batches without the
+    /// messages that compaction has removed, which changes the batch indexes of the others.
+    AwaitOmitted,
 }
 
 /// The decision of a [`Filter`] for one entry.

@@ -127,7 +127,7 @@ pub use broker::BrokerBuilder;
 pub use broker::{Broker, BrokerParts, StoredTopic, TransactionCoordinator};
 pub use compact::CompactionStatus;
 pub use compacted::StoredSnapshots;
-pub use consumer::{Batch, Consumer, Filter, Filtered, Message, WriteStatus};
+pub use consumer::{Batch, BatchAcks, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use dispatch::Acknowledgement;
 pub use error::{
     AckError, CloseReason, Error, ErrorKind, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError,

@@ -10,7 +10,7 @@ use folio_sync::{Arc, Counter, OnceLock, arc_dyn, step};
 use super::ack_gate::AckGate;
 use super::key_filter::KeyFilter;
 use super::shared::ConsumerIndex;
-use crate::consumer::{Batch, Consumer, WriteStatus};
+use crate::consumer::{Batch, BatchAcks, Consumer, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
 
 /// The value of `progress_at` after an acknowledgement whose time is not known.
@@ -53,6 +53,8 @@ pub(crate) struct ConsumerState {
     pub(crate) is_compacted: bool,
     /// Set if an Exclusive consumer receives only some keys.
     pub(crate) key_filter: OnceLock<Arc<KeyFilter>>,
+    /// Set if the consumer stands for a remote client.
+    batch_acks: OnceLock<BatchAcks>,
     pub(crate) ack_gate: AckGate,
     /// The consumer's index in the shared dispatcher plus 1, or 0 for none. Only the dispatcher uses it.
     index: AtomicU32,
@@ -89,9 +91,19 @@ impl ConsumerState {
             is_shared: kind.is_shared(),
             is_compacted,
             key_filter: OnceLock::new(),
+            batch_acks: OnceLock::new(),
             ack_gate: AckGate::default(),
             index: AtomicU32::new(0),
         }
+    }
+
+    #[inline]
+    pub(crate) fn batch_acks(&self) -> Option<BatchAcks> {
+        self.batch_acks.get().copied()
+    }
+
+    pub(crate) fn set_batch_acks(&self, acks: BatchAcks) {
+        self.batch_acks.get_or_init(|| acks);
     }
 
     /// Adds `permits` for the dispatcher to collect. Returns `true` if there were no uncollected permits.

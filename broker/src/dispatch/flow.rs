@@ -1,11 +1,12 @@
 //! Flow control and delivery for one consumer.
 
+use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, Counter};
 
-use super::ConsumerState;
-use crate::consumer::{Batch, Message, WriteStatus};
+use super::batches::Outgoing;
+use super::{ConsumerState, DispatchState, FLOW};
+use crate::consumer::{Batch, WriteStatus};
 
 /// The dispatcher's private flow-control state for one consumer.
 pub(super) struct ConsumerFlow {
@@ -49,20 +50,22 @@ impl ConsumerFlow {
             .unwrap_or(usize::MAX)
     }
 
-    /// Delivers `messages` to the consumer and clears the vector. First adds their number to `delivered`.
+    /// Delivers the entries to the consumer and clears their vector. The caller has charged their permits.
     ///
-    /// `used` is the number of permits that the caller has charged for them. A consumer replenishes only what
-    /// [`Batch::permits`] reports, so any excess over `u32::MAX` is refunded. `redeliveries` has the
-    /// redelivery count of each entry, or is empty if all are 0.
-    pub(super) fn deliver(
-        &mut self,
-        messages: &mut Vec<Message>,
-        used: i64,
-        (redeliveries, ack_sets): (&[u32], &[Vec<u64>]),
-        delivered: &Counter,
-    ) {
+    /// A consumer replenishes only what [`Batch::permits`] reports, so any excess over `u32::MAX` is refunded.
+    pub(super) fn deliver(&mut self, state: &DispatchState, mut outgoing: Outgoing<'_>) {
+        let charged = outgoing.permits;
+        state.make_copies(&self.consumer, &mut outgoing);
+        let Outgoing { messages, redeliveries, ack_sets, permits: used, needs_flush } = outgoing;
+        if used != charged {
+            self.correct_charge(state, used - charged);
+        }
+        if messages.is_empty() {
+            return;
+        }
+
         let entries = messages.len() as u64;
-        delivered.add(entries);
+        state.counters.delivered.add(entries);
         let sample = used.unsigned_abs().saturating_mul(SCALE) / entries.max(1);
         self.messages_per_entry =
             if self.messages_per_entry == 0 { sample } else { (9 * self.messages_per_entry + sample) / 10 };
@@ -73,11 +76,33 @@ impl ConsumerFlow {
         let epoch = self.epoch;
         let mut status = WriteStatus::On;
         self.consumer.call(|consumer| {
-            status = consumer.deliver(Batch { messages, permits, epoch, redeliveries, ack_sets });
+            status = consumer.deliver(Batch {
+                messages,
+                permits,
+                epoch,
+                redeliveries,
+                ack_sets: &ack_sets,
+                needs_flush,
+            });
         });
         if status == WriteStatus::Later {
             self.consumer.defer_write();
         }
         contained(|| messages.clear());
+    }
+
+    /// Charges `extra` more permits, or refunds them if that is negative.
+    #[cold]
+    fn correct_charge(&mut self, state: &DispatchState, extra: i64) {
+        if extra > 0 {
+            self.permits -= extra;
+            return;
+        }
+
+        // A refund can make the consumer ready, so it must wake the dispatcher as a grant does.
+        if self.consumer.grant(-extra) && self.consumer.is_shared {
+            state.push_ready(&self.consumer);
+        }
+        state.notifier.notify(FLOW);
     }
 }

@@ -49,6 +49,7 @@
 //!   closed, the consumers get a read error instead.
 
 mod ack_gate;
+mod batches;
 mod compacted;
 mod consumer_state;
 mod expiry;
@@ -75,11 +76,12 @@ use self::single_active::SingleActiveDispatcher;
 use crate::options::SubscriptionOptions;
 
 pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
+pub(crate) use self::batches::{ClientId, Coverage, Selection};
 pub(crate) use self::compacted::start_property;
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::expiry::EntryAge;
 pub use self::holds::Acknowledgement;
-pub(crate) use self::holds::{Released, stored_holders};
+pub(crate) use self::holds::{HoldEvents, Indexes, Returned, stored_holders};
 pub(crate) use self::key_filter::{KeyFilter, LogSearch, SnapshotSearch};
 pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
@@ -113,6 +115,8 @@ pub(crate) const SHRINK: Demand = Demand::soft(10);
 pub(crate) const POLICIES: Demand = Demand::soft(11);
 /// The statistics need the entries that wait for their keys. See [`stalls`].
 pub(crate) const DIAGNOSE: Demand = Demand::soft(12);
+/// The batches whose redelivery waits for their consumer must be checked.
+const RETURN_TICK: Demand = Demand::soft(13);
 /// The read in flight has completed.
 const READ_DONE: Demand = Demand::urgent(0);
 /// The subscription is closed.

@@ -5,6 +5,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_turn::{Demand, Next, Turn};
 
+use super::batches::Outgoing;
 use super::compacted::{CompactedEntries, CompactedSource};
 use super::flow::ConsumerFlow;
 use super::reader::{ReadOutcome, Reader};
@@ -87,15 +88,11 @@ impl SingleActiveDispatcher {
     /// Delivers the entries of a read of the log.
     fn deliver_from_log(&mut self, reader: &mut Reader, messages: &mut Vec<Message>) {
         let end = messages.last().map(|last| last.position.next());
-        // A compacted consumer would count the entries that it skips as acknowledged.
-        if reader.compacted.is_none() {
-            reader.state.remove_held(messages);
-        }
         let used = reader.state.remove_markers_and_count(messages);
         if let Some((source, end)) = reader.compacted.as_mut().zip(end) {
             source.accept_log(&reader.state, messages, end);
         }
-        self.deliver(reader, messages, used, &[]);
+        self.deliver(reader, messages, used, Vec::new());
     }
 
     /// Delivers `messages` to the active consumer, and charges it `used` permits.
@@ -104,15 +101,21 @@ impl SingleActiveDispatcher {
         reader: &mut Reader,
         messages: &mut Vec<Message>,
         used: i64,
-        ack_sets: &[Vec<u64>],
+        ack_sets: Vec<Vec<u64>>,
     ) {
         if let (Some(flow), false) = (&mut self.active, messages.is_empty()) {
             flow.take_permits();
             flow.permits -= used;
-            let delivered = &reader.state.counters.delivered;
+            let outgoing = Outgoing {
+                messages,
+                redeliveries: &mut Vec::new(),
+                ack_sets,
+                permits: used,
+                needs_flush: false,
+            };
             reader.priority.time_delivery(&reader.state, |now| {
                 flow.consumer.note_delivery(now);
-                flow.deliver(messages, used, (&[], ack_sets), delivered);
+                flow.deliver(&reader.state, outgoing);
             });
         }
     }
@@ -142,7 +145,7 @@ impl SingleActiveDispatcher {
                     reader.recycle(messages);
                 }
                 ReadOutcome::Compacted(CompactedEntries { mut messages, ack_sets, permits }) => {
-                    self.deliver(reader, &mut messages, permits, &ack_sets);
+                    self.deliver(reader, &mut messages, permits, ack_sets);
                 }
                 ReadOutcome::Failed(error) => {
                     if let Some(flow) = &self.active {

@@ -10,7 +10,7 @@ use folio_sync::{Arc, Counter, Executor, Mutex, OnceLock};
 use super::ConsumerState;
 use super::compacted::Tracking;
 use super::expiry::ExpiryLog;
-use super::holds::{Holds, Released};
+use super::holds::{HoldEvents, Holds, Returned};
 use super::membership::Membership;
 use super::notifier::Notifier;
 use super::reader::ReadResult;
@@ -82,8 +82,8 @@ pub(crate) struct ConsumerEvents {
     pub(crate) partially_acked: Vec<(Position, u32)>,
     /// Redelivery requests. `None` requests all of the consumer's pending entries.
     pub(crate) redeliver: Vec<(Arc<ConsumerState>, Option<Vec<Position>>)>,
-    /// Entries that an aborted transaction has held.
-    pub(crate) aborted: Vec<Position>,
+    /// Messages whose transaction was aborted, or whose acknowledgement was not applied.
+    pub(crate) returned: Vec<Returned>,
     /// Whether the next acknowledgement must wake the dispatcher.
     pub(crate) wake_on_ack: bool,
 }
@@ -94,7 +94,7 @@ impl ConsumerEvents {
         self.acked.shrink_to_fit();
         self.partially_acked.shrink_to_fit();
         self.redeliver.shrink_to_fit();
-        self.aborted.shrink_to_fit();
+        self.returned.shrink_to_fit();
     }
 }
 
@@ -281,12 +281,21 @@ impl DispatchState {
         }
     }
 
-    /// Records what the end of a transaction means for a shared dispatcher.
-    pub(crate) fn push_released(&self, mut released: Released) {
+    /// Records a change of the holds for a shared dispatcher. Returns `true` if it waits for acknowledgements.
+    pub(crate) fn push_hold_events(&self, mut changes: HoldEvents) -> bool {
         let mut events = self.events.lock();
-        events.acked.append(&mut released.acked);
-        events.partially_acked.append(&mut released.partially_acked);
-        events.aborted.append(&mut released.to_redeliver);
+        events.acked.append(&mut changes.acked);
+        events.partially_acked.append(&mut changes.partially_acked);
+        events.returned.append(&mut changes.returned);
+        std::mem::take(&mut events.wake_on_ack) || events.partially_acked.len() >= MAX_BUFFERED_ACKS
+    }
+
+    /// Returns the position after the log's last entry. This moves the cursor, so no dispatcher may be running yet.
+    pub(super) fn log_end_at_open(&self) -> Position {
+        self.cursor.seek(Position::LATEST);
+        let end = self.cursor.position();
+        self.cursor.rewind();
+        end
     }
 
     /// Records full and partial acknowledgements. Returns `true` if the caller must wake the dispatcher.

@@ -25,6 +25,8 @@ pub(crate) enum TransactionError {
     Acknowledged(Position),
     #[error("message {0} is held by transaction {1}")]
     Held(Position, u64),
+    #[error("the acknowledgement may be for an earlier delivery of batch {0}; the batch is redelivered")]
+    UnknownCopy(Position),
     #[error("the timeout of a transaction must be between 1 ms and {} ms", .0.as_millis())]
     Timeout(Duration),
     #[error("the broker has reached its limit of {0} open transactions")]
@@ -75,7 +77,9 @@ impl Cause for TransactionError {
             Self::Committed(_) | Self::Aborted(_) | Self::TimedOut(_) | Self::Ended(_) => {
                 (ErrorKind::TransactionEnded, false)
             }
-            Self::Acknowledged(_) | Self::Held(..) => (ErrorKind::TransactionConflict, false),
+            Self::Acknowledged(_) | Self::Held(..) | Self::UnknownCopy(_) => {
+                (ErrorKind::TransactionConflict, false)
+            }
             Self::Open(_) => (ErrorKind::InUse, true),
             Self::Timeout(_) | Self::Unsupported(_) => (ErrorKind::InvalidInput, false),
             Self::TooManyOpen(_)

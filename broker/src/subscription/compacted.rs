@@ -53,13 +53,14 @@ impl ConsumerHandle {
         last_in_log: Option<(Position, Option<u32>)>,
     ) -> impl Future<Output = Result<Option<(Position, Option<u32>)>, Error>> + Send + use<> {
         let state = self.consumer.is_compacted.then(|| folio_sync::Arc::clone(&self.subscription.0.state));
+        let client = self.renumbered_for();
         async move {
             let Some(state) = state else { return Ok(last_in_log) };
             Ok(match state.last_compacted().await.map_err(Error::of_topic(&state.topic))? {
                 Some((summary, last))
                     if last_in_log.is_none_or(|(position, _)| position < summary.horizon) =>
                 {
-                    last
+                    state.renumber_last(last, client).await.map_err(Error::of_topic(&state.topic))?
                 }
                 _ => last_in_log,
             })

@@ -52,6 +52,13 @@ impl ConsumerHandle {
     pub fn acknowledge(&self, positions: impl AsRef<[Position]>) -> Result<u64, AckError> {
         let _guard = self.begin_ack()?;
         let positions = positions.as_ref();
+        let tracked = self.state().tracked_copies(&self.consumer, positions);
+        if tracked.is_empty() { self.delete(positions) } else { self.acknowledge_copies(positions, tracked) }
+    }
+
+    /// Acknowledges exactly the entries at `positions`. The caller has begun the acknowledgement.
+    #[inline]
+    pub(super) fn delete(&self, positions: &[Position]) -> Result<u64, AckError> {
         let count = if self.consumer.is_compacted {
             self.delete_compacted(positions)
         } else {
@@ -103,6 +110,15 @@ impl ConsumerHandle {
     /// request.
     pub fn acknowledge_batch_indexes(&self, position: Position, ack_set: &[u64]) -> Result<bool, AckError> {
         let _guard = self.begin_ack()?;
+        if self.consumer.batch_acks().is_some() {
+            self.acknowledge_in_copy(position, ack_set)
+        } else {
+            self.delete_indexes(position, ack_set)
+        }
+    }
+
+    /// Acknowledges exactly the indexes that `ack_set` clears. The caller has begun the acknowledgement.
+    pub(super) fn delete_indexes(&self, position: Position, ack_set: &[u64]) -> Result<bool, AckError> {
         let is_fully_acked = if self.consumer.is_compacted {
             self.delete_compacted_indexes(position, ack_set)
         } else {
@@ -112,7 +128,7 @@ impl ConsumerHandle {
         if is_fully_acked {
             self.report_acks(&[position], None);
         } else if self.consumer.is_shared
-            && let Some(remaining) = self.cursor().ack_set(position)
+            && let Some(remaining) = self.state().ack_set(position)
         {
             self.report_acks(&[], Some((position, remaining.iter().map(|word| word.count_ones()).sum())));
         }

@@ -6,7 +6,7 @@ use folio_ledger::{Answer, CursorError, Done, PersistStatus, Position, Unanswere
 use folio_sync::Arc;
 
 use super::{ConsumerHandle, Inner, Subscription};
-use crate::dispatch::{ACKED, Acknowledgement, ConsumerState, ENTRIES, REDELIVER, Released, stored_holders};
+use crate::dispatch::{ACKED, Acknowledgement, ConsumerState, ENTRIES, HoldEvents, REDELIVER};
 use crate::error::{AckError, TransactionError};
 use crate::transaction::TransactionState;
 use crate::util::StdArc;
@@ -20,9 +20,6 @@ pub(crate) struct Holder {
 
 impl ConsumerHandle {
     pub(crate) fn holder(&self) -> Result<Holder, TransactionError> {
-        if self.consumer.is_compacted {
-            return Err(TransactionError::Unsupported("to a compacted consumer"));
-        }
         if !self.state().membership.lock().options.is_durable {
             return Err(TransactionError::Unsupported("to a reader or a non-durable subscription"));
         }
@@ -35,7 +32,7 @@ impl Holder {
     pub(crate) fn hold(
         &self,
         id: u64,
-        acks: &[Acknowledgement],
+        mut acks: Vec<Acknowledgement>,
     ) -> Result<Answer<PersistStatus, CursorError>, TransactionError> {
         if self.consumer.is_shared && acks.iter().any(|ack| ack.is_cumulative) {
             return Err(AckError::Shared.into());
@@ -44,7 +41,17 @@ impl Holder {
         let _guard =
             self.consumer.ack_gate.begin().filter(|_| !self.consumer.is_closed()).ok_or(AckError::Closed)?;
         self.consumer.note_ack();
-        self.subscription.0.state.hold(id, acks)?;
+
+        let inner = &self.subscription.0;
+        if inner.state.renumbers_for(&self.consumer) {
+            let restored: Result<_, _> = acks.into_iter().map(|ack| ack.restored(&inner.state)).collect();
+            acks = restored.inspect_err(|_| inner.demand(REDELIVER))?;
+        }
+
+        let events = inner.state.hold(id, &self.consumer, &acks)?;
+        if self.consumer.is_shared && inner.state.push_hold_events(events) {
+            inner.demand(ACKED);
+        }
         Ok(ask(|done| self.subscription.flush(done)))
     }
 }
@@ -61,17 +68,26 @@ impl Subscription {
         id: u64,
         outcome: TransactionState,
     ) -> Result<Answer<(), TransactionError>, CursorError> {
-        self.0.release(id, outcome)?;
         let state = Arc::clone(&self.0.state);
+        if let Err(error) = self.0.release(id, outcome) {
+            // A damaged hold must not keep the transaction's other subscriptions waiting.
+            return if state.is_hold_damaged(id) {
+                Ok(spawn(async move { Err(error.into()) }))
+            } else {
+                Err(error)
+            };
+        }
+
+        let flushed = (outcome == TransactionState::Committed).then(|| ask(|done| self.flush(done)));
         Ok(spawn(async move {
             // Until the acknowledgements are stored, the hold lets the next owner make them again.
-            if outcome == TransactionState::Committed
-                && ask(|done| state.cursor.flush(done)).await? != PersistStatus::Persisted
+            if let Some(flushed) = flushed
+                && flushed.await? != PersistStatus::Persisted
             {
                 return Err(TransactionError::PartlyStored);
             }
             // If this is lost, the hold is released again, which changes nothing.
-            Ok(state.unstore_holds(Some(id))?)
+            Ok(state.unstore_hold(id)?)
         }))
     }
 }
@@ -79,29 +95,38 @@ impl Subscription {
 impl Inner {
     fn release(&self, id: u64, outcome: TransactionState) -> Result<(), CursorError> {
         let state = &self.state;
-        let released: Released = if outcome == TransactionState::Committed {
+        let events = if outcome == TransactionState::Committed {
             state.commit_hold(id)?
         } else {
             state.abort_hold(id)
         };
+        self.report(events);
+        Ok(())
+    }
+
+    /// Passes `events` to the dispatcher, and wakes it.
+    pub(super) fn report(&self, events: HoldEvents) {
         let mut demand = ACKED | ENTRIES;
-        if !released.to_redeliver.is_empty() {
+        if !events.returned.is_empty() {
             demand |= REDELIVER;
         }
+
         // Only a shared dispatcher takes the events. It starts afresh once it has had no consumers.
-        if state.membership.lock().consumers.first().is_some_and(|consumer| consumer.is_shared) {
-            state.push_released(released);
+        if self.state.membership.lock().consumers.first().is_some_and(|consumer| consumer.is_shared) {
+            self.state.push_hold_events(events);
         }
         self.demand(demand);
-        Ok(())
     }
 
     /// Ends the transactions that hold messages, so that none acknowledges any after a seek, and completes `done`.
     pub(super) fn settle_holds(self: StdArc<Self>, done: Done<(), CursorError>) {
-        let has_holds = stored_holders(&self.state.cursor.properties()).next().is_some();
-        let Some(participants) = self.state.delivery_limits.participants().filter(|_| has_holds) else {
+        if !self.state.has_had_holds() {
             return done.complete(Ok(()));
+        }
+        let Some(participants) = self.state.delivery_limits.participants() else {
+            return done.complete(self.state.clear_holds());
         };
+
         let settle = async move {
             for id in self.state.holders().into_keys() {
                 // The transaction's topics, including this one, find that out by polling.
@@ -113,9 +138,12 @@ impl Inner {
                     }
                     Err(_) => return Err(CursorError::unanswered()),
                 };
-                self.release(id, outcome)?;
+                // The seek replaces all acknowledgements, so it does not need those of a damaged hold.
+                if !self.state.is_hold_damaged(id) {
+                    self.release(id, outcome)?;
+                }
             }
-            self.state.unstore_holds(None)
+            self.state.clear_holds()
         };
         detach(async move { done.complete(settle.await) });
     }

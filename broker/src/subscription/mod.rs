@@ -1,6 +1,7 @@
 //! Subscriptions, each of which combines a cursor, a dispatcher and a set of consumers.
 
 mod admin;
+mod batches;
 mod compacted;
 mod expiry;
 mod handle;
@@ -108,6 +109,7 @@ impl Subscription {
         is_compacted: bool,
     ) -> Result<ConsumerHandle, SubscribeError> {
         let state = &self.0.state;
+        state.check_holds().map_err(SubscribeError::Cursor)?;
         let eviction_candidates = {
             let mut membership = state.membership.lock();
             membership.adopt_options(self.1.as_deref())?;
@@ -140,7 +142,7 @@ impl Subscription {
         }
         if is_compacted {
             // Under the lock, so that neither the dispatcher nor a seek sees the consumer first.
-            state.attach_compacted(membership.consumers.is_empty());
+            state.attach_compacted(membership.consumers.is_empty(), membership.options.is_durable);
         }
         let attached = Arc::new(ConsumerState::new(options, consumer, membership.options.kind, is_compacted));
         attached.note_progress(state.clock.now());
@@ -237,8 +239,20 @@ impl Subscription {
     }
 
     /// Persists the acknowledgements made so far, then completes `done`.
+    ///
+    /// Concurrent calls share one write. For compacted values that the log no longer has, the count in
+    /// [`PersistStatus::Partly`] is a lower bound.
     pub fn flush(&self, done: Done<PersistStatus, CursorError>) {
-        self.0.state.cursor.flush(done);
+        let state = &self.0.state;
+        if !state.has_unstored_progress() {
+            return state.cursor.flush(done);
+        }
+        state.cursor.flush(Done::new(move |status| {
+            done.complete(match status {
+                Ok(PersistStatus::Persisted) => Ok(PersistStatus::Partly { left_out: 1 }),
+                other => other,
+            });
+        }));
     }
 
     /// Returns the position of the first unacknowledged entry.

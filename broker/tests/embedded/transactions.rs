@@ -1,5 +1,6 @@
 //! Transactions of the embedded producers and consumers.
 
+mod holds;
 mod lifecycle;
 mod simulation;
 

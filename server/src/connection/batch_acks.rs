@@ -1,62 +1,22 @@
-//! Works out which messages of a batch an acknowledgement means, where clients name more than that.
+//! Works out which message a transactional acknowledgement of the Go client is for.
 //!
-//! Naming a message that is already acknowledged is harmless. Naming one that a transaction holds, or has held until
-//! its abort, would lose it.
+//! Its requests also name the earlier messages of the batch. Naming a message that is already acknowledged is
+//! harmless, but naming one whose transaction was aborted would lose it. This module only decodes the requests: the
+//! broker decides which messages are outstanding.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use folio_broker::Position;
 
-/// The size of the batches that each of the two collections remembers, in words. An entry counts as 8 more.
+/// The total size of the remembered deliveries, in words. Requests for a forgotten delivery are refused.
 const MAX_WORDS: usize = 16 << 10;
+/// The size of a delivery without its indexes, in words.
 const ENTRY_WORDS: usize = 8;
 
 /// Returns the indexes below `size` that are cleared in `ack_set`, as set bits.
 fn complement(ack_set: &[u64], size: u32) -> Vec<u64> {
     let all = |word: u32| u64::MAX >> (64 - (size - word * 64).min(64));
     (0..size.div_ceil(64)).map(|word| all(word) & !ack_set.get(word as usize).unwrap_or(&0)).collect()
-}
-
-/// The messages that were left out when a batch was last delivered to a consumer.
-///
-/// The Java client takes them for acknowledged, and names them in its plain acknowledgements of that batch.
-#[derive(Default)]
-pub(super) struct Omitted {
-    by_position: BTreeMap<Position, Vec<u64>>,
-    words: usize,
-}
-
-impl Omitted {
-    #[inline]
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_position.is_empty()
-    }
-
-    /// Records a delivery of only the set indexes of `ack_set`.
-    pub(super) fn insert(&mut self, position: Position, ack_set: &[u64], size: u32) {
-        self.remove(position);
-        let omitted = complement(ack_set, size);
-        self.words += omitted.len() + ENTRY_WORDS;
-        self.by_position.insert(position, omitted);
-        while let Some(first) = self.by_position.keys().next().copied().filter(|_| self.words > MAX_WORDS) {
-            self.remove(first);
-        }
-    }
-
-    pub(super) fn remove(&mut self, position: Position) -> Option<Vec<u64>> {
-        self.by_position.remove(&position).inspect(|omitted| self.words -= omitted.len() + ENTRY_WORDS)
-    }
-
-    /// Returns `ack_set` with the omitted messages unacknowledged, if there are any. An empty one ends the batch.
-    pub(super) fn spare(&mut self, position: Position, ack_set: &[u64]) -> Option<Vec<u64>> {
-        let mut spared = if ack_set.is_empty() {
-            self.remove(position)
-        } else {
-            self.by_position.get(&position).cloned()
-        }?;
-        spared.iter_mut().zip(ack_set).for_each(|(word, unacked)| *word |= unacked);
-        Some(spared)
-    }
 }
 
 /// What a consumer has acknowledged in transactions of each delivery of a batch.
@@ -99,7 +59,11 @@ impl Deliveries {
     pub(super) fn newest(&mut self, position: Position, ack_set: &[u64], size: u32) -> Option<Vec<u64>> {
         self.sends_ack_sets = true;
         let named = complement(ack_set, size);
-        let of_entry = self.named.iter().enumerate().filter(|(_, (known, ..))| *known == position);
+        let of_entry = self
+            .named
+            .iter()
+            .enumerate()
+            .filter(|(_, (known, known_size, _))| (*known, *known_size) == (position, size));
         let fits: Vec<_> =
             of_entry.filter_map(|(at, (.., earlier))| Some((at, added(earlier, &named)?))).collect();
         let index = match fits[..] {
@@ -123,6 +87,31 @@ impl Deliveries {
         let mut only = complement(&[], size);
         only[index as usize / 64] &= !(1 << (index % 64));
         Some(only)
+    }
+
+    /// Returns the `ack_set` of a plain acknowledgement with the indexes set again that belong to transactions.
+    ///
+    /// Returns `None` unless the request can continue a delivery of which a transaction has acknowledged a part.
+    pub(super) fn spare_transactional(&mut self, position: Position, ack_set: &[u64]) -> Option<Vec<u64>> {
+        let mut spared: Option<Vec<u64>> = None;
+        let mut oldest = None;
+        for (at, (known, size, earlier)) in self.named.iter().enumerate() {
+            let is_repeated = || earlier.iter().zip(ack_set).all(|(earlier, unacked)| earlier & unacked == 0);
+            if *known != position || !is_repeated() || *earlier == complement(ack_set, *size) {
+                continue;
+            }
+
+            oldest.get_or_insert(at);
+            let spared = spared.get_or_insert_with(|| ack_set.to_vec());
+            spared.resize(spared.len().max(earlier.len()), 0);
+            spared.iter_mut().zip(earlier).for_each(|(word, earlier)| *word |= earlier);
+        }
+
+        // An acknowledgement of the whole entry ends a delivery.
+        if let Some(at) = oldest.filter(|_| ack_set.is_empty()) {
+            self.forget(at);
+        }
+        spared
     }
 
     fn forget(&mut self, at: usize) {
@@ -164,13 +153,11 @@ mod tests {
 
     #[test]
     fn the_oldest_batches_are_forgotten() {
-        let (mut deliveries, mut omitted) = (Deliveries::default(), Omitted::default());
+        let mut deliveries = Deliveries::default();
         for entry in 0..2_000 {
             deliveries.newest(Position { entry, ..FIRST }, &[0b10], 2);
-            omitted.insert(Position { entry, ..FIRST }, &[0b10], 2);
         }
         let last = Position { entry: 1_999, ..FIRST };
         assert_eq!([deliveries.size(FIRST), deliveries.size(last)], [None, Some(2)]);
-        assert_eq!([omitted.spare(FIRST, &[]), omitted.spare(last, &[])], [None, Some(vec![0b01])]);
     }
 }

@@ -82,12 +82,14 @@ pub(super) enum ConsumerEvent {
 pub(super) struct Delivery {
     pub(super) messages: Vec<Message>,
     pub(super) redeliveries: Vec<u32>,
-    /// Empty unless the entries are from a compacted snapshot.
+    /// Empty if every entry is delivered whole.
     pub(super) ack_sets: Box<[Vec<u64>]>,
     pub(super) permits: u32,
     pub(super) epoch: u64,
     /// Whether the dispatcher waits for `ConsumerHandle::written`.
     pub(super) is_paused: bool,
+    /// Whether the subscription must be flushed first. The dispatcher is then paused, which keeps the order.
+    pub(super) needs_flush: bool,
 }
 
 #[derive(Default)]

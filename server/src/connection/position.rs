@@ -44,6 +44,7 @@ impl Connection {
         let subscription = match self.consumer(request.consumer_id) {
             Ok(consumer) if consumer.source.is_persistent => {
                 consumer.source.has_sought_time = request.message_id.is_none();
+                consumer.handle.keep_batch_indexes(request.message_id.as_ref().map(position));
                 consumer.handle.subscription().clone()
             }
             Ok(_) => {

@@ -6,15 +6,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::ledger::{Properties, ask, detach};
 use folio_broker::{
-    ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription, SubscriptionOptions,
-    SubscriptionType, Topic,
+    BatchAcks, ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription,
+    SubscriptionOptions, SubscriptionType, Topic,
 };
 use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 
-use super::batch_acks::{Deliveries, Omitted};
+use super::batch_acks::Deliveries;
 use super::consume::Callbacks;
 use super::mailbox::{ConsumerEvent, Event, Key, Mailbox};
 use super::position::{position, zero_if_negative};
@@ -48,7 +48,7 @@ pub(super) struct Source {
     pub(super) is_persistent: bool,
     pub(super) partition: Option<i32>,
     pub(super) kind: command::SubscriptionType,
-    name: String,
+    pub(super) name: String,
     transient: Option<Arc<Transient>>,
     /// Set if the consumer is of a non-durable subscription.
     reader: Option<Reader>,
@@ -75,6 +75,7 @@ pub(super) struct Joinable {
     details: ConsumerDetails,
     wants_replication: bool,
     is_compacted: bool,
+    batch_acks: BatchAcks,
 }
 
 pub(super) struct OpenConsumer {
@@ -85,11 +86,11 @@ pub(super) struct OpenConsumer {
     pub(super) source: Source,
     /// The consumer's epoch, or `None` if its client does not use epochs.
     pub(super) epoch: Option<u64>,
-    /// The permits that the client has yet to grant for batch indexes that compaction has removed.
+    /// The permits that the client has yet to grant for the batch indexes that its deliveries have omitted.
     ///
     /// They were never charged. Accepting them would push a whole snapshot to a consumer that receives nothing.
     pub(super) unearned_permits: u64,
-    pub(super) omitted: Omitted,
+    pub(super) has_logged_refusal: bool,
     /// Created by the first acknowledgement in a transaction.
     pub(super) deliveries: Option<Arc<Mutex<Deliveries>>>,
 }
@@ -169,6 +170,12 @@ impl Connection {
         let consumer_id = key.id;
         let notice = match (event, &mut slot.state) {
             (ConsumerEvent::Delivered(delivery), ConsumerState::Open(consumer)) => {
+                if delivery.needs_flush {
+                    return consumer.deliver_after_flush(
+                        delivery,
+                        Callbacks { mailbox: Arc::clone(&self.mailbox), key },
+                    );
+                }
                 self.paused_consumers.extend(delivery.is_paused.then_some(key));
                 if !delivery.ack_sets.is_empty() && is_native(&self.client) {
                     consumer.unearned_permits += delivery.skipped_messages();
@@ -228,6 +235,9 @@ impl Connection {
 
     pub(super) fn on_close_consumer(&mut self, request: &command::ConsumerRequest) {
         let state = self.consumers.remove(&request.consumer_id).map(|slot| slot.state);
+        if let Some(ConsumerState::Open(consumer)) = &state {
+            consumer.handle.keep_batch_indexes(None);
+        }
         if let Some(ConsumerState::Creating { request_id, .. }) = state {
             self.refuse(request_id, Refusal::temporary("the consumer was closed before it was ready"));
         }
@@ -275,6 +285,7 @@ impl Joinable {
             if self.is_compacted { Subscription::compacted_consumer } else { Subscription::consumer };
         let hashes = self.options.hashes.clone();
         let handle = Arc::new(attach(&self.subscription, self.options, callbacks)?);
+        handle.set_batch_acks(self.batch_acks);
         if self.source.kind == command::SubscriptionType::Exclusive && !hashes.is_empty() {
             handle.restrict_keys(&hashes)?;
         }
@@ -289,8 +300,15 @@ impl Joinable {
                 "a consumer asked for a replicated subscription, but acknowledgements apply only to this cluster"
             );
         }
-        let (unearned_permits, omitted, deliveries) = Default::default();
-        Ok(OpenConsumer { stats, handle, source: self.source, epoch, unearned_permits, omitted, deliveries })
+        Ok(OpenConsumer {
+            stats,
+            handle,
+            source: self.source,
+            epoch,
+            unearned_permits: 0,
+            has_logged_refusal: false,
+            deliveries: None,
+        })
     }
 }
 
@@ -458,5 +476,14 @@ async fn open(
         has_sought_time: false,
         _seat: seat,
     };
-    Ok(Joinable { source, subscription, options: consumer, details, wants_replication, is_compacted })
+    let batch_acks = if is_native(client) { BatchAcks::AwaitOmitted } else { BatchAcks::IncludeOmitted };
+    Ok(Joinable {
+        source,
+        subscription,
+        options: consumer,
+        details,
+        wants_replication,
+        is_compacted,
+        batch_acks,
+    })
 }

@@ -104,11 +104,33 @@ struct Acknowledger {
 }
 
 impl Acknowledger {
-    /// Redelivers entries whose acknowledgement is refused. An abort redelivers only what it holds.
-    fn redeliver(&self, positions: impl Into<Vec<Position>>) {
-        if let Some(handle) = self.handle.upgrade() {
-            handle.redeliver_only(positions);
+    fn handle(&self) -> Result<Arc<ConsumerHandle>, Refusal> {
+        self.handle.upgrade().ok_or_else(|| Refusal::temporary("the consumer has been closed"))
+    }
+
+    /// Returns the size with which the entry at `position` was delivered, or `None` if the entry is gone.
+    async fn delivered_size(&self, position: Position) -> Result<Option<u32>, Refusal> {
+        let known =
+            self.handle()?.compacted_batch_size(position).or_else(|| self.deliveries.lock().size(position));
+        if known.is_some() {
+            return Ok(known);
         }
+        Ok(read_entry(&self.topic, position).await?.map(|entry| batch_size(&entry).unwrap_or(1)))
+    }
+
+    /// Redelivers the `named` messages, and returns the error for a request that may be for any of them.
+    fn refuse_ambiguous(&self, position: Position, named: Acknowledgement) -> Refusal {
+        match self.handle() {
+            Ok(handle) if self.is_shared => handle.redeliver_refused(&[named]),
+            Ok(handle) => handle.redeliver_only([position]),
+            Err(closed) => return closed,
+        }
+
+        let message = format!(
+            "the acknowledgement of batch {position} also names messages that may belong to other transactions; \
+             the batch is redelivered"
+        );
+        Refusal::new(ErrorCode::TransactionConflict, message)
     }
 
     /// Converts the ID of an acknowledged message.
@@ -121,57 +143,71 @@ impl Acknowledger {
         let ack = Acknowledgement::new(position);
         let ack = if is_cumulative { ack.cumulative() } else { ack };
         check_ack_set(&id.ack_set)?;
-        // Java sends the batch size, and Go does not.
+
+        // Java sends the batch size, and names only the acknowledged messages. Go does neither.
         let sent = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
-        let (known, sends_ack_sets) = {
-            let deliveries = self.deliveries.lock();
-            (deliveries.size(position), deliveries.sends_ack_sets())
-        };
-        if id.ack_set.is_empty() && (!sends_ack_sets || sent.is_some() || is_cumulative) {
+        let is_exact = sent.is_some() || is_cumulative;
+        if id.ack_set.is_empty() && (is_exact || !self.deliveries.lock().sends_ack_sets()) {
             return Ok(ack);
         }
-        let size = match sent.or(known) {
-            Some(size) => size,
-            None => read_entry(&self.topic, position).await?.as_ref().and_then(batch_size).unwrap_or(1),
-        };
-        if id.ack_set.is_empty() && size == 1 {
+
+        let size = if sent.is_some() { sent } else { self.delivered_size(position).await? };
+        if id.ack_set.is_empty() && size.is_none_or(|size| size == 1) {
             return Ok(ack);
         }
+        let Some(size) = size else { return Err(self.refuse_ambiguous(position, ack)) };
         if size > MAX_BATCH_MESSAGES {
             let message = format!(
                 "a batch that is acknowledged in part must have at most {MAX_BATCH_MESSAGES} messages"
             );
             return Err(Refusal::permanent(message));
         }
-        if sent.is_some() || is_cumulative {
+        if is_exact {
             return Ok(ack.batch_indexes(&id.ack_set, size));
         }
+
         let newest = self.deliveries.lock().newest(position, &id.ack_set, size);
-        newest.map(|ack_set| ack.batch_indexes(&ack_set, size)).ok_or_else(|| {
-            if !self.is_shared {
-                self.redeliver([position]);
-            }
-            let message = format!(
-                "the acknowledgement of batch {position} also names messages that may belong to other transactions; \
-                 the batch is redelivered"
-            );
-            Refusal::new(ErrorCode::TransactionConflict, message)
-        })
+        match newest {
+            Some(ack_set) => Ok(ack.batch_indexes(&ack_set, size)),
+            None => Err(self.refuse_ambiguous(position, ack.batch_indexes(&id.ack_set, size))),
+        }
     }
 
+    /// Holds the messages of `ack`. If that fails, redelivers them, because an abort redelivers only what it holds.
     async fn hold(
         &self,
         (service, principal): (Arc<Service>, Principal),
         ack: &command::Ack,
     ) -> Result<(), Refusal> {
-        let id = transaction_id(ack.txn_most_bits(), ack.txn_least_bits())?;
         let mut acks = Vec::with_capacity(ack.message_ids.len());
+        let mut converted = Ok(());
         for message_id in &ack.message_ids {
-            acks.push(self.convert(message_id, ack.is_cumulative).await?);
+            match self.convert(message_id, ack.is_cumulative).await {
+                Ok(messages) => acks.push(messages),
+                Err(refusal) => {
+                    // An ambiguous request has had its redelivery.
+                    if refusal.code != ErrorCode::TransactionConflict {
+                        acks.push(Acknowledgement::new(position(message_id)));
+                    }
+                    converted = converted.and(Err(refusal));
+                }
+            }
         }
-        service.authorize_transaction(&principal, id).await?;
-        let held = self.handle.upgrade().map(|handle| self.topic.acknowledge_in(id, &handle, acks));
-        Ok(held.ok_or_else(|| Refusal::temporary("the consumer has been closed"))?.await?)
+
+        let held = async {
+            let id = transaction_id(ack.txn_most_bits(), ack.txn_least_bits())?;
+            converted?;
+            service.authorize_transaction(&principal, id).await?;
+            let held = self.topic.acknowledge_in(id, &*self.handle()?, acks.clone());
+            Ok(held.await?)
+        };
+        let result = held.await;
+        if result.is_err()
+            && let Ok(handle) = self.handle()
+        {
+            handle.redeliver_refused(&acks);
+        }
+        result
     }
 }
 
@@ -216,16 +252,9 @@ impl Connection {
             return self.refuse(NO_REQUEST, refusal);
         }
         self.respond_later(NO_REQUEST, async move {
-            let held = async {
-                let consumer = consumer?;
-                let held = consumer.hold(client, &ack).await;
-                if held.is_err() && consumer.is_shared && !ack.is_cumulative {
-                    consumer.redeliver(ack.message_ids.iter().map(position).collect::<Vec<_>>());
-                }
-                held
-            };
+            let held = async { consumer?.hold(client, &ack).await };
             let refusal = held.await.err();
-            Ok(super::consume::ack_response(&ack, refusal))
+            Ok(super::consume::acks::ack_response(&ack, refusal))
         });
     }
 }

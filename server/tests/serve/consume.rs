@@ -9,7 +9,7 @@ use folio_wire::protocol::command::SubscriptionType;
 use folio_wire::protocol::{Command, command};
 use folio_wire::{BatchMessage, Entry, Metadata, message};
 
-use crate::client::{Client, ID, change, connect, http, send_entry, server, subscribe};
+use crate::client::{Client, ID, change, connect, frame, http, send_entry, server, subscribe};
 use crate::cluster::Brokers;
 
 const TOPIC_PATH: &str = "persistent/public/default/topic";
@@ -126,7 +126,9 @@ fn the_end_of_a_terminated_topic_is_announced_once_its_backlog_is_acknowledged()
             if is_skipped {
                 change(&server, "POST", &format!("{TOPIC_PATH}/subscription/s/skip_all"), "");
             } else {
-                assert_eq!(acknowledge(&mut consumer, &ids[1..]), None);
+                // A receipt waits for the store, so it could arrive before or after the announcement.
+                let ack = message!(command::Ack { consumer_id: ID, message_ids: ids[1..].to_vec() });
+                consumer.write(&frame(&Command::Ack(ack), &[]));
             }
             for mut client in other.into_iter().chain([consumer]) {
                 assert!(matches!(next(&mut client), Command::ReachedEndOfTopic(_)), "{kind:?}");

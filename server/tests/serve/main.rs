@@ -6,6 +6,7 @@
     reason = "tests use real sockets and threads, and a failed unwrap fails the test"
 )]
 
+mod acks;
 mod admin;
 mod admission;
 #[cfg(unix)]

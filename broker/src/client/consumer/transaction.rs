@@ -16,8 +16,7 @@ impl Consumer {
     /// message is already acknowledged, or if this or another open transaction has acknowledged it.
     ///
     /// # Errors
-    /// Fails like [`acknowledge`](Self::acknowledge), and for a reader or a compacted consumer. The commit then fails
-    /// too.
+    /// Fails like [`acknowledge`](Self::acknowledge), and for a reader. The commit then fails too.
     pub fn acknowledge_in(&self, transaction: &Transaction, message: &Received) -> Result<(), Error> {
         self.hold(transaction, message, false).map_err(|error| transaction.shared.fail(error))
     }
@@ -44,20 +43,21 @@ impl Consumer {
             ack = ack.batch_indexes(&ack_set_without(first..index + 1, batch_size), batch_size);
         }
         let (acks, shared) = (vec![if is_cumulative { ack.cumulative() } else { ack }], &transaction.shared);
-        let is_shared = handle.is_shared();
-        if !is_shared {
+        if !handle.is_shared() {
             let inner = StdArc::downgrade(&self.inner);
             let rewind = move || drop(inner.upgrade().inspect(|inner| inner.redeliver_all()));
             shared.add_ordered(StdArc::as_ptr(&self.inner).addr(), || Box::new(rewind));
         }
         let (broker, name) = (self.inner.broker.clone(), self.inner.topic.clone());
-        let (operation, id, position) = (Shared::start(shared), shared.id, message.position);
+        let operation = Shared::start(shared);
+        let id = shared.id;
         detach(async move {
             let held =
-                async { broker.existing_topic(&name).await?.acknowledge_in(id, &handle, acks).await }.await;
+                async { broker.existing_topic(&name).await?.acknowledge_in(id, &handle, acks.clone()).await }
+                    .await;
             // The abort redelivers only what is held.
-            if held.is_err() && is_shared {
-                handle.redeliver_only([position]);
+            if held.is_err() {
+                handle.redeliver_refused(&acks);
             }
             operation.finish(held.err());
         });

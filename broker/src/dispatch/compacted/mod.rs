@@ -3,19 +3,25 @@
 //! The log is trimmed only after the snapshot that covers it has become current. A read of the log is therefore
 //! complete if, when it has ended, the horizon is still not after its start. Otherwise it is dropped.
 
+mod numbering;
 mod progress;
+mod ranges;
 mod state;
+mod stored;
 
 use folio_ledger::{Position, ReadBounds};
 use folio_sync::Arc;
 
+use super::batches::renumber::Numbering;
+use super::batches::{Selection, batch_size};
 use super::{ConsumerState, DispatchState};
-use crate::compacted::{Record, SnapshotReader, Snapshots};
+use crate::compacted::{Contents, Record, SnapshotReader, Snapshots};
 use crate::consumer::Message;
 use crate::error::CompactionError;
 use crate::util::mask;
 
-pub(crate) use self::state::{Tracking, start_property};
+pub(crate) use self::state::Tracking;
+pub(crate) use self::stored::start_property;
 
 /// The records that one read has taken from a snapshot.
 pub(crate) struct SnapshotRead {
@@ -114,11 +120,8 @@ impl CompactedSource {
     /// Marks the records of `read` that the consumer must receive as pending, and returns their entries.
     pub(super) fn accept_snapshot(&mut self, state: &DispatchState, read: SnapshotRead) -> CompactedEntries {
         let SnapshotRead { reader, replacements, records, end } = read;
-        let (mut entries, Some(summary)) =
-            (CompactedEntries::default(), reader.as_ref().map(|reader| reader.snapshot.summary))
-        else {
-            return CompactedEntries::default();
-        };
+        let mut entries = CompactedEntries::default();
+        let Some(summary) = reader.as_ref().map(|reader| reader.snapshot.summary) else { return entries };
         let start = std::mem::replace(&mut self.next, end);
         self.reader = reader;
         state.update_progress(|progress| {
@@ -126,37 +129,35 @@ impl CompactedSource {
             if self.consumer.is_closed() {
                 return;
             }
-            let hides = progress.hides(&summary, replacements);
+
+            let skips_tombstones = progress.can_skip_tombstones(&summary, replacements);
             for record in records {
                 let position = record.position;
-                let Some(mut ack_set) = record.visible(hides) else { continue };
-                if progress.is_acked(position) || state.cursor.is_deleted_out_of_order(position) {
+                let Some(visible) = record.visible(skips_tombstones) else { continue };
+                let mut unacked = state.unacked_in(progress, position);
+                unacked.intersect(&Selection::from_delivery(visible));
+                if unacked.is_empty() {
                     continue;
                 }
-                for unacked in
-                    [progress.mask(position), state.cursor.ack_set(position).as_deref()].into_iter().flatten()
-                {
-                    if ack_set.is_empty() {
-                        ack_set = unacked.to_vec();
+
+                if let Contents::Batch { size, values, .. } = &record.contents {
+                    let batch = progress.batches.entry(position).or_default();
+                    batch.unacked.clone_from(&unacked);
+                    batch.size = Some(*size);
+                    if batch.numbering == Numbering::Original && mask::count(values) < *size {
+                        batch.numbering = Numbering::Undecided;
                     }
-                    mask::intersect(&mut ack_set, unacked);
                 }
-                let messages = folio_wire::Entry::parse_trusted(&record.entry)
-                    .map_or(1, |entry| entry.metadata.messages());
-                let permits = if ack_set.is_empty() { messages } else { mask::count(&ack_set).min(messages) };
-                if permits > 0 {
-                    entries.permits += i64::from(permits);
-                    entries.messages.push(Message::new(position, record.entry));
-                    entries.ack_sets.push(ack_set);
-                }
+
+                entries.permits += i64::from(unacked.count(batch_size(&record.entry)));
+                entries.messages.push(Message::new(position, record.entry));
+                entries.ack_sets.push(unacked.into_delivery());
             }
-            progress.clear(start..end);
-            for (message, ack_set) in entries.messages.iter().zip(&entries.ack_sets) {
-                progress.insert(message.position, ack_set);
-            }
-            progress.has_delivered |= !entries.messages.is_empty();
+            progress.record_read(start..end, entries.messages.iter().map(|message| message.position));
+
             // With its last visible message, the consumer has the whole snapshot.
-            if summary.first_unfinished.is_none() && summary.last(hides).is_none_or(|(last, _)| last < end) {
+            let last = summary.last(skips_tombstones);
+            if summary.first_unfinished.is_none() && last.is_none_or(|(last, _)| last < end) {
                 progress.skip_to(summary.horizon);
             }
         });
@@ -174,14 +175,27 @@ impl CompactedSource {
     /// Marks `messages` as pending. They remain of a read of the log that has ended before `end`.
     pub(super) fn accept_log(&mut self, state: &DispatchState, messages: &[Message], end: Position) {
         let start = std::mem::replace(&mut self.next, end);
+        let mut tracking = state.tracking();
+        tracking.copied_before = tracking.copied_before.max(Some(end));
+        drop(tracking);
+
         state.update_progress(|progress| {
-            if !self.consumer.is_closed() {
-                progress.clear(start..end);
-                for message in messages {
-                    progress.insert(message.position, &[]);
-                }
-                progress.has_delivered |= !messages.is_empty();
+            if self.consumer.is_closed() {
+                return;
             }
+
+            // The cursor alone has the ack sets of these entries.
+            for message in messages {
+                progress.drop_batch(message.position);
+            }
+
+            // An entry that was acknowledged during the read would otherwise stay pending.
+            let first_unacked = progress.first_unacked();
+            let positions = messages.iter().map(|message| message.position);
+            let is_unacked =
+                |position: &Position| *position >= first_unacked && !progress.acked.contains(*position);
+            let unacked: Vec<_> = positions.filter(is_unacked).collect();
+            progress.record_read(start..end, unacked);
         });
     }
 }

@@ -1,16 +1,14 @@
-//! Keeps a subscription's [`Progress`], its cursor and the property that persists the former in step.
+//! Keeps a subscription's [`Progress`], its cursor and the properties that persist the former in step.
 
 use folio_ledger::{Position, Properties};
 use folio_sync::{Mutex, MutexGuard};
 
 use super::progress::Progress;
+use super::stored::PROPERTY;
 use crate::compacted::{MessageId, Snapshots, Summary};
+use crate::dispatch::batches::{ClientId, Selection};
 use crate::dispatch::{ConsumerState, DispatchState};
 use crate::error::CompactionError;
-
-/// The cursor property with the first unacknowledged position, and then [`USED`] if that applies.
-const PROGRESS_PROPERTY: &str = "folio.compacted";
-const USED: &str = " used";
 
 /// The state of a subscription that has had a compacted consumer, or was positioned on a compacted topic.
 ///
@@ -20,16 +18,19 @@ pub(crate) struct Tracking {
     /// `None` while the cursor alone describes the subscription.
     pub(super) progress: Option<Progress>,
     /// Whether a compacted consumer has attached since another consumer last acknowledged anything.
-    is_used: bool,
-    /// Whether the cursor has the property.
-    is_stored: bool,
-    /// What the property and the cursor were last given.
-    synced: Option<(Position, bool)>,
-}
-
-/// Returns the cursor property of a new subscription of a compacted topic that starts at `start`.
-pub(crate) fn start_property(start: Position) -> Option<(String, String)> {
-    (start != Position::LATEST).then(|| (PROGRESS_PROPERTY.to_owned(), start.to_string()))
+    pub(super) is_used: bool,
+    /// Whether the subscription is known not to be durable.
+    pub(super) is_transient: bool,
+    /// Whether the cursor has the properties.
+    pub(super) is_stored: bool,
+    /// The first unacknowledged position and `is_used`, as they were last stored.
+    pub(super) synced: Option<(Position, bool)>,
+    /// The first acknowledgement that did not fit into the properties.
+    pub(super) unstored_from: Option<Position>,
+    /// No client whose batches are renumbered has a copy of this or a later entry. A seek does not lower it.
+    pub(super) copied_before: Option<Position>,
+    /// The batches that clients have sought by a message ID. The latest is first.
+    pub(super) sought: Vec<(Position, ClientId)>,
 }
 
 impl DispatchState {
@@ -41,17 +42,8 @@ impl DispatchState {
         self.compacted.get().is_some_and(|tracking| tracking.lock().progress.is_some())
     }
 
-    /// Loads the progress from the cursor's property, if it has one.
-    pub(crate) fn load_progress(&self) {
-        let Some(text) = self.cursor.properties().get(PROGRESS_PROPERTY).cloned() else { return };
-        let (position, is_used) = text.strip_suffix(USED).map_or((&*text, false), |rest| (rest, true));
-        let position = position.parse().unwrap_or(Position::EARLIEST);
-        let progress = self.resumed(Progress::requested(position, self.cursor.first_unacked()));
-        *self.tracking() = Tracking { progress: Some(progress), is_used, is_stored: true, synced: None };
-    }
-
     /// Assumes that a stored subscription has delivered something, because a crash can lose all traces of that.
-    fn resumed(&self, mut progress: Progress) -> Progress {
+    pub(super) fn resumed(&self, mut progress: Progress) -> Progress {
         progress.has_delivered = !self.cursor.is_new();
         progress
     }
@@ -65,23 +57,35 @@ impl DispatchState {
         result
     }
 
-    /// If this fails, the cursor is closed or being reset, and entries are at worst redelivered.
+    /// Stores the progress if it has changed, and advances the cursor.
     fn sync(&self, tracking: &mut Tracking) {
-        let Some(progress) = &tracking.progress else { return };
+        let Some(progress) = &mut tracking.progress else { return };
         let state = (progress.first_unacked(), tracking.is_used);
-        if tracking.synced.replace(state) == Some(state) {
+        let has_moved = tracking.synced.replace(state) != Some(state);
+        let has_new_acks = std::mem::take(&mut progress.has_unstored_acks);
+        if !has_moved && !has_new_acks {
             return;
         }
-        let text = format!("{}{}", state.0, if state.1 { USED } else { "" });
-        let properties = Properties::from([(String::new(), text)]);
-        tracking.is_stored |= self.cursor.set_properties_under(PROGRESS_PROPERTY, &properties).is_ok();
-        let _acknowledged = self.cursor.mark_delete(state.0);
+
+        // No other consumer follows a reader, so its cursor need not retain what the snapshot omits.
+        let target = if tracking.is_transient { Some(state.0) } else { progress.cursor_target() };
+        if !tracking.is_transient {
+            self.store_progress(tracking);
+        }
+        if let Some(target) = target {
+            // If this fails, the cursor is closed or being reset, and entries are at worst redelivered.
+            let _acknowledged = self.cursor.mark_delete(target);
+        }
     }
 
     /// Records that a compacted consumer attaches. It `is_alone` if the subscription has no others.
-    pub(crate) fn attach_compacted(&self, is_alone: bool) {
+    pub(crate) fn attach_compacted(&self, is_alone: bool, is_durable: bool) {
         let replacements = self.delivery_limits.snapshots().map_or(0, |snapshots| snapshots.replacements());
-        self.tracking().is_used = true;
+        let mut tracking = self.tracking();
+        tracking.is_used = true;
+        tracking.is_transient = !is_durable;
+        drop(tracking);
+
         self.update_progress(|progress| {
             if !progress.has_delivered && (is_alone || progress.attached_at.is_none()) {
                 progress.attached_at = Some(replacements);
@@ -101,10 +105,12 @@ impl DispatchState {
         let mut tracking = self.tracking();
         tracking.is_used &= progress.is_some();
         if progress.is_none() && tracking.is_stored {
-            tracking.is_stored =
-                self.cursor.set_properties_under(PROGRESS_PROPERTY, &Properties::new()).is_err();
+            tracking.is_stored = self.cursor.set_properties_under(PROPERTY, &Properties::new()).is_err();
         }
-        (tracking.progress, tracking.synced) = (progress, None);
+
+        tracking.progress = progress;
+        tracking.synced = None;
+        tracking.unstored_from = None;
         self.sync(&mut tracking);
     }
 
@@ -132,7 +138,7 @@ impl DispatchState {
             let protected = horizon.map_or(Position::EARLIEST, |summary| summary.horizon).min(before);
             self.update_progress(|progress| {
                 if skips_all || progress.first_unacked() >= protected {
-                    progress.clear(Position::EARLIEST..self.cursor.first_unacked());
+                    progress.record_read(Position::EARLIEST..self.cursor.first_unacked(), []);
                 }
             });
         }
@@ -143,8 +149,8 @@ impl DispatchState {
     ///
     /// They read the entries before it from the snapshot. The topic retains the later ones in any case.
     pub(crate) fn protected_from(&self) -> Position {
-        let is_used = self.compacted.get().is_some_and(|tracking| tracking.lock().is_used);
-        match is_used
+        match self
+            .is_read_compacted()
             .then(|| self.delivery_limits.snapshots())
             .flatten()
             .filter(|snapshots| snapshots.is_enabled())
@@ -165,12 +171,35 @@ impl DispatchState {
     }
 
     pub(crate) fn ack_compacted_before(&self, position: Position) {
-        self.update_progress(|progress| progress.clear(Position::EARLIEST..position));
+        self.update_progress(|progress| progress.ack_before(position));
     }
 
     /// Returns `true` if the entry has no unacknowledged message left.
     pub(crate) fn ack_compacted_indexes(&self, position: Position, ack_set: &[u64]) -> bool {
-        self.is_tracked() && self.update_progress(|progress| progress.ack_indexes(position, ack_set))
+        let remaining = Selection::Only(ack_set.to_vec());
+        self.is_tracked() && self.update_progress(|progress| progress.ack_indexes(position, &remaining))
+    }
+
+    /// Returns the messages of an entry that a compacted consumer has yet to acknowledge.
+    pub(in crate::dispatch) fn unacked_compacted(&self, position: Position) -> Selection {
+        match &self.tracking().progress {
+            Some(progress) => self.unacked_in(progress, position),
+            None => self.unacked(position, false),
+        }
+    }
+
+    /// Combines `progress` with the cursor, which also has the acknowledgements of earlier consumers of the log.
+    ///
+    /// The cursor's first unacknowledged entry does not count, because retention policies advance it past the values.
+    pub(super) fn unacked_in(&self, progress: &Progress, position: Position) -> Selection {
+        let mut unacked = progress.unacked(position);
+        unacked.intersect(&self.cursor.ack_set(position).into());
+        if self.cursor.is_deleted_out_of_order(position) { Selection::NONE } else { unacked }
+    }
+
+    /// Returns `true` if a compacted consumer has attached since another consumer last acknowledged anything.
+    pub(in crate::dispatch) fn is_read_compacted(&self) -> bool {
+        self.compacted.get().is_some_and(|tracking| tracking.lock().is_used)
     }
 
     /// Returns `true` if the entry has been delivered to a compacted consumer, and is not acknowledged.
@@ -189,7 +218,7 @@ impl DispatchState {
         let tracking = self.tracking();
         let Some(progress) = &tracking.progress else { return (self.cursor.first_unacked(), None) };
         let first = progress.first_unacked();
-        (first, progress.mask(first).map(<[u64]>::to_vec))
+        (first, progress.batches.get(&first).and_then(|batch| batch.unacked.clone().into_indexes()))
     }
 
     /// Returns the summary of the current snapshot, and the last message that a compacted consumer gets from it.
@@ -198,8 +227,15 @@ impl DispatchState {
     ) -> Result<Option<(Summary, Option<MessageId>)>, CompactionError> {
         let Some(snapshots) = self.delivery_limits.snapshots() else { return Ok(None) };
         let (Some(snapshot), replacements) = Snapshots::current(&snapshots).await? else { return Ok(None) };
-        let hides = |progress: &Progress| progress.hides(&snapshot.summary, replacements);
-        let hides = self.tracking().progress.as_ref().is_some_and(hides);
-        Ok(Some((snapshot.summary, snapshot.summary.last(hides))))
+        let skips_tombstones = self.can_skip_tombstones(&snapshot.summary, replacements);
+        Ok(Some((snapshot.summary, snapshot.summary.last(skips_tombstones))))
+    }
+
+    /// Returns `true` if compacted consumers receive no tombstones from the snapshot with `summary`.
+    pub(crate) fn can_skip_tombstones(&self, summary: &Summary, replacements: u64) -> bool {
+        self.tracking()
+            .progress
+            .as_ref()
+            .is_some_and(|progress| progress.can_skip_tombstones(summary, replacements))
     }
 }

@@ -1,19 +1,21 @@
 //! Decides which messages a transactional acknowledgement adds to a hold, or why it conflicts.
 
-use folio_ledger::{CursorError, ManagedCursor, Position};
+use folio_ledger::Position;
 
 use super::Holds;
 use super::hold::{Hold, Indexes};
-use crate::error::{AckError, TransactionError};
+use crate::dispatch::DispatchState;
+use crate::dispatch::batches::Selection;
+use crate::error::TransactionError;
 use crate::util::mask;
 
 /// The messages that an acknowledgement [in a transaction](crate::Topic::acknowledge_in) refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Acknowledgement {
-    position: Position,
-    /// The batch size, and the selected indexes as set bits.
-    indexes: Option<(u32, Vec<u64>)>,
+    pub(crate) position: Position,
+    /// `None` for the whole entry.
+    pub(crate) indexes: Option<Indexes>,
     pub(crate) is_cumulative: bool,
 }
 
@@ -26,75 +28,136 @@ impl Acknowledgement {
     /// Refers only to those of the entry's `batch_size` messages whose bits are cleared in
     /// [`ack_set`](crate::ConsumerHandle::acknowledge_batch_indexes).
     pub fn batch_indexes(self, ack_set: &[u64], batch_size: u32) -> Self {
-        let mut selected = mask::first(batch_size);
-        mask::subtract(&mut selected, ack_set);
-        Self { indexes: Some((batch_size, selected)), ..self }
+        let mask = mask::complement(ack_set, batch_size);
+        Self { indexes: Some(Indexes { batch_size, mask }), ..self }
     }
 
     /// Also refers to all earlier entries. Shared and `Key_Shared` subscriptions refuse this.
     pub fn cumulative(self) -> Self {
         Self { is_cumulative: true, ..self }
     }
+
+    /// Returns `true` if this refers to any of the `messages` of its entry.
+    pub(crate) fn overlaps(&self, messages: &Selection) -> bool {
+        match &self.indexes {
+            Some(own) => mask::overlap(&own.mask, &messages.to_mask(own.batch_size)),
+            None => !messages.is_empty(),
+        }
+    }
+
+    /// Converts the indexes of a [renumbered](crate::dispatch::batches::renumber) batch to the original ones.
+    pub(crate) fn restored(self, state: &DispatchState) -> Result<Self, TransactionError> {
+        let Some(Indexes { batch_size, mask }) = &self.indexes else {
+            return Ok(Self { indexes: state.dense_indexes(self.position), ..self });
+        };
+        let copy_size = *batch_size;
+        let ack_set = mask::complement(mask, copy_size);
+
+        let restored = state.restore_indexes(self.position, &ack_set);
+        let (ack_set, size) = restored.ok_or(TransactionError::UnknownCopy(self.position))?;
+        Ok(self.batch_indexes(&ack_set, size.unwrap_or(copy_size)))
+    }
+}
+
+impl Hold {
+    /// Returns `true` if any message of the entry that `ack` names is both held and selected by `ack`.
+    fn overlaps(&self, ack: &Acknowledgement) -> bool {
+        let shares =
+            |held: &Indexes| ack.indexes.as_ref().is_none_or(|own| mask::overlap(&own.mask, &held.mask));
+        self.covers(ack.position) || self.batches.get(&ack.position).is_some_and(shares)
+    }
+
+    /// Returns `true` if a cumulative acknowledgement at `position` would cover an earlier held entry.
+    fn precedes(&self, position: Position) -> bool {
+        self.before.is_some() || self.bounds().is_some_and(|(first, _)| first < position)
+    }
+
+    /// Returns `true` if the cumulative part of the hold ends with the same message as `ack`.
+    fn ends_with(&self, ack: &Acknowledgement) -> bool {
+        let Some(before) = self.before else { return false };
+        match (&ack.indexes, self.batches.get(&before)) {
+            (None, None) => before == ack.position.next(),
+            (Some(own), Some(held)) => {
+                before == ack.position && mask::last(&own.mask) == mask::last(&held.mask)
+            }
+            _ => false,
+        }
+    }
+
+    /// Holds `indexes` of the batch at `position`, and returns all of its indexes that are then held.
+    fn add_indexes(&mut self, position: Position, batch_size: u32, indexes: &[u64]) -> &[u64] {
+        let held = self.batches.entry(position).or_default();
+        *held = Indexes { batch_size, mask: mask::union(&held.mask, indexes) };
+        &held.mask
+    }
+
+    /// Adds an individual acknowledgement. Returns `false` unless all of its messages are `unacked`.
+    fn add_individual(&mut self, ack: &Acknowledgement, unacked: &Selection) -> bool {
+        let Some(Indexes { batch_size, mask: selected }) = &ack.indexes else {
+            self.add_entry(ack.position);
+            return *unacked == Selection::All;
+        };
+
+        let unacked = unacked.to_mask(*batch_size);
+        let held = self.add_indexes(ack.position, *batch_size, selected);
+        // Whole entries merge into runs, so a transaction can hold any number of consecutive batches.
+        if mask::is_subset(&unacked, held) {
+            self.batches.remove(&ack.position);
+            self.add_entry(ack.position);
+        }
+        !mask::is_empty(selected) && mask::is_subset(selected, &unacked)
+    }
+
+    /// Adds a cumulative acknowledgement. Returns `false` unless any of its entry's messages is `unacked`.
+    fn add_cumulative(&mut self, ack: &Acknowledgement, unacked: &Selection) -> bool {
+        let before = match &ack.indexes {
+            Some(Indexes { batch_size, mask: selected }) => {
+                let mut added = unacked.to_mask(*batch_size);
+                mask::intersect(&mut added, selected);
+                self.add_indexes(ack.position, *batch_size, &added);
+                ack.position
+            }
+            None => ack.position.next(),
+        };
+
+        self.before = Some(before);
+        self.batches.retain(|position, _| *position >= before);
+        ack.overlaps(unacked)
+    }
 }
 
 impl Holds {
-    /// Adds the messages of `ack` to `own`, which is the hold of `id`.
+    /// Adds the messages of `ack` to `own`, which is a copy of the hold of `id` that the caller drops after an error.
     ///
-    /// An individual acknowledgement conflicts even with the transaction's own hold: a consumer can have two copies of
-    /// a redelivered message, and only one may be processed.
+    /// An acknowledgement conflicts even with the transaction's own hold: a consumer can have two copies of a
+    /// redelivered message, and only one may be processed.
     pub(super) fn claim(
         &self,
-        cursor: &ManagedCursor,
-        (id, own): (u64, &mut Hold),
+        id: u64,
+        own: &mut Hold,
         ack: &Acknowledgement,
+        unacked: &Selection,
     ) -> Result<(), TransactionError> {
         let position = ack.position;
+        let is_repeated = if ack.is_cumulative { own.ends_with(ack) } else { own.overlaps(ack) };
+        if is_repeated {
+            return Err(TransactionError::Held(position, id));
+        }
+        // Acknowledgements run concurrently, so a cumulative one can be overtaken by the next.
         if ack.is_cumulative && own.before.is_some_and(|before| position < before) {
             return Ok(());
         }
-        if cursor.is_deleted(position) {
-            return Err(TransactionError::Acknowledged(position));
-        }
-        if !cursor.contains(position) {
-            return Err(AckError::Cursor(CursorError::NoSuchEntry(position)).into());
-        }
-        let selected = ack.indexes.as_ref().map(|(_, selected)| selected);
-        let overlaps = |hold: &Hold| {
-            let shares = |held: &Indexes| selected.is_none_or(|selected| mask::overlap(selected, &held.mask));
-            hold.covers(position) || hold.batches.get(&position).is_some_and(shares)
-        };
-        let precedes =
-            |hold: &Hold| hold.before.is_some() || hold.bounds().is_some_and(|(first, _)| first < position);
-        let mut others = self.by_id.iter().filter(|(other, _)| **other != id);
-        if let Some((other, _)) =
-            others.find(|(_, hold)| overlaps(hold) || ack.is_cumulative && precedes(hold))
-        {
+
+        let conflicts = |hold: &Hold| hold.overlaps(ack) || ack.is_cumulative && hold.precedes(position);
+        if let Some((other, _)) = self.by_id.iter().find(|(other, hold)| **other != id && conflicts(hold)) {
             return Err(TransactionError::Held(position, *other));
         }
-        if !ack.is_cumulative && overlaps(own) {
-            return Err(TransactionError::Held(position, id));
-        }
 
-        match (ack.indexes.clone(), cursor.ack_set(position)) {
-            (Some((batch_size, mut selected)), unacked) => {
-                let count = mask::count(&selected);
-                if let Some(unacked) = unacked {
-                    mask::intersect(&mut selected, &unacked);
-                }
-                if mask::count(&selected) < if ack.is_cumulative { 1 } else { count.max(1) } {
-                    return Err(TransactionError::Acknowledged(position));
-                }
-                let held = own.batches.entry(position).or_default();
-                *held = Indexes { batch_size, mask: mask::union(&held.mask, &selected) };
-                own.before = ack.is_cumulative.then_some(position).or(own.before);
-            }
-            (None, _) if ack.is_cumulative => own.before = Some(position.next()),
-            (None, Some(_)) => return Err(TransactionError::Acknowledged(position)),
-            (None, None) => own.add_entry(position),
-        }
-        if let Some(before) = own.before {
-            own.batches.retain(|position, _| *position >= before);
-        }
-        Ok(())
+        let is_unacked = if ack.is_cumulative {
+            own.add_cumulative(ack, unacked)
+        } else {
+            own.add_individual(ack, unacked)
+        };
+        if is_unacked { Ok(()) } else { Err(TransactionError::Acknowledged(position)) }
     }
 }

@@ -1,16 +1,17 @@
 //! The messages that one transaction holds in a subscription, and their text form.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use folio_ledger::Position;
 
-/// The held messages of a batch entry.
+use crate::util::mask;
+
+/// Some messages of a batch entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Indexes {
-    pub(super) batch_size: u32,
-    /// Set bits are held.
-    pub(super) mask: Vec<u64>,
+pub(crate) struct Indexes {
+    pub(crate) batch_size: u32,
+    pub(crate) mask: Vec<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,9 +21,20 @@ pub(super) struct Hold {
     /// The first position and the last entry ID of each run of entries that are held whole.
     pub(super) runs: BTreeMap<Position, i64>,
     pub(super) batches: BTreeMap<Position, Indexes>,
+    /// Whether a consumer that is not compacted is known to have added to the hold. This is not stored.
+    pub(super) is_from_log: bool,
 }
 
 impl Hold {
+    /// Returns the hold that stands for a damaged one. It holds everything, because any message may be held.
+    pub(super) fn damaged() -> Self {
+        Self { before: Some(Position::LATEST), ..Self::default() }
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.before == Some(Position::LATEST)
+    }
+
     /// Returns the first position of the run that has `position`.
     fn run_of(&self, position: Position) -> Option<Position> {
         let (first, last) = self.runs.range(..=position).next_back()?;
@@ -63,22 +75,25 @@ impl Hold {
 
     /// Parses what `Display` writes.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let (mut hold, mut ledger) = (Self::default(), None);
+        let mut hold = Self::default();
+        let mut ledger = None;
         for item in text.split_whitespace() {
             if let Some(before) = item.strip_prefix('<') {
                 hold.before = Some(before.parse().ok()?);
             } else if let Some(id) = item.strip_suffix(':') {
                 ledger = Some(id.parse().ok()?);
             } else if let Some((entry, indexes)) = item.split_once('/') {
-                let mut words = indexes.split('.');
-                let batch_size = words.next()?.parse().ok()?;
-                let mask = words.map(|word| u64::from_str_radix(word, 16).ok()).collect::<Option<_>>()?;
+                let (batch_size, words) = indexes.split_once('.')?;
+                let batch_size = batch_size.parse().ok()?;
+                let mask = mask::parse(words)
+                    .filter(|mask| mask::last(mask).is_some_and(|last| last < batch_size))?;
                 let position = Position { ledger: ledger?, entry: entry.parse().ok()? };
                 hold.batches.insert(position, Indexes { batch_size, mask });
             } else {
                 let (first, last) = item.split_once('-').unwrap_or((item, item));
-                hold.runs
-                    .insert(Position { ledger: ledger?, entry: first.parse().ok()? }, last.parse().ok()?);
+                let first = Position { ledger: ledger?, entry: first.parse().ok()? };
+                let last = last.parse().ok().filter(|last| *last >= first.entry)?;
+                hold.runs.insert(first, last);
             }
         }
         Some(hold)
@@ -107,9 +122,7 @@ impl fmt::Display for Hold {
         }
         for (position, Indexes { batch_size, mask }) in &self.batches {
             start(f, position)?;
-            f.write_char('/')?;
-            write!(f, "{batch_size}")?;
-            mask.iter().try_for_each(|word| write!(f, ".{word:x}"))?;
+            write!(f, "/{batch_size}.{}", mask::Hex(mask))?;
         }
         Ok(())
     }
@@ -134,6 +147,8 @@ mod tests {
             [at(1, 1), at(1, 2), at(3, 3), at(4, 2)].map(|at| hold.covers(at)),
             [true, false, false, false]
         );
-        assert_eq!(Hold::parse("7"), None);
+        for damaged in ["7", "3: 5-4", "3: 5/2", "3: 5/2.4", "3: 5/2.0", "<3"] {
+            assert_eq!(Hold::parse(damaged), None, "{damaged}");
+        }
     }
 }

@@ -5,38 +5,33 @@
 
 mod claim;
 mod hold;
+mod release;
+mod stored;
 
 use std::collections::BTreeMap;
 
-use folio_ledger::{CursorError, MAX_PROPERTIES_BYTES, Position, Properties};
-use folio_sync::unwind::drop_all;
+use folio_ledger::{CursorError, Position};
 use folio_sync::{Mutex, MutexGuard};
 
 use self::hold::Hold;
-use super::DispatchState;
-use crate::consumer::Message;
-use crate::error::TransactionError;
+use super::batches::{ClientId, Copies, Coverage, Selection};
+use super::{ConsumerState, DispatchState};
+use crate::consumer::{BatchAcks, Message};
+use crate::error::{AckError, TransactionError};
 use crate::util::mask;
 
 pub use self::claim::Acknowledgement;
-
-/// The start of the name of a hold's property, which continues with the transaction's ID and a dot.
-const PREFIX: &str = "folio.hold.";
-
-/// Returns the transactions that have a hold among the `properties` of a cursor.
-pub(crate) fn stored_holders(properties: &Properties) -> impl Iterator<Item = u64> {
-    properties.keys().filter_map(|name| name.strip_prefix(PREFIX)?.strip_suffix('.')?.parse().ok())
-}
-
-fn property(id: u64) -> String {
-    format!("{PREFIX}{id}.")
-}
+pub(crate) use self::hold::Indexes;
+pub(crate) use self::release::{HoldEvents, Returned};
+pub(crate) use self::stored::stored_holders;
 
 #[derive(Default)]
 pub(crate) struct Holds {
     by_id: BTreeMap<u64, Hold>,
     /// No later entry has been held individually.
     last: Option<Position>,
+    /// The copies of batches from which held messages were omitted.
+    pub(super) copies: Copies,
 }
 
 /// Why an entry is not delivered.
@@ -47,27 +42,23 @@ pub(super) enum Withheld {
     Acknowledged,
 }
 
-/// What the end of a transaction means for the dispatcher.
-#[derive(Default)]
-pub(crate) struct Released {
-    pub(crate) acked: Vec<Position>,
-    /// Entries with their numbers of unacknowledged messages.
-    pub(crate) partially_acked: Vec<(Position, u32)>,
-    pub(crate) to_redeliver: Vec<Position>,
-}
-
 impl Holds {
     fn insert(&mut self, id: u64, hold: Hold) {
         self.last = self.last.max(hold.bounds().map(|(_, last)| last));
         self.by_id.insert(id, hold);
     }
 
-    /// Removes the held messages from the cursor's `ack_set` of the entry at `position`.
-    fn mask(&self, position: Position, mut ack_set: Option<Vec<u64>>) -> Option<Vec<u64>> {
-        for held in self.by_id.values().filter_map(|hold| hold.batches.get(&position)) {
-            mask::subtract(ack_set.get_or_insert_with(|| mask::first(held.batch_size)), &held.mask);
+    /// Removes the individually held messages from `messages`, which are of the entry at `position`.
+    pub(super) fn without_held(&self, position: Position, mut messages: Selection) -> Selection {
+        for hold in self.by_id.values() {
+            if hold.has_entry(position) {
+                return Selection::NONE;
+            }
+            if let Some(held) = hold.batches.get(&position) {
+                messages.subtract(&held.mask, held.batch_size);
+            }
         }
-        ack_set
+        messages
     }
 }
 
@@ -76,13 +67,10 @@ impl DispatchState {
         self.holds.get_or_init(Box::<Mutex<_>>::default).lock()
     }
 
-    /// Loads the holds from the cursor's properties.
-    pub(crate) fn load_holds(&self) {
-        let properties = self.cursor.properties();
-        for id in stored_holders(&properties) {
-            let hold = properties.get(&property(id)).and_then(|text| Hold::parse(text));
-            self.lock_holds().insert(id, hold.unwrap_or_default());
-        }
+    /// Returns `true` if a transaction has held any message since the subscription was opened.
+    #[inline]
+    pub(crate) fn has_had_holds(&self) -> bool {
+        self.holds.get().is_some()
     }
 
     /// Returns each transaction that has a hold, with the end of its cumulative part.
@@ -98,101 +86,116 @@ impl DispatchState {
     }
 
     /// Adds all of `acks` to the hold of `id`, or none of them. The cursor persists the hold later.
-    pub(crate) fn hold(&self, id: u64, acks: &[Acknowledgement]) -> Result<(), TransactionError> {
+    pub(crate) fn hold(
+        &self,
+        id: u64,
+        consumer: &ConsumerState,
+        acks: &[Acknowledgement],
+    ) -> Result<HoldEvents, TransactionError> {
+        let is_compacted = consumer.is_compacted;
         let mut holds = self.lock_holds();
         let mut own = holds.by_id.get(&id).cloned().unwrap_or_default();
+        own.is_from_log |= !is_compacted;
+
         for ack in acks {
-            holds.claim(&self.cursor, (id, &mut own), ack)?;
-        }
-        let stored = Properties::from([(String::new(), own.to_string())]);
-        match self.cursor.set_properties_under(&property(id), &stored) {
-            Err(CursorError::TooLarge { .. }) => {
-                return Err(TransactionError::TooManyHolds(MAX_PROPERTIES_BYTES));
+            let position = ack.position;
+            let unacked = self.unacked(position, is_compacted);
+            // The snapshot may have an entry that the log has trimmed.
+            let may_exist = self.cursor.contains(position)
+                || self.cursor.is_deleted(position)
+                || is_compacted && self.is_pending_compacted(position);
+            if !may_exist {
+                return Err(AckError::Cursor(CursorError::NoSuchEntry(position)).into());
             }
-            stored => stored?,
+            holds.claim(id, &mut own, ack, &unacked)?;
         }
+        self.store_hold(&holds, id, &own)?;
         holds.insert(id, own);
-        Ok(())
-    }
 
-    /// Acknowledges the messages that `id` holds, and drops its hold. The property remains.
-    pub(crate) fn commit_hold(&self, id: u64) -> Result<Released, CursorError> {
-        // A repair may have removed the end of a ledger.
-        let ignore_missing = |result: Result<(), _>| match result {
-            Err(CursorError::NoSuchEntry(_)) => Ok(()),
-            result => result,
-        };
-        let Some(hold) = self.lock_holds().by_id.get(&id).cloned() else { return Ok(Released::default()) };
-        let mut released = Released { acked: hold.entries().collect(), ..Released::default() };
-        self.forget_progress();
-        if let Some(before) = hold.before {
-            ignore_missing(self.cursor.mark_delete(before).map(drop))?;
-        }
-        if self.cursor.delete(&released.acked).is_err() {
-            released
-                .acked
-                .iter()
-                .try_for_each(|entry| ignore_missing(self.cursor.delete([*entry]).map(drop)))?;
-        }
-        for (position, held) in hold.batches {
-            let mut ack_set = mask::first(held.batch_size);
-            mask::subtract(&mut ack_set, &held.mask);
-            ignore_missing(self.cursor.delete_batch_indexes(position, &ack_set).map(drop))?;
-            match self.cursor.ack_set(position) {
-                Some(unacked) => released.partially_acked.push((position, mask::count(&unacked))),
-                None => released.acked.push(position),
+        // Held messages do not count as unacknowledged, or a large transaction would wait for itself.
+        let mut events = HoldEvents::default();
+        if consumer.is_shared {
+            for ack in acks {
+                let remaining = holds.without_held(ack.position, self.unacked(ack.position, false));
+                events.partially_acked.push((ack.position, remaining.count(u32::MAX)));
             }
         }
-        self.lock_holds().by_id.remove(&id);
-        Ok(released)
+        Ok(events)
     }
 
-    /// Drops the hold of `id`. The property remains.
-    pub(crate) fn abort_hold(&self, id: u64) -> Released {
-        let Some(mut hold) = self.lock_holds().by_id.remove(&id) else { return Released::default() };
-        // Nothing was withheld for the cumulative part, because it pauses delivery instead.
-        hold.batches.retain(|position, _| Some(*position) != hold.before);
-        let to_redeliver = hold.entries().chain(hold.batches.keys().copied()).collect();
-        Released { to_redeliver, ..Released::default() }
-    }
-
-    /// Removes the property of the hold of `id`, or those of all holds.
-    pub(crate) fn unstore_holds(&self, id: Option<u64>) -> Result<(), CursorError> {
-        self.cursor.set_properties_under(&id.map_or(PREFIX.to_owned(), property), &Properties::new())
-    }
-
-    /// Returns the messages of the batch at `position` that are neither acknowledged nor held, unless all are.
+    /// Returns the messages of the batch at `position` that are neither acknowledged nor held.
+    ///
+    /// Returns `None` if the entry has no held message and is not partly acknowledged.
     #[inline]
     pub(crate) fn ack_set(&self, position: Position) -> Option<Vec<u64>> {
-        match self.holds.get().map(|holds| holds.lock()) {
-            Some(holds) => holds.mask(position, self.cursor.ack_set(position)),
-            None => self.cursor.ack_set(position),
-        }
+        let Some(holds) = self.holds.get().map(|holds| holds.lock()) else {
+            return self.cursor.ack_set(position);
+        };
+        let ack_set = holds.without_held(position, self.cursor.ack_set(position).into()).into_indexes()?;
+        // In a delivery, an ack set without words would stand for the whole entry.
+        Some(if mask::is_empty(&ack_set) { vec![0] } else { ack_set })
     }
 
-    /// Returns the reason if no message of the entry at `position` may be delivered.
+    /// Returns the reason if no message of the log's entry at `position` may be delivered.
     #[inline]
     pub(super) fn withholds(&self, position: Position) -> Option<Withheld> {
         let holds = self.holds.get()?.lock();
         if Some(position) > holds.last {
             return None;
         }
-        if self.cursor.is_deleted(position) {
+
+        let unacked = self.unacked(position, false);
+        if unacked.is_empty() {
             return Some(Withheld::Acknowledged);
         }
-        let is_held = holds.by_id.values().any(|hold| hold.has_entry(position))
-            || holds
-                .mask(position, self.cursor.ack_set(position))
-                .is_some_and(|rest| mask::count(&rest) == 0);
-        is_held.then_some(Withheld::Held)
+        holds.without_held(position, unacked).is_empty().then_some(Withheld::Held)
     }
 
-    /// Removes the entries that are [withheld](Self::withholds) from `messages`.
+    /// Returns `false` if no transaction can ever have held any of `messages`.
     #[inline]
-    pub(super) fn remove_held(&self, messages: &mut Vec<Message>) {
-        if self.holds.get().is_some() {
-            drop_all(messages.extract_if(.., |message| self.withholds(message.position).is_some()));
+    pub(super) fn may_be_held(&self, messages: &[Message]) -> bool {
+        let Some(last) = self.holds.get().and_then(|holds| holds.lock().last) else { return false };
+        messages.iter().any(|message| message.position <= last)
+    }
+
+    /// Returns the `positions` at which an acknowledgement by `consumer` must be [interpreted](Self::interpret_ack).
+    #[inline]
+    pub(crate) fn tracked_copies(&self, consumer: &ConsumerState, positions: &[Position]) -> Vec<Position> {
+        if !self.has_had_holds() || consumer.batch_acks() != Some(BatchAcks::IncludeOmitted) {
+            return Vec::new();
         }
+        let client = ClientId::of(consumer);
+        let holds = self.lock_holds();
+        positions.iter().copied().filter(|position| holds.copies.tracks(*position, client)).collect()
+    }
+
+    /// Returns what an acknowledgement by `consumer` covers, given its copies of the batch.
+    pub(crate) fn interpret_ack(
+        &self,
+        consumer: &ConsumerState,
+        position: Position,
+        ack_set: &[u64],
+    ) -> Coverage {
+        self.lock_holds().copies.interpret(position, ClientId::of(consumer), ack_set)
+    }
+
+    /// Forgets the copies that have become harmless, after messages at `positions` were acknowledged.
+    pub(crate) fn settle_copies(&self, positions: impl IntoIterator<Item = Position>, is_compacted: bool) {
+        let mut holds = self.lock_holds();
+        if holds.copies.last().is_none() {
+            return;
+        }
+        for position in positions {
+            holds.copies.settle(position, &self.unacked(position, is_compacted));
+        }
+
+        let first_unacked =
+            if is_compacted { self.first_unacked_compacted().0 } else { self.cursor.first_unacked() };
+        holds.copies.forget_before(first_unacked);
+        if holds.copies.last().is_none() {
+            holds.copies = Copies::default();
+        }
+        self.store_copies(&holds);
     }
 
     /// Returns `true` if a read from `start` must wait, because a transaction holds that entry cumulatively.

@@ -1,12 +1,13 @@
 //! The consumers of a shared dispatcher: permits, unacknowledged counts and outgoing batches.
 
+use folio_sync::Arc;
 use folio_sync::time::Instant;
-use folio_sync::{Arc, Counter};
 
 use super::routing::{ConsumerIndex, EntryInfo, PriorityRoundRobin};
 use crate::consumer::Message;
-use crate::dispatch::ConsumerState;
+use crate::dispatch::batches::Outgoing;
 use crate::dispatch::flow::ConsumerFlow;
+use crate::dispatch::{ConsumerState, DispatchState};
 
 /// Number of messages that a consumer receives before the round robin advances.
 const MESSAGES_PER_ROUND: u32 = 20;
@@ -286,16 +287,24 @@ impl Consumers {
         !self.outgoing.is_empty()
     }
 
-    /// Calls each consumer with its batch. Adds the number of entries to `delivered`.
-    pub(super) fn deliver_batches(&mut self, delivered: &Counter, now: Instant) {
+    /// Calls each consumer with its batch.
+    pub(super) fn deliver_batches(&mut self, state: &DispatchState, now: Instant) {
         self.end_round();
         for index in self.outgoing.drain(..) {
             let Some(Some(slot)) = self.slots.get_mut(usize::from(index)) else { continue };
             slot.flow.consumer.note_delivery(now);
             slot.flow.consumer.unacked.set(slot.unacked);
             let (used, permits_before) = (std::mem::take(&mut slot.batch_permits), slot.flow.permits);
-            slot.flow.deliver(&mut slot.batch, used, (&slot.redeliveries, &[]), delivered);
-            // Delivery refunds the permits that exceed what a batch can report.
+            let outgoing = Outgoing {
+                messages: &mut slot.batch,
+                redeliveries: &mut slot.redeliveries,
+                ack_sets: Vec::new(),
+                permits: used,
+                needs_flush: false,
+            };
+            slot.flow.deliver(state, outgoing);
+
+            // Delivery can correct the number of permits that it uses.
             self.totals.permits += slot.flow.permits - permits_before - used;
             self.totals.unacked += used.unsigned_abs();
             slot.redeliveries.clear();

@@ -4,7 +4,7 @@ use folio_ledger::Position;
 use folio_sync::atomic::Ordering;
 
 use super::SharedDispatcher;
-use super::routing::{ConsumerIndex, EntryInfo, QueuedEntry};
+use super::routing::{ConsumerIndex, QueuedEntry};
 use crate::dispatch::DispatchState;
 use crate::dispatch::reader::Reader;
 
@@ -26,19 +26,19 @@ impl SharedDispatcher {
         if !self.withheld.is_empty() {
             events.acked.iter().for_each(|position| _ = self.withheld.remove(position));
         }
+        self.returned.forget(&events.acked);
         events.acked.clear();
-        for position in events.aborted.drain(..) {
-            if let Some(info) = self.withheld.remove(&position) {
-                self.enqueue_redelivery(position, info);
-            } else if let Some(consumer) = self.pending.consumer_of(position) {
-                self.take_back(consumer, position, max_unacked);
-            }
-        }
+
         for (position, remaining) in events.partially_acked.drain(..) {
             if let Some((consumer, acked)) = self.pending.set_remaining(position, remaining) {
                 self.consumers.subtract_unacked(consumer, acked.into(), max_unacked);
             }
+            self.on_batch_progress(reader, position);
         }
+        for returned in events.returned.drain(..) {
+            self.on_returned(reader, &returned);
+        }
+
         for (consumer, positions) in &mut events.redeliver {
             if let Some(index) = consumer.index() {
                 consumer.redelivered.add(self.redeliver(reader, index, positions.take()));
@@ -102,8 +102,8 @@ impl SharedDispatcher {
             flow.epoch = flow.consumer.epoch.load(Ordering::Relaxed);
         }
         let max_unacked = reader.options.max_unacked_per_consumer;
-        // Finding a consumer's entries scans those of all consumers.
-        let holders = (flow.consumer.unacked.get() > 0).then_some(consumer);
+        // Finding a consumer's entries scans those of all consumers. Held entries are pending, but not counted.
+        let holders = (flow.consumer.unacked.get() > 0 || reader.state.has_had_holds()).then_some(consumer);
         let mut messages = 0;
         for position in positions.unwrap_or_else(|| self.pending.positions_of(holders.as_slice())) {
             if self.pending.consumer_of(position) == Some(consumer) {
@@ -116,16 +116,16 @@ impl SharedDispatcher {
     }
 
     /// Queues an entry that is pending at `consumer` for redelivery, and returns its unacknowledged messages.
-    fn take_back(&mut self, consumer: ConsumerIndex, position: Position, max_unacked: u64) -> u64 {
-        let Some((_, info)) = self.pending.remove(position) else { return 0 };
+    pub(super) fn take_back(&mut self, consumer: ConsumerIndex, position: Position, max_unacked: u64) -> u64 {
+        let Some((_, mut info)) = self.pending.remove(position) else { return 0 };
         self.consumers.subtract_unacked(consumer, info.messages.into(), max_unacked);
         self.release_hash(consumer, info.hash);
-        self.enqueue_redelivery(position, info);
-        info.messages.into()
-    }
 
-    fn enqueue_redelivery(&mut self, position: Position, mut info: EntryInfo) {
-        info.redeliveries = info.redeliveries.saturating_add(1);
+        let is_counted = self.returned.stop_waiting(position);
+        if !is_counted {
+            info.redeliveries = info.redeliveries.saturating_add(1);
+        }
         self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
+        info.messages.into()
     }
 }

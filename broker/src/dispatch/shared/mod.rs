@@ -19,6 +19,7 @@ mod events;
 mod reading;
 mod rebalance;
 mod redelivery_queue;
+mod returned;
 mod routing;
 mod stalls;
 mod unacked_limits;
@@ -34,13 +35,15 @@ use self::acked::AckedRange;
 use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
+use self::returned::ReturnedBatches;
 use self::routing::{DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata};
 use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
 use super::stalls::WaitingKeys;
 use super::state::{ConsumerEvents, DispatchState};
 use super::{
-    DELAY_DUE, DIAGNOSE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, POLICIES, READ_DONE, RETRY, SKIPPED,
+    DELAY_DUE, DIAGNOSE, Dispatcher, ENTRIES, FLOW, MEMBERSHIP, POLICIES, READ_DONE, RETRY, RETURN_TICK,
+    SKIPPED,
 };
 use crate::options::SubscriptionType;
 
@@ -55,6 +58,7 @@ pub(super) struct SharedDispatcher {
     delayed: DelayedEntries,
     delay_timer: DelayTimer,
     withheld: BTreeMap<Position, EntryInfo>,
+    returned: ReturnedBatches,
     has_logged_max_delayed: bool,
     limits: UnackedLimits,
     parser: RoutingParser,
@@ -90,6 +94,7 @@ impl SharedDispatcher {
             delayed: DelayedEntries::default(),
             delay_timer: DelayTimer::default(),
             withheld: BTreeMap::new(),
+            returned: ReturnedBatches::default(),
             has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
             parser: RoutingParser::new(state.format, policy, state.splits_ranges),
@@ -128,6 +133,9 @@ impl SharedDispatcher {
         if demand.contains(DELAY_DUE) {
             self.delay_timer.on_fired();
         }
+        if demand.contains(RETURN_TICK) {
+            self.on_return_tick(reader);
+        }
         let mut read_error = None;
         if demand.contains(READ_DONE) {
             match reader.take_result(None) {
@@ -144,10 +152,9 @@ impl SharedDispatcher {
         self.enqueue_due(reader);
         self.assign_queued(reader);
         if self.consumers.has_batches() {
-            let delivered = &reader.state.counters.delivered;
             reader
                 .priority
-                .time_delivery(&reader.state, |now| self.consumers.deliver_batches(delivered, now));
+                .time_delivery(&reader.state, |now| self.consumers.deliver_batches(&reader.state, now));
         } else {
             self.consumers.end_round();
         }
@@ -252,6 +259,7 @@ impl SharedDispatcher {
             || self.consumers.totals().blocked > 0
             || self.limits.awaits_acks()
             || self.is_full
+            || self.returned.has_waiting()
             || self.awaits_final_acks;
         if awaits_acks {
             let mut events = reader.state.events.lock();

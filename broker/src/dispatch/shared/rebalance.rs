@@ -64,7 +64,9 @@ impl SharedDispatcher {
         let uses_ring = is_automatic && !reader.state.splits_ranges;
         let departed = self.consumers.remove_all(closed);
         // Pending acks refer to consumer indexes, so they are taken before any index is reused.
-        let holders = departed.iter().filter(|(_, consumer)| consumer.unacked.get() > 0);
+        // Held entries are pending too, although they do not count as unacknowledged.
+        let may_be_held = reader.state.has_had_holds();
+        let holders = departed.iter().filter(|(_, consumer)| may_be_held || consumer.unacked.get() > 0);
         let mut displaced = self.take_pending_acks(&holders.map(|(index, _)| *index).collect::<Vec<_>>());
 
         let mut by_name = HashMap::<_, Vec<_>>::new();
@@ -121,6 +123,7 @@ impl SharedDispatcher {
         for position in self.pending.positions_of(consumers) {
             if let Some((consumer, info)) = self.pending.remove(position) {
                 self.release_hash(consumer, info.hash);
+                self.returned.stop_waiting(position);
                 entries.push(QueuedEntry { position, info, payload: None, was_delivered: true });
             }
         }

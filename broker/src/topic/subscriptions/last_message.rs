@@ -33,6 +33,7 @@ impl Topic {
         let topic = self.clone();
         let filter = consumer.key_filter();
         let compacted = consumer.state_if_compacted();
+        let client = consumer.renumbered_for();
 
         async move {
             // The log goes first: whatever is trimmed from it in the meantime is then in the snapshot.
@@ -47,7 +48,9 @@ impl Topic {
             let snapshot = state.last_compacted().await.map_err(Error::of_topic(topic.name()))?;
             match (snapshot.filter(|(summary, _)| is_covered(summary)), filter) {
                 (None, _) => Ok(in_log),
-                (Some((_, last)), None) => Ok(last),
+                (Some((_, last)), None) => {
+                    state.renumber_last(last, client).await.map_err(Error::of_topic(topic.name()))
+                }
                 (Some(_), Some(filter)) => {
                     last_match_in_snapshot(&state, &filter).await.map_err(Error::of_topic(topic.name()))
                 }

@@ -102,7 +102,7 @@ impl Topic {
     /// # Errors
     /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
     /// acknowledged or held, also by `id` itself. Also fails if the transaction is not open, the consumer is
-    /// closed, compacted or not durable, the subscription's holds would exceed 24 KiB, or the store fails.
+    /// closed or not durable, the subscription's holds would exceed 24 KiB, or the store fails.
     ///
     /// # Cancel safety
     /// The operation starts at once, and continues if the future is dropped.
@@ -122,7 +122,7 @@ impl Topic {
             let holder = holder?;
             let guard = TopicState::enlist(&topic, id, Role::Holder).await?;
             topic.transactions().participants.add_holder(id, &subscription);
-            let flushed = holder.hold(id, &acks)?;
+            let flushed = holder.hold(id, acks)?;
             drop(guard);
             Ok(flushed.await.map(drop)?)
         });

@@ -1,0 +1,114 @@
+use folio_ledger::storage::Seed;
+
+use super::*;
+
+const BATCH: Position = Position { ledger: 1, entry: 0 };
+const SIZE: u32 = 4;
+const EVERY_INDEX: u64 = (1 << SIZE) - 1;
+
+fn only(indexes: u64) -> Selection {
+    Selection::Only(vec![indexes])
+}
+
+/// One batch, with clients that acknowledge as the Java client does.
+struct World {
+    copies: Copies,
+    unacked: u64,
+    /// The indexes that an application has acknowledged.
+    processed: u64,
+    /// Each copy that a client has, with the indexes that the application has yet to acknowledge.
+    open: Vec<(ClientId, u64)>,
+    spared_acks: u32,
+}
+
+impl World {
+    fn deliver(&mut self, client: ClientId, held: u64) {
+        let given = self.unacked & !held;
+        if given != 0 {
+            self.copies.record(BATCH, client, SIZE, &only(given), &only(self.unacked));
+            self.open.push((client, given));
+        }
+    }
+
+    fn acknowledge(&mut self, copy: usize, indexes: u64) {
+        let (client, before) = self.open[copy];
+        let remaining = before & !indexes;
+        if remaining == before {
+            return;
+        }
+        self.processed |= before & indexes;
+        self.open[copy].1 = remaining;
+
+        let spared = self.copies.interpret(BATCH, client, &[remaining]).spared.to_mask(SIZE)[0];
+        self.spared_acks += u32::from(self.unacked & spared & !remaining != 0);
+        self.unacked &= spared;
+        self.copies.settle(BATCH, &only(self.unacked));
+    }
+}
+
+#[test]
+fn acknowledgements_cover_only_processed_messages_and_eventually_all() {
+    let mut spared_acks = 0;
+    for number in 0..5_000 {
+        let seed = &mut Seed::new(number);
+        let copies = Copies::default();
+        let mut world = World { copies, unacked: EVERY_INDEX, processed: 0, open: Vec::new(), spared_acks };
+
+        for _ in 0..20 {
+            let client = ClientId(seed.happens(300).into());
+            let indexes = seed.below(EVERY_INDEX + 1);
+            match seed.below(8) {
+                0..3 => world.deliver(client, indexes),
+                3 => world.copies = Copies::parse(&world.copies.encode(1_000)).expect("the text is valid"),
+                _ if world.open.is_empty() => {}
+                _ => {
+                    let copy = usize::try_from(seed.below(world.open.len() as u64)).expect("it is an index");
+                    world.acknowledge(copy, indexes);
+                }
+            }
+            assert_eq!(world.unacked | world.processed, EVERY_INDEX, "seed {number} has lost a message");
+        }
+
+        for _ in 0..=world.open.len() {
+            world.deliver(ClientId(0), 0);
+            world.acknowledge(world.open.len() - 1, EVERY_INDEX);
+        }
+        assert_eq!((world.unacked, world.copies.last()), (0, None), "seed {number}");
+        spared_acks = world.spared_acks;
+    }
+    assert!(spared_acks > 5_000, "{spared_acks}");
+}
+
+#[test]
+fn repeated_acknowledgement_does_not_cover_what_was_never_given() {
+    let mut copies = Copies::default();
+    copies.record(BATCH, ClientId(1), 2, &only(0b10), &Selection::All);
+
+    for client in [1, 1, 1, 2].map(ClientId) {
+        assert_eq!(
+            copies.interpret(BATCH, client, &[]),
+            Coverage { spared: only(0b01), is_ambiguous: false }
+        );
+    }
+}
+
+#[test]
+fn batch_whose_record_was_not_stored_needs_a_new_copy() {
+    let client = ClientId(1);
+    let mut copies = Copies::default();
+    copies.record(BATCH, client, 2, &only(0b10), &Selection::All);
+    let mut copies = Copies::parse(&copies.encode(0)).expect("the text is valid");
+    assert!(!copies.tracks(BATCH, ClientId(2)) && !copies.tracks(BATCH.next(), client));
+    assert_eq!(copies.interpret(BATCH, client, &[]).spared, Selection::All);
+
+    copies.record(BATCH, client, 2, &Selection::All, &Selection::All);
+    assert_eq!(copies.interpret(BATCH, client, &[]), Coverage { spared: only(0b11), is_ambiguous: true });
+    assert!(copies.interpret(BATCH, client, &[]).spared.is_empty());
+}
+
+#[test]
+fn stored_form_is_stable() {
+    let text = " 1:0,7,70,1,1*,2*a.1 ?1:5,2:9,128";
+    assert_eq!(Copies::parse(text).map(|copies| copies.encode(100)).as_deref(), Some(text));
+    assert!(["1:0", "1:0,7,2,0,1", "?1:0,x,1"].map(Copies::parse).iter().all(Option::is_none));
+}

@@ -1,0 +1,116 @@
+//! Stores the holds, and the copies that omit their messages, as properties of the cursor.
+
+use folio_ledger::storage::StoreError;
+use folio_ledger::{CursorError, LedgerError, MAX_PROPERTIES_BYTES, Properties};
+
+use super::Holds;
+use super::hold::Hold;
+use crate::dispatch::batches::Copies;
+use crate::dispatch::{DispatchState, subscription_event};
+use crate::error::TransactionError;
+
+/// The start of the name of a hold's property, which continues with the transaction's ID and a dot.
+const PREFIX: &str = "folio.hold.";
+const COPIES_PROPERTY: &str = "folio.copies";
+/// The share of the cursor's properties that the records of copies may take while the holds do not need it.
+const MAX_COPIES_BYTES: usize = 4 << 10;
+/// The length to which the stored copies are padded, so that their summary always fits.
+const SUMMARY_BYTES: usize = 128;
+/// Stands for the transaction of a hold whose name is damaged.
+const UNKNOWN_ID: u64 = u64::MAX;
+
+fn holder(name: &str) -> Option<u64> {
+    name.strip_prefix(PREFIX)?.strip_suffix('.')?.parse().ok()
+}
+
+/// Returns the transactions that have a hold among the `properties` of a cursor.
+pub(crate) fn stored_holders(properties: &Properties) -> impl Iterator<Item = u64> {
+    properties.keys().filter_map(|name| holder(name))
+}
+
+fn property(id: u64) -> String {
+    format!("{PREFIX}{id}.")
+}
+
+pub(super) fn damage_error() -> CursorError {
+    let text = "a transaction's acknowledgements in this subscription are damaged; abort the transaction, or \
+                reset the subscription's cursor";
+    LedgerError::Storage(StoreError::Invalid(text)).into()
+}
+
+impl DispatchState {
+    /// Loads the holds and the copies from the cursor's properties.
+    pub(crate) fn load_holds(&self) {
+        let properties = self.cursor.properties();
+        for (name, text) in properties.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
+            let id = holder(name);
+            let hold = id.and_then(|_| Hold::parse(text)).unwrap_or_else(|| {
+                subscription_event!(error, self, property = name, "a transaction's hold is damaged");
+                Hold::damaged()
+            });
+            self.lock_holds().insert(id.unwrap_or(UNKNOWN_ID), hold);
+        }
+
+        if let Some(text) = properties.get(COPIES_PROPERTY).filter(|text| !text.trim().is_empty()) {
+            let copies = Copies::parse(text).unwrap_or_else(|| {
+                subscription_event!(warn, self, "the record of partly delivered batches is damaged");
+                Copies::unknown_through(self.log_end_at_open())
+            });
+            let mut holds = self.lock_holds();
+            holds.last = holds.last.max(copies.last());
+            holds.copies = copies;
+        }
+    }
+
+    /// Fails if a hold is damaged. Nothing may be delivered then, because any message may have been processed.
+    pub(crate) fn check_holds(&self) -> Result<(), CursorError> {
+        let is_damaged =
+            self.holds.get().is_some_and(|holds| holds.lock().by_id.values().any(Hold::is_damaged));
+        if is_damaged { Err(damage_error()) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_hold_damaged(&self, id: u64) -> bool {
+        self.lock_holds().by_id.get(&id).is_some_and(Hold::is_damaged)
+    }
+
+    fn set_property(&self, name: &str, value: String) -> Result<(), CursorError> {
+        self.cursor.set_properties_under(name, &Properties::from([(String::new(), value)]))
+    }
+
+    fn set_copies_property(&self, holds: &Holds, max_bytes: usize) -> Result<(), CursorError> {
+        self.set_property(COPIES_PROPERTY, format!("{:SUMMARY_BYTES$}", holds.copies.encode(max_bytes)))
+    }
+
+    /// Stores `hold` as that of the transaction `id`.
+    pub(super) fn store_hold(&self, holds: &Holds, id: u64, hold: &Hold) -> Result<(), TransactionError> {
+        let store = || self.set_property(&property(id), hold.to_string());
+        let store_with_summary = || self.set_copies_property(holds, 0).and_then(|()| store());
+
+        // Only a partly held batch leads to copies that must be stored.
+        let must_reserve =
+            !hold.batches.is_empty() && !self.cursor.properties().contains_key(COPIES_PROPERTY);
+        let result =
+            if must_reserve { store_with_summary() } else { store().or_else(|_| store_with_summary()) };
+        match result {
+            Err(CursorError::TooLarge { .. }) => Err(TransactionError::TooManyHolds(MAX_PROPERTIES_BYTES)),
+            result => Ok(result?),
+        }
+    }
+
+    /// Stores the copies. This fails only if the cursor is closed or being reset, which also closes the consumers.
+    pub(in crate::dispatch) fn store_copies(&self, holds: &Holds) {
+        let _stored =
+            self.set_copies_property(holds, MAX_COPIES_BYTES).or_else(|_| self.set_copies_property(holds, 0));
+    }
+
+    /// Removes the property of the hold of `id`.
+    pub(crate) fn unstore_hold(&self, id: u64) -> Result<(), CursorError> {
+        self.cursor.set_properties_under(&property(id), &Properties::new())
+    }
+
+    /// Forgets all holds and their properties, before a seek.
+    pub(crate) fn clear_holds(&self) -> Result<(), CursorError> {
+        self.lock_holds().by_id.clear();
+        self.cursor.set_properties_under(PREFIX, &Properties::new())
+    }
+}

@@ -1,0 +1,129 @@
+//! Applies the acknowledgements of remote clients, which refer to their copies of batches.
+
+use folio_ledger::Position;
+use folio_sync::Arc;
+
+use super::ConsumerHandle;
+use crate::consumer::BatchAcks;
+use crate::dispatch::{Acknowledgement, ClientId, Coverage, HoldEvents, Indexes, Returned, Selection};
+use crate::error::AckError;
+use crate::util::mask;
+
+impl ConsumerHandle {
+    /// States how the consumer's client acknowledges batches. Only the first call has an effect.
+    ///
+    /// Call this before granting permits. The consumer must then honour [`Batch::ack_sets`](crate::Batch::ack_sets)
+    /// and [`Batch::needs_flush`](crate::Batch::needs_flush). The broker recognizes a client that reconnects by the
+    /// consumer's name.
+    pub fn set_batch_acks(&self, acks: BatchAcks) {
+        self.consumer.set_batch_acks(acks);
+    }
+
+    /// Exempts the batch at `position` from [renumbering](BatchAcks::AwaitOmitted) for this consumer's client.
+    ///
+    /// A client that seeks to a message ID skips the lower indexes of that batch by itself, until it is closed or seeks
+    /// again. Each call replaces the earlier exemption, and `None` removes it.
+    pub fn keep_batch_indexes(&self, position: Option<Position>) {
+        if let Some(client) = self.renumbered_for() {
+            self.state().set_sought(client, position);
+        }
+    }
+
+    /// Returns the consumer's client if it receives renumbered batches.
+    pub(crate) fn renumbered_for(&self) -> Option<ClientId> {
+        self.state().renumbers_for(&self.consumer).then(|| ClientId::of(&self.consumer))
+    }
+
+    /// Returns the size with which an unacknowledged batch from the compacted snapshot was last delivered.
+    ///
+    /// Returns `None` for any other entry.
+    pub fn compacted_batch_size(&self, position: Position) -> Option<u32> {
+        if self.consumer.is_compacted { self.state().copy_size(position, &self.consumer) } else { None }
+    }
+
+    /// Redelivers the messages of `acks` after a [transaction](crate::Topic::acknowledge_in) has refused them.
+    ///
+    /// Unlike [`redeliver_only`](Self::redeliver_only), this does nothing for a message that is acknowledged or held.
+    /// It also does nothing in Exclusive and Failover subscriptions, which cannot redeliver single entries.
+    pub fn redeliver_refused(&self, acks: &[Acknowledgement]) {
+        if !self.consumer.is_shared {
+            return;
+        }
+        let is_deliverable = |ack: &&Acknowledgement| {
+            !ack.is_cumulative && ack.overlaps(&self.state().deliverable(ack.position, false))
+        };
+        let refused = acks.iter().filter(is_deliverable);
+        self.return_messages(refused.map(|ack| (ack.position, ack.indexes.clone())).collect());
+    }
+
+    fn return_messages(&self, messages: Vec<(Position, Option<Indexes>)>) {
+        if messages.is_empty() {
+            return;
+        }
+        let mut events = HoldEvents::default();
+        for (position, indexes) in messages {
+            events.returned.push(Returned { position, indexes, consumer: Some(Arc::clone(&self.consumer)) });
+        }
+        self.subscription.0.report(events);
+    }
+
+    /// Acknowledges whole entries. Of those that are `tracked`, the client may have received only a part.
+    #[cold]
+    pub(super) fn acknowledge_copies(
+        &self,
+        positions: &[Position],
+        mut tracked: Vec<Position>,
+    ) -> Result<u64, AckError> {
+        tracked.sort_unstable();
+        tracked.dedup();
+
+        // The other entries go first: an unknown one fails the call, and its retry must not count a copy twice.
+        let others = positions.iter().filter(|position| tracked.binary_search(position).is_err());
+        let mut count = self.delete(&others.copied().collect::<Vec<_>>())?;
+
+        let state = self.state();
+        let mut ambiguous = Vec::new();
+        for &position in &tracked {
+            let Coverage { spared, is_ambiguous } = state.interpret_ack(&self.consumer, position, &[]);
+            count += u64::from(self.delete_except(position, &spared)?);
+            if is_ambiguous && !state.deliverable(position, self.consumer.is_compacted).is_empty() {
+                ambiguous.push((position, Some(Indexes::default())));
+            }
+        }
+
+        state.settle_copies(tracked, self.consumer.is_compacted);
+        self.return_messages(ambiguous);
+        Ok(count)
+    }
+
+    /// Applies an `ack_set` of the client's copy of a batch. Returns `true` if that acknowledges the whole entry.
+    pub(super) fn acknowledge_in_copy(&self, position: Position, ack_set: &[u64]) -> Result<bool, AckError> {
+        let state = self.state();
+        let is_whole = mask::is_empty(ack_set);
+        if !is_whole && state.renumbers_for(&self.consumer) {
+            // If the numbering is unknown, the messages are acknowledged with the last one of their copy.
+            let Some((restored, _)) = state.restore_indexes(position, ack_set) else { return Ok(false) };
+            return self.delete_indexes(position, &restored);
+        }
+
+        let tracked = state.tracked_copies(&self.consumer, &[position]);
+        if tracked.is_empty() {
+            return self.delete_indexes(position, ack_set);
+        }
+        if is_whole {
+            return Ok(self.acknowledge_copies(&[position], tracked)? > 0);
+        }
+
+        let coverage = state.interpret_ack(&self.consumer, position, ack_set);
+        let is_acked = self.delete_except(position, &coverage.spared)?;
+        state.settle_copies(tracked, self.consumer.is_compacted);
+        Ok(is_acked)
+    }
+
+    fn delete_except(&self, position: Position, spared: &Selection) -> Result<bool, AckError> {
+        match spared {
+            Selection::All => Ok(false),
+            Selection::Only(ack_set) => self.delete_indexes(position, ack_set),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Batches of which transactions hold messages.
+
+use folio::Server;
+use folio_wire::protocol::command::ErrorCode;
+use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, KeyShared, Shared};
+
+use super::peer::{Dialect, Peer, Received, values};
+use super::{TOPIC, backlog, java, publish, unload};
+use crate::client::{Client, server};
+
+fn begin(server: &Server) -> u64 {
+    Client::connect(server.address()).begin()
+}
+
+fn end(server: &Server, id: u64, commits: bool) {
+    Client::connect(server.address()).end(id, commits).unwrap();
+}
+
+/// Lets a transaction hold the first message of each of `count` batches of two, and returns its ID.
+fn hold_first_messages(server: &Server, kind: SubscriptionType, count: usize) -> u64 {
+    let mut first = java(server, "first", kind);
+    publish(server, &vec!["held other"; count]);
+    let held: Vec<Received> = first.receive(2 * count).into_iter().step_by(2).collect();
+
+    let id = begin(server);
+    first.hold(id, &held);
+    first.close();
+    id
+}
+
+#[test]
+fn plain_acknowledgement_covers_only_its_copy_at_any_number_of_batches() {
+    for (kind, count) in [(Shared, 1), (Exclusive, 1), (KeyShared, 1), (Shared, 2_500)] {
+        let server = server();
+        let id = hold_first_messages(&server, kind, count);
+        let mut second = java(&server, "second", kind);
+        let others = second.receive(count);
+
+        // The whole batch is redelivered before the acknowledgement of the earlier copy arrives.
+        end(&server, id, false);
+        assert_eq!(values(&second.receive(2)), "held other");
+        second.ack(&others);
+        second.close();
+        assert_eq!(backlog(&server), count as u64);
+
+        let mut third = java(&server, "third", kind);
+        let held = third.receive(count);
+        assert!(held.iter().all(|message| message.value == "held"));
+        third.ack(&held);
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn copies_from_before_an_unload_are_remembered() {
+    // The records of 400 batches do not all fit into the cursor.
+    for (count, aborts_first) in [(1, false), (1, true), (400, true)] {
+        let server = server();
+        let id = hold_first_messages(&server, Shared, count);
+        let others = java(&server, "second", Shared).receive(count);
+        if aborts_first {
+            end(&server, id, false);
+        }
+        unload(&server);
+        end(&server, id, false);
+
+        let mut second = java(&server, "second", Shared);
+        let again = second.receive(2 * count);
+        second.ack(&others);
+        assert_eq!(backlog(&server), count as u64);
+        second.ack(&again);
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn message_that_an_ambiguous_acknowledgement_spares_is_redelivered() {
+    for kind in [Shared, Exclusive] {
+        let server = server();
+        let id = hold_first_messages(&server, kind, 1);
+        let mut second = java(&server, "second", kind);
+        let other = second.receive(1);
+        end(&server, id, false);
+
+        // Java drops a copy while it has an unsent acknowledgement of the same entry.
+        let _dropped = second.receive(2);
+        second.ack(&other);
+        let held = second.receive(1);
+        assert_eq!(values(&held), "held");
+        second.ack(&held);
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn redelivery_count_follows_the_message_that_fails_most() {
+    // The number of messages that are aborted, and how often each is.
+    for (failing, failures) in [(1, 2), (20, 1), (50, 2)] {
+        let server = server();
+        let mut consumer = java(&server, "only", Shared);
+        let mut coordinator = Client::connect(server.address());
+        publish(&server, &[&["order"; 50].join(" ")]);
+        consumer.client.flow(1_000);
+
+        let mut aborts = [0; 50];
+        let mut commits = 0;
+        while commits < 50 {
+            let message = consumer.receive(1);
+            let Received { index, redeliveries, .. } = message[0];
+            assert!(redeliveries <= failures, "{message:?}");
+
+            // On a slow machine, the batch can be redelivered early. Its duplicates then conflict.
+            let id = coordinator.begin();
+            let is_held = consumer.try_ack(Some(id), &message, false).is_ok();
+            let fails = index < failing && aborts[index as usize] < failures;
+            coordinator.end(id, is_held && !fails).unwrap();
+            aborts[index as usize] += u32::from(fails);
+            commits += u32::from(is_held && !fails);
+        }
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn held_messages_do_not_count_as_unacknowledged() {
+    for setting in ["maxUnackedMessagesPerConsumer", "maxUnackedMessagesPerSubscription"] {
+        let server = Server::builder().set(setting, "100").unwrap().in_memory().unwrap();
+        let mut consumer = java(&server, "first", Shared);
+        let mut standby = java(&server, "standby", Shared);
+        publish(&server, &[["a b"; 75], ["a"; 75], ["a"; 75]].concat());
+
+        let aborted = begin(&server);
+        for _ in 0..300 {
+            let message = consumer.receive(1);
+            consumer.hold(aborted, &message);
+        }
+
+        // The entries of a consumer that leaves must be found, although it has no unacknowledged message.
+        consumer.close();
+        end(&server, aborted, false);
+        let committed = begin(&server);
+        for _ in 0..30 {
+            let messages = standby.receive(10);
+            standby.hold(committed, &messages);
+        }
+        end(&server, committed, true);
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn one_transaction_holds_20_000_batched_messages_across_an_unload() {
+    let server = server();
+    let mut consumer = java(&server, "only", Shared);
+    publish(&server, &vec!["a b c d e"; 4_000]);
+
+    let id = begin(&server);
+    for messages in consumer.receive(20_000).chunks(333) {
+        consumer.hold(id, messages);
+    }
+    unload(&server);
+    assert_eq!(backlog(&server), 4_000);
+    end(&server, id, true);
+    assert_eq!(backlog(&server), 0);
+}
+
+#[test]
+fn repeated_cumulative_acknowledgement_conflicts() {
+    let server = server();
+    let mut consumer = java(&server, "only", Exclusive);
+    publish(&server, &["a", "b c", "d"]);
+
+    let id = begin(&server);
+    for message in consumer.receive(4).chunks(1) {
+        let results = [(); 2].map(|()| consumer.try_ack(Some(id), message, true));
+        assert_eq!(results, [Ok(()), Err(ErrorCode::TransactionConflict)], "{message:?}");
+    }
+}
+
+#[test]
+fn plain_acknowledgements_of_go_spare_the_messages_of_its_transactions() {
+    let server = server();
+    let mut go = Peer::connect(server.address(), Dialect::NativeWithAckSets, TOPIC, |request| {
+        request.set_subscription_type(Shared);
+    });
+    publish(&server, &["a b c"]);
+    let messages = go.receive(3);
+
+    let id = begin(&server);
+    go.hold(id, &messages[..1]);
+    go.ack(&messages[1..]);
+    end(&server, id, false);
+    assert_eq!(backlog(&server), 1);
+
+    let again = go.receive(1);
+    assert_eq!(values(&again), "a");
+    go.ack(&again);
+    assert_eq!(backlog(&server), 0);
+}
