@@ -66,3 +66,34 @@ func TestTableViewOfACompactedTopic(t *testing.T) {
 	f.ElementsMatch([]string{"key-1", "key-3"}, view.Keys())
 	f.Equal("6", *view.Get("key-1").(*string))
 }
+
+func TestAcknowledgedValuesOfPartlyRemovedBatchesStayAcknowledged(t *testing.T) {
+	forEach(t, map[string]bool{"whole batches": false, "index acks": true}, func(f *fixture, indexAcks bool) {
+		if !isFolio {
+			f.Skip("Pulsar delivers the removed messages of a batch as empty ones")
+		}
+		producer := f.batchingProducer(producerOptions{})
+		for _, batch := range []string{"x a x b", "c x d", "x"} {
+			var messages []*pulsar.ProducerMessage
+			for _, key := range strings.Fields(batch) {
+				messages = append(messages, &pulsar.ProducerMessage{Key: key, Payload: []byte(key)})
+			}
+			f.publish(producer, messages...)
+		}
+		f.compact()
+
+		step := 2
+		if indexAcks {
+			step = 1
+		}
+		options := consumerOptions{ReadCompacted: true, AckWithResponse: true, EnableBatchIndexAcknowledgment: indexAcks}
+		for left := strings.Fields("a b c d x"); len(left) > 0; left = left[step:] {
+			step = min(step, len(left))
+			consumer := f.subscribe(options)
+			for _, message := range f.expect(consumer, left...)[:step] {
+				f.NoError(consumer.Ack(message))
+			}
+			consumer.Close()
+		}
+	})
+}

@@ -141,3 +141,39 @@ def test_table_view_after_truncation_and_a_kill(server: Server, admin: Admin, to
         view = client.create_table_view(topic)
         assert (len(view), view.get("a"), view.get("b")) == (2, b"new", b"kept")
         view.close()
+
+
+@only_folio
+@pytest.mark.parametrize("index_acks", [False, True])
+@pytest.mark.parametrize("cause", ["close", "unload", "truncated"])
+def test_acknowledged_values_of_partly_removed_batches_stay_acknowledged(
+    client: pulsar.Client, admin: Admin, topic: str, cause: str, index_acks: bool
+) -> None:
+    values = numbered(40)
+    keys = ["other" if index % 2 == 0 else f"key-{index}" for index in range(len(values))]
+    producer = batching_producer(client, topic, 4, compression_type=pulsar.CompressionType.LZ4)
+    send(producer, [*values, b"last"], [*keys, "other"])
+    producer.close()
+    admin.compact(topic)
+    if cause == "truncated":
+        admin.change("PUT", topic_path(topic, "unload"))
+        admin.change("DELETE", topic_path(topic, "truncate"))
+
+    left = [*values[1::2], b"last"]
+    # Each batch has two values left. Only a client with index acknowledgements reports a single one.
+    for acknowledged in [slice(2, 7 if index_acks else 6), slice(0, 2), slice(0, -1), slice(None)]:
+        consumer = client.subscribe(
+            topic, "s", initial_position=EARLIEST, is_read_compacted=True, batch_index_ack_enabled=index_acks
+        )
+        messages = receive(consumer, len(left))
+        assert payloads(messages) == left
+        for message in messages[acknowledged]:
+            consumer.acknowledge(message)
+        del left[acknowledged]
+
+        consumer.close()
+        if cause != "close":
+            admin.change("PUT", topic_path(topic, "unload"))
+
+    stats = admin.get(topic_path(topic, "stats"))
+    assert isinstance(stats, dict) and stats["subscriptions"]["s"]["msgBacklog"] == 0

@@ -5,7 +5,8 @@
 //!
 //! - a message that has a receipt, and that no policy may have dropped, is delivered to each subscription,
 //!   in order where the subscription's type promises that, and to the remote cluster;
-//! - an acknowledged message is redelivered only after a crash or a seek;
+//! - an acknowledged message is redelivered only after a seek, or after a crash if it had no receipt;
+//! - [concurrent consumers](workers) of partly acknowledged batches lose no message, and commit none twice;
 //! - after any history, a consumer with permits receives a new message;
 //! - a [compacted read](compaction) has the last value of each key;
 //! - a [transaction](transactions) has one outcome on all topics, and nothing uncommitted is ever shown;
@@ -45,6 +46,7 @@ mod topics;
 mod transactions;
 mod watchers;
 mod websocket;
+mod workers;
 mod world;
 
 use std::collections::BTreeMap;
@@ -95,6 +97,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("read compacted", 7, compaction::read),
     ("consume compacted", 3, compaction::consume),
     ("transact", 6, transactions::transact),
+    ("process batches concurrently", 3, workers::process_batches),
     ("use non-persistent topic", 1, topics::use_non_persistent),
     ("consume over WebSocket", 4, websocket::consume),
     ("read over WebSocket", 3, websocket::read),

@@ -17,7 +17,7 @@ use super::{cluster, lifecycle, publishing, topics};
 use crate::client::ID;
 
 /// The subscriptions that the model of a log does not list.
-pub(super) const UNLISTED: [&str; 2] = ["__compaction", "table"];
+pub(super) const UNLISTED: [&str; 3] = ["__compaction", "table", crate::acks::peer::SUBSCRIPTION];
 const THRESHOLD: &str = "compactionThreshold";
 
 /// What is known of a log that retains its values.

@@ -153,7 +153,7 @@ impl World {
         let subscription = log.subscriptions.get_mut(&consumer.subscription).unwrap();
         for &index in indexes {
             let start = if is_cumulative { 0 } else { index };
-            subscription.acknowledge(start..index + usize::from(ack_set.is_empty()), self.step, false);
+            subscription.acknowledge(start..index + usize::from(ack_set.is_empty()), self.step, true);
             subscription.partly_acknowledged.extend((!ack_set.is_empty()).then_some(index));
         }
         self.model.apply_policies();

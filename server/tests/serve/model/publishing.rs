@@ -70,6 +70,13 @@ pub(super) fn publish_to(world: &mut World, log: &str) {
     publish_all(world, log, messages);
 }
 
+/// Publishes a few new batches.
+pub(super) fn publish_batches(world: &mut World, log: &str) {
+    let batch = |_| Message { batch_size: world.random.pick(2..5), ..new_message(world) };
+    let batches = (0..5).map(batch).collect();
+    publish_all(world, log, batches);
+}
+
 /// Publishes a few new messages, and returns them with their IDs instead of adding them to the model.
 pub(super) fn publish_in(world: &mut World, log: &str, transaction: Option<u64>) -> Vec<(Id, Message)> {
     let messages = compose(world);

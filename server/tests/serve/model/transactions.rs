@@ -48,7 +48,7 @@ fn hold(world: &mut World, id: u64, other: u64) -> Option<Held> {
     Some(Held { log, subscription, index })
 }
 
-fn disrupt(world: &mut World, log: &str) {
+pub(super) fn disrupt(world: &mut World, log: &str) {
     let _may_not_apply = match world.random.below(10) {
         0 => lifecycle::crash(world),
         1 => lifecycle::stop(world),

@@ -27,6 +27,11 @@ impl Random {
         usize::try_from((mixed ^ mixed >> 31) % bound as u64).unwrap()
     }
 
+    /// Returns an independent generator, for another thread.
+    pub(super) fn fork(&mut self) -> Self {
+        Self(self.below(usize::MAX) as u64)
+    }
+
     pub(super) fn one_in(&mut self, count: usize) -> bool {
         self.below(count) == 0
     }

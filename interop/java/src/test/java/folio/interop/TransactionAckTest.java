@@ -214,14 +214,10 @@ class TransactionAckTest extends TransactionCase {
         expectLeft(consumer, "m1", "m2", "m3");
     }
 
-    @ParameterizedTest(name = "compacted={0}")
-    @ValueSource(booleans = {false, true})
-    void nonDurableOrCompactedConsumerIsRefused(boolean compacted) throws Exception {
-        assumeTrue(Server.isFolio(), "Pulsar does not refuse them");
-        var consumer = consumer()
-                .subscriptionMode(compacted ? SubscriptionMode.Durable : SubscriptionMode.NonDurable)
-                .readCompacted(compacted)
-                .subscribe();
+    @Test
+    void nonDurableConsumerIsRefused() throws Exception {
+        assumeTrue(Server.isFolio(), "Pulsar does not refuse it");
+        var consumer = consumer().subscriptionMode(SubscriptionMode.NonDurable).subscribe();
         var messages = deliver(consumer, false);
         var transaction = begin();
         assertThrows(ExecutionException.class, () -> ack(consumer, transaction, messages));
