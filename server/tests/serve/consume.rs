@@ -235,7 +235,7 @@ fn a_redelivery_goes_to_an_idle_consumer_before_the_one_that_requested_it() {
 
     for message_ids in [Vec::new(), ids] {
         let request = message!(command::Redeliver { consumer_id: ID, message_ids });
-        holder.write(&crate::client::frame(&Command::Redeliver(request), &[]));
+        holder.write(&frame(&Command::Redeliver(request), &[]));
         receive_all(&mut idle);
         std::mem::swap(&mut holder, &mut idle);
     }
