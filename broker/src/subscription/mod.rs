@@ -6,6 +6,7 @@ mod compacted;
 mod expiry;
 mod handle;
 mod holds;
+mod key_filter;
 mod position;
 mod properties;
 mod statistics;

@@ -1,7 +1,5 @@
 //! Finds positions by time, and resets a subscription to one.
 
-mod key_filter;
-
 use folio_ledger::storage::StoreError;
 use folio_ledger::{CursorError, Done, ManagedCursor, Position, ReadError, ask};
 use folio_sync::Arc;

@@ -95,7 +95,8 @@ async fn last_match_in_snapshot(
         match searched {
             Ok(found) => {
                 *filter.snapshot_search.lock() = Some(SnapshotSearch { replacements, found });
-                return Ok(found.value);
+                let skips_tombstones = state.can_skip_tombstones(&snapshot.summary, replacements);
+                return Ok(if skips_tombstones { found.value } else { found.any });
             }
             // A compaction has replaced the snapshot during the search.
             Err(error)

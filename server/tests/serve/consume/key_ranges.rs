@@ -152,3 +152,16 @@ fn invalid_ranges_and_ranges_of_a_durable_subscription_are_refused() {
     let durable = request(&[LOW], |request| request.durable = Some(true));
     assert_not_allowed(&client.request(&durable), "hash ranges");
 }
+
+#[test]
+fn the_last_message_of_a_reader_that_has_older_values_can_be_a_tombstone() {
+    let server = server();
+    let mut producer = Client::producer(&server, "prices");
+    let mut reader = reader(&server, &[LOW], true);
+    put(&mut producer, &format!("{}=old", LOW_KEYS[0]));
+    assert_eq!(reader.texts(1), "old");
+
+    put(&mut producer, &format!("{}= {}=other", LOW_KEYS[0], HIGH_KEYS[0]));
+    compact(&server);
+    assert_eq!(values(&mut reader), [""]);
+}
