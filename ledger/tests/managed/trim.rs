@@ -406,7 +406,7 @@ fn a_full_store_or_a_truncation_overrides_the_grace_period() {
             harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
             harness.append(&ledger, 3..4);
         } else {
-            harness.ask(|done| ledger.truncate(done)).unwrap();
+            harness.ask(|done| ledger.truncate(done)).result().unwrap();
         }
         assert!(!harness.stores.ledgers(NAME).contains(&0));
     }
@@ -422,6 +422,6 @@ fn frequent_reopening_does_not_accumulate_ledgers() {
         assert_eq!(ledger.statistics().entries, round.min(2));
         harness.append(&ledger, 0..1);
         harness.advance(HOUR / 2);
-        harness.ask(|done| ledger.close(done)).unwrap();
+        harness.ask(|done| ledger.close(done)).result().unwrap();
     }
 }

@@ -73,10 +73,11 @@ fn a_later_epoch_replaces_a_producer_only_if_its_name_was_generated() {
 #[test]
 fn an_exclusive_producer_cannot_return_after_another_has_had_the_topic() {
     let server = server();
+    let mut client = Client::connect(server.address());
     let [first_epoch, second_epoch] = [(); 2].map(|()| {
-        let (mut producer, response) = attempt(&server, &with_access(AccessMode::Exclusive, None));
+        let response = client.request(&with_access(AccessMode::Exclusive, None));
         let Command::ProducerSuccess(success) = response else { panic!("{response:?}") };
-        close(&mut producer);
+        close(&mut client);
         success.topic_epoch
     });
 
