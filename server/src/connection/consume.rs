@@ -182,6 +182,8 @@ impl Connection {
                 response.consumer_name = Some(own.name);
                 response.message_rate_bits = Some(own.traffic.message_rate.to_bits());
                 response.byte_rate_bits = Some(own.traffic.byte_rate.to_bits());
+                response.redelivery_rate_bits = Some(own.traffic.redelivery_rate.to_bits());
+                response.is_blocked = Some(own.is_blocked);
                 response.permits = Some(own.permits.try_into().unwrap_or(0));
                 response.unacked_messages = Some(own.unacked);
                 response.address = Some(own.peer.address());

@@ -112,9 +112,34 @@ impl OpenConsumer {
     }
 }
 
+/// Logs a message that the client acknowledges only because it cannot decode it. The application never sees it.
+#[cold]
+fn log_discarded(consumer: &OpenConsumer, ack: &command::Ack) {
+    let Some(id) = ack.message_ids.first() else { return };
+    let cause = match ack.validation_error() {
+        0 => "wrong uncompressed size",
+        1 => "decompression failed",
+        2 => "checksum mismatch",
+        3 => "malformed batch",
+        4 => "decryption failed",
+        _ => "unknown",
+    };
+
+    tracing::warn!(
+        topic = consumer.source.topic.name(),
+        subscription = consumer.source.name,
+        position = %position(id),
+        cause,
+        "a consumer discarded a message"
+    );
+}
+
 impl Connection {
     pub(in crate::connection) fn on_ack(&mut self, ack: &command::Ack) {
         let applied = self.consumer(ack.consumer_id).and_then(|consumer| {
+            if ack.validation_error.is_some() {
+                log_discarded(consumer, ack);
+            }
             let result = acknowledge(consumer, ack);
             if let Err(refusal) = &result
                 && ack.request_id.is_none()

@@ -191,3 +191,19 @@ fn a_subscription_with_other_consumers_is_deleted_only_by_force() {
     assert!(matches!(other.response(), Command::CloseConsumer(_)));
     assert_eq!(get(&server, "subscriptions"), json!([]));
 }
+
+#[test]
+fn the_statistics_of_a_consumer_say_whether_it_is_blocked() {
+    let server = Server::builder().set("maxUnackedMessagesPerConsumer", "2").unwrap().in_memory().unwrap();
+    publish(&server, 2);
+    let mut consumer = attach(&server, &shared());
+
+    for expected in [false, true] {
+        receive(&mut consumer, 1);
+        let response =
+            consumer.request(&Command::ConsumerStats(message!(command::ConsumerStats { consumer_id: ID })));
+        assert!(
+            matches!(response, Command::ConsumerStatsResponse(stats) if stats.is_blocked == Some(expected))
+        );
+    }
+}
