@@ -41,6 +41,9 @@ pub(crate) enum CursorKind {
 }
 
 impl CursorKind {
+    const ALL: [Self; 5] =
+        [Self::Remote, Self::Sources, Self::Sequences, Self::Compaction, Self::Transactions];
+
     const fn as_str(self) -> &'static str {
         match self {
             Self::Remote => "remote",
@@ -56,20 +59,34 @@ impl CursorKind {
         Properties::from([(KIND_PROPERTY.to_owned(), self.as_str().to_owned())])
     }
 
-    /// Returns `true` if a cursor with `properties` is of this kind.
+    /// Returns `true` if `name` has the form that [`unused_name`](Self::unused_name) generates for this kind.
+    fn matches_name(self, name: &str) -> bool {
+        let label = name.strip_prefix(NAME_PREFIX).and_then(|name| name.strip_prefix(self.as_str()));
+        label.is_some_and(|label| label.starts_with('.'))
+    }
+
+    /// Returns `true` if a cursor that is named for this kind, and has `properties`, is of this kind.
+    ///
+    /// A subscription has no kind at all, so an unknown kind under such a name is damage.
     pub(crate) fn matches(self, properties: &Properties) -> bool {
-        properties.get(KIND_PROPERTY).is_some_and(|kind| kind == self.as_str())
+        let is_known = |stored: &str| Self::ALL.iter().any(|kind| kind.as_str() == stored);
+        properties.get(KIND_PROPERTY).is_some_and(|stored| stored == self.as_str() || !is_known(stored))
+    }
+
+    /// Returns `true` if `cursor` is of this kind. If its stored kind is damaged, its name decides.
+    pub(crate) fn is_kind_of(self, cursor: &CursorInfo) -> bool {
+        cursor.properties.get(KIND_PROPERTY).is_some_and(|stored| stored == self.as_str())
+            || self.matches_name(&cursor.name) && self.matches(&cursor.properties)
     }
 
     /// Returns `true` if `cursor` is of this kind, or is unreadable and has the name of one.
     pub(crate) fn may_be(self, cursor: &CursorInfo) -> bool {
-        let label = cursor.name.strip_prefix(NAME_PREFIX).and_then(|name| name.strip_prefix(self.as_str()));
-        self.matches(&cursor.properties) || is_unreadable(cursor) && label.is_some_and(|l| l.starts_with('.'))
+        self.is_kind_of(cursor) || is_unreadable(cursor) && self.matches_name(&cursor.name)
     }
 
     /// Returns the durable cursors of this kind.
     pub(crate) fn cursors<T: Send + 'static>(self, ledger: &ManagedLedger<T>) -> Vec<CursorInfo> {
-        ledger.cursors().into_iter().filter(|cursor| self.matches(&cursor.properties)).collect()
+        ledger.cursors().into_iter().filter(|cursor| self.is_kind_of(cursor)).collect()
     }
 
     /// Returns an unused name for a new cursor of this kind, derived from `label`.

@@ -29,7 +29,7 @@ impl StoredTopic {
     fn new(LedgerSummary { bytes, mut cursors, .. }: LedgerSummary) -> Self {
         let mut stopped = Progress::new(Position::EARLIEST);
         stopped.state = RemoteState::Stopped;
-        let remotes = cursors.iter().filter(|(cursor, _)| CursorKind::Remote.matches(&cursor.properties));
+        let remotes = cursors.iter().filter(|(cursor, _)| CursorKind::Remote.is_kind_of(cursor));
         let remotes =
             remotes.map(|(cursor, bytes)| stopped.status(cursor, *bytes, Instant::ORIGIN)).collect();
         cursors.retain(|(cursor, _)| backlog::is_subscription(cursor));

@@ -144,7 +144,7 @@ impl Compactor {
             ask(|done| self.ledger.set_property(FILLER_PROPERTY, &filler(), done)).await?;
             self.store(Manifest::default()).await?;
         }
-        if !self.ledger.cursors().iter().any(|cursor| CursorKind::Compaction.matches(&cursor.properties)) {
+        if !self.ledger.cursors().iter().any(|cursor| CursorKind::Compaction.is_kind_of(cursor)) {
             self.advance_cursor(Position::EARLIEST).await?;
         }
         self.state.lock().has_cursor = true;

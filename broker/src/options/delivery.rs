@@ -20,6 +20,9 @@ const COMPACTION: &str = "compaction";
 const RELATIVE_TOPIC: &str = "relative_dispatch";
 const RELATIVE_SUBSCRIPTION: &str = "relative_subscription_dispatch";
 
+/// A compaction threshold that retains every uncompacted message, and starts no run. Pulsar's clients read it as signed.
+const UNREACHABLE_THRESHOLD: u64 = i64::MAX.unsigned_abs();
+
 /// How a topic treats messages that have a delivery time.
 ///
 /// ```
@@ -111,7 +114,9 @@ impl TopicPolicies {
         (text != stored_text(properties)).then_some(text)
     }
 
-    /// Adds the policies in [`DELIVERY_PROPERTY`]. None deletes messages, so a damaged one is only logged.
+    /// Adds the policies in [`DELIVERY_PROPERTY`].
+    ///
+    /// Only the compaction threshold retains messages, so any other damaged policy is logged and ignored.
     pub(super) fn with_stored_delivery(mut self, topic: &str, properties: &Properties) -> Self {
         for (name, value) in pairs(properties) {
             let mark = |rate: &mut Option<DispatchRate>| {
@@ -132,8 +137,15 @@ impl TopicPolicies {
                     is_intact = self.delayed_delivery.is_some();
                 }
                 COMPACTION => {
-                    self.compaction_threshold = value.parse().ok();
-                    is_intact = self.compaction_threshold.is_some();
+                    let threshold = value.parse().unwrap_or_else(|_| {
+                        tracing::warn!(
+                            topic,
+                            value,
+                            "cannot decode the compaction threshold; retaining uncompacted messages"
+                        );
+                        UNREACHABLE_THRESHOLD
+                    });
+                    self.compaction_threshold = Some(threshold);
                 }
                 RELATIVE_TOPIC => mark(&mut self.dispatch_rate),
                 RELATIVE_SUBSCRIPTION => mark(&mut self.subscription_dispatch_rate),

@@ -10,6 +10,7 @@ use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 
 use crate::client::{Client, ID, change, server};
+use crate::compaction::{compacted, put, values};
 use crate::replication::{publish, receive, remotes, replicate, start, text};
 
 const TOPIC: &str = "persistent/public/default/orders";
@@ -173,4 +174,56 @@ fn a_remote_with_a_damaged_setting_is_paused_until_the_server_stores_its_setting
     let us = open(&directory, "us");
     publish(&us, "orders", "b");
     assert_eq!(receive(&eu, "orders", 2), "ab");
+}
+
+#[test]
+fn cursors_with_a_damaged_kind_still_hide_aborted_messages_and_track_their_remote() {
+    let directory = TempDir::new("serve-kind");
+    let eu = start("eu");
+    let us = open(&directory, "us");
+    replicate(&us, "us", &[("eu", eu.address())]);
+    drop(Client::consumer(&us, "orders", "retains"));
+
+    let mut producer = Client::producer(&us, "orders");
+    let transaction = producer.begin();
+    producer.publish_in(transaction, "aborted");
+    producer.end(transaction, false).unwrap();
+    drop(producer);
+    publish(&us, "orders", "a");
+    us.shutdown().unwrap();
+
+    let broker = Broker::open(directory.path()).unwrap();
+    let cursors = wait(broker.existing_topic("orders")).unwrap().ledger().cursors();
+    wait(broker.close()).unwrap();
+    for cursor in cursors.iter().filter(|cursor| cursor.properties.contains_key("folio.kind")) {
+        edit_cursor(&directory, &cursor.name, |_, cursor| {
+            let mut properties = Properties::clone(&cursor.properties());
+            properties.insert("folio.kind".to_owned(), "?".to_owned());
+            cursor.set_properties(properties).unwrap();
+        });
+    }
+
+    let us = open(&directory, "us");
+    assert_eq!(receive(&us, "orders", 1), "a");
+    publish(&us, "orders", "b");
+    assert_eq!(receive(&eu, "orders", 2), "ab");
+
+    let cursors = wait(us.broker().existing_topic("orders")).unwrap().ledger().cursors();
+    assert_eq!(cursors.iter().filter(|cursor| cursor.name.starts_with("folio.remote.")).count(), 1);
+}
+
+#[test]
+fn a_damaged_compaction_threshold_retains_messages_for_compaction() {
+    let server = server();
+    change(&server, "PUT", TOPIC, "");
+    damage_ledger(&server, "folio.delivery", "compaction=?");
+    put(&mut Client::producer(&server, "orders"), "a=1");
+
+    let topic = wait(server.broker().existing_topic("orders")).unwrap();
+    assert!(topic.compaction_status().is_enabled);
+    wait(topic.compact().unwrap()).unwrap();
+
+    let mut reader = Client::connect(server.address());
+    reader.succeed(&compacted("orders", |_| ()));
+    assert_eq!(values(&mut reader), ["1"]);
 }
