@@ -173,6 +173,13 @@ impl Cluster {
 
         cluster.has_declined_tls =
             has_tls_flag && !cluster.broker_client_tls_enabled && cluster.has_both_broker_urls();
+        if cluster.has_declined_tls {
+            // Tools send the flag by default, so the administrator may not have chosen this.
+            tracing::warn!(
+                url = cluster.broker_service_url,
+                "a cluster's `brokerClientTlsEnabled` is false, which selects its URL without TLS"
+            );
+        }
         Ok(cluster)
     }
 

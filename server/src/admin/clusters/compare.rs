@@ -1,6 +1,9 @@
 //! Compares the partitions of topics with those in the clusters that they are about to be replicated to.
 //!
 //! This waits for other clusters, so the caller must not hold the catalogue's lock.
+//!
+//! A cluster that gives no answer passes, with a warning. Tools ask for the comparison by default, and a cluster may
+//! be added before it runs or admits this server. Its topics then retain their backlog.
 
 use std::time::Duration;
 
@@ -11,8 +14,23 @@ use crate::admin::Failure;
 use crate::names::TopicName;
 use crate::service::Service;
 
-/// How long the comparison of a single topic waits for a cluster.
-const TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a comparison waits for a cluster, apart from [`TIME_PER_TOPIC`].
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The further time for each topic, so that a large namespace is compared over a slow link too.
+const TIME_PER_TOPIC: Duration = Duration::from_millis(10);
+
+/// Returns the partition counts of `topics` in `cluster`, or an empty list if the cluster gives no answer.
+async fn ask(service: &Service, cluster: &str, topics: &[TopicName]) -> Vec<Option<u32>> {
+    let limit = TIMEOUT + TIME_PER_TOPIC * topics.len().try_into().unwrap_or(u32::MAX);
+    let asking = service.replication.remote_partitions(cluster, topics);
+    let counts = timeout(limit, asking).await.unwrap_or_else(|error| Err(error.to_string()));
+
+    counts.unwrap_or_else(|error| {
+        let namespace = topics.first().map(|topic| &*topic.namespace);
+        tracing::warn!(namespace, cluster, error, "partitions were not compared");
+        Vec::new()
+    })
+}
 
 fn mismatch(topic: &TopicName, local: u32, cluster: &str, remote: u32) -> String {
     format!(
@@ -36,11 +54,7 @@ pub(super) async fn namespace(
 
     let current = service.replication.clusters_of(namespace);
     for cluster in clusters.iter().filter(|cluster| !current.contains(cluster)) {
-        let counts = service.replication.remote_partitions(cluster, &topics).await.map_err(|cause| {
-            let reason =
-                format!("`compareTopicPartitions` needs an answer from the cluster {cluster:?}: {cause}");
-            Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)
-        })?;
+        let counts = ask(service, cluster, &topics).await;
 
         for (topic, remote) in topics.iter().zip(counts) {
             let local = service.topics.partitions(topic);
@@ -53,23 +67,19 @@ pub(super) async fn namespace(
 }
 
 /// Fails if a new cluster has `topic` with partitions that replication cannot make equal to the local ones.
-///
-/// A request cannot skip this check, so a cluster that is down passes it. The topic then retains its backlog.
 pub(super) async fn topic(service: &Service, topic: &TopicName, clusters: &[String]) -> Result<(), Failure> {
     let local = service.topics.partitions(topic);
     let current = service.replication.applied_clusters(topic);
 
     for cluster in clusters.iter().filter(|cluster| !current.contains(cluster)) {
-        let asking = service.replication.remote_partitions(cluster, std::slice::from_ref(topic));
-        let counts = timeout(TOPIC_TIMEOUT, asking).await.unwrap_or_else(|error| Err(error.to_string()));
+        let counts = ask(service, cluster, std::slice::from_ref(topic)).await;
 
-        match counts.as_deref() {
-            // A stream adds the partitions that a partitioned topic lacks.
-            Ok(&[Some(remote)]) if remote != local && !(1..local).contains(&remote) => {
-                return Err(super::precondition(mismatch(topic, local, cluster, remote)));
-            }
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%topic, cluster, error, "partitions were not compared"),
+        // A stream adds the partitions that a partitioned topic lacks.
+        if let [Some(remote)] = counts[..]
+            && remote != local
+            && !(1..local).contains(&remote)
+        {
+            return Err(super::precondition(mismatch(topic, local, cluster, remote)));
         }
     }
     Ok(())
