@@ -213,9 +213,9 @@ impl Connection {
             "tls" => {
                 Proof::Certificate(self.credentials.common_name.as_ref().and_then(|name| name.0.as_deref()))
             }
-            // Only the oldest clients give the method as a number, and no provider takes those methods.
+            // No provider can verify such data, so the client gets no more than a client without credentials.
             "" if !connect.auth_data().is_empty() => {
-                return Attempt::Done(Err(security.unsupported_method()));
+                return Attempt::Done(security.anonymous().map_err(|_| security.unsupported_method()));
             }
             "" | "none" => return Attempt::Done(security.anonymous()),
             _ => return Attempt::Done(Err(security.unsupported_method())),

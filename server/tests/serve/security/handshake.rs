@@ -12,15 +12,29 @@ pub(super) fn auth_response(method: &str, data: &str) -> Command {
 }
 
 #[test]
-fn credentials_of_an_unknown_or_unnamed_method_do_not_give_the_anonymous_role() {
+fn credentials_of_an_unknown_method_do_not_give_the_anonymous_role() {
     let server = secured(&[("anonymousUserRole", "guest")]).in_memory().unwrap();
-    for method in [Some("basic"), Some("athenz"), None] {
+    for method in [Some("basic"), Some("athenz")] {
         let mut connect = connect_with(&token("root"));
         connect.auth_method = method.map(str::to_owned);
 
         let error = try_connect(&server, connect).err().unwrap();
         assert!(error.contains("only supported method"), "{method:?}: {error}");
     }
+}
+
+#[test]
+fn credentials_without_a_method_give_at_most_the_anonymous_role() {
+    let mut connect = connect_with(&token("root"));
+    connect.auth_method = None;
+
+    let server = secured(&[]).in_memory().unwrap();
+    let error = try_connect(&server, connect.clone()).err().unwrap();
+    assert!(error.contains("only supported method"), "{error}");
+
+    let server = secured(&[("anonymousUserRole", "guest")]).in_memory().unwrap();
+    let response = try_connect(&server, connect).unwrap().request(&subscribe("t", "s", ID));
+    assert!(matches!(&response, Command::Error(error) if error.message.contains("guest")), "{response:?}");
 }
 
 #[test]
