@@ -156,6 +156,7 @@ impl Consumer {
             _ => {}
         }
         let is_dead = dead_letters.is_some();
+        let is_newly_dead = dead_letters.is_some_and(|(max, _)| current.redelivery_count() - 1 == *max);
         let single =
             current.next_message().map_err(|cause| current.failure(self.client.topic(source), &cause))?;
         if current.is_finished() {
@@ -168,10 +169,17 @@ impl Consumer {
         let max_bytes = self.client.caller.service().limits.max_message_bytes;
         if self.is_surplus(&receipt) {
             return Ok(true);
-        } else if is_dead && single.draft.chunk_bytes(max_bytes).is_some() {
+        } else if is_dead && single.draft.fits_dead_letter(max_bytes) {
             self.batches.note_ack(&receipt);
             self.send_dead_letter(single, receipt);
         } else {
+            if is_newly_dead {
+                tracing::warn!(
+                    topic = %self.client.topic(source),
+                    position = %receipt.entry().1,
+                    "a dead letter exceeds `maxMessageSize` and cannot be split; delivering it again"
+                );
+            }
             outbox.push(&single.to_json());
             self.credit = self.credit.saturating_sub(1);
             self.record_delivery(receipt);

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use folio_wire::protocol::FRAME_PADDING;
+use folio_wire::protocol::command::KeyValue;
 use folio_wire::{Entry, Metadata};
 use prost::Message as _;
 
@@ -16,6 +18,8 @@ const METADATA: usize = 10;
 const OVERHEAD: usize = 64;
 /// The room for the metadata that a message gains when it is sent, or becomes a dead letter.
 const ADDED_METADATA_BYTES: usize = 2 << 10;
+/// How far a dead letter that cannot be split may exceed `maxMessageSize`. The rest of the padding is for commands.
+pub(super) const DEAD_LETTER_PADDING: usize = FRAME_PADDING - (1 << 10);
 
 /// The JSON form of a message, for the WebSocket producer and the REST producer.
 #[derive(serde::Deserialize)]
@@ -39,6 +43,9 @@ pub(crate) struct Fields {
 /// The fields of an entry's metadata that [`Metadata`] only reads.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Extras {
+    /// The properties whose name or value is not UTF-8.
+    #[prost(message, repeated, tag = 4)]
+    pub(super) binary_properties: Vec<KeyValue>,
     #[prost(message, repeated, tag = 13)]
     pub(super) encryption_keys: Vec<EncryptionKey>,
     #[prost(bytes, optional, tag = 15)]
@@ -106,18 +113,26 @@ impl Draft {
         let texts = properties.chain(self.clusters.iter().chain(&self.key).map(String::len));
         OVERHEAD
             + self.payload.len()
+            + self.ordering_key.as_ref().map_or(0, Vec::len)
             + self.extras.encoded_len()
             + texts.map(|bytes| bytes + OVERHEAD).sum::<usize>()
     }
 
-    /// Returns the payload size of entries that carry the message within `max_bytes`, unless there is none.
+    /// Returns the payload size of chunks that carry the message within `max_bytes`, unless it cannot be split.
     pub(super) fn chunk_bytes(&self, max_bytes: usize) -> Option<usize> {
         let metadata_bytes = self.weight() - self.payload.len() + ADDED_METADATA_BYTES;
         let available = max_bytes.checked_sub(metadata_bytes)?;
 
         // Clients do not join the chunks of a batch, and each chunk repeats the metadata.
         let can_split = self.batch_size.is_none() && available >= metadata_bytes;
-        (can_split || self.payload.len() <= available).then_some(available)
+        can_split.then_some(available)
+    }
+
+    /// Returns `true` if a dead-letter producer can send the message, whole or in chunks.
+    pub(super) fn fits_dead_letter(&self, max_bytes: usize) -> bool {
+        // The message has yet to gain the properties of a dead letter, which must not prevent splitting it.
+        self.chunk_bytes(max_bytes.saturating_sub(2 * ADDED_METADATA_BYTES)).is_some()
+            || self.weight() + ADDED_METADATA_BYTES <= max_bytes + DEAD_LETTER_PADDING
     }
 
     /// Encodes the entry, or the chunks if the payload exceeds `chunk_bytes`. Fails if one exceeds `max_bytes`.

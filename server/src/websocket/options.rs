@@ -79,7 +79,7 @@ pub(crate) struct ProducerOptions {
     pub(crate) waits_for_name: bool,
     /// Whether a missing topic is created, if the policies allow that.
     pub(crate) may_create: bool,
-    /// Whether a message that exceeds `maxMessageSize` is split into chunks.
+    /// Whether a message that exceeds `maxMessageSize` is split into chunks, or else may use a frame's padding.
     pub(super) may_chunk: bool,
     pub(crate) routing: Routing,
     pub(crate) schema: Option<command::Schema>,

@@ -13,6 +13,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use tokio::time::{Instant, timeout};
 
 use super::client::{Client, Event, OPEN_TIMEOUT, timed_out};
+use super::draft::DEAD_LETTER_PADDING;
 use super::link::refusal;
 use super::session::Closure;
 use super::{Caller, Draft, ProducerOptions, Timer};
@@ -324,7 +325,8 @@ impl<T> Publisher<T> {
             let name = partition.name.as_deref().unwrap_or_default();
             let chunk_bytes =
                 if self.options.may_chunk { pending.draft.chunk_bytes(max_bytes) } else { None };
-            match pending.draft.encode(name, sequence_id, chunk_bytes, max_bytes) {
+            let padding = if self.options.may_chunk { DEAD_LETTER_PADDING } else { 0 };
+            match pending.draft.encode(name, sequence_id, chunk_bytes, max_bytes + padding) {
                 Ok(entries) => {
                     pending.unanswered = entries.len();
                     pending.refusal = None;

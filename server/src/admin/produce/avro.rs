@@ -28,6 +28,20 @@ fn is_same_number(real: f64, value: &Value) -> bool {
     }
 }
 
+/// Returns `true` if `bytes` spell a number such as `12.50` or `0x04e2`.
+///
+/// Shorter texts and plain digits do not count, because they are also the bytes of everyday amounts.
+fn spells_number(bytes: &[u8]) -> bool {
+    let Some(text) = str::from_utf8(bytes).ok().filter(|text| text.len() >= 4) else { return false };
+    let is_number =
+        |digits: &str, radix| !digits.is_empty() && digits.chars().all(|char| char.is_digit(radix));
+
+    match text.strip_prefix('-').unwrap_or(text).split_once('.') {
+        Some((whole, fraction)) => is_number(whole, 10) && is_number(fraction, 10),
+        None => text.strip_prefix("0x").is_some_and(|digits| is_number(digits, 16)),
+    }
+}
+
 /// A type, and the namespace that encloses it.
 #[derive(Clone, Copy)]
 struct Type<'a> {
@@ -104,7 +118,7 @@ impl<'a> Type<'a> {
             }
     }
 
-    /// Fails if this is a decimal type, and `bytes` exceed its precision. They are then likely to be a number's text.
+    /// Fails if this is a decimal type, and `bytes` exceed its precision or are likely to be a number's text.
     fn check_decimal(self, bytes: &[u8]) -> Result<(), String> {
         let precision =
             self.definition["precision"].as_f64().filter(|_| self.definition["logicalType"] == "decimal");
@@ -117,6 +131,13 @@ impl<'a> Type<'a> {
             return Err(format!(
                 "expected the big-endian bytes of an unscaled decimal of at most {precision} digits"
             ));
+        }
+
+        // A `fixed` type has no second encoding of the same value, so it must accept these bytes.
+        if self.kind() == "bytes" && spells_number(bytes) {
+            return Err("expected the big-endian bytes of an unscaled decimal, not the text of a number; \
+                        if these are the bytes, put \\u0000 before them"
+                .to_owned());
         }
         Ok(())
     }

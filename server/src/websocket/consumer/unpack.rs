@@ -7,7 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use folio_broker::Position;
-use folio_wire::{Batch, BatchMessage, Entry, Metadata, decompress};
+use folio_wire::protocol::command::KeyValue;
+use folio_wire::{Batch, BatchMessage, Entry, Metadata, Properties, decompress, message};
 use prost::Message as _;
 use serde_json::{Value, json};
 
@@ -35,7 +36,7 @@ pub(super) struct Single {
 pub(super) struct Json<'a> {
     message_id: String,
     payload: String,
-    properties: &'a BTreeMap<String, String>,
+    properties: Cow<'a, BTreeMap<String, String>>,
     publish_time: String,
     redelivery_count: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,10 +54,15 @@ fn text(bytes: &[u8]) -> String {
 impl Single {
     pub(super) fn to_json(&self) -> Json<'_> {
         let draft = &self.draft;
+        let mut properties = Cow::Borrowed(&draft.properties);
+        for property in &draft.extras.binary_properties {
+            properties.to_mut().insert(text(&property.key), text(&property.value));
+        }
+
         Json {
             message_id: self.id.text(),
             payload: STANDARD.encode(&draft.payload),
-            properties: &draft.properties,
+            properties,
             publish_time: format_time(self.publish_time_ms),
             redelivery_count: self.redelivery_count,
             event_time: draft.event_time_ms.filter(|ms| *ms > 0).map(format_time),
@@ -173,11 +179,23 @@ impl Unpacker {
     }
 }
 
-/// Returns an empty message with `key`. A key that is not UTF-8 is encoded like any other binary key.
-fn with_key(key: Option<&[u8]>, is_base64: bool) -> Draft {
+/// Returns an empty message with `key` and `properties`. A key that is not UTF-8 is encoded like any binary key.
+fn empty_draft(key: Option<&[u8]>, is_base64: bool, properties: Properties<'_>) -> Draft {
     let is_binary = key.is_some_and(|key| str::from_utf8(key).is_err());
     let key = key.map(|key| if is_binary { STANDARD.encode(key) } else { text(key) });
-    Draft { key, is_key_base64: is_base64 || is_binary, ..Draft::default() }
+    let mut draft = Draft { key, is_key_base64: is_base64 || is_binary, ..Draft::default() };
+
+    for (name, value) in properties.iter() {
+        if let (Ok(name), Ok(value)) = (str::from_utf8(name), str::from_utf8(value)) {
+            draft.properties.insert(name.to_owned(), value.to_owned());
+        } else {
+            draft
+                .extras
+                .binary_properties
+                .push(message!(KeyValue { key: name.to_vec(), value: value.to_vec() }));
+        }
+    }
+    draft
 }
 
 fn from_batch(message: &BatchMessage<'_>, entry: &Metadata<'_>, payload: Bytes) -> Draft {
@@ -185,9 +203,8 @@ fn from_batch(message: &BatchMessage<'_>, entry: &Metadata<'_>, payload: Bytes) 
         payload,
         is_null: message.null_value,
         ordering_key: message.ordering_key.map(Vec::from),
-        properties: message.properties.iter().map(|(name, value)| (text(name), text(value))).collect(),
         event_time_ms: message.event_time_ms.or(entry.event_time_ms),
-        ..with_key(message.partition_key, message.partition_key_is_base64)
+        ..empty_draft(message.partition_key, message.partition_key_is_base64, message.properties)
     }
 }
 
@@ -196,9 +213,8 @@ fn from_entry(metadata: &Metadata<'_>, payload: Bytes) -> Draft {
         payload,
         is_null: metadata.null_value,
         ordering_key: metadata.ordering_key.map(Vec::from),
-        properties: metadata.properties.iter().map(|(name, value)| (text(name), text(value))).collect(),
         event_time_ms: metadata.event_time_ms,
-        ..with_key(metadata.partition_key, metadata.partition_key_is_base64)
+        ..empty_draft(metadata.partition_key, metadata.partition_key_is_base64, metadata.properties)
     };
     if metadata.is_encrypted() {
         let keys = metadata.encryption_keys().filter_map(|bytes| EncryptionKey::decode(bytes).ok());

@@ -109,6 +109,20 @@ fn a_value_that_its_type_would_change_is_refused() {
     }
 }
 
+#[test]
+fn the_text_of_a_number_is_refused_for_a_decimal_whose_precision_admits_it() {
+    let mut topic = Topic::new();
+    let decimal = json!({ "type": "bytes", "logicalType": "decimal", "precision": 38, "scale": 2 });
+    let mut store = |text: &str| topic.store_avro(&decimal, &json!(text).to_string());
+
+    for text in ["12.50", "-0.5", "0x04e2"] {
+        assert!(store(text).unwrap_err().contains("not the text of a number"), "{text}");
+    }
+    for bytes in ["\u{0}12.50", "12", "1.5"] {
+        assert_eq!(store(bytes), Ok(sized(bytes.as_bytes())));
+    }
+}
+
 /// A branch of a union, with a value in Avro's two encodings.
 #[derive(Clone, Debug)]
 struct Branch {

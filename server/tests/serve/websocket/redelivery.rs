@@ -60,9 +60,14 @@ fn a_rejected_message_does_not_wait_for_the_others_of_its_batch() {
 
 /// Publishes a message, and rejects it until it has become a dead letter.
 fn make_dead_letter(server: &Server, metadata: &Metadata<'_>, payload: &[u8]) {
-    let mut consumer = open(server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1"));
+    reject_until_dead(server, &Entry::new(*metadata, payload).encode().unwrap());
+}
+
+fn reject_until_dead(server: &Server, entry: &[u8]) {
+    let mut consumer =
+        open(server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1&cryptoFailureAction=CONSUME"));
     let mut producer = Client::producer(server, "orders");
-    producer.write(&send_entry(0, &Entry::new(*metadata, payload).encode().unwrap()));
+    producer.write(&send_entry(0, entry));
     for _ in 0..2 {
         let message = consumer.receive();
         reject(&mut consumer, &message);
@@ -79,6 +84,8 @@ fn a_dead_letter_that_exceeds_the_maximum_size_is_chunked() {
     let mut metadata = Metadata::new("p", 0, 1);
     metadata.compression = 1;
     metadata.uncompressed_bytes = text.len().try_into().unwrap();
+    // Each chunk repeats this key.
+    metadata.ordering_key = Some(&text.as_bytes()[..20_000]);
 
     make_dead_letter(&server, &metadata, &lz4_flex::block::compress(text.as_bytes()));
     let letter = dead.receive();
@@ -100,6 +107,32 @@ fn a_dead_letter_keeps_a_null_value_and_a_binary_key() {
     let letter = Entry::parse(&entry).unwrap().metadata;
     assert!(letter.null_value && letter.partition_key_is_base64);
     assert_eq!(letter.partition_key, Some(&b"/w=="[..]));
+}
+
+#[test]
+fn a_full_encrypted_batch_becomes_a_dead_letter_with_its_binary_properties() {
+    // Protobuf fields that `Metadata` cannot write.
+    const ENCRYPTION_KEY: &[u8] = b"\x6a\x06\x0a\x01k\x12\x01v";
+    const BINARY_PROPERTY: &[u8] = b"\x22\x06\x0a\x01p\x12\x01\xff";
+
+    let server = server_with(|limits| limits.max_message_bytes = 100_000);
+    let mut dead = Client::consumer(&server, "orders-sub-DLQ", "sub");
+    let ciphertext = vec![7; 100_000];
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.messages_in_batch = Some(2);
+
+    let plain = Entry::new(metadata, &[]).encode().unwrap();
+    let fields = [&plain[10..], ENCRYPTION_KEY, BINARY_PROPERTY].concat();
+    let size = u32::try_from(fields.len()).unwrap().to_be_bytes();
+    let body = [&size[..], &fields, &ciphertext].concat();
+    reject_until_dead(&server, &[&plain[..2], &crc32c::crc32c(&body).to_be_bytes(), &body].concat());
+
+    dead.flow(2);
+    let (_, entry) = dead.read().unwrap();
+    let letter = Entry::parse(&entry).unwrap();
+    assert!(letter.metadata.is_encrypted() && letter.payload == ciphertext);
+    assert_eq!(letter.metadata.messages_in_batch, Some(2));
+    assert_eq!(letter.metadata.properties.get("p"), Some(&b"\xff"[..]));
 }
 
 #[test]
