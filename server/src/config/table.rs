@@ -142,12 +142,12 @@ const GENERAL: &[Setting] = &[
     // Pulsar also reads the name of its constant.
     field!("allowAutoTopicCreationType", Choice(&TopicCreation::TYPES), topic_creation.is_partitioned)
         .default_if("NON_PARTITIONED"),
+    // Pulsar accepts 0 and -1 while it creates no partitions.
     setting!(
         "defaultNumPartitions",
-        ZeroIsNone(COUNT.max(u64::from(MAX_PARTITIONS))),
-        |settings| Some(u64::from(settings.topic_creation.partitions)),
-        |count| settings.topic_creation.partitions =
-            count.and_then(|count: u64| count.try_into().ok()).unwrap_or(1)
+        Range(-1, i64::from(MAX_PARTITIONS)),
+        |settings| i64::from(settings.topic_creation.partitions),
+        |count| settings.topic_creation.partitions = u32::try_from(count).unwrap_or(1).max(1)
     )
     .default_if(""),
     row!(

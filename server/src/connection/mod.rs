@@ -17,6 +17,7 @@ mod layout;
 mod lookup;
 mod mailbox;
 mod output;
+mod oversized;
 pub(crate) mod position;
 mod producers;
 mod publish;

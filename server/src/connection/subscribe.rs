@@ -91,6 +91,7 @@ pub(super) struct OpenConsumer {
     /// They were never charged. Accepting them would push a whole snapshot to a consumer that receives nothing.
     pub(super) unearned_permits: u64,
     pub(super) has_logged_refusal: bool,
+    pub(super) has_logged_oversized: bool,
     /// Created by the first acknowledgement in a transaction.
     pub(super) deliveries: Option<Arc<Mutex<Deliveries>>>,
 }
@@ -180,6 +181,7 @@ impl Connection {
                 if !delivery.ack_sets.is_empty() && is_native(&self.client) {
                     consumer.unearned_permits += delivery.skipped_messages();
                 }
+                consumer.log_oversized(&delivery, &self.service.limits);
                 return consumer.write(consumer_id, &delivery, &mut self.output);
             }
             (ConsumerEvent::Opened(opened), &mut ConsumerState::Creating { request_id, epoch }) => {
@@ -307,6 +309,7 @@ impl Joinable {
             epoch,
             unearned_permits: 0,
             has_logged_refusal: false,
+            has_logged_oversized: false,
             deliveries: None,
         })
     }

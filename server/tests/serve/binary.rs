@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use folio_test_support::{TempDir, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::client::Client;
+use crate::client::{Client, ID, subscribe};
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
@@ -105,4 +105,36 @@ fn a_port_in_use_is_reported_with_its_flag() {
         assert_eq!(code, Some(2));
         assert!(error.contains(&format!("cannot listen on {taken}")) && error.contains(flag), "{error}");
     }
+}
+
+#[test]
+fn delivering_a_message_above_a_lowered_size_limit_is_logged_once() {
+    let data = TempDir::new("serve-lowered");
+    let server = folio::Server::builder().open(data.path()).unwrap();
+    drop(Client::consumer(&server, "orders", "sub"));
+    for sequence_id in 0..2 {
+        Client::producer(&server, "orders").publish(sequence_id, &vec![0; 200_000]);
+    }
+    server.shutdown().unwrap();
+
+    let arguments =
+        format!("serve --data . --listen {ANY_PORT} --http {ANY_PORT} --set maxMessageSize=100000");
+    let mut process = Process::spawn(&mut folio(data.path(), &arguments));
+    let mut consumer = Client::connect(process.urls()[0].trim_start_matches("pulsar://").parse().unwrap());
+    consumer.succeed(&subscribe("orders", "sub", ID));
+    for _ in 0..2 {
+        consumer.flow(1);
+        assert_eq!(consumer.message().2.len(), 200_000);
+    }
+    drop(consumer);
+
+    let log = process.stop();
+    assert_eq!(log.matches("exceeds `maxMessageSize`").count(), 1, "{log}");
+}
+
+#[test]
+fn an_invalid_number_of_partitions_is_reported_with_its_range() {
+    let data = TempDir::new("serve-partitions");
+    let error = refusal(&mut folio(data.path(), "serve --set defaultNumPartitions=many"));
+    assert!(error.contains("an integer from -1 to") && !error.contains("no limit"), "{error}");
 }
