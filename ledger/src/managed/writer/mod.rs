@@ -40,6 +40,7 @@ use self::pause::Pauses;
 use self::reclaim::ReclaimState;
 use self::reopen::ReopenGrace;
 use self::roll::Rollover;
+use self::trim::RetentionExceptions;
 use super::core::LedgerCore;
 use super::factory::LedgerFactory;
 use super::options::LedgerOptions;
@@ -67,9 +68,8 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     options: Arc<LedgerOptions>,
     /// Overrides the retention in `options`.
     retention: Retention,
-    /// Retention does not apply to the ledgers with a lower ID.
-    truncated_below: i64,
-    reopen_grace: Option<Box<ReopenGrace>>,
+    /// Allocated on first use, to keep idle managed ledgers small.
+    exceptions: Option<Box<RetentionExceptions>>,
     state: LedgerState,
     /// Inserts entries into the cache. `None` until the first batch is cached.
     inserter: Option<EntryInserter<Bytes>>,
@@ -124,7 +124,9 @@ impl<T: Send + 'static> LedgerWriter<T> {
         let last = Arc::clone(core.spans.lock().last());
         let now = core.clock.now();
         let grace_period = factory.reopen_grace();
-        let reopen_grace = ReopenGrace::new(&core.spans.lock(), grace_period, now).map(Box::new);
+        let reopen_grace = ReopenGrace::new(&core.spans.lock(), grace_period, now);
+        let exceptions = reopen_grace
+            .map(|grace| Box::new(RetentionExceptions { truncated_below: 0, reopen_grace: Some(grace) }));
 
         Self {
             sink,
@@ -151,8 +153,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             retention_timer: None,
             is_trim_queued: false,
             previous_trim_offset: 0,
-            truncated_below: 0,
-            reopen_grace,
+            exceptions,
             last_request_id: 0,
             retention: Retention::new(options.retention_time, options.retention_bytes),
             options,

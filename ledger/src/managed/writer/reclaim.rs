@@ -32,7 +32,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
 
     /// Gives up all entries that neither a cursor nor the retention policy needs, because the store is full.
     pub(crate) fn free_space(&mut self, turn: &Turn<Self>) {
-        if self.reopen_grace.take().is_some() {
+        if self.exceptions.as_mut().and_then(|exceptions| exceptions.reopen_grace.take()).is_some() {
             self.request_trim(turn);
         }
         self.reclaim(turn);

@@ -10,6 +10,7 @@ use super::LedgerWriter;
 use super::commit::CommitFailure;
 use super::delete::{MAX_GARBAGE, delete_ledger};
 use super::metadata_op::MetadataOp;
+use super::reopen::ReopenGrace;
 use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::span::LedgerSpans;
@@ -43,6 +44,14 @@ impl Retention {
     }
 }
 
+/// The ledgers that are trimmed earlier or later than the retention policy says.
+#[derive(Default)]
+pub(super) struct RetentionExceptions {
+    /// Retention does not apply to the ledgers with a lower ID.
+    pub(super) truncated_below: i64,
+    pub(super) reopen_grace: Option<ReopenGrace>,
+}
+
 impl<T: Send + 'static> LedgerWriter<T> {
     pub(crate) fn set_retention(&mut self, turn: &Turn<Self>, retention: Retention) {
         self.retention = retention;
@@ -64,7 +73,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         if !self.accepts_changes() {
             return done.complete(Err(self.rejection_error()));
         }
-        self.truncated_below = self.rollover.span.ledger;
+        self.exceptions.get_or_insert_default().truncated_below = self.rollover.span.ledger;
         self.enqueue_metadata_op(turn, MetadataOp::Truncate(done));
     }
 
@@ -153,14 +162,15 @@ impl<T: Send + 'static> LedgerWriter<T> {
             let age = Duration::from_millis(now.saturating_sub(closed_at));
             let exceeds_size = self.retention.bytes().is_some_and(|max_bytes| remaining_bytes >= max_bytes);
             let retained_for = self.retention.time().map(|max_age| max_age.saturating_sub(age));
-            let is_truncated = span.ledger < self.truncated_below;
+            let exceptions = self.exceptions.as_deref();
+            let is_truncated = exceptions.is_some_and(|exceptions| span.ledger < exceptions.truncated_below);
             if !is_truncated && !exceeds_size && retained_for.is_none_or(|time| !time.is_zero()) {
                 // Stop even if a later ledger has expired, because the log must have no gaps.
                 plan.retained_for = retained_for;
                 break;
             }
             if !is_truncated
-                && let Some(grace) = &self.reopen_grace
+                && let Some(grace) = exceptions.and_then(|exceptions| exceptions.reopen_grace.as_ref())
                 && let Some(remaining) = grace.remaining(span.ledger, self.now())
             {
                 plan.retained_for = Some(remaining);
