@@ -73,6 +73,7 @@ impl Query {
     }
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub(crate) struct ProducerOptions {
     pub(crate) name: Option<String>,
     /// Whether to wait while another producer has the name.

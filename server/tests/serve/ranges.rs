@@ -142,9 +142,9 @@ fn publish(server: &Server, count: u64, bytes: usize) {
 }
 
 /// Publishes a message with `metadata`, and returns the response.
-fn publish_with(server: &Server, metadata: Metadata<'_>) -> Command {
+fn publish_with(server: &Server, metadata: &Metadata<'_>) -> Command {
     let mut producer = Client::producer(server, TOPIC);
-    producer.write(&send_entry(metadata.sequence_id, &Entry::new(metadata, b"message").encode().unwrap()));
+    producer.write(&send_entry(metadata.sequence_id, &Entry::new(*metadata, b"message").encode().unwrap()));
     producer.response()
 }
 
@@ -180,7 +180,7 @@ fn every_setting_with_a_range_has_a_case() {
     let cases = [admission::CASES, cluster::CASES, delivery::CASES, storage::CASES, security::ranges::CASES];
     let covered: BTreeSet<_> = cases.concat().into_iter().map(|(name, _)| name.to_owned()).collect();
     let ranged: BTreeSet<_> = ranges().into_keys().collect();
-    assert_eq!(Vec::from_iter(ranged.symmetric_difference(&covered)), [""; 0]);
+    assert_eq!(ranged.symmetric_difference(&covered).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]

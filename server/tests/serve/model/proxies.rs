@@ -31,7 +31,7 @@ pub(super) fn list_topics(world: &mut World) -> Option<()> {
 
     match client.request(&Command::GetTopics(message!(command::GetTopics { namespace }))) {
         Command::Error(error) => {
-            assert!(!is_granted && error.error() == ErrorCode::Authorization, "{error:?}")
+            assert!(!is_granted && error.error() == ErrorCode::Authorization, "{error:?}");
         }
         response => assert!(is_granted, "{response:?}"),
     }

@@ -137,7 +137,7 @@ fn max_delay(end: &End) {
     let is_stored = |delay_ms: i64| {
         let mut metadata = Metadata::new("producer", 0, now_ms());
         metadata.deliver_at_ms = Some(now_ms().cast_signed() + delay_ms);
-        matches!(publish_with(&server, metadata), Command::SendReceipt(_))
+        matches!(publish_with(&server, &metadata), Command::SendReceipt(_))
     };
 
     assert!(is_stored(end.value));

@@ -196,14 +196,14 @@ fn delay_tick(end: &End) {
     for (sequence_id, delay_ms) in [(0, 86_400_000), (1, 100)] {
         let mut metadata = Metadata::new("producer", sequence_id, now_ms());
         metadata.deliver_at_ms = Some(now_ms().cast_signed() + delay_ms);
-        publish_with(&server, metadata);
+        publish_with(&server, &metadata);
     }
     assert_eq!(consumer(&server, SubscriptionType::Shared).message().1, u64::from(end.is_low));
 }
 
 fn message_ttl(end: &End) {
     let server = end.server(&[]);
-    publish_with(&server, Metadata::new("producer", 0, now_ms() - 2_000));
-    publish_with(&server, Metadata::new("producer", 1, now_ms() + 3_600_000));
+    publish_with(&server, &Metadata::new("producer", 0, now_ms() - 2_000));
+    publish_with(&server, &Metadata::new("producer", 1, now_ms() + 3_600_000));
     assert_eq!(consumer(&server, SubscriptionType::Exclusive).message().1, u64::from(end.is_low));
 }

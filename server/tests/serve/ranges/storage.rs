@@ -24,11 +24,11 @@ pub(super) const CASES: &[Case] = &[
     ("managedLedgerAddEntryHandoverMaxBatchItems", |end| assert_streams(end.server(&[]).address(), 200)),
     ("managedLedgerAddEntryHandoverMaxBatchBytesSize", |end| assert_streams(end.server(&[]).address(), 200)),
     ("managedLedgerMaxSizePerLedgerMbytes", |end| {
-        rollover(&end.server(&[(MIN_AGE, "0")]), 1 << 20, end.only_if_low())
+        rollover(&end.server(&[(MIN_AGE, "0")]), 1 << 20, end.only_if_low());
     }),
     (MAX_ENTRIES, |end| rollover(&end.server(&[(MIN_AGE, "0")]), 1, end.only_if_low())),
     (MIN_AGE, |end| {
-        rollover(&end.server(&[(MAX_ENTRIES, "1"), (MAX_AGE, "2147483647")]), 1, end.time(MINUTE))
+        rollover(&end.server(&[(MAX_ENTRIES, "1"), (MAX_AGE, "2147483647")]), 1, end.time(MINUTE));
     }),
     (MAX_AGE, |end| rollover(&end.server(&[(MIN_AGE, "0")]), 1, end.time(MINUTE))),
     ("defaultRetentionTimeInMinutes", retention),
