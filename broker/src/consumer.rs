@@ -36,7 +36,7 @@ pub struct Batch<'a> {
     pub ack_sets: &'a [Vec<u64>],
     /// Whether the subscription must be [flushed](crate::Subscription::flush) before the client receives the entries.
     ///
-    /// This is set only with [`BatchAcks::IncludeOmitted`], when a held message is omitted. After a crash, the broker
+    /// This is set only for a consumer with [`BatchAcks`], when a held message is omitted. After a crash, the broker
     /// could not otherwise tell that the client's acknowledgement does not cover that message.
     pub needs_flush: bool,
 }
@@ -51,6 +51,12 @@ pub enum BatchAcks {
     ///
     /// Its individual acknowledgements then cover only the messages that were delivered to it.
     IncludeOmitted,
+    /// Like [`IncludeOmitted`](Self::IncludeOmitted), for a client that sends ack sets and skips the messages that are
+    /// marked as compacted out.
+    ///
+    /// A held message is replaced with such a placeholder instead of being omitted. It uses a permit, and stays
+    /// unacknowledged in the client's ack sets, so that those are never ambiguous.
+    SkipPlaceholders,
     /// The client counts omitted messages as unacknowledged, as Pulsar's clients for C++ and Go do.
     ///
     /// It may never acknowledge such a batch. A durable compacted consumer therefore receives batches without the

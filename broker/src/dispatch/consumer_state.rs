@@ -102,6 +102,12 @@ impl ConsumerState {
         self.batch_acks.get().copied()
     }
 
+    /// Returns `true` if the consumer's client may acknowledge the messages that are omitted from its batches.
+    #[inline]
+    pub(crate) fn acks_omitted(&self) -> bool {
+        matches!(self.batch_acks(), Some(BatchAcks::IncludeOmitted | BatchAcks::SkipPlaceholders))
+    }
+
     pub(crate) fn set_batch_acks(&self, acks: BatchAcks) {
         self.batch_acks.get_or_init(|| acks);
     }

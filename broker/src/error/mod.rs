@@ -289,6 +289,12 @@ pub enum AckError {
     /// The message was received from another subscription, topic or broker.
     #[error("the message was received from another subscription, topic or broker")]
     OtherSubscription,
+    /// The ack set may be for another delivery of a batch that was [renumbered](crate::BatchAcks::AwaitOmitted).
+    #[error(
+        "the batch indexes may be those of an earlier delivery; the messages are redelivered unless the rest of \
+         their batch is acknowledged"
+    )]
+    AmbiguousIndexes,
 }
 
 impl AckError {
@@ -296,7 +302,9 @@ impl AckError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Cursor(error) => error.is_retryable(),
-            Self::Closed | Self::Moved | Self::Shared | Self::OtherSubscription => false,
+            Self::Closed | Self::Moved | Self::Shared | Self::OtherSubscription | Self::AmbiguousIndexes => {
+                false
+            }
         }
     }
 }

@@ -284,7 +284,7 @@ impl Cause for AckError {
     fn classify(&self) -> (ErrorKind, bool) {
         let kind = match self {
             Self::Closed => ErrorKind::Closed,
-            Self::Moved => ErrorKind::Interrupted,
+            Self::Moved | Self::AmbiguousIndexes => ErrorKind::Interrupted,
             Self::Shared | Self::OtherSubscription => ErrorKind::InvalidInput,
             Self::Cursor(error) => cursor_kind(error),
         };

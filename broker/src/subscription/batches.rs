@@ -101,9 +101,11 @@ impl ConsumerHandle {
         let state = self.state();
         let is_whole = mask::is_empty(ack_set);
         if !is_whole && state.renumbers_for(&self.consumer) {
-            // If the numbering is unknown, the messages are acknowledged with the last one of their copy.
-            let Some((restored, _)) = state.restore_indexes(position, ack_set) else { return Ok(false) };
+            let (restored, _) = state.restore_indexes(position, ack_set).ok_or(AckError::AmbiguousIndexes)?;
             return self.delete_indexes(position, &restored);
+        }
+        if !is_whole && !self.consumer.acks_omitted() && state.may_be_for_dense_copy(position, ack_set) {
+            return Err(AckError::AmbiguousIndexes);
         }
 
         let tracked = state.tracked_copies(&self.consumer, &[position]);

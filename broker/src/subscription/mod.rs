@@ -144,6 +144,8 @@ impl Subscription {
         if is_compacted {
             // Under the lock, so that neither the dispatcher nor a seek sees the consumer first.
             state.attach_compacted(membership.consumers.is_empty(), membership.options.is_durable);
+        } else {
+            state.attach_to_log();
         }
         let attached = Arc::new(ConsumerState::new(options, consumer, membership.options.kind, is_compacted));
         attached.note_progress(state.clock.now());

@@ -1,6 +1,7 @@
 //! Delivers messages to consumers, and handles their permits and redelivery requests.
 
 pub(super) mod acks;
+pub(super) mod dialect;
 
 use std::sync::Arc;
 

@@ -16,6 +16,7 @@ use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 
 use super::batch_acks::Deliveries;
 use super::consume::Callbacks;
+use super::consume::dialect::{self, is_native};
 use super::mailbox::{ConsumerEvent, Event, Key, Mailbox};
 use super::position::{position, zero_if_negative};
 use super::{Client, Connection, NO_REQUEST, success};
@@ -33,14 +34,6 @@ const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
 const MAX_READ_BYTES: u64 = 128 << 10;
 /// The maximum payload bytes that a subscription queues, outside the cache, for consumers that are not ready.
 const MAX_HELD_BYTES: usize = 32 << 20;
-/// The version prefixes of the clients for C++ and Go. The Python and Node.js clients are built on the former.
-///
-/// They close their connection on `REACHED_END_OF_TOPIC`, and grant a permit for each batch index that they skip.
-const NATIVE_CLIENTS: [&str; 3] = ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go"];
-
-fn is_native(client: &Client) -> bool {
-    NATIVE_CLIENTS.iter().any(|name| client.version.starts_with(name))
-}
 
 /// The subscription that a consumer reads.
 pub(super) struct Source {
@@ -479,7 +472,7 @@ async fn open(
         has_sought_time: false,
         _seat: seat,
     };
-    let batch_acks = if is_native(client) { BatchAcks::AwaitOmitted } else { BatchAcks::IncludeOmitted };
+    let batch_acks = dialect::batch_acks(client);
     Ok(Joinable {
         source,
         subscription,

@@ -11,6 +11,11 @@
 //! - A copy ends with one acknowledgement of the whole entry. Once there have been more of those than copies that
 //!   omit a message, one was for a copy that has the message.
 //!
+//! That count is wrong if an application acknowledges a message twice, and costs a duplicate for each copy that a client
+//! discards. So a copy has [placeholders](crate::BatchAcks::SkipPlaceholders) for the held messages where possible. It
+//! never ends by itself and is not counted. It matters only until the next copy, because the client also acknowledges
+//! the whole entry after it has sent its latest copy to the dead letter topic.
+//!
 //! Records belong to the consumer's name and are stored, because a client keeps its copies when it reconnects.
 //!
 //! # Limits
@@ -52,6 +57,8 @@ struct Received {
     client: ClientId,
     batch_size: u32,
     /// The number of copies with each set of indexes. The set of an unknown copy is empty.
+    ///
+    /// A number of 0 stands for the latest copy, if that has placeholders.
     copies: BTreeMap<Vec<u64>, u32>,
     /// The number of acknowledgements of the whole entry. At most one for each copy counts.
     whole_acks: u32,
@@ -59,6 +66,7 @@ struct Received {
 
 impl Received {
     fn add_copy(&mut self, given: Vec<u64>) {
+        self.copies.retain(|_, count| *count > 0);
         let count = self.copies.entry(given).or_default();
         *count = count.saturating_add(1);
     }
@@ -75,9 +83,11 @@ impl Received {
 
     /// Returns the indexes that `whole_acks` acknowledgements of the whole entry may not have meant.
     fn spared_by_whole(&self, whole_acks: u32) -> Vec<u64> {
-        let mut spared = Vec::new();
+        let with_placeholders = self.copies.iter().find(|(_, count)| **count == 0);
+        let mut spared =
+            with_placeholders.map_or(Vec::new(), |(given, _)| mask::complement(given, self.batch_size));
         for index in 0..self.batch_size {
-            if self.count_copies(|given| !mask::contains(given, index)) >= whole_acks {
+            if self.count_copies(|given| !mask::contains(given, index)) >= whole_acks.max(1) {
                 mask::insert(&mut spared, index);
             }
         }
@@ -87,7 +97,7 @@ impl Received {
     /// Returns the indexes that `ack_set` may clear only because they were omitted.
     fn spared_by_ack_set(&self, ack_set: &[u64]) -> Vec<u64> {
         let unacked = mask::count(ack_set);
-        let may_be_source = |given: &&Vec<u64>| {
+        let may_be_source = |given: &[u64]| {
             if mask::is_empty(given) {
                 // An omitted and an acknowledged message would make two cleared bits.
                 self.batch_size.saturating_sub(unacked) >= 2
@@ -97,7 +107,7 @@ impl Received {
         };
 
         let mut spared = Vec::new();
-        for given in self.copies.keys().filter(may_be_source) {
+        for (given, _) in self.copies.iter().filter(|(given, count)| **count > 0 && may_be_source(given)) {
             spared = mask::union(&spared, &mask::complement(given, self.batch_size));
         }
         spared
@@ -196,6 +206,16 @@ impl Copies {
         }
         records.push(own);
         omits
+    }
+
+    /// Records that the copy which was just [recorded](Self::record) has placeholders for all but the `given` messages.
+    pub(crate) fn mark_placeholders(&mut self, position: Position, given: &Selection) {
+        let Some(own) = self.by_position.get_mut(&position).and_then(|records| records.last_mut()) else {
+            return;
+        };
+        if let Some(count) = own.copies.get_mut(&given.to_mask(own.batch_size)) {
+            *count -= 1;
+        }
     }
 
     /// Interprets an acknowledgement by `client`. An `ack_set` without set bits is for the whole entry.

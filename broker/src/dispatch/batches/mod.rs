@@ -18,6 +18,7 @@
 
 mod copies;
 pub(super) mod renumber;
+mod rewrite;
 mod selection;
 
 use folio_ledger::Position;
@@ -103,30 +104,42 @@ impl DispatchState {
     #[cold]
     fn select_deliverable(&self, consumer: &ConsumerState, outgoing: &mut Outgoing<'_>) {
         let client = ClientId::of(consumer);
-        let records_copies = consumer.batch_acks() == Some(BatchAcks::IncludeOmitted);
         let mut is_delivered = Vec::with_capacity(outgoing.messages.len());
         outgoing.ack_sets.clear();
         outgoing.permits = 0;
 
         // A copy is recorded under the lock that an abort needs, so no omission can go unnoticed.
         let mut holds = self.holds.get().map(|holds| holds.lock());
-        for Message { position, payload, .. } in &*outgoing.messages {
+        for Message { position, payload, .. } in &mut *outgoing.messages {
             let size = batch_size(payload);
             let unacked = self.unacked(*position, consumer.is_compacted);
-            let mut given = unacked.clone();
-            if let Some(holds) = &mut holds {
-                given = holds.without_held(*position, given);
-                if records_copies && !given.is_empty() {
-                    outgoing.needs_flush |= holds.copies.record(*position, client, size, &given, &unacked);
+            let mut given = match &holds {
+                Some(holds) => holds.without_held(*position, unacked.clone()),
+                None => unacked.clone(),
+            };
+            is_delivered.push(!given.is_empty());
+            if given.is_empty() {
+                continue;
+            }
+
+            if let Some(holds) = holds.as_mut().filter(|_| consumer.acks_omitted())
+                && holds.copies.record(*position, client, size, &given, &unacked)
+            {
+                outgoing.needs_flush = true;
+                if consumer.batch_acks() == Some(BatchAcks::SkipPlaceholders)
+                    && let Selection::Only(indexes) = &given
+                    && let Some(copy) = rewrite::with_placeholders(payload, indexes)
+                {
+                    holds.copies.mark_placeholders(*position, &given);
+                    *payload = copy;
+                    given = unacked;
                 }
             }
 
-            is_delivered.push(!given.is_empty());
-            if !given.is_empty() {
-                outgoing.permits += i64::from(given.count(size));
-                outgoing.ack_sets.push(given.into_delivery());
-            }
+            outgoing.permits += i64::from(given.count(size));
+            outgoing.ack_sets.push(given.into_delivery());
         }
+
         if let Some(holds) = holds.as_mut().filter(|_| outgoing.needs_flush) {
             holds.copies.prune(|position| self.unacked(position, consumer.is_compacted));
             self.store_copies(holds);

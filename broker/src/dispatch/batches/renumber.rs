@@ -6,19 +6,12 @@
 //!
 //! If the client is configured to send ack sets, it may have several copies of a batch that number it differently,
 //! and an ack set does not say which copy it is for. An ack set that could be misread is therefore not applied. After
-//! any ack set, the batch is redelivered as a *tagged* copy: it has the original indexes, and one more that is
+//! any ack set, the subscription sends *tagged* copies: each has the original indexes, and one more that is
 //! omitted. The bit of that index is set in each of the copy's ack sets, and in those of no other copy.
 
-use bytes::Bytes;
-use folio_wire::{Batch, BatchMessage, Entry, decompress};
-
-use super::{ClientId, Outgoing, Selection, batch_size};
+use super::{ClientId, Outgoing, Selection, batch_size, rewrite};
 use crate::dispatch::{ConsumerState, DispatchState};
 use crate::util::mask;
-
-/// The largest uncompressed size of a compressed batch that is rewritten. The copy is not compressed, and must not
-/// exceed the client's frame limit.
-const MAX_EXPANDED_BYTES: u32 = 1 << 20;
 
 /// How the last copy of a batch has numbered its messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,35 +59,6 @@ impl Numbering {
             Self::Undecided | Self::Dense { .. } | Self::Tagged => None,
         }
     }
-
-    /// Returns the copy of the encoded batch, or `None` if the batch cannot be decoded within the size limit.
-    fn rewrite(&self, encoded: &[u8]) -> Option<Bytes> {
-        let Entry { mut metadata, payload, .. } = Entry::parse_trusted(encoded).ok()?;
-        let size = metadata.messages_in_batch?;
-        let plain = decompress(&metadata, payload, MAX_EXPANDED_BYTES).ok()?;
-
-        let mut copy = Vec::new();
-        if let Self::Dense { given, .. } = self {
-            for (index, message) in (0..size).zip(Batch::new(size, &plain)) {
-                let mut message = message.ok()?;
-                if mask::contains(given, index) {
-                    // Without its own sequence ID, a message's would follow from its index.
-                    message.sequence_id.get_or_insert(metadata.sequence_id.saturating_add(index.into()));
-                    message.encode_into(&mut copy).ok()?;
-                }
-            }
-        } else {
-            let mut tag = BatchMessage::new(&[]);
-            tag.compacted_out = true;
-            copy.extend_from_slice(&plain);
-            tag.encode_into(&mut copy).ok()?;
-        }
-
-        metadata.messages_in_batch = Some(self.copy_size(size));
-        metadata.compression = 0;
-        metadata.uncompressed_bytes = copy.len().try_into().ok()?;
-        Entry::new(metadata, &copy).encode().ok().map(Bytes::from)
-    }
 }
 
 impl DispatchState {
@@ -105,11 +69,13 @@ impl DispatchState {
         for (message, ack_set) in outgoing.messages.iter_mut().zip(&mut outgoing.ack_sets) {
             let given = Selection::from_delivery(ack_set.clone());
             let numbering = self.choose_numbering(message.position, client, &given);
-            if numbering == Numbering::Original {
-                continue;
-            }
+            let copy = match &numbering {
+                Numbering::Original | Numbering::Undecided => continue,
+                Numbering::Dense { given, .. } => rewrite::dense(&message.payload, given),
+                Numbering::Tagged => rewrite::tagged(&message.payload),
+            };
 
-            let Some(copy) = numbering.rewrite(&message.payload) else {
+            let Some(copy) = copy else {
                 self.keep_original_numbering(message.position);
                 continue;
             };

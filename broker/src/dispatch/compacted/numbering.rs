@@ -19,7 +19,21 @@ impl Tracking {
     /// Returns `true` if `client` needs the original indexes of the batch at `position`.
     fn keeps_indexes(&self, position: Position, client: ClientId) -> bool {
         self.sought.contains(&(position, client))
-            || self.progress.as_ref().is_some_and(|progress| progress.partly_acked.contains(&position))
+            || self
+                .progress
+                .as_ref()
+                .is_some_and(|progress| progress.uses_ack_sets || progress.partly_acked.contains(&position))
+    }
+
+    /// Notes the pending dense copies before the progress is dropped, because clients may still have them.
+    pub(super) fn remember_dense_sizes(&mut self) {
+        let Some(progress) = &self.progress else { return };
+        self.former_dense_sizes.clear();
+        for (position, batch) in &progress.batches {
+            if let Numbering::Dense { given, .. } = &batch.numbering {
+                self.former_dense_sizes.insert(*position, mask::count(given));
+            }
+        }
     }
 }
 
@@ -83,18 +97,25 @@ impl DispatchState {
         let is_in_log =
             self.delivery_limits.snapshots().is_none_or(|snapshots| position >= snapshots.horizon());
         self.update_progress(|progress| {
+            progress.has_unstored_acks |= !std::mem::replace(&mut progress.uses_ack_sets, true);
+
             let is_pending = progress.is_pending(position);
             let Some((batch, size)) =
                 progress.batches.get(&position).and_then(|batch| Some((batch, batch.size?)))
             else {
                 return (is_pending || is_in_log).then(|| (ack_set.to_vec(), None));
             };
-            let restored = batch.numbering.restore(ack_set, size);
-
-            // The client sends ack sets, so the next copy can keep the original indexes.
-            progress.ack_indexes(position, &Selection::Only(mask::first(size)));
-            Some((restored?, Some(size)))
+            Some((batch.numbering.restore(ack_set, size)?, Some(size)))
         })
+    }
+
+    /// Returns `true` if the `ack_set` of a consumer of the log may be for a dense copy of an earlier consumer.
+    ///
+    /// Refusing it is harmless while the log's copy is whole, because that ends with an acknowledgement of the entry.
+    pub(crate) fn may_be_for_dense_copy(&self, position: Position, ack_set: &[u64]) -> bool {
+        let Some(tracking) = self.compacted.get() else { return false };
+        let dense_size = tracking.lock().former_dense_sizes.get(&position).copied();
+        mask::last(ack_set) < dense_size && self.ack_set(position).is_none()
     }
 
     /// Returns the original indexes of the last copy of the batch at `position`, if that copy is dense.

@@ -87,6 +87,8 @@ pub(crate) struct Progress {
     pub(super) batches: BTreeMap<Position, OpenBatch>,
     /// The `batches` for which a client has sent an ack set.
     pub(super) partly_acked: BTreeSet<Position>,
+    /// Whether a client whose batches are renumbered has sent an ack set, and so needs no dense copies.
+    pub(super) uses_ack_sets: bool,
     /// Whether `acked` or an ack set has changed since the progress was stored.
     pub(super) has_unstored_acks: bool,
     /// The position after the last entry that is acknowledged in order, if any is.
@@ -108,6 +110,7 @@ impl Progress {
             acked: Ranges::default(),
             batches: BTreeMap::new(),
             partly_acked: BTreeSet::new(),
+            uses_ack_sets: false,
             has_unstored_acks: false,
             acked_before: None,
             start: first_unacked,

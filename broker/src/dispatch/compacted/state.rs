@@ -1,5 +1,7 @@
 //! Keeps a subscription's [`Progress`], its cursor and the properties that persist the former in step.
 
+use std::collections::BTreeMap;
+
 use folio_ledger::{Position, Properties};
 use folio_sync::{Mutex, MutexGuard};
 
@@ -14,11 +16,14 @@ use crate::error::CompactionError;
 ///
 /// The cursor is advanced under this lock, so that a seek can wait for that.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Tracking {
     /// `None` while the cursor alone describes the subscription.
     pub(super) progress: Option<Progress>,
     /// Whether a compacted consumer has attached since another consumer last acknowledged anything.
     pub(super) is_used: bool,
+    /// Whether a consumer that is not compacted has attached since this state was created.
+    pub(super) has_had_log_consumer: bool,
     /// Whether the subscription is known not to be durable.
     pub(super) is_transient: bool,
     /// Whether the cursor has the properties.
@@ -29,6 +34,8 @@ pub(crate) struct Tracking {
     pub(super) unstored_from: Option<Position>,
     /// No client whose batches are renumbered has a copy of this or a later entry. A seek does not lower it.
     pub(super) copied_before: Option<Position>,
+    /// The sizes of the dense copies that were pending when the progress was last forgotten.
+    pub(super) former_dense_sizes: BTreeMap<Position, u32>,
     /// The batches that clients have sought by a message ID. The latest is first.
     pub(super) sought: Vec<(Position, ClientId)>,
 }
@@ -82,6 +89,12 @@ impl DispatchState {
     pub(crate) fn attach_compacted(&self, is_alone: bool, is_durable: bool) {
         let replacements = self.delivery_limits.snapshots().map_or(0, |snapshots| snapshots.replacements());
         let mut tracking = self.tracking();
+        // An application may still have batches that it has received without `readCompacted`.
+        let may_have_read_log = !self.cursor.is_new() || self.counters.delivered.get() > 0;
+        if may_have_read_log && (!tracking.is_used || tracking.has_had_log_consumer) {
+            tracking.copied_before = Some(Position::LATEST);
+        }
+
         tracking.is_used = true;
         tracking.is_transient = !is_durable;
         drop(tracking);
@@ -91,6 +104,13 @@ impl DispatchState {
                 progress.attached_at = Some(replacements);
             }
         });
+    }
+
+    /// Records that a consumer which is not compacted attaches.
+    pub(crate) fn attach_to_log(&self) {
+        if let Some(tracking) = self.compacted.get() {
+            tracking.lock().has_had_log_consumer = true;
+        }
     }
 
     /// Records that a consumer which is not compacted acknowledges entries, so that only the cursor counts.
@@ -108,6 +128,7 @@ impl DispatchState {
             tracking.is_stored = self.cursor.set_properties_under(PROPERTY, &Properties::new()).is_err();
         }
 
+        tracking.remember_dense_sizes();
         tracking.progress = progress;
         tracking.synced = None;
         tracking.unstored_from = None;

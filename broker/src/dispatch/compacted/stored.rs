@@ -5,6 +5,7 @@
 //! | `folio.compacted` | The first unacknowledged position, and then ` used` once a compacted consumer has attached |
 //! | `folio.compacted.acked` | The [ranges](Ranges::encode) that are acknowledged out of order |
 //! | `folio.compacted.batches` | `POSITION/MASK` for each partly acknowledged batch. Set bits are unacknowledged. |
+//! | `folio.compacted.indexes` | `original` once the consumers are known to need no renumbering |
 //! | `folio.compacted.sought` | `POSITION/CLIENT` for each client that has sought a message by its ID |
 //!
 //! Spaces separate the items of a value, and a property without items is left out.
@@ -23,6 +24,7 @@ use crate::util::mask;
 pub(super) const PROPERTY: &str = "folio.compacted";
 const ACKED: &str = ".acked";
 const BATCHES: &str = ".batches";
+const INDEXES: &str = ".indexes";
 const SOUGHT: &str = ".sought";
 const USED: &str = " used";
 
@@ -65,6 +67,7 @@ impl Tracking {
         let position = text.strip_suffix(USED).unwrap_or(text).parse().ok()?;
 
         let mut progress = Progress::requested(position, first_unacked);
+        progress.uses_ack_sets = !value(INDEXES).is_empty();
         progress.acked = Ranges::parse(value(ACKED))?;
         for (position, unacked) in parse_items(value(BATCHES), mask::parse)? {
             progress.ack_indexes(position, &Selection::from_delivery(unacked));
@@ -102,6 +105,7 @@ impl DispatchState {
     pub(super) fn store_progress(&self, tracking: &mut Tracking) {
         let Some(progress) = &tracking.progress else { return };
         let position = format!("{}{}", progress.first_unacked(), if tracking.is_used { USED } else { "" });
+        let indexes = if progress.uses_ack_sets { "original" } else { "" };
         let mut sought = String::new();
         for (position, client) in &tracking.sought {
             let _infallible = write!(sought, " {position}/{}", client.0);
@@ -113,8 +117,13 @@ impl DispatchState {
             let (batches, unstored_batch) = encode_batches(progress, max_bytes - acked.len());
             tracking.unstored_from = unstored_range.into_iter().chain(unstored_batch).min();
 
-            let values =
-                [("", position.clone()), (ACKED, acked), (BATCHES, batches), (SOUGHT, sought.clone())];
+            let values = [
+                ("", position.clone()),
+                (ACKED, acked),
+                (BATCHES, batches),
+                (INDEXES, indexes.to_owned()),
+                (SOUGHT, sought.clone()),
+            ];
             let present = values.into_iter().filter(|(_, value)| !value.is_empty());
             let properties = present.map(|(suffix, value)| (suffix.to_owned(), value)).collect();
             if self.cursor.set_properties_under(PROPERTY, &properties).is_ok() {

@@ -87,7 +87,8 @@ impl Hold {
     /// Holds `indexes` of the batch at `position`, and returns all of its indexes that are then held.
     fn add_indexes(&mut self, position: Position, batch_size: u32, indexes: &[u64]) -> &[u64] {
         let held = self.batches.entry(position).or_default();
-        *held = Indexes { batch_size, mask: mask::union(&held.mask, indexes) };
+        held.batch_size = held.batch_size.max(batch_size);
+        held.mask = mask::union(&held.mask, indexes);
         &held.mask
     }
 

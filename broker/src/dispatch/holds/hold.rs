@@ -7,6 +7,9 @@ use folio_ledger::Position;
 
 use crate::util::mask;
 
+/// The largest number of removed entries that a run spans between two held ones. A commit visits each of them.
+const MAX_GAP: i64 = 256;
+
 /// Some messages of a batch entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Indexes {
@@ -56,6 +59,21 @@ impl Hold {
             let first = self.run_of(Position { entry: position.entry - 1, ..position }).unwrap_or(position);
             let last = self.runs.remove(&position.next()).unwrap_or(position.entry);
             self.runs.insert(first, last);
+        }
+    }
+
+    /// Joins the run that starts at `position` with the previous run, if each entry between them `is_removed`.
+    ///
+    /// Consecutive values of a snapshot are rarely consecutive entries, and would each need a run of their own.
+    pub(super) fn bridge_gap(&mut self, position: Position, is_removed: impl Fn(Position) -> bool) {
+        let Some(&last) = self.runs.get(&position) else { return };
+        let Some((&previous, &previous_last)) = self.runs.range(..position).next_back() else { return };
+        let mut gap = previous_last.saturating_add(1)..position.entry;
+
+        let is_near = previous.ledger == position.ledger && gap.end.saturating_sub(gap.start) <= MAX_GAP;
+        if is_near && gap.all(|entry| is_removed(Position { entry, ..position })) {
+            self.runs.remove(&position);
+            self.runs.insert(previous, last);
         }
     }
 

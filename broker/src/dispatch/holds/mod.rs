@@ -16,7 +16,7 @@ use folio_sync::{Mutex, MutexGuard};
 use self::hold::Hold;
 use super::batches::{ClientId, Copies, Coverage, Selection};
 use super::{ConsumerState, DispatchState};
-use crate::consumer::{BatchAcks, Message};
+use crate::consumer::Message;
 use crate::error::{AckError, TransactionError};
 use crate::util::mask;
 
@@ -108,6 +108,9 @@ impl DispatchState {
                 return Err(AckError::Cursor(CursorError::NoSuchEntry(position)).into());
             }
             holds.claim(id, &mut own, ack, &unacked)?;
+            if is_compacted {
+                own.bridge_gap(position, |between| self.unacked(between, true).is_empty());
+            }
         }
         self.store_hold(&holds, id, &own)?;
         holds.insert(id, own);
@@ -161,7 +164,7 @@ impl DispatchState {
     /// Returns the `positions` at which an acknowledgement by `consumer` must be [interpreted](Self::interpret_ack).
     #[inline]
     pub(crate) fn tracked_copies(&self, consumer: &ConsumerState, positions: &[Position]) -> Vec<Position> {
-        if !self.has_had_holds() || consumer.batch_acks() != Some(BatchAcks::IncludeOmitted) {
+        if !self.has_had_holds() || !consumer.acks_omitted() {
             return Vec::new();
         }
         let client = ClientId::of(consumer);

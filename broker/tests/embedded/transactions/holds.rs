@@ -2,17 +2,29 @@
 
 use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::{Change, Expected};
-use folio_broker::{Acknowledgement, Position, SubscriptionType};
+use folio_broker::{Acknowledgement, Position, Publish, SubscriptionType};
+use folio_wire::{BatchMessage, Entry, Metadata};
 
 use crate::helpers::{HOUR, SECOND};
-use crate::support::node::{TestNode, batch, join, producer, retain_all};
+use crate::support::node::{TestNode, join, producer, retain_all};
+
+fn publish_batch(node: &TestNode, size: u32) {
+    let mut metadata = Metadata::new("one", 0, 0);
+    metadata.messages_in_batch = Some(size);
+    let mut payload = Vec::new();
+    (0..size).for_each(|_| BatchMessage::new(b"order").encode_into(&mut payload).unwrap());
+
+    let entry = Entry::new(metadata, &payload).encode().unwrap();
+    let _backpressure = producer(&node.topic(), "one").1.publish(Publish::new(0, entry.into()));
+    node.run();
+}
 
 #[test]
 fn an_abort_redelivers_a_batch_once_its_consumer_has_finished_or_paused() {
     for finishes in [true, false] {
         let node = TestNode::new(retain_all());
         let consumer = node.shared_consumer();
-        let _backpressure = producer(&node.topic(), "one").1.publish(batch("one", 0, 5));
+        publish_batch(&node, 5);
         let messages = node.available(&consumer);
         let redelivered = || -> Vec<_> {
             node.available(&consumer).iter().map(|message| (message.number, message.redeliveries)).collect()
@@ -61,7 +73,7 @@ fn a_damaged_hold_refuses_consumers_until_an_abort_or_a_seek() {
     for (damages_name, commits) in [(false, false), (false, true), (true, true)] {
         let node = TestNode::new(retain_all());
         let (recorder, handle) = join(&node.subscribe(&node.topic(), SubscriptionType::Shared), "one", 100);
-        let _backpressure = producer(&node.topic(), "one").1.publish(batch("one", 0, 3));
+        publish_batch(&node, 3);
         let coordinator = node.broker.coordinator();
         let id = node.ok(coordinator.begin(HOUR, ""));
         let ack = Acknowledgement::new(recorder.positions()[0]).batch_indexes(&[0b110], 3);

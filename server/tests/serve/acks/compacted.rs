@@ -14,7 +14,8 @@ use super::{T, TOPIC, backlog, java, publish, unload};
 use crate::client::{Client, ID, change, server};
 use crate::compaction::compact;
 
-const DIALECTS: [Dialect; 3] = [Dialect::Java, Dialect::Native, Dialect::NativeWithAckSets];
+const DIALECTS: [Dialect; 4] =
+    [Dialect::Java, Dialect::RecentJava, Dialect::Native, Dialect::NativeWithAckSets];
 
 fn consumer(server: &Server, dialect: Dialect) -> Peer {
     Peer::connect(server.address(), dialect, TOPIC, |request| request.read_compacted = Some(true))
@@ -30,6 +31,12 @@ fn compacted_server(has_log: bool) -> Server {
         change(&server, "DELETE", &format!("{T}/truncate"), "");
     }
     server
+}
+
+/// Acknowledges `messages`. An ack set may be refused, if it can be for a copy with other indexes.
+fn ack_outdated(peer: &mut Peer, messages: &[Received]) {
+    let result = peer.try_ack(None, messages, false);
+    assert!(matches!(result, Ok(()) | Err(ErrorCode::ServiceNotReady)), "{result:?}");
 }
 
 /// Receives the messages before `end`.
@@ -116,6 +123,48 @@ fn transaction_acknowledges_compacted_values() {
 }
 
 #[test]
+fn one_transaction_holds_thousands_of_values_with_gaps_between_them() {
+    let server = server();
+    let mut consumer = consumer(&server, Dialect::RecentJava);
+    let keys: Vec<_> = (0..12_000).map(|number| (number / 2).to_string()).collect();
+    publish(&server, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+    compact(&server);
+
+    let mut coordinator = Client::connect(server.address());
+    let id = coordinator.begin();
+    let mut messages = consumer.receive(6_000);
+    let skipped = messages.remove(3_000);
+    consumer.hold(id, &messages);
+    coordinator.end(id, true).unwrap();
+
+    consumer.redeliver();
+    assert_eq!(values(&consumer.receive(1)), skipped.value);
+    consumer.ack(&[skipped]);
+    assert_eq!(backlog(&server), 0);
+}
+
+#[test]
+fn ack_set_of_a_consumer_with_other_indexes_is_refused() {
+    for is_first_compacted in [true, false] {
+        let server = compacted_server(true);
+        let connect = |is_compacted| {
+            Peer::connect(server.address(), Dialect::NativeWithAckSets, TOPIC, |request| {
+                request.read_compacted = Some(is_compacted);
+            })
+        };
+        let mut first = connect(is_first_compacted);
+        let outdated = drain(&mut first);
+        first.close();
+
+        let mut second = connect(!is_first_compacted);
+        let expected = values(&drain(&mut second));
+        assert_eq!(second.try_ack(None, &outdated[..1], false), Err(ErrorCode::ServiceNotReady));
+        second.redeliver();
+        assert_eq!(values(&drain(&mut second)), expected);
+    }
+}
+
+#[test]
 fn sought_batch_keeps_the_indexes_that_its_client_skips_by() {
     let server = compacted_server(false);
     let indexes = |peer: &mut Peer| drain(peer).iter().map(|message| message.index).collect::<Vec<_>>();
@@ -151,7 +200,7 @@ fn acknowledgements_of_outdated_copies_lose_no_value() {
     for number in 0..count("FOLIO_SEEDS", 30, 300) {
         let mut seed = Seed::new(number);
         let mut below = |bound: usize| usize::try_from(seed.below(bound as u64)).unwrap();
-        let dialect = DIALECTS[below(4).min(2)];
+        let dialect = DIALECTS[below(6).min(3)];
         let server = server();
         let mut peer = consumer(&server, dialect);
         publish(&server, &[&KEYS.join(" "), "end"]);
@@ -179,11 +228,11 @@ fn acknowledgements_of_outdated_copies_lose_no_value() {
             for _ in 0..below(3).min(open.len()) {
                 let message: Received = open.swap_remove(below(open.len()));
                 required.remove(&message.value);
-                peer.ack(&[message]);
+                ack_outdated(&mut peer, &[message]);
             }
         }
 
-        peer.ack(&open);
+        ack_outdated(&mut peer, &open);
         peer.close();
         assert_eq!(values(&drain(&mut consumer(&server, dialect))), "", "seed {number}");
     }

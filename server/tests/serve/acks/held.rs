@@ -93,6 +93,30 @@ fn message_that_an_ambiguous_acknowledgement_spares_is_redelivered() {
 }
 
 #[test]
+fn placeholders_keep_repeated_acknowledgements_and_discarded_copies_exact() {
+    for kind in [Shared, Exclusive] {
+        let server = server();
+        let id = hold_first_messages(&server, kind, 1);
+        let mut second = Peer::connect(server.address(), Dialect::RecentJava, TOPIC, |request| {
+            request.set_subscription_type(kind);
+        });
+        for _ in 0..3 {
+            assert_eq!(values(&second.receive(1)), "other");
+            second.redeliver();
+        }
+        let other = second.receive(1);
+        second.ack(&other);
+
+        end(&server, id, false);
+        let held = second.receive(1);
+        second.ack(&other);
+        assert_eq!((values(&held).as_str(), backlog(&server)), ("held", 1));
+        second.ack(&held);
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
 fn redelivery_count_follows_the_message_that_fails_most() {
     // The number of messages that are aborted, and how often each is.
     for (failing, failures) in [(1, 2), (20, 1), (50, 2)] {

@@ -19,10 +19,18 @@ pub(crate) const SUBSCRIPTION: &str = "workers";
 pub(crate) enum Dialect {
     /// Takes omitted messages for acknowledged. In a transaction, it names one message and the batch size.
     Java,
+    /// Like `Java`, with a version that receives placeholders for held messages.
+    RecentJava,
     /// Takes omitted messages for unacknowledged, and sends nothing until it has acknowledged a whole batch.
     Native,
     /// Like `Native`, but sends its copy's ack set with each acknowledgement.
     NativeWithAckSets,
+}
+
+impl Dialect {
+    fn is_java(self) -> bool {
+        matches!(self, Self::Java | Self::RecentJava)
+    }
 }
 
 /// A received message of a batch with fewer than 64.
@@ -56,7 +64,11 @@ impl Peer {
         change: impl FnOnce(&mut command::Subscribe),
     ) -> Self {
         let Command::Connect(mut hello) = connect() else { unreachable!() };
-        hello.client_version = if dialect == Dialect::Java { "Pulsar-Java" } else { "Pulsar Go" }.to_owned();
+        hello.client_version = String::from(match dialect {
+            Dialect::Java => "Pulsar-Java-v4.0.7",
+            Dialect::RecentJava => "Pulsar-Java-v5.0.1",
+            Dialect::Native | Dialect::NativeWithAckSets => "Pulsar Go 0.20.0",
+        });
         let mut client = Client::open(address);
         assert!(matches!(client.request(&Command::Connect(hello)), Command::Connected(_)));
 
@@ -78,11 +90,12 @@ impl Peer {
         let given = delivery.ack_set.first().copied().unwrap_or(every_index);
         assert_ne!(given, 0, "{delivery:?} has no message");
 
-        let unacked =
-            Arc::new(AtomicU64::new(if self.dialect == Dialect::Java { given } else { every_index }));
+        let unacked = Arc::new(AtomicU64::new(if self.dialect.is_java() { given } else { every_index }));
         for (index, message) in (0..).zip(Batch::new(size, payload)) {
-            let value = String::from_utf8(message.unwrap().payload.to_vec()).unwrap();
-            if given >> index & 1 == 1 {
+            let message = message.unwrap();
+            let is_selected = given >> index & 1 == 1;
+            if is_selected && !(message.compacted_out && self.dialect.is_java()) {
+                let value = String::from_utf8(message.payload.to_vec()).unwrap();
                 let entry = (delivery.message_id.ledger, delivery.message_id.entry);
                 let redeliveries = delivery.redelivery_count();
                 self.queue.push_back(Received {
@@ -93,7 +106,7 @@ impl Peer {
                     size,
                     unacked: Arc::clone(&unacked),
                 });
-            } else if self.dialect != Dialect::Java {
+            } else if is_selected || !self.dialect.is_java() {
                 self.client.flow(1);
             }
         }
@@ -145,7 +158,7 @@ impl Peer {
         let mut id = message!(command::MessageId { ledger, entry });
         let others = !(1 << message.index);
 
-        let unacked = if is_transactional && self.dialect == Dialect::Java {
+        let unacked = if is_transactional && self.dialect.is_java() {
             id.batch_size = Some(message.size.cast_signed());
             ((1 << message.size) - 1) & others
         } else {

@@ -34,7 +34,8 @@ struct Worker {
 
 impl Worker {
     fn connect(&self, address: SocketAddr, log: &str, kind: SubscriptionType) -> Peer {
-        let mut peer = Peer::connect(address, Dialect::Java, log, |request| {
+        let dialect = if self.name == "three" { Dialect::Java } else { Dialect::RecentJava };
+        let mut peer = Peer::connect(address, dialect, log, |request| {
             request.consumer_name = Some(self.name.clone());
             request.set_subscription_type(kind);
             request.set_initial_position(InitialPosition::Latest);
@@ -79,7 +80,7 @@ impl Worker {
         match random.below(12) {
             0 if !is_finishing => peer.redeliver(),
             1 | 2 if !self.open.is_empty() => {
-                self.end_transaction(coordinator, is_finishing || random.one_in(3))
+                self.end_transaction(coordinator, is_finishing || random.one_in(3));
             }
             3..8 if !self.inbox.is_empty() => self.process(peer, coordinator, random),
             _ => thread::sleep(Duration::from_micros(300)),

@@ -107,6 +107,21 @@ fn batch_whose_record_was_not_stored_needs_a_new_copy() {
 }
 
 #[test]
+fn copy_with_placeholders_limits_a_whole_acknowledgement_until_the_next_copy() {
+    let client = ClientId(1);
+    let mut copies = Copies::default();
+    for _ in 0..5 {
+        copies.record(BATCH, client, 2, &only(0b10), &Selection::All);
+        copies.mark_placeholders(BATCH, &only(0b10));
+    }
+    let mut copies = Copies::parse(&copies.encode(100)).expect("the text is valid");
+    assert_eq!(copies.interpret(BATCH, client, &[]).spared, only(0b01));
+
+    copies.record(BATCH, client, 2, &only(0b01), &only(0b01));
+    assert_eq!(copies.interpret(BATCH, client, &[]).spared, only(0b10));
+}
+
+#[test]
 fn stored_form_is_stable() {
     let text = " 1:0,7,70,1,1*,2*a.1 ?1:5,2:9,128";
     assert_eq!(Copies::parse(text).map(|copies| copies.encode(100)).as_deref(), Some(text));

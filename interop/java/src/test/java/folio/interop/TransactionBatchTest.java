@@ -27,6 +27,8 @@ class TransactionBatchTest extends TransactionCase {
         await(transaction.abort());
         expect(second, List.of("m0"));
         second.acknowledge(other);
+        // The repetition must not count for the redelivery.
+        second.acknowledge(other);
         second.close();
         expectOnly(consumer().subscribe(), List.of("m0"));
     }
