@@ -44,6 +44,8 @@ class Twin {
             var process = new ProcessBuilder(words).redirectError(errors.toFile()).start();
             process.getOutputStream().close();
             var output = new String(process.getInputStream().readAllBytes(), UTF_8);
+            // Unlike pulsar-admin, `folio admin` escapes the carriage return in the published properties.
+            output = output.replace("\\u000d", "\r");
             int code = process.waitFor();
             server.reason = Files.readString(errors).replace('\n', ' ');
             if (server.reason.contains("is not a command of folio admin")) {
