@@ -1,4 +1,4 @@
-//! Tests the WebSocket endpoints and the REST producer. `interop/python` compares their messages with Pulsar's.
+//! Tests the WebSocket endpoints and the REST producer. `tests/interop/python` compares their messages with Pulsar's.
 
 mod chunks;
 mod cluster;

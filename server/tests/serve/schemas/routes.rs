@@ -4,7 +4,7 @@ use super::*;
 use crate::client::server;
 use crate::security::{http_as, secured};
 
-/// `interop/python/test_schemas.py` checks the same table against Pulsar.
+/// `tests/interop/python/test_schemas.py` checks the same table against Pulsar.
 #[test]
 fn verdicts_match_the_table() {
     let server = server();

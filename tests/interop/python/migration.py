@@ -52,7 +52,7 @@ class Migration:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
-    script = Path(__file__).parents[2] / "ci" / "pulsar"
+    script = Path(__file__).parents[3] / "ci" / "pulsar"
     old = Server(["bash", str(script), "serve", "--no-sync"], tmp_path_factory.mktemp("pulsar"))
     command = [*shlex.split(os.environ["SERVER_COMMAND"]), *FOLIO_SETTINGS]
     new = Server(command, tmp_path_factory.mktemp("folio"))

@@ -52,10 +52,10 @@ fn check_path(layers: &str, module: &str, path: &Path) -> io::Result<()> {
 #[test]
 fn modules_import_only_from_lower_layers() -> io::Result<()> {
     for (sources, layers) in [
-        ("../broker/src", BROKER),
-        ("../ledger/src", LEDGER),
-        ("../server/src", SERVER),
-        ("../cluster/src", CLUSTER),
+        ("../../broker/src", BROKER),
+        ("../../ledger/src", LEDGER),
+        ("../../server/src", SERVER),
+        ("../../cluster/src", CLUSTER),
     ] {
         for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(sources))? {
             let path = entry?.path();

@@ -1,7 +1,7 @@
 //! Parses arbitrary bytes as an entry, as metadata and as a batch, using prost as a reference.
 #![no_main]
 
-#[path = "../../wire/tests/support/mod.rs"]
+#[path = "../../../wire/tests/support/mod.rs"]
 mod support;
 
 use folio_wire::{BatchMessage, Entry, Metadata};

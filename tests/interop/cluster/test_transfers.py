@@ -56,7 +56,7 @@ class Transfers:
 def class_path(tmp_path_factory: pytest.TempPathFactory) -> str:
     file = tmp_path_factory.mktemp("java") / "class-path"
     command = ["mvn", "-B", "-q", "dependency:build-classpath", f"-Dmdep.outputFile={file}"]
-    subprocess.run(command, cwd=ROOT / "interop/java", check=True)
+    subprocess.run(command, cwd=ROOT / "tests/interop/java", check=True)
     return file.read_text()
 
 
@@ -71,7 +71,7 @@ def run_transfers(class_path: str, brokers: Sequence[Broker], log: Path) -> Iter
     command = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", class_path]
     command += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.util.zip", "sun.net")]
     command += [f"-Dorg.slf4j.simpleLogger.{option}" for option in (f"logFile={log}", "showDateTime=true")]
-    command += [str(ROOT / "interop/java/src/test/java/folio/interop/Transfers.java")]
+    command += [str(ROOT / "tests/interop/java/src/test/java/folio/interop/Transfers.java")]
     command += ["pulsar://" + ",".join(broker.address for broker in brokers)]
     began = time.monotonic()
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:

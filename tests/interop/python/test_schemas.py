@@ -15,7 +15,7 @@ from support.admin import Admin, topic_path
 from support.messages import connect, receive
 from support.server import Server
 
-VERDICTS = Path(__file__).parents[2] / "server/tests/serve/schemas/verdicts.jsonl"
+VERDICTS = Path(__file__).parents[3] / "server/tests/serve/schemas/verdicts.jsonl"
 
 
 class Address(schema.Record):

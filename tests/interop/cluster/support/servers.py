@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from minio import Minio
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 ETCD_MEMBERS = ("etcd1", "etcd2", "etcd3")
 
 

@@ -31,7 +31,7 @@ def test_stock_client(cluster: Cluster, language: str) -> None:
     [other] = (broker for broker in cluster.brokers if broker is not owner)
     variables = {"PULSAR_URL": f"{owner.url},{other.address}", "PULSAR_HTTP_URL": other.http_url}
     variables |= {"FAILOVER_TOPIC": "failover", "FAILOVER_OWNER_PID": str(owner.pid)}
-    subprocess.run(SUITES[language], cwd=ROOT / "interop" / language, env=os.environ | variables, check=True)
+    subprocess.run(SUITES[language], cwd=ROOT / "tests/interop" / language, env=os.environ | variables, check=True)
     assert owner.wait() == -9, "the test was skipped"
 
 
