@@ -6,11 +6,11 @@ use std::path::Path;
 
 use folio_broker::BrokerBuilder;
 use folio_cluster::{Cluster, ClusterBuilder};
+use folio_service::cluster;
+use folio_service::config::{Config, Settings, Store};
+use folio_service::error::Error;
+use folio_service::limits::Limits;
 
-use crate::cluster;
-use crate::config::{Config, Settings, Store};
-use crate::error::Error;
-use crate::limits::Limits;
 use crate::server::Server;
 
 /// Configures and starts a [`Server`]. A later call overrides what an earlier one has set.
@@ -44,6 +44,13 @@ impl ServerBuilder {
     /// Sets the limits on messages, clients and buffers.
     ///
     /// Without this call, a broker of a cluster has twice the default [`Limits::max_buffered_bytes`].
+    ///
+    /// ```
+    /// let mut limits = folio::Limits::default();
+    /// limits.max_connections = 100;
+    /// let server = folio::Server::builder().limits(limits).in_memory()?;
+    /// # Ok::<(), folio::Error>(())
+    /// ```
     pub fn limits(mut self, limits: Limits) -> Self {
         self.config.settings.limits = limits;
         self.config.has_buffer_limit = true;

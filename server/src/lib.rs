@@ -20,38 +20,17 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_types, reason = "the server uses real threads and is not model-checked")]
 
-mod accept;
-mod admin;
 mod builder;
-mod catalog;
-#[doc(hidden)]
-pub mod cli;
-mod cluster;
-mod config;
-mod connection;
-mod error;
-mod limits;
-mod names;
-mod policy;
-mod refusal;
 mod repair;
-mod replication;
-mod schema;
-mod security;
 mod server;
-mod service;
-mod socket;
-mod stats;
-mod topics;
-mod transient;
-mod transport;
-mod util;
-mod websocket;
+
+#[doc(hidden)]
+pub use folio_admin::cli;
+#[cfg(fuzzing)]
+pub use folio_net::connection::fuzzing;
+pub use folio_service::error::Error;
+pub use folio_service::limits::Limits;
 
 pub use self::builder::ServerBuilder;
-#[cfg(any(test, fuzzing))]
-pub use self::connection::fuzzing;
-pub use self::error::Error;
-pub use self::limits::Limits;
 pub use self::repair::repair;
 pub use self::server::Server;

@@ -7,15 +7,14 @@ use std::path::Path;
 
 use folio_broker::{StoredSnapshots, TransactionCoordinator};
 use folio_ledger::{RepairError, RepairReport, SalvagedLedger, repair_with_values};
+use folio_service::catalog::{Key, Kind, Record, SalvagedRecords, SalvagedValues};
+use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
+use folio_service::policy::table::SCHEMA_AUTO_UPDATE;
+use folio_service::policy::topic_key;
+use folio_service::replication::{CLUSTERS, MANAGED, MANAGED_FOR_TOPIC};
+use folio_service::service::is_valid_field;
+use folio_service::topics::partitions::PARTITIONS;
 use serde_json::Value;
-
-use crate::catalog::{Key, Kind, Record, SalvagedRecords, SalvagedValues};
-use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
-use crate::policy::table::SCHEMA_AUTO_UPDATE;
-use crate::policy::topic_key;
-use crate::replication::{CLUSTERS, MANAGED, MANAGED_FOR_TOPIC};
-use crate::service::is_valid_field;
-use crate::topics::partitions::PARTITIONS;
 
 const LOST_TRANSACTIONS: &str = "possibly the state of transactions; topics that have used any may deliver aborted or uncommitted messages";
 

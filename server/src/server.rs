@@ -4,18 +4,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::{fmt, io, thread};
 
+use folio_admin::admin;
 use folio_broker::{Broker, BrokerBuilder};
 use folio_cluster::Cluster;
+use folio_net::accept::{self, Entrance, Ports};
+use folio_service::config::{Listeners, Settings};
+use folio_service::error::Error;
+use folio_service::limits;
+use folio_service::security::Security;
+use folio_service::service::{self, Service};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 
-use crate::accept::{self, Entrance, Ports};
-use crate::admin;
 use crate::builder::ServerBuilder;
-use crate::config::{Listeners, Settings};
-use crate::error::Error;
-use crate::security::Security;
-use crate::service::{self, Service};
 
 /// Fails if other machines could use the server without a token, and warns if they would send it unencrypted.
 fn check_exposure(settings: &Settings, security: &Security) -> Result<(), Error> {
@@ -91,7 +92,7 @@ impl Server {
         cluster: Option<Cluster>,
         open: Open<'_>,
     ) -> Result<Self, Error> {
-        settings.limits.validate().map_err(Error::Limits)?;
+        limits::validate(&settings.limits).map_err(Error::Limits)?;
         let has_tls_port = settings.binary.tls.or(settings.http.tls).is_some();
         let security = Security::new(&settings.security, has_tls_port).map_err(Error::Config)?;
         check_exposure(&settings, &security)?;

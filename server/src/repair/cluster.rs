@@ -8,15 +8,15 @@ use folio_broker::ledger::{HELD_PROPERTY, LedgerFactory, LedgerOptions, StoredLe
 use folio_broker::{Broker, StoredSnapshots, wait};
 use folio_cluster::Cluster;
 use folio_ledger::RepairReport;
+use folio_service::catalog::{Catalog, Key};
+use folio_service::error::Error;
+use folio_service::names::TopicName;
+use folio_service::service::is_valid_field;
+use folio_service::topics::partitions::PARTITIONS;
+use folio_service::topics::stored::release_record;
+use folio_service::util::concurrently;
 
 use crate::builder::ServerBuilder;
-use crate::catalog::{Catalog, Key};
-use crate::error::Error;
-use crate::names::TopicName;
-use crate::service::is_valid_field;
-use crate::topics::partitions::PARTITIONS;
-use crate::topics::stored::release_record;
-use crate::util::concurrently;
 
 /// How often releasing a topic is tried, because its owner may open it again at the same time.
 const RELEASE_ATTEMPTS: usize = 5;

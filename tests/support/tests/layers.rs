@@ -10,10 +10,12 @@ const BROKER: &str = "error util < consumer < options < stall < compacted transa
                       < broker < client < compat lib";
 const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \
                       < managed+cursor < catalog < inspect repair < compat lib";
-const SERVER: &str = "error refusal limits transport util < names transient < catalog \
-                      < policy security < config < cluster schema < topics < replication stats < service \
-                      < connection < socket < accept < websocket < admin cli < server+builder < repair \
-                      < lib";
+const SERVICE: &str = "error refusal limits transport util < names transient < catalog \
+                       < policy security < config < cluster schema < topics < replication stats < service \
+                       < lib";
+const NET: &str = "connection < socket < accept < websocket < lib";
+const ADMIN: &str = "admin cli < lib";
+const SERVER: &str = "server+builder < repair < lib";
 const CLUSTER: &str = "kv objects < error < threads options < etcd s3 identity metadata < log \
                        < cluster+builder < lock ownership repair < test_util < server_tests < simulation < lib";
 
@@ -54,6 +56,9 @@ fn modules_import_only_from_lower_layers() -> io::Result<()> {
     for (sources, layers) in [
         ("../../broker/src", BROKER),
         ("../../ledger/src", LEDGER),
+        ("../../server/service/src", SERVICE),
+        ("../../server/net/src", NET),
+        ("../../server/admin/src", ADMIN),
         ("../../server/src", SERVER),
         ("../../cluster/src", CLUSTER),
     ] {

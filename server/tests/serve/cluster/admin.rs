@@ -4,6 +4,7 @@ mod bundles;
 mod comparison;
 mod locking;
 mod monitoring;
+mod placement;
 mod properties;
 mod security;
 mod spanning;

@@ -1,0 +1,329 @@
+//! Checks the origin, the credentials, the permissions and the size of a request before its handler runs.
+
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, RawPathParams, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use folio_net::websocket::Credentials;
+use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName, validate_namespace};
+use folio_service::refusal::Refusal;
+use folio_service::security::tls::CommonName;
+use folio_service::security::{Access, Principal, Proof, Resource, failed};
+use folio_service::service::Service;
+use folio_service::transport::Client;
+use folio_wire::protocol::command::ErrorCode;
+
+use super::slots::{MAX_CLUSTER_REQUESTS, Slot};
+use super::subscriptions::SubscriptionPath;
+use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, websocket};
+
+pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
+const MAX_SCHEMA_BODY_BYTES: usize = 2 << 20;
+/// How long a client may take to send a request's head, and again its body.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Removes trailing and doubled slashes, which admin clients send, and decodes `+` in the routes of topics.
+///
+/// Java's clients encode the names of topics and subscriptions like form values, so `+` is a space.
+pub(super) fn normalize_path(uri: &mut Uri) {
+    if !uri.path().contains("//") && !uri.path().ends_with('/') && !uri.path().contains('+') {
+        return;
+    }
+    let segments: Vec<_> = uri.path().split('/').filter(|segment| !segment.is_empty()).collect();
+    let path = match segments[..] {
+        ["lookup" | "topics" | "ws", ..]
+        | ["admin", "v2", "persistent" | "non-persistent" | "schemas", ..] => {
+            segments.join("/").replace('+', "%20")
+        }
+        _ => segments.join("/"),
+    };
+    if let Ok(normalized) = format!("/{path}?{}", uri.query().unwrap_or_default()).parse() {
+        *uri = normalized;
+    }
+}
+
+/// What a request applies to.
+struct Target {
+    /// A namespace, a tenant or empty.
+    scope: String,
+    topic: Option<TopicName>,
+    subscriptions: Subscriptions,
+}
+
+/// The subscriptions that a request uses.
+enum Subscriptions {
+    None,
+    Named(String),
+    All,
+}
+
+/// Returns `true` if the subscription `name` can stand for state that all clients of a topic depend on.
+///
+/// The broker hides its own cursors, such as a replicator's, but lists a damaged one so that it can be deleted.
+fn is_shared_state(name: &str) -> bool {
+    const CURSOR_KINDS: [&str; 5] = ["remote", "sources", "sequences", "compaction", "transactions"];
+
+    let cursor = name.strip_prefix("folio.").and_then(|rest| rest.split_once('.'));
+    name == COMPACTION_SUBSCRIPTION || cursor.is_some_and(|(kind, _)| CURSOR_KINDS.contains(&kind))
+}
+
+/// Returns the credentials in the `Authorization` header, if the server needs any.
+pub(super) fn credentials(service: &Service, request: &Parts) -> Result<Option<Credentials>, Refusal> {
+    let security = &service.security;
+    let value = request.headers.get(header::AUTHORIZATION).filter(|_| security.is_authenticating());
+    let Some(value) = value else { return Ok(None) };
+    let (scheme, credentials) = value.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
+    if scheme.eq_ignore_ascii_case("Bearer") {
+        Ok(Some(Credentials::Token(credentials.into())))
+    } else if scheme.eq_ignore_ascii_case("Basic")
+        && (security.accepts("basic") || origin::is_console(request))
+    {
+        let pair = STANDARD.decode(credentials.trim()).unwrap_or_default();
+        let password = pair.rsplit(|byte| *byte == b':').next().unwrap_or_default();
+        let is_token = !security.accepts("basic")
+            || origin::is_console(request) && jsonwebtoken::decode_header(password).is_ok();
+        Ok(Some(if is_token { Credentials::Token(password.into()) } else { Credentials::Password(pair) }))
+    } else if security.accepts("token") && !security.accepts("basic") {
+        Err(failed("expected the header `Authorization: Bearer TOKEN`"))
+    } else {
+        Err(security.unsupported_method())
+    }
+}
+
+/// Verifies the `Authorization` header, or else the connection's certificate.
+async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, Refusal> {
+    let security = &service.security;
+    let attempt = match credentials(service, request)? {
+        Some(Credentials::Token(token)) => security.authenticate(Proof::Token(&token)),
+        Some(Credentials::Password(pair)) => {
+            let client = request.extensions.get::<Arc<Client>>();
+            let address = client.map_or(Ipv4Addr::UNSPECIFIED.into(), |client| client.address.ip());
+            security.authenticate(Proof::Password(&pair, address))
+        }
+        None => match request.extensions.get().filter(|_| security.accepts("tls")) {
+            Some(CommonName(name)) => security.authenticate(Proof::Certificate(name.as_deref())),
+            None => return security.anonymous(),
+        },
+    };
+    attempt.finish().await
+}
+
+/// Returns the client's identity. That is the default one on a public route.
+async fn identify(service: &Service, access: Access, request: &Parts) -> Result<Principal, Refusal> {
+    let is_suspect = !websocket::is_endpoint(request) && origin::may_be_rebound(service, &request.headers);
+    if service.security.is_public(access) && !is_suspect {
+        return Ok(Principal::default());
+    }
+    let sender = authenticate(service, request).await?;
+    let forwarded = request.headers.get_all("x-original-principal").iter().map(HeaderValue::as_bytes);
+    let principal = service.security.identify_request(sender, &forwarded.collect::<Vec<_>>())?;
+    // A page has no credentials. Programs such as Node's `fetch` send the headers of a browser.
+    if is_suspect && !principal.is_verified() {
+        let reason =
+            "a browser must address this server by `localhost`, an IP address or `advertisedAddress`";
+        return Err(Refusal::new(ErrorCode::Authorization, reason));
+    }
+    Ok(principal)
+}
+
+/// Returns `true` for the two requests with which a client of any role finds the transaction coordinator.
+fn finds_coordinator(service: &Service, target: &Target, request: &Parts) -> bool {
+    let Some(name) = target.topic.as_ref().filter(|name| service.is_coordinator(&name.to_string())) else {
+        return false;
+    };
+    let path = name.to_string().replace("://", "/");
+    let route = if name.parent().is_some() {
+        format!("/lookup/v2/topic/{path}")
+    } else {
+        format!("/admin/v2/{path}/partitions")
+    };
+    request.method == Method::GET && request.uri.path() == route
+}
+
+/// Returns `true` if `request` asks to grow a partitioned topic.
+fn adds_partitions(request: &Parts) -> bool {
+    let segments: Vec<_> = request.uri.path().split('/').collect();
+    request.method == Method::POST && matches!(segments[..], ["", "admin", "v2", _, _, _, _, "partitions"])
+}
+
+async fn authorize(
+    service: &Service,
+    (access, placement): (Access, Placement),
+    target: &Target,
+    request: &Parts,
+) -> Result<Principal, Refusal> {
+    let (security, catalog) = (&service.security, &service.catalog);
+    let principal = identify(service, access, request).await?;
+    if security.is_public(access) || finds_coordinator(service, target, request) {
+        return Ok(principal);
+    }
+    if placement != Placement::ThisProcess {
+        // The request must see the permissions and topics that were changed through other brokers.
+        catalog.refresh().await?;
+    }
+    let resource = match &target.topic {
+        Some(name) => Resource::of_topic(name, service.topics.is_partition(name)),
+        None => Resource::Scope(target.scope.clone()),
+    };
+    let authorized = security.authorize(catalog, &principal, access, &resource).and_then(|_| {
+        security.authorize_subscriptions(catalog, &principal, &target.scope, |reserved| {
+            match &target.subscriptions {
+                Subscriptions::None => false,
+                Subscriptions::Named(name) => name == reserved,
+                Subscriptions::All => true,
+            }
+        })
+    });
+    match authorized {
+        Ok(()) => Ok(principal),
+        // Credentials may help, so ask for them. Pulsar also has this status for the client of a proxy.
+        Err(refusal) if principal.is_anonymous || principal.proxy().is_some() => {
+            Err(Refusal::new(ErrorCode::Authentication, refusal.message))
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+fn deny(service: &Service, refusal: Refusal, request: &Parts) -> Response {
+    tracing::info!(method = %request.method, path = request.uri.path(), error = refusal.message, "request denied");
+    let mut response = Failure::from(refusal).into_response();
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let wants_password = origin::is_console(request) || service.security.accepts("basic");
+        let challenge = if wants_password { "Basic realm=\"Folio\"" } else { "Bearer" };
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
+    response
+}
+
+/// Returns the response to a request beyond [`MAX_CLUSTER_REQUESTS`]. It closes the connection.
+fn overloaded() -> Response {
+    let reason = format!("this broker has {MAX_CLUSTER_REQUESTS} admin requests in progress; retry later");
+    ([(header::CONNECTION, "close")], Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)).into_response()
+}
+
+/// Guards a route that needs `access`, and redirects the requests that another broker must serve.
+pub(super) async fn guard(
+    State((admin, access, placement)): State<(Admin, Access, Placement)>,
+    parameters: RawPathParams,
+    topic: Result<Path<TopicPath>, PathRejection>,
+    subscription: Result<Path<SubscriptionPath>, PathRejection>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    let parts = parameters.iter().filter(|(name, _)| ["tenant", "namespace"].contains(name));
+    let parts: Vec<_> = parts.map(|(_, value)| value).collect();
+    // An encoded slash would make the tenant that is checked differ from the one that the handler sees.
+    if parts.iter().any(|part| part.contains('/')) {
+        return Err(Failure::new(
+            StatusCode::PRECONDITION_FAILED,
+            "a tenant or namespace must not contain `/`",
+        ));
+    }
+    // The names are parsed like the handlers do. With an invalid one, only the namespace's permissions count.
+    let topic = topic.ok().and_then(|path| path.name().ok());
+    let subscriptions = match subscription {
+        Ok(path) => Subscriptions::Named(path.name()),
+        Err(_) if request.uri().path().split('/').nth(7) == Some("all_subscription") => Subscriptions::All,
+        Err(_) => Subscriptions::None,
+    };
+    let access = match &subscriptions {
+        Subscriptions::Named(name) if request.method() == Method::DELETE && is_shared_state(name) => {
+            access.max(Access::NamespaceAdmin)
+        }
+        _ => access,
+    };
+    run(&admin, (access, placement), &Target { scope: parts.join("/"), topic, subscriptions }, request, next)
+        .await
+}
+
+/// Guards the response to an unknown route or method.
+pub(super) async fn guard_unknown(
+    State(admin): State<Admin>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    let target = Target { scope: String::new(), topic: None, subscriptions: Subscriptions::None };
+    run(&admin, (Access::Authenticated, Placement::ThisProcess), &target, request, next).await
+}
+
+async fn run(
+    Admin { service, requests, published_bytes, .. }: &Admin,
+    (access, placement): (Access, Placement),
+    target: &Target,
+    request: Request,
+    next: Next,
+) -> Result<Response, Failure> {
+    let (mut head, body) = request.into_parts();
+    if websocket::is_endpoint(&head) {
+        websocket::check_origin(service, &head.headers)?;
+        websocket::move_token_to_header(&mut head);
+    } else {
+        origin::check(&head)?;
+    }
+    let authorized = authorize(service, (access, placement), target, &head).await;
+    let authorized = authorized.map_err(|refusal| deny(service, refusal, &head));
+    if (!service.security.is_authenticating() || authorized.as_ref().is_ok_and(Principal::is_verified))
+        && let Some(slot) = head.extensions.get().and_then(Weak::<Slot>::upgrade)
+    {
+        slot.mark_authenticated();
+    }
+    let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
+    let (max, mut reserved) =
+        if authorized.is_ok() && access == Access::Produce && head.uri.path().starts_with("/topics/") {
+            let max = produce::max_body_bytes(service);
+            (max, Some(produce::reserve(published_bytes, &body, max).await?))
+        } else {
+            (if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES }, None)
+        };
+    // Read even if the request is denied, because closing with unread input can discard the response.
+    let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
+    match authorized {
+        Ok(principal) => head.extensions.insert(principal),
+        Err(denied) => return Ok(denied),
+    };
+    let body =
+        body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
+    let too_large = format!("the body must be complete and at most {max} bytes long");
+    let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
+    // A body of unknown size has reserved the maximum.
+    if let Some(permit) = &mut reserved {
+        drop(permit.split(permit.num_permits().saturating_sub(body.len())));
+    }
+    let is_limited = !service.member.is_single() && placement != Placement::ThisProcess;
+    let Ok(permit) = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose() else {
+        return Ok(overloaded());
+    };
+    // Only a tenant's administrator creates a namespace, so that route is exempt.
+    match &target.topic {
+        Some(_) if finds_coordinator(service, target, &head) => {}
+        // As in Pulsar, this route has one status for all that is not a partitioned topic.
+        Some(_) if adds_partitions(&head) => {}
+        Some(name) => service.check_namespace_of(name).await?,
+        None if access != Access::TenantAdmin && validate_namespace(&target.scope).is_ok() => {
+            service.check_namespace(&target.scope).await?;
+        }
+        None => {}
+    }
+    if let Some(redirect) = placement::redirect(service, placement, &head).await? {
+        return Ok(redirect);
+    }
+    // In its own task, so that a client that disconnects does not interrupt a change.
+    let response = tokio::spawn(async move {
+        let _permits = (permit, reserved);
+        next.run(Request::from_parts(head, body.into())).await
+    });
+    let mut response =
+        response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    // Otherwise a browser could run a peeked message as a script or a page.
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(response)
+}

@@ -1,0 +1,163 @@
+//! The routes that read single entries and find their IDs.
+
+mod budget;
+mod response;
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use folio_broker::ledger::ask;
+use folio_broker::{Position, SubscribeError, Topic};
+use folio_net::connection::position::{batch_size, read_entry};
+use folio_service::names::TopicName;
+use folio_service::refusal::Refusal;
+use serde_json::{Value, json};
+
+use self::budget::Budget;
+use self::response::respond;
+use super::subscriptions::{NumberPath, SubscriptionPath, find_single};
+use super::topics::require_single;
+use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath};
+
+#[derive(serde::Deserialize)]
+struct EntryPath {
+    ledger: i64,
+    entry: i64,
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Examination {
+    initial_position: Option<String>,
+    message_position: i64,
+}
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    let budget = Arc::new(Budget::default());
+    let [for_peeks, for_ids] = [Arc::clone(&budget), Arc::clone(&budget)];
+    routes
+        .at(&format!("{TOPIC}/subscription/{{subscription}}/position/{{number}}"))
+        .get(Access::Consume, move |admin, path, subscription, number| {
+            peek(for_peeks, admin, path, subscription, number)
+        });
+    routes
+        .at(&format!("{TOPIC}/ledger/{{ledger}}/entry/{{entry}}"))
+        .get(Access::Consume, move |admin, path, id| get_by_id(for_ids, admin, path, id));
+    routes
+        .at(&format!("{TOPIC}/examinemessage"))
+        .get(Access::Consume, move |admin, path, query| examine(budget, admin, path, query));
+    routes.at(&format!("{TOPIC}/messageid/{{number}}")).get(Access::Consume, id_at_time);
+    routes.at(&format!("{TOPIC}/lastMessageId")).get(Access::Consume, last_id);
+}
+
+/// Returns the JSON form of a message ID.
+pub(super) fn id_json(position: Position, partition: Option<u32>, batch_index: Option<u32>) -> Value {
+    json!({
+        "ledgerId": position.ledger,
+        "entryId": position.entry,
+        "partitionIndex": partition.map_or(-1, i64::from),
+        "batchIndex": batch_index.map_or(-1, i64::from),
+    })
+}
+
+fn partition(name: &TopicName) -> Option<u32> {
+    name.parent().map(|(_, index)| index)
+}
+
+fn no_message(name: &TopicName) -> Failure {
+    Failure::new(StatusCode::NOT_FOUND, format!("{name} does not have this message"))
+}
+
+/// Opens a persistent topic or partition. Returns `None` for a partition that has not been used yet.
+async fn open(admin: &Admin, name: &TopicName) -> Result<Option<Topic>, Failure> {
+    require_single(admin, name).await?;
+    Ok(admin.service.topics.stored(name).await?)
+}
+
+async fn peek(
+    budget: Arc<Budget>,
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Path(subscription): Path<SubscriptionPath>,
+    Path(number): Path<NumberPath>,
+) -> Result<Response, Failure> {
+    let name = path.name()?;
+    let Some(index) = number.value()?.checked_sub(1) else {
+        return Err(Failure::new(StatusCode::BAD_REQUEST, "the position must be greater than 0"));
+    };
+    let (topic, subscription) = find_single(&admin, &name, &subscription.name()).await?;
+    let read =
+        || async { ask(|done| subscription.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
+    respond(&topic, budget.admit(&admin, read).await?).await
+}
+
+async fn get_by_id(
+    budget: Arc<Budget>,
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Path(EntryPath { ledger, entry }): Path<EntryPath>,
+) -> Result<Response, Failure> {
+    let name = path.name()?;
+    let topic = open(&admin, &name).await?.ok_or_else(|| no_message(&name))?;
+    let read =
+        || async { read_entry(&topic, Position { ledger, entry }).await?.ok_or_else(|| no_message(&name)) };
+    respond(&topic, budget.admit(&admin, read).await?).await
+}
+
+/// Returns the nth retained entry from either end, or the entry at the other end if there are fewer.
+async fn examine(
+    budget: Arc<Budget>,
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Query(query): Query<Examination>,
+) -> Result<Response, Failure> {
+    let name = path.name()?;
+    let from_earliest = match query.initial_position.map(|text| text.to_ascii_lowercase()).as_deref() {
+        Some("earliest") => true,
+        Some("latest") | None => false,
+        Some(_) => {
+            return Err(Failure::new(
+                StatusCode::BAD_REQUEST,
+                "`initialPosition` must be `earliest` or `latest`",
+            ));
+        }
+    };
+    let empty = || Failure::new(StatusCode::PRECONDITION_FAILED, format!("{name} has no messages"));
+    let topic = open(&admin, &name).await?.ok_or_else(empty)?;
+    // The cursor keeps the entries from being trimmed.
+    let cursor = topic.ledger().cursor(Position::EARLIEST, || ());
+    let last = cursor.backlog().checked_sub(1).ok_or_else(empty)?;
+    let distance = (query.message_position.max(1).unsigned_abs() - 1).min(last);
+    cursor.skip(if from_earliest { distance } else { last - distance }).map_err(SubscribeError::Cursor)?;
+    let position = topic.ledger().valid_from(cursor.first_unacked());
+    let read = || async { read_entry(&topic, position).await?.ok_or_else(|| no_message(&name)) };
+    respond(&topic, budget.admit(&admin, read).await?).await
+}
+
+async fn id_at_time(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+    Path(time_ms): Path<NumberPath>,
+) -> Result<Json<Value>, Failure> {
+    let (name, time_ms) = (path.name()?, time_ms.time_ms()?);
+    let position = match open(&admin, &name).await? {
+        Some(topic) => ask(|done| topic.position_at_time(time_ms, done)).await?,
+        None => Position::EARLIEST,
+    };
+    Ok(Json(id_json(position, partition(&name), None)))
+}
+
+async fn last_id(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Value>, Failure> {
+    let name = path.name()?;
+    let (position, size) = match open(&admin, &name).await? {
+        Some(topic) => match topic.last_committed().await.map_err(Refusal::from)? {
+            Some(last) => (last.position, batch_size(&last)),
+            None => (topic.ledger().before(Position::EARLIEST), None),
+        },
+        None => (Position::EARLIEST, None),
+    };
+    Ok(Json(id_json(position, partition(&name), size.map(|size| size.saturating_sub(1)))))
+}

@@ -1,0 +1,144 @@
+//! The admin API, with the paths, bodies and status codes of Pulsar's REST API.
+
+mod brokers;
+mod bundles;
+mod clusters;
+mod console;
+mod failure;
+mod guard;
+mod messages;
+mod monitoring;
+mod namespaces;
+mod origin;
+mod partitions;
+mod peers;
+mod permissions;
+mod placement;
+mod policies;
+mod produce;
+mod request;
+mod routes;
+mod schemas;
+mod slots;
+mod subscriptions;
+mod tenants;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_util;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod transactions;
+mod websocket;
+
+use std::sync::Arc;
+
+use folio_net::accept::{Entrance, Ports};
+use folio_net::websocket::Gateway;
+use folio_service::security::{Access, tls};
+use folio_service::service::Service;
+use folio_service::transport::Client;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::sync::Semaphore;
+
+use self::failure::Failure;
+use self::guard::{MAX_HEAD_BYTES, READ_TIMEOUT};
+use self::placement::Placement;
+use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
+use self::routes::Routes;
+use self::slots::{MAX_CLUSTER_REQUESTS, Slots};
+
+/// How long a client may leave a response unread, before Linux closes its connection.
+#[cfg(target_os = "linux")]
+const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// The state of the routes. Each request also has an `Extension<Arc<Client>>` and an `Extension<Principal>`.
+#[derive(Clone)]
+struct Admin {
+    service: Arc<Service>,
+    /// One permit for each request in progress that can wait for other brokers. Used only in a cluster.
+    requests: Arc<Semaphore>,
+    /// One permit for each byte of the requests that the REST producer is receiving or publishing.
+    published_bytes: Arc<Semaphore>,
+    gateway: Arc<Gateway>,
+}
+
+impl Admin {
+    fn new(service: Arc<Service>, entrance: Entrance) -> Self {
+        let bytes = service.limits.max_buffered_bytes.max(produce::max_body_bytes(&service));
+        Self {
+            requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)),
+            published_bytes: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
+            gateway: Arc::new(Gateway::new(Arc::clone(&service), entrance)),
+            service,
+        }
+    }
+}
+
+fn routes() -> Routes {
+    let mut routes = Routes::default();
+    brokers::add_routes(&mut routes);
+    bundles::add_routes(&mut routes);
+    clusters::add_routes(&mut routes);
+    console::add_routes(&mut routes);
+    messages::add_routes(&mut routes);
+    monitoring::add_routes(&mut routes);
+    namespaces::add_routes(&mut routes);
+    partitions::add_routes(&mut routes);
+    permissions::add_routes(&mut routes);
+    policies::add_routes(&mut routes);
+    produce::add_routes(&mut routes);
+    schemas::add_routes(&mut routes);
+    subscriptions::add_routes(&mut routes);
+    tenants::add_routes(&mut routes);
+    topics::add_routes(&mut routes);
+    transactions::add_routes(&mut routes);
+    websocket::add_routes(&mut routes);
+    routes
+}
+
+/// Serves the admin API on `ports` until the runtime stops.
+pub async fn serve(ports: Ports, service: Arc<Service>, entrance: Entrance) {
+    let mut table = routes();
+    if !service.member.is_single() {
+        peers::add_routes(&mut table);
+    }
+    let router = table.into_router(Admin::new(service, entrance));
+    let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
+    http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
+    // The buffer can grow past its limit in one read.
+    http.max_header_size(MAX_HEAD_BYTES);
+    loop {
+        let (socket, tls) = ports.next().await;
+        let (Ok(address), Ok(server_address)) = (socket.peer_addr(), socket.local_addr()) else { continue };
+        #[cfg(target_os = "linux")]
+        let _limited = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
+        let Some(slot) = slots.acquire().await else { return };
+        let client = Arc::new(Client::new(address, server_address, tls.is_some()));
+        let (http, router) = (http.clone(), TowerToHyperService::new(router.clone()));
+        tokio::spawn(async move {
+            let serving = async {
+                let Some((stream, name)) = tls::accept(tls, socket).await else { return };
+                let service =
+                    hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+                        request.extensions_mut().insert(Arc::clone(&client));
+                        request.extensions_mut().insert(Arc::downgrade(&slot));
+                        if let Some(name) = &name {
+                            request.extensions_mut().insert(name.clone());
+                        }
+                        guard::normalize_path(request.uri_mut());
+                        hyper::service::Service::call(&router, request)
+                    });
+                // An upgrade ends this future, which frees the slot.
+                if let Err(error) = http.serve_connection(TokioIo::new(stream), service).with_upgrades().await
+                {
+                    tracing::debug!(%error, "HTTP connection closed");
+                }
+            };
+            tokio::select! {
+                () = serving => {}
+                () = slot.evicted() => tracing::debug!(client = %address, "HTTP connection evicted"),
+            }
+        });
+    }
+}

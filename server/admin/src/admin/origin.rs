@@ -1,0 +1,68 @@
+//! Tells the console's requests from those that other web pages make a browser send.
+
+use std::net::IpAddr;
+
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use folio_service::service::Service;
+
+use super::Failure;
+
+/// The header of the requests that the console's script sends.
+///
+/// A page from another origin cannot set it without a CORS preflight, which the server always refuses.
+const CONSOLE_HEADER: &str = "x-folio-console";
+
+fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Returns `true` for a request of a console page or of its script.
+///
+/// Only for these does a browser's password prompt supply a token.
+pub(super) fn is_console(request: &Parts) -> bool {
+    let path = request.uri.path();
+    request.headers.contains_key(CONSOLE_HEADER)
+        || request.method == Method::GET && (path == "/" || path.starts_with("/console/"))
+}
+
+/// Refuses a request that a page from another origin has caused, unless it only follows a link.
+pub(super) fn check(request: &Parts) -> Result<(), Failure> {
+    let headers = &request.headers;
+    let is_allowed = match (headers.get(header::ORIGIN), text(headers, "sec-fetch-site")) {
+        // Browsers send `Origin` with every request that can change something.
+        (Some(_), _) if !headers.contains_key(CONSOLE_HEADER) => false,
+        // Browsers state the site only to HTTPS and loopback addresses.
+        (Some(_), "") => {
+            let origin = text(headers, header::ORIGIN).split_once("://");
+            origin.is_some_and(|(_, authority)| authority == text(headers, header::HOST))
+        }
+        (Some(_), site) => site == "same-origin",
+        // The time that a search takes would tell another page what it has found.
+        (None, "cross-site" | "same-site") => text(headers, "sec-fetch-dest") == "document",
+        (None, _) => true,
+    };
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(Failure::new(StatusCode::FORBIDDEN, "requests from web pages are not allowed"))
+    }
+}
+
+/// Returns `true` if a browser has addressed the server by a name that a web page could control.
+///
+/// A page can point its own host name at the server's address, and then has the server's origin. With
+/// `allow_unauthenticated` any name may be used to read, but not to change.
+pub(super) fn may_be_rebound(service: &Service, headers: &HeaderMap) -> bool {
+    let is_browser = text(headers, header::USER_AGENT).starts_with("Mozilla/")
+        || headers.contains_key(header::ACCEPT_LANGUAGE);
+    let is_ours = |host: &str| {
+        host.eq_ignore_ascii_case("localhost")
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || service.settings.advertised_host.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(host))
+    };
+    (headers.contains_key(header::ORIGIN) || is_browser && !service.settings.allow_unauthenticated)
+        && service.security.anonymous().is_ok()
+        && !text(headers, header::HOST).parse::<Authority>().is_ok_and(|authority| is_ours(authority.host()))
+}

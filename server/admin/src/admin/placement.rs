@@ -1,0 +1,118 @@
+//! Redirects a request about a topic to the broker that owns the topic.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use folio_service::cluster::{Owner, Urls};
+use folio_service::names::TopicName;
+use folio_service::service::Service;
+use folio_service::transport::Client;
+use percent_encoding::percent_decode_str;
+
+use super::Failure;
+
+/// Which broker of a cluster serves a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Placement {
+    /// The broker that receives the request, without refreshing its catalogue. Works while etcd is down.
+    ThisProcess,
+    /// The broker that receives the request. The handler reaches topics only through their owners.
+    AnyBroker,
+    /// The owner of the topic in the path. Any broker serves a topic that is partitioned or does not exist.
+    Owner,
+    /// Like `Owner`, for a handler that creates a missing topic.
+    Creator,
+}
+
+impl Placement {
+    /// Returns the placement of a route that does not state one. That of a topic's route is `Owner`.
+    pub(super) fn default_for(route: &str) -> Self {
+        match route.split('/').collect::<Vec<_>>()[..] {
+            ["", "admin", "v2", "{domain}" | "persistent" | "non-persistent", _, _, _, ..] => Self::Owner,
+            _ => Self::AnyBroker,
+        }
+    }
+}
+
+/// Returns the topic in the path of a topic's route, or `None` if its handler will reject the name.
+fn topic_in(path: &str) -> Option<TopicName> {
+    let (["", "admin", "v2", domain, tenant, namespace, topic, ..]
+    | ["", "console", domain, tenant, namespace, topic, ..]) = path.split('/').collect::<Vec<_>>()[..]
+    else {
+        return None;
+    };
+    let name = format!("{domain}://{tenant}/{namespace}/{topic}");
+    TopicName::parse(&percent_decode_str(&name).decode_utf8().ok()?).ok()
+}
+
+/// Returns the URL of the request `uri` on the broker `owner`. The error says why there is none.
+fn location(owner: &Urls, has_tls: bool, host: Option<&str>, uri: &Uri) -> Result<String, String> {
+    // A client that follows a redirect from HTTPS to HTTP would send its token unencrypted.
+    let base = owner.http.as_ref().filter(|_| !has_tls).or(owner.https.as_ref());
+    let base = base.ok_or("has no HTTPS port")?;
+    if base.split_once("://").map(|(_, authority)| authority) == host {
+        return Err(format!("is another broker that has advertised this request's address, {base}"));
+    }
+    Ok(match uri.query().filter(|query| !query.is_empty()) {
+        Some(query) => format!("{base}{}?{query}", uri.path()),
+        None => format!("{base}{}", uri.path()),
+    })
+}
+
+/// Returns a redirect if another broker must serve `request`.
+pub(super) async fn redirect(
+    service: &Service,
+    placement: Placement,
+    request: &Parts,
+) -> Result<Option<Response>, Failure> {
+    if service.member.is_single() || !matches!(placement, Placement::Owner | Placement::Creator) {
+        return Ok(None);
+    }
+    let Some(name) = topic_in(request.uri.path()) else { return Ok(None) };
+    if service.member.owns(&name) || service.topics.partitions(&name) > 0 {
+        return Ok(None);
+    }
+    // Asking for the owner of a missing topic would assign one.
+    if placement == Placement::Owner && service.existing_partitions(&name).await?.is_none() {
+        return Ok(None);
+    }
+    let Owner::Other(owner) = service.member.owner(&name).await? else { return Ok(None) };
+    let client = request.extensions.get::<Arc<Client>>();
+    let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let location = location(&owner, client.is_none_or(|client| client.has_tls), host, &request.uri).map_err(
+        |cause| Failure::new(StatusCode::SERVICE_UNAVAILABLE, format!("the owner of {name} {cause}")),
+    )?;
+    let reason = Json(serde_json::json!({ "reason": format!("another broker owns {name}; see {location}") }));
+    Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)], reason).into_response()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_keeps_the_path_and_query_and_never_drops_tls_or_returns_to_its_origin() {
+        let (http, https) = (Some("http://b:80".to_owned()), Some("https://b:443".to_owned()));
+        let both = Urls { http, https, ..Urls::default() };
+        let (plain, tls) = (Urls { https: None, ..both.clone() }, Urls { http: None, ..both.clone() });
+        for (owner, has_tls, host, uri, expected) in [
+            (&both, false, "a:80", "/t/a%20b?force=true", Some("http://b:80/t/a%20b?force=true")),
+            (&both, true, "a:443", "/t?", Some("https://b:443/t")),
+            (&tls, false, "a:80", "/t", Some("https://b:443/t")),
+            (&plain, true, "a:443", "/t", None),
+            (&both, false, "b:80", "/t", None),
+        ] {
+            assert_eq!(location(owner, has_tls, Some(host), &uri.parse().unwrap()).ok().as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn the_topic_is_decoded_like_the_handlers_do() {
+        let name = topic_in("/admin/v2/non-persistent/t/n/a%2Fb%20%2525/stats").unwrap();
+        assert_eq!(name.to_string(), "non-persistent://t/n/a/b %25");
+        assert_eq!(topic_in("/admin/v2/other/t/n/a/stats"), None);
+    }
+}

@@ -1,0 +1,348 @@
+//! The routes that get, set and remove the policies in the [table].
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use folio_broker::TopicPolicies;
+use folio_service::catalog::Key;
+use folio_service::names::TopicName;
+use folio_service::policy::table::{self, REFUSED};
+use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, Unset};
+use folio_service::service::Service;
+use serde_json::{Map, Value, json};
+
+use super::{
+    Access, Admin, Failure, NAMESPACE, NamespacePath, Placement, Routes, TOPIC, TopicPath, namespaces,
+    parse_body, topics,
+};
+
+/// The only type of backlog quota that is enforced.
+pub(super) const SIZE_QUOTA: &str = "destination_storage";
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Flags {
+    /// Whether to return the inherited policy if none is set.
+    applied: bool,
+    /// Whether the policy is for the topic in all clusters.
+    is_global: bool,
+    backlog_quota_type: Option<QuotaType>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum QuotaType {
+    DestinationStorage,
+    MessageAge,
+}
+
+/// Returns the response to a value of `name` that has been rejected.
+pub(super) fn rejected(name: &str, rejection: Rejection) -> Failure {
+    match rejection {
+        Rejection::Malformed(cause) => {
+            Failure::new(StatusCode::BAD_REQUEST, format!("invalid {name}: {cause}"))
+        }
+        Rejection::Invalid(reason) => Failure::new(StatusCode::PRECONDITION_FAILED, reason),
+        Rejection::NotEnforced(feature) => not_enforced(&feature),
+    }
+}
+
+pub(super) fn not_enforced(feature: &str) -> Failure {
+    Failure::new(
+        StatusCode::NOT_IMPLEMENTED,
+        format!("Folio does not enforce {feature}, so nothing was changed"),
+    )
+}
+
+pub(super) fn add_routes(routes: &mut Routes) {
+    for policy in table::all() {
+        let row = policy.row();
+        if let Some(route) = row.namespace {
+            Endpoint { policy, route }.add::<NamespacePath>(routes, NAMESPACE, Placement::AnyBroker);
+        }
+        if let Some(route) = row.topic {
+            let placement = if row.is_stored_with_topic { Placement::Owner } else { Placement::AnyBroker };
+            Endpoint { policy, route }.add::<TopicPath>(routes, TOPIC, placement);
+        }
+    }
+    for (owner, own) in [(NAMESPACE, REFUSED.namespaces), (TOPIC, REFUSED.topics)] {
+        for policy in REFUSED.both.iter().chain(own) {
+            let name = policy.trim_end_matches("/{group}");
+            refuse(routes, &format!("{owner}/{policy}"), format!("the policy `{name}`"));
+        }
+    }
+    let feature = "a dispatch rate for one named subscription".to_owned();
+    refuse(routes, &format!("{TOPIC}/{{subscription}}/dispatchRate"), feature);
+}
+
+/// Logs a warning if `policy`, which `owner` has just set, has no effect. Omits the value, which may be secret.
+pub(super) fn warn_if_inert(owner: &str, policy: &dyn AnyPolicy) {
+    if policy.row().is_inert {
+        tracing::warn!(owner, policy = policy.row().name, "the policy is stored, but has no effect in Folio");
+    }
+}
+
+fn refuse(routes: &mut Routes, path: &str, feature: String) {
+    let handler = move || std::future::ready(not_enforced(&feature));
+    routes
+        .at(path)
+        .on(Placement::AnyBroker)
+        .get(Access::NamespaceAdmin, handler.clone())
+        .put(Access::NamespaceAdmin, handler.clone())
+        .post(Access::NamespaceAdmin, handler.clone())
+        .delete(Access::NamespaceAdmin, handler);
+}
+
+/// The namespace or topic that has a policy.
+enum Target {
+    Namespace(String),
+    /// A topic that has the policy in its record.
+    Topic(TopicName),
+    /// A topic that the broker stores the policy with.
+    Ledger(TopicName),
+}
+
+impl Target {
+    fn topic(&self) -> Option<&TopicName> {
+        match self {
+            Self::Namespace(_) => None,
+            Self::Topic(name) | Self::Ledger(name) => Some(name),
+        }
+    }
+
+    fn namespace(&self) -> &str {
+        match self {
+            Self::Namespace(name) => name,
+            Self::Topic(name) | Self::Ledger(name) => &name.namespace,
+        }
+    }
+
+    fn key(&self) -> Key {
+        self.topic().map_or_else(|| Key::namespace(self.namespace()), Key::topic)
+    }
+
+    /// Returns its own policies that the broker enforces.
+    async fn own(&self, service: &Service) -> Result<TopicPolicies, Failure> {
+        Ok(match self {
+            Self::Ledger(name) => service.topics.broker.policies(&name.stored()).await?,
+            _ => service.policies.of_record(&self.key()),
+        })
+    }
+
+    /// Returns those that a topic inherits.
+    fn inherited(&self, service: &Service) -> TopicPolicies {
+        self.topic().map(|name| service.policies.inherited(name)).unwrap_or_default()
+    }
+}
+
+/// The parameters of a route that names a [`Target`].
+trait TargetPath: serde::de::DeserializeOwned + Send + Sync + 'static {
+    /// Returns the target if it exists and can have the policy.
+    fn resolve(
+        &self,
+        admin: &Admin,
+        endpoint: Endpoint,
+        flags: &Flags,
+    ) -> impl Future<Output = Result<Target, Failure>> + Send;
+}
+
+impl TargetPath for NamespacePath {
+    async fn resolve(&self, admin: &Admin, endpoint: Endpoint, _: &Flags) -> Result<Target, Failure> {
+        let name = if endpoint.route.creates_namespace && admin.service.settings.creates_namespaces {
+            self.name()
+        } else {
+            namespaces::existing(admin, self).await
+        };
+        name.map(Target::Namespace)
+    }
+}
+
+impl TargetPath for TopicPath {
+    async fn resolve(&self, admin: &Admin, endpoint: Endpoint, flags: &Flags) -> Result<Target, Failure> {
+        let (name, row) = (self.name()?, endpoint.policy.row());
+        if flags.is_global {
+            return Err(not_enforced("global topic policies"));
+        }
+        // Any topic that is named like a partition reads the record of the partitioned topic.
+        let is_partition = if row.is_stored_with_topic {
+            admin.service.topics.is_partition(&name)
+        } else {
+            name.parent().is_some()
+        };
+        let is_for_broker = endpoint.policy.is_for_broker();
+        if is_partition || is_for_broker && !name.is_persistent {
+            let topics = if is_for_broker { "persistent topics" } else { "topics" };
+            let reason =
+                format!("{} is a policy of {topics}, and of all their partitions together", row.name);
+            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+        }
+        let partitions = topics::existing(admin, &name).await?;
+        Ok(if row.is_stored_with_topic && partitions == 0 {
+            Target::Ledger(name)
+        } else {
+            Target::Topic(name)
+        })
+    }
+}
+
+/// Returns an object that has `value` under `key`, or is empty.
+pub(super) fn keyed(key: &str, value: Option<Value>) -> Value {
+    value.map_or_else(|| json!({}), |value| json!({ key: value }))
+}
+
+/// Returns the value that `route` shows for a policy of `namespace` or `topic` that is not set.
+pub(super) fn placeholder(
+    service: &Service,
+    (policy, route): (&dyn AnyPolicy, Route),
+    namespace: &str,
+    topic: Option<&TopicName>,
+) -> Option<Value> {
+    match route.unset {
+        Unset::Empty | Unset::NoContent => None,
+        Unset::Applied => policy.applied(&service.policies, namespace, topic),
+        Unset::Value(value) => Some(value()),
+    }
+}
+
+/// The routes of one policy, for namespaces or for topics.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    policy: &'static dyn AnyPolicy,
+    route: Route,
+}
+
+impl Endpoint {
+    fn add<P: TargetPath>(self, routes: &mut Routes, owner: &str, placement: Placement) {
+        let get = async move |State(admin): State<Admin>, Path(path): Path<P>, Query(flags): Query<Flags>| {
+            self.get(&admin.service, &path.resolve(&admin, self, &flags).await?, &flags).await
+        };
+        let set = async move |State(admin): State<Admin>,
+                              Path(path): Path<P>,
+                              Query(flags): Query<Flags>,
+                              Query(query): Query<BTreeMap<String, String>>,
+                              body: Bytes| {
+            let changing = admin.service.catalog.lock_changes().await?;
+            let target = path.resolve(&admin, self, &flags).await?;
+            let value = self.requested_value(&query, &body)?;
+            let status = changing.finish(self.set(&admin.service, &target, &flags, &value)).await?;
+            Ok::<_, Failure>(if self.route.responds_ok { StatusCode::OK } else { status })
+        };
+        let delete =
+            async move |State(admin): State<Admin>, Path(path): Path<P>, Query(flags): Query<Flags>| {
+                let changing = admin.service.catalog.lock_changes().await?;
+                let target = path.resolve(&admin, self, &flags).await?;
+                changing.finish(self.set(&admin.service, &target, &flags, &Value::Null)).await
+            };
+
+        let row = self.policy.row();
+        let access = if self.route.needs_superuser { Access::Superuser } else { Access::NamespaceAdmin };
+        let path = format!("{owner}/{}", self.route.name.unwrap_or(row.name));
+        let suffix = if row.shape == Shape::ByQuotaType { "Map" } else { "" };
+        routes.at(&format!("{path}{suffix}")).on(placement).get(access, get);
+        let methods = routes.at(&path).on(placement);
+        let methods = if self.route.is_put { methods.put(access, set) } else { methods.post(access, set) };
+        if let Some(name) = self.route.delete_name {
+            routes.at(&format!("{owner}/{name}")).on(placement).delete(access, delete);
+        } else if self.route.has_delete {
+            methods.delete(access, delete);
+        }
+    }
+
+    async fn get(self, service: &Service, target: &Target, flags: &Flags) -> Result<Response, Failure> {
+        let (Self { policy, route }, namespace, topic) = (self, target.namespace(), target.topic());
+        let value = match (policy.is_for_broker(), flags.applied && (route.has_applied || topic.is_some())) {
+            (true, true) => {
+                let own = target.own(service).await?;
+                policy.read(own.or(target.inherited(service)).or(service.topics.default_policies()))
+            }
+            (true, false) => policy.read(target.own(service).await?),
+            (false, true) => policy.applied(&service.policies, namespace, topic),
+            (false, false) => {
+                let shown = |policy: &dyn AnyPolicy| {
+                    policy.show(&service.catalog.get(&target.key(), policy.row().name)?)
+                };
+                let part = policy.row().part.and_then(|part| shown(part.whole)?.get(part.key).cloned());
+                part.or_else(|| shown(policy))
+            }
+        };
+        Ok(match value.or_else(|| placeholder(service, (policy, route), namespace, topic)) {
+            quota if policy.row().shape == Shape::ByQuotaType => {
+                Json(keyed(SIZE_QUOTA, quota)).into_response()
+            }
+            Some(value) => Json(value).into_response(),
+            None if matches!(route.unset, Unset::NoContent) => StatusCode::NO_CONTENT.into_response(),
+            None => StatusCode::OK.into_response(),
+        })
+    }
+
+    fn requested_value(self, query: &BTreeMap<String, String>, body: &[u8]) -> Result<Value, Failure> {
+        let malformed =
+            |cause: &str| rejected(self.policy.row().name, Rejection::Malformed(cause.to_owned()));
+        if let Some(text) =
+            self.route.parameter.and_then(|name| query.get(name)).filter(|text| !text.is_empty())
+        {
+            return text.parse::<i64>().map(Value::from).map_err(|_| malformed("it must be an integer"));
+        }
+        let value =
+            if body.is_empty() && self.route.accepts_empty { Value::Null } else { parse_body(body, "JSON")? };
+        if value.is_null() && !self.route.accepts_null {
+            return Err(malformed("it must not be null"));
+        }
+        if let Some(check) = self.route.check {
+            let checked = self.policy.parse(&value).and_then(|stored| check(&stored.unwrap_or_default()));
+            checked.map_err(|rejection| rejected(self.policy.row().name, rejection))?;
+        }
+        Ok(value)
+    }
+
+    /// Stores `value` as the policy, or removes the policy if it is `null`, and applies the change.
+    async fn set(
+        self,
+        service: &Service,
+        target: &Target,
+        flags: &Flags,
+        value: &Value,
+    ) -> Result<StatusCode, Failure> {
+        let (policy, row) = (self.policy, self.policy.row());
+        if row.shape == Shape::ByQuotaType && flags.backlog_quota_type == Some(QuotaType::MessageAge) {
+            let refused = || not_enforced("time-based backlog quotas");
+            return value.is_null().then_some(StatusCode::NO_CONTENT).ok_or_else(refused);
+        }
+        let stored = policy.parse(value).map_err(|rejection| rejected(row.name, rejection))?;
+        let max = service.limits.max_message_bytes as u64;
+        if row.name == table::admission::MAX_MESSAGE_SIZE.name()
+            && stored.as_ref().and_then(Value::as_u64) > Some(max)
+        {
+            let reason = format!("a topic's `maxMessageSize` must be at most the server's, which is {max}");
+            return Err(rejected(row.name, Rejection::Invalid(reason)));
+        }
+        let mut own = target.own(service).await?;
+        policy.write(&mut own, stored.as_ref());
+        if let Some(check) = row.check.filter(|_| stored.is_some()) {
+            check(&own.or(target.inherited(service))).map_err(|rejection| rejected(row.name, rejection))?;
+        }
+        let (key, is_set) = (target.key(), stored.is_some());
+        match (target, row.part) {
+            (Target::Ledger(name), _) => service.topics.broker.set_policies(&name.stored(), own).await?,
+            (_, Some(part)) => {
+                let field = part.whole.row().name;
+                let mut whole: Map<_, _> = service.catalog.get(&key, field).unwrap_or_default();
+                match stored {
+                    Some(value) => whole.insert(part.key.to_owned(), value),
+                    None => whole.remove(part.key),
+                };
+                service.change(&key, field, (!whole.is_empty()).then_some(whole)).await?;
+                service.change(&key, row.name, Value::Null).await?;
+            }
+            (_, None) => service.change(&key, row.name, stored).await?,
+        }
+        if is_set {
+            warn_if_inert(key.name(), policy);
+        }
+        Ok(StatusCode::NO_CONTENT)
+    }
+}

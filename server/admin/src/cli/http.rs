@@ -1,0 +1,199 @@
+//! Sends requests to the admin port, and follows redirects to other brokers.
+
+use std::error::Error;
+
+use bytes::Bytes;
+use folio_service::transport::Stream;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{HeaderMap, Request, StatusCode, Uri, header};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+
+use super::call::Failure;
+use super::profile::Profile;
+
+const MAX_REDIRECTS: usize = 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 30;
+/// The most characters to show of an error that is not JSON, such as a proxy's page.
+const MAX_REASON_CHARS: usize = 500;
+
+type Cause = Box<dyn Error + Send + Sync>;
+
+pub(super) struct Response {
+    status: StatusCode,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+impl Response {
+    /// Parses the body. An empty one is `null`.
+    pub(super) fn json(&self) -> Result<Value, Failure> {
+        if self.body.is_empty() {
+            return Ok(Value::Null);
+        }
+        Ok(serde_json::from_slice(&self.body)
+            .map_err(|error| format!("the response is not JSON: {error}"))?)
+    }
+
+    fn reason(&self) -> String {
+        match self.json().ok().as_ref().and_then(|body| body["reason"].as_str()) {
+            Some(reason) => reason.to_owned(),
+            None if self.body.is_empty() => self.status.to_string(),
+            None => String::from_utf8_lossy(&self.body).chars().take(MAX_REASON_CHARS).collect(),
+        }
+    }
+}
+
+fn is_https(url: &Uri) -> bool {
+    url.scheme_str() == Some("https")
+}
+
+/// Parses an absolute HTTP URL. The error does not quote it, because it may contain a password.
+pub(super) fn parse_url(text: &str) -> Result<Uri, &'static str> {
+    let url = text.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+    // `Uri` takes an invalid port for none, and accepts a user name.
+    let is_plain = |url: &Uri| {
+        let (authority, host) =
+            (url.authority().map_or("", |all| all.as_str()), url.host().unwrap_or_default());
+        !host.is_empty() && (authority == host || url.port().is_some() && !authority.contains('@'))
+    };
+    url.filter(is_plain).ok_or("must be http://HOST:PORT or https://HOST:PORT")
+}
+
+/// Returns the URL to which a response to `from` redirects.
+fn redirect(from: &Uri, response: &Response) -> Result<Uri, String> {
+    let location = response.headers.get(header::LOCATION).and_then(|value| value.to_str().ok());
+    let location = match (location.unwrap_or_default(), from.scheme(), from.authority()) {
+        (path, Some(scheme), Some(authority)) if path.starts_with('/') => {
+            format!("{scheme}://{authority}{path}")
+        }
+        (url, ..) => url.to_owned(),
+    };
+    let to = parse_url(&location).map_err(|rule| format!("the location of a redirect {rule}"))?;
+    if is_https(from) && !is_https(&to) {
+        return Err(format!("refused a redirect from HTTPS to {to}"));
+    }
+    Ok(to)
+}
+
+pub(super) struct Client {
+    profile: Profile,
+    runtime: Runtime,
+}
+
+impl Client {
+    pub(super) fn new(profile: Profile) -> Result<Self, String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        Ok(Self { profile, runtime: runtime.map_err(|error| format!("cannot start: {error}"))? })
+    }
+
+    pub(super) fn uses_tls(&self) -> bool {
+        self.profile.urls.iter().any(|url| url.starts_with("https:"))
+    }
+
+    /// Returns the response if it is a success.
+    pub(super) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        media: &str,
+        body: String,
+    ) -> Result<Response, Failure> {
+        let (body, limit) = (Bytes::from(body), self.profile.timeout);
+        let follow = async {
+            let (mut url, mut stream) = self.connect_to_any(path).await?;
+            for redirects in 1..=MAX_REDIRECTS {
+                let exchange = self.exchange(stream, method, &url, media, body.clone());
+                let response = exchange.await.map_err(|cause| describe("no response from", &url, &*cause))?;
+                if !matches!(response.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT)
+                {
+                    return Ok(response);
+                }
+                url = redirect(&url, &response)?;
+                if redirects == MAX_REDIRECTS {
+                    break;
+                }
+                stream = self.connect(&url).await?;
+            }
+            Err(format!("the request was redirected {MAX_REDIRECTS} times, last to {url}"))
+        };
+        let response = self.runtime.block_on(async { timeout(limit, follow).await });
+        let response = response
+            .map_err(|_| format!("no response within {} s; see --request-timeout", limit.as_secs()))??;
+        if response.status.is_success() {
+            Ok(response)
+        } else {
+            Err(Failure::Refused(response.status, response.reason()))
+        }
+    }
+
+    /// Connects to the first server that accepts, and returns the URL of `path` on it.
+    async fn connect_to_any(&self, path: &str) -> Result<(Uri, Stream), String> {
+        let mut causes = Vec::new();
+        for base in &self.profile.urls {
+            let url = format!("{base}{path}")
+                .parse::<Uri>()
+                .map_err(|error| format!("invalid request: {error}"))?;
+            match self.connect(&url).await {
+                Ok(stream) => return Ok((url, stream)),
+                Err(cause) => causes.push(cause),
+            }
+        }
+        Err(causes.join("; "))
+    }
+
+    async fn connect(&self, url: &Uri) -> Result<Stream, String> {
+        let (host, port) = (url.host().unwrap_or_default(), if is_https(url) { 443 } else { 80 });
+        let tls = is_https(url).then(|| self.profile.tls()).transpose()?;
+        let socket =
+            TcpStream::connect((host.trim_matches(['[', ']']), url.port_u16().unwrap_or(port))).await;
+        let socket = socket.map_err(|error| describe("cannot connect to", url, &error))?;
+        match tls {
+            Some(tls) => {
+                tls.connect(host, socket).await.map_err(|error| describe("TLS failed with", url, &error))
+            }
+            None => Ok(Box::new(socket)),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        stream: Stream,
+        method: &str,
+        url: &Uri,
+        media: &str,
+        body: Bytes,
+    ) -> Result<Response, Cause> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(url.path_and_query().map_or("/", |path| path.as_str()))
+            .header(header::HOST, url.authority().map_or("", |authority| authority.as_str()))
+            .header(header::USER_AGENT, concat!("folio/", env!("CARGO_PKG_VERSION")));
+        if matches!(method, "PUT" | "POST") {
+            request = request.header(header::CONTENT_TYPE, media).header(header::CONTENT_LENGTH, body.len());
+        }
+        if let Some(value) = self.profile.authorization() {
+            request = request.header(header::AUTHORIZATION, value);
+        }
+        let request = request.body(Full::new(body))?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let response = async move {
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
+            Ok(Response { status: head.status, headers: head.headers, body })
+        };
+        // The connection ends when `sender` is dropped, and its error also fails the response.
+        tokio::join!(response, connection).0
+    }
+}
+
+fn describe(what: &str, url: &Uri, cause: &dyn Error) -> String {
+    let server = url.authority().map_or("", |authority| authority.as_str());
+    match cause.source() {
+        Some(source) => format!("{what} {server}: {cause}: {source}"),
+        None => format!("{what} {server}: {cause}"),
+    }
+}

@@ -1,0 +1,201 @@
+//! Delivers messages to consumers, and handles their permits and redelivery requests.
+
+pub(super) mod acks;
+pub(super) mod dialect;
+
+use std::sync::Arc;
+
+use folio_broker::ledger::Done;
+use folio_broker::{Batch, CloseReason, Consumer, Message, WriteStatus};
+use folio_service::stats::type_name;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, SubscriptionType};
+use folio_wire::{Entry, message};
+
+use super::Connection;
+use super::mailbox::{ConsumerEvent, Delivery, Event, Key, Mailbox};
+use super::output::Output;
+use super::position::{message_id, position};
+use super::subscribe::OpenConsumer;
+
+/// An estimate of the bytes that a `MESSAGE` frame adds to its entry.
+const FRAME_OVERHEAD: usize = 32;
+
+/// Passes the broker's callbacks for one consumer to its connection.
+pub(super) struct Callbacks {
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) key: Key,
+}
+
+impl Callbacks {
+    fn post(&self, event: ConsumerEvent) {
+        self.mailbox.post(Event::Consumer(self.key, event));
+    }
+}
+
+fn frame_bytes(messages: &[Message]) -> usize {
+    messages.iter().map(|message| message.payload.len() + FRAME_OVERHEAD).sum()
+}
+
+/// Reads a byte from each cache line of the payloads that will be copied.
+///
+/// Another thread wrote them some time ago. In this short loop their cache misses overlap, which they would not
+/// if a frame were encoded between each two.
+fn prefetch(messages: &[Message]) {
+    let mut sum = 0;
+    for Message { payload, .. } in messages {
+        let copied = &payload[..Output::copied_bytes(payload)];
+        sum ^= copied.chunks(64).fold(copied.last().map_or(0, |byte| *byte), |sum, line| sum ^ line[0]);
+    }
+    std::hint::black_box(sum);
+}
+
+impl Consumer for Callbacks {
+    fn deliver(&self, batch: Batch<'_>) -> WriteStatus {
+        let Batch { messages, permits, epoch, redeliveries, ack_sets, needs_flush, .. } = batch;
+        #[expect(
+            clippy::drain_collect,
+            reason = "the dispatcher reuses its vector, which may be much larger"
+        )]
+        let (messages, redeliveries): (Vec<_>, _) = (messages.drain(..).collect(), redeliveries.to_vec());
+        let is_congested = self.mailbox.post_with(frame_bytes(&messages), |is_congested| {
+            let is_paused = is_congested || needs_flush;
+            let delivery = Delivery {
+                messages,
+                redeliveries,
+                ack_sets: ack_sets.into(),
+                permits,
+                epoch,
+                is_paused,
+                needs_flush,
+            };
+            Event::Consumer(self.key, ConsumerEvent::Delivered(delivery))
+        });
+        if is_congested || needs_flush { WriteStatus::Later } else { WriteStatus::On }
+    }
+
+    fn active(&self, is_active: bool) {
+        self.post(ConsumerEvent::Active(is_active));
+    }
+
+    fn finished(&self) {
+        self.post(ConsumerEvent::Finished);
+    }
+
+    fn closed(&self, reason: CloseReason) {
+        self.post(ConsumerEvent::Closed { by_seek: reason == CloseReason::Moved });
+    }
+
+    fn is_alive(&self) -> bool {
+        self.mailbox.probe()
+    }
+}
+
+impl Delivery {
+    /// Returns the number of messages that use no permits, because they are acknowledged, held or removed.
+    pub(super) fn skipped_messages(&self) -> u64 {
+        let count = |message: &Message| {
+            Entry::parse_trusted(&message.payload).map_or(1, |entry| u64::from(entry.metadata.messages()))
+        };
+        self.messages.iter().map(count).sum::<u64>().saturating_sub(self.permits.into())
+    }
+}
+
+impl OpenConsumer {
+    /// Appends a `MESSAGE` frame for each entry of `delivery`.
+    pub(super) fn write(&mut self, consumer_id: u64, delivery: &Delivery, output: &mut Output) {
+        // A client drops messages with an old epoch, which only these types then deliver again.
+        let is_ordered = matches!(self.source.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
+        let consumer_epoch = self.epoch.filter(|_| is_ordered).map(|_| delivery.epoch);
+        output.reserve(
+            delivery.messages.iter().map(|entry| Output::copied_bytes(&entry.payload) + FRAME_OVERHEAD).sum(),
+        );
+        prefetch(&delivery.messages);
+        for (index, entry) in delivery.messages.iter().enumerate() {
+            let mut id = message_id(entry.position);
+            id.partition = self.source.partition;
+            let command = Command::Message(message!(command::Message {
+                consumer_id,
+                message_id: id,
+                redelivery_count: delivery.redeliveries.get(index).copied().filter(|count| *count > 0),
+                ack_set: delivery.ack_sets.get(index).cloned().unwrap_or_default(),
+                consumer_epoch,
+            }));
+            output.push_message(|out| command.encode_frame(entry.payload.len(), out), &entry.payload);
+        }
+        let bytes = delivery.messages.iter().map(|entry| entry.payload.len() as u64).sum();
+        self.stats.record(delivery.permits.into(), bytes);
+        if !self.source.is_persistent {
+            // A non-persistent topic delivers at most once. This fails only if the consumer is closed.
+            let positions: Vec<_> = delivery.messages.iter().map(|entry| entry.position).collect();
+            let _acknowledged = self.handle.acknowledge(positions);
+        }
+    }
+
+    /// Flushes the subscription, and then posts `delivery` again. After a failure, the client must reconnect.
+    #[cold]
+    pub(super) fn deliver_after_flush(&self, mut delivery: Delivery, callbacks: Callbacks) {
+        delivery.needs_flush = false;
+        self.handle.subscription().flush(Done::new(move |flushed: Result<_, _>| {
+            callbacks.post(if flushed.is_ok() {
+                ConsumerEvent::Delivered(delivery)
+            } else {
+                ConsumerEvent::Closed { by_seek: false }
+            });
+        }));
+    }
+}
+
+impl Connection {
+    pub(super) fn on_flow(&mut self, flow: &command::Flow) {
+        if let Ok(consumer) = self.consumer(flow.consumer_id) {
+            consumer.stats.record_flow();
+            let unearned = u32::try_from(consumer.unearned_permits).unwrap_or(u32::MAX).min(flow.permits);
+            consumer.unearned_permits -= u64::from(unearned);
+            consumer.handle.flow(flow.permits - unearned);
+        }
+    }
+
+    pub(super) fn on_redeliver(&mut self, request: &command::Redeliver) {
+        let Ok(consumer) = self.consumer(request.consumer_id) else { return };
+        if request.message_ids.is_empty() {
+            consumer.epoch = consumer.epoch.max(request.consumer_epoch);
+            consumer.handle.redeliver(consumer.epoch.unwrap_or(0));
+        } else {
+            consumer.handle.redeliver_only(request.message_ids.iter().map(position).collect::<Vec<_>>());
+        }
+    }
+
+    /// Lets the dispatchers that wait for this connection's output deliver again.
+    pub(super) fn resume_consumers(&mut self) {
+        for key in self.paused_consumers.drain(..) {
+            if let Some(consumer) = self.consumers.get(&key.id).and_then(|slot| slot.open(key)) {
+                consumer.handle.written();
+            }
+        }
+    }
+
+    pub(super) fn consumer_stats(&mut self, request: &command::ConsumerStats) -> Command {
+        let mut response = message!(command::ConsumerStatsResponse { request_id: request.request_id });
+        match self.consumer(request.consumer_id) {
+            Ok(consumer) => {
+                let own = consumer.stats.snapshot();
+                response.consumer_name = Some(own.name);
+                response.message_rate_bits = Some(own.traffic.message_rate.to_bits());
+                response.byte_rate_bits = Some(own.traffic.byte_rate.to_bits());
+                response.redelivery_rate_bits = Some(own.traffic.redelivery_rate.to_bits());
+                response.is_blocked = Some(own.is_blocked);
+                response.permits = Some(own.permits.try_into().unwrap_or(0));
+                response.unacked_messages = Some(own.unacked);
+                response.address = Some(own.peer.address());
+                response.connected_since = Some(own.peer.connected_since());
+                response.backlog = Some(consumer.handle.subscription().statistics().backlog);
+                response.subscription_type = Some(type_name(consumer.source.kind).to_owned());
+            }
+            Err(refusal) => {
+                (response.error, response.message) = (Some(refusal.code.into()), Some(refusal.message));
+            }
+        }
+        Command::ConsumerStatsResponse(response)
+    }
+}

@@ -1,0 +1,164 @@
+//! Applies the acknowledgements that belong to no transaction, and sends their receipts.
+
+use folio_broker::ledger::{CursorError, PersistStatus, ask};
+use folio_broker::{AckError, ConsumerHandle, Position};
+use folio_service::refusal::Refusal;
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
+
+use crate::connection::position::{check_ack_set, position};
+use crate::connection::subscribe::OpenConsumer;
+use crate::connection::{Connection, NO_REQUEST};
+
+/// The length of the ack sets that are always stored. It covers the batches of clients with default settings.
+const SMALL_ACK_SET_WORDS: usize = 16;
+/// The total size of a subscription's ack sets at which further large ones are refused.
+const MAX_ACK_SET_BYTES: usize = 1 << 20;
+
+/// Ignores the error for an ID that is not an entry of the topic, as Pulsar does.
+fn ignore_missing<T>(result: Result<T, AckError>) -> Result<(), Refusal> {
+    match result {
+        Ok(_) | Err(AckError::Cursor(CursorError::NoSuchEntry(_))) => Ok(()),
+        Err(error @ AckError::Shared) => Err(Refusal::permanent(error)),
+        Err(error) => Err(Refusal::temporary(error)),
+    }
+}
+
+/// Stores an ack set, unless it is large and would add to a total that has reached its limit.
+///
+/// Clients acknowledge the whole entry with its last message, so a refusal delays no acknowledgement beyond that.
+fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u64]) -> Result<(), Refusal> {
+    check_ack_set(ack_set)?;
+    // A later ack set of an entry can only shorten the stored one.
+    if ack_set.iter().skip(SMALL_ACK_SET_WORDS).any(|word| *word != 0)
+        && handle.subscription().ack_set_bytes() >= MAX_ACK_SET_BYTES
+        && handle.ack_set(position).is_none()
+    {
+        return Err(Refusal::temporary(format!(
+            "the subscription has reached its limit of {MAX_ACK_SET_BYTES} bytes of ack sets; \
+             acknowledge whole batches"
+        )));
+    }
+    ignore_missing(handle.acknowledge_batch_indexes(position, ack_set))
+}
+
+/// Applies as much of `ack` as possible, and returns the first error.
+fn acknowledge(consumer: &OpenConsumer, ack: &command::Ack) -> Result<(), Refusal> {
+    let OpenConsumer { handle, deliveries, .. } = consumer;
+    let mut whole = Vec::with_capacity(ack.message_ids.len());
+    let mut result = Ok(());
+
+    for id in &ack.message_ids {
+        let position = position(id);
+        if let Some(deliveries) = deliveries
+            && !ack.is_cumulative
+            && let Some(ack_set) = deliveries.lock().spare_transactional(position, &id.ack_set)
+        {
+            result = result.and(acknowledge_indexes(handle, position, &ack_set));
+        } else if id.ack_set.is_empty() && ack.is_cumulative {
+            ignore_missing(handle.acknowledge_up_to(position))?;
+        } else if id.ack_set.is_empty() {
+            whole.push(position);
+        } else {
+            if ack.is_cumulative {
+                ignore_missing(handle.acknowledge_before(position))?;
+            }
+            result = result.and(acknowledge_indexes(handle, position, &id.ack_set));
+        }
+    }
+
+    if whole.is_empty() || handle.acknowledge(&whole).is_ok() {
+        return result;
+    }
+    // One unknown ID fails the whole list.
+    result.and(whole.iter().try_for_each(|position| ignore_missing(handle.acknowledge([*position]))))
+}
+
+pub(in crate::connection) fn ack_response(ack: &command::Ack, refusal: Option<Refusal>) -> Command {
+    Command::AckResponse(message!(command::AckResponse {
+        consumer_id: ack.consumer_id,
+        request_id: ack.request_id,
+        error: refusal.as_ref().map(|refusal| refusal.code.into()),
+        message: refusal.map(|refusal| refusal.message),
+    }))
+}
+
+/// Returns the error for a receipt, unless the flush has made the acknowledgement durable.
+fn flush_error(flushed: Result<PersistStatus, CursorError>) -> Option<Refusal> {
+    match flushed {
+        // A subscription that is not durable, or has been deleted since, redelivers nothing after a crash.
+        Ok(PersistStatus::Persisted | PersistStatus::InMemory) | Err(CursorError::Deleted) => None,
+        Ok(PersistStatus::Partly { .. }) => Some(Refusal::temporary(
+            "the acknowledgement is applied, but the subscription has too many gaps to store all of them; \
+             acknowledge its older messages",
+        )),
+        Err(error) => Some(Refusal::temporary(format!("the acknowledgement could not be stored: {error}"))),
+    }
+}
+
+impl OpenConsumer {
+    /// Logs the first invalid acknowledgement that has no receipt to report its error in.
+    #[cold]
+    fn log_unreported(&mut self, refusal: &Refusal) {
+        let is_invalid = refusal.code == command::ErrorCode::NotAllowed;
+        if is_invalid && !std::mem::replace(&mut self.has_logged_refusal, true) {
+            tracing::warn!(
+                topic = self.source.topic.name(),
+                subscription = self.source.name,
+                error = refusal.message,
+                "acknowledgement refused"
+            );
+        }
+    }
+}
+
+/// Logs a message that the client acknowledges only because it cannot decode it. The application never sees it.
+#[cold]
+fn log_discarded(consumer: &OpenConsumer, ack: &command::Ack) {
+    let Some(id) = ack.message_ids.first() else { return };
+    let cause = match ack.validation_error() {
+        0 => "wrong uncompressed size",
+        1 => "decompression failed",
+        2 => "checksum mismatch",
+        3 => "malformed batch",
+        4 => "decryption failed",
+        _ => "unknown",
+    };
+
+    tracing::warn!(
+        topic = consumer.source.topic.name(),
+        subscription = consumer.source.name,
+        position = %position(id),
+        cause,
+        "a consumer discarded a message"
+    );
+}
+
+impl Connection {
+    pub(in crate::connection) fn on_ack(&mut self, ack: &command::Ack) {
+        let applied = self.consumer(ack.consumer_id).and_then(|consumer| {
+            if ack.validation_error.is_some() {
+                log_discarded(consumer, ack);
+            }
+            let result = acknowledge(consumer, ack);
+            if let Err(refusal) = &result
+                && ack.request_id.is_none()
+            {
+                consumer.log_unreported(refusal);
+            }
+            result?;
+            Ok(consumer)
+        });
+        if ack.request_id.is_none() {
+            return;
+        }
+
+        // The receipt promises that a crash redelivers nothing. All flushes that arrive during a write share the next.
+        let flushed = match applied {
+            Ok(consumer) => ask(|done| consumer.handle.subscription().flush(done)),
+            Err(refusal) => return self.output.push(&ack_response(ack, Some(refusal))),
+        };
+        let request = message!(command::Ack { consumer_id: ack.consumer_id, request_id: ack.request_id });
+        self.respond_later(NO_REQUEST, async move { Ok(ack_response(&request, flush_error(flushed.await))) });
+    }
+}

@@ -1,0 +1,147 @@
+//! Parks a producer's `SEND`s, in order, while a transaction of theirs joins the topic.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use folio_broker::ledger::detach;
+use folio_service::refusal::Refusal;
+use folio_wire::Entry;
+use folio_wire::protocol::command::{self, ErrorCode};
+
+use super::{Pending, PublishRun};
+use crate::connection::Connection;
+use crate::connection::mailbox::ProducerEvent;
+use crate::connection::producers::ProducerState;
+use crate::connection::transactions::NOT_PERSISTENT;
+
+struct ParkedSend {
+    send: command::Send,
+    entry: Vec<u8>,
+    transaction: Option<u64>,
+    weight: usize,
+}
+
+#[derive(Default)]
+pub(in crate::connection) struct Parked {
+    sends: VecDeque<ParkedSend>,
+    /// The result of each transaction's join, or `None` while that is in progress.
+    joins: BTreeMap<u64, Option<Result<(), Refusal>>>,
+    /// The client's request to close the producer, which waits for the `SEND`s.
+    pub(in crate::connection) close_request: Option<u64>,
+}
+
+impl Parked {
+    pub(in crate::connection) fn weight(&self) -> usize {
+        self.sends.iter().map(|send| send.weight).sum()
+    }
+}
+
+/// Writes the transaction ID of `send` into `entry`, where the Go client leaves it out.
+#[cold]
+pub(super) fn with_transaction<'a>(send: &command::Send, entry: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
+    let id = (Some(send.txn_least_bits()), Some(send.txn_most_bits()));
+    let changed = Entry::parse(&entry).ok().and_then(|mut parsed| {
+        let metadata = &mut parsed.metadata;
+        let is_missing = (metadata.txn_least_bits, metadata.txn_most_bits) != id;
+        (metadata.txn_least_bits, metadata.txn_most_bits) = id;
+        is_missing.then(|| parsed.encode().ok())?
+    });
+    changed.map_or(entry, Cow::Owned)
+}
+
+impl Connection {
+    /// Starts `run` for a `SEND` that is in a transaction, or whose producer has [`Parked`] state.
+    ///
+    /// Returns `pending` if the message can be published. Otherwise parks or rejects it.
+    pub(super) fn start_transactional_run(
+        &mut self,
+        (send, entry, transaction): (&command::Send, &[u8], Option<u64>),
+        pending: Pending,
+        run: &mut PublishRun<'_>,
+    ) -> Option<Pending> {
+        let slot = self.producers.get_mut(&send.producer_id)?;
+        let ProducerState::Open(created) = &slot.state else { return None };
+        if slot.parked.as_ref().is_none_or(|parked| parked.sends.is_empty()) {
+            let Some(id) = transaction else { return Some(pending) };
+            let joined = slot.parked.as_ref().and_then(|parked| parked.joins.get(&id)?.as_ref());
+            let refusal = match joined {
+                _ if !created.is_persistent => Some(NOT_PERSISTENT.to_owned()),
+                Some(Err(refusal)) => Some(refusal.message.clone()),
+                // The first message of each transaction checks the client's role.
+                _ if joined.is_none() && slot.authorized_transaction != Some(id) => None,
+                _ => {
+                    if let Some(guard) = created.producer.enter_transaction(id) {
+                        (run.transaction, slot.authorized_transaction) = (Some((id, guard)), Some(id));
+                        return Some(pending);
+                    }
+                    joined.map(|_| format!("transaction {id} has ended"))
+                }
+            };
+            if let Some(message) = refusal {
+                self.reject(send.producer_id, pending, Refusal::permanent(message));
+                return None;
+            }
+        }
+        let parked = slot.parked.get_or_insert_default();
+        parked.sends.push_back(ParkedSend {
+            send: *send,
+            entry: entry.to_vec(),
+            transaction,
+            weight: pending.weight,
+        });
+        self.unanswered += pending.weight;
+        let id = transaction.filter(|id| !parked.joins.contains_key(id))?;
+        parked.joins.insert(id, None);
+        let (service, principal) = (Arc::clone(&self.service), self.credentials.principal.clone());
+        let (topic, listener) = (created.topic.clone(), Arc::clone(&slot.listener));
+        detach(async move {
+            let joined = async {
+                service.authorize_transaction(&principal, id).await?;
+                Ok(topic.join_transaction(id).await?)
+            };
+            listener.post(ProducerEvent::Joined(Box::new((id, joined.await))));
+        });
+        None
+    }
+
+    /// Records the result of a join, and handles the parked `SEND`s that no longer wait for one.
+    pub(in crate::connection) fn on_joined(
+        &mut self,
+        producer_id: u64,
+        id: u64,
+        result: Result<(), Refusal>,
+    ) {
+        if result.as_ref().is_err_and(|refusal| refusal.code == ErrorCode::ServiceNotReady) {
+            // The client reconnects, and sends the messages again.
+            return self.close_producer(producer_id, None);
+        }
+        let Some(parked) = self.parked(producer_id) else { return };
+        parked.joins.insert(id, Some(result));
+        let is_ready = |send: &ParkedSend| {
+            send.transaction.is_none_or(|id| parked.joins.get(&id).is_some_and(Option::is_some))
+        };
+        let waiting = parked.sends.split_off(parked.sends.iter().take_while(|send| is_ready(send)).count());
+        let (ready, mut run) = (std::mem::take(&mut parked.sends), PublishRun::default());
+        for ParkedSend { send, entry, weight, .. } in &ready {
+            self.unanswered -= weight;
+            // This fails only for an unknown producer.
+            let _handled = self.on_send(send, entry, &mut run);
+        }
+        self.publish(&mut run);
+        let Some(slot) = self.producers.get_mut(&producer_id) else { return };
+        let needed: BTreeSet<_> = waiting.iter().filter_map(|send| send.transaction).collect();
+        let finished = slot.parked.take_if(|parked| {
+            parked.joins.retain(|id, _| needed.contains(id));
+            parked.sends = waiting;
+            parked.sends.is_empty()
+        });
+        if let Some(request_id) = finished.and_then(|parked| parked.close_request) {
+            self.close_producer(producer_id, Some(request_id));
+        }
+    }
+
+    pub(in crate::connection) fn parked(&mut self, producer_id: u64) -> Option<&mut Parked> {
+        self.producers.get_mut(&producer_id)?.parked.as_deref_mut()
+    }
+}

@@ -1,0 +1,485 @@
+//! Creates and closes the consumers of a connection.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use folio_broker::ledger::{Properties, ask, detach};
+use folio_broker::{
+    BatchAcks, ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription,
+    SubscriptionOptions, SubscriptionType, Topic,
+};
+use folio_service::limits::Share;
+use folio_service::names::TopicName;
+use folio_service::refusal::Refusal;
+use folio_service::service::Service;
+use folio_service::service::admission::Seat;
+use folio_service::service::subscriptions::check_properties;
+use folio_service::stats::{ConsumerDetails, ConsumerStats, Stats};
+use folio_service::transient::{Reader, Transient, Visitor};
+use folio_sync::Mutex;
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
+
+use super::batch_acks::Deliveries;
+use super::consume::Callbacks;
+use super::consume::dialect::{self, is_native};
+use super::mailbox::{ConsumerEvent, Event, Key, Mailbox};
+use super::position::{position, zero_if_negative};
+use super::{Client, Connection, NO_REQUEST, success};
+
+const MAX_CONSUMER_NAME_BYTES: usize = 1_024;
+/// The maximum size of one read for a subscription, which bounds what a slow consumer's connection holds.
+const MAX_READ_BYTES: u64 = 128 << 10;
+/// The maximum payload bytes that a subscription queues, outside the cache, for consumers that are not ready.
+const MAX_HELD_BYTES: usize = 32 << 20;
+
+/// The subscription that a consumer reads.
+pub(super) struct Source {
+    pub(super) topic: Topic,
+    pub(super) is_persistent: bool,
+    pub(super) partition: Option<i32>,
+    pub(super) kind: command::SubscriptionType,
+    pub(super) name: String,
+    transient: Option<Arc<Transient>>,
+    /// Set if the consumer is of a non-durable subscription.
+    reader: Option<Reader>,
+    /// Whether the consumer has requested a seek by time.
+    pub(super) has_sought_time: bool,
+    _seat: Seat,
+}
+
+impl Source {
+    /// Returns the transient subscription that a seek has removed the consumer from, and marks it as vacant.
+    fn vacate(&self) -> Option<Arc<Transient>> {
+        let transient = self.transient.clone()?;
+        // After a seek by ID, a client subscribes at that ID. After one by time, it does not know where to.
+        transient.vacate(self.reader.clone().filter(|_| self.has_sought_time));
+        Some(transient)
+    }
+}
+
+/// An open subscription, and the options of the consumer that asked for it.
+pub(super) struct Joinable {
+    source: Source,
+    subscription: Subscription,
+    options: ConsumerOptions,
+    details: ConsumerDetails,
+    wants_replication: bool,
+    is_compacted: bool,
+    batch_acks: BatchAcks,
+}
+
+pub(super) struct OpenConsumer {
+    /// Holds the only other reference to `handle`.
+    pub(super) stats: ConsumerStats,
+    /// Declared before `source`, so that the consumer leaves before a transient subscription ends.
+    pub(super) handle: Arc<ConsumerHandle>,
+    pub(super) source: Source,
+    /// The consumer's epoch, or `None` if its client does not use epochs.
+    pub(super) epoch: Option<u64>,
+    /// The permits that the client has yet to grant for the batch indexes that its deliveries have omitted.
+    ///
+    /// They were never charged. Accepting them would push a whole snapshot to a consumer that receives nothing.
+    pub(super) unearned_permits: u64,
+    pub(super) has_logged_refusal: bool,
+    pub(super) has_logged_oversized: bool,
+    /// Created by the first acknowledgement in a transaction.
+    pub(super) deliveries: Option<Arc<Mutex<Deliveries>>>,
+}
+
+#[expect(clippy::large_enum_variant, reason = "the slot is boxed, and is open for most of its life")]
+enum ConsumerState {
+    Creating {
+        request_id: u64,
+        epoch: Option<u64>,
+    },
+    Open(OpenConsumer),
+    /// Closed by a seek. The slot remains so that the transient subscription outlives the reconnection.
+    Seeked {
+        ticks: u8,
+    },
+}
+
+pub(super) struct ConsumerSlot {
+    key: Key,
+    state: ConsumerState,
+    /// The transient subscription that a seek has moved, until the consumer has joined it again.
+    seeked: Option<Arc<Transient>>,
+    _counted: Arc<Share>,
+}
+
+impl ConsumerSlot {
+    /// Returns the consumer if it is open and is the one that `key` refers to.
+    pub(super) fn open(&self, key: Key) -> Option<&OpenConsumer> {
+        if let ConsumerState::Open(consumer) = &self.state {
+            (self.key == key).then_some(consumer)
+        } else {
+            None
+        }
+    }
+}
+
+impl Connection {
+    /// Returns the open consumer `id`.
+    pub(super) fn consumer(&mut self, id: u64) -> Result<&mut OpenConsumer, Refusal> {
+        match self.consumers.get_mut(&id).map(|slot| &mut slot.state) {
+            Some(ConsumerState::Open(consumer)) => Ok(consumer),
+            _ => Err(Refusal::new(ErrorCode::ConsumerNotFound, "the consumer is not connected")),
+        }
+    }
+
+    pub(super) fn on_subscribe(&mut self, request: command::Subscribe) {
+        let (id, request_id) = (request.consumer_id, request.request_id);
+        let seeked = match self.consumers.get(&id).map(|slot| &slot.state) {
+            Some(ConsumerState::Open(_)) => return self.succeed(request_id),
+            Some(ConsumerState::Creating { .. }) => {
+                return self.refuse(request_id, Refusal::temporary("the consumer is still being created"));
+            }
+            _ => self.consumers.remove(&id).and_then(|slot| slot.seeked),
+        };
+        let max = self.service.limits.max_consumers;
+        let Some(counted) = self.service.consumers.try_add_one(max).map(Arc::new) else {
+            let message = format!("the server has reached its limit of {max} consumers");
+            return self.refuse(request_id, Refusal::permanent(message));
+        };
+        let key = self.next_key(id);
+        let state = ConsumerState::Creating { request_id, epoch: request.consumer_epoch };
+        let left = seeked.clone();
+        self.consumers
+            .insert(id, Box::new(ConsumerSlot { key, state, seeked, _counted: Arc::clone(&counted) }));
+        let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
+        let client = Arc::clone(&self.client);
+        detach(async move {
+            let opened = open(&service, (&client, &mailbox), request, left).await;
+            // The consumer counts until here even if its client has given up.
+            drop(counted);
+            mailbox.post(Event::Consumer(key, ConsumerEvent::Opened(Box::new(opened))));
+        });
+    }
+
+    pub(super) fn on_consumer_event(&mut self, key: Key, event: ConsumerEvent) {
+        let Some(slot) = self.consumers.get_mut(&key.id).filter(|slot| slot.key == key) else { return };
+        let consumer_id = key.id;
+        let notice = match (event, &mut slot.state) {
+            (ConsumerEvent::Delivered(delivery), ConsumerState::Open(consumer)) => {
+                if delivery.needs_flush {
+                    return consumer.deliver_after_flush(
+                        delivery,
+                        Callbacks { mailbox: Arc::clone(&self.mailbox), key },
+                    );
+                }
+                self.paused_consumers.extend(delivery.is_paused.then_some(key));
+                if !delivery.ack_sets.is_empty() && is_native(&self.client) {
+                    consumer.unearned_permits += delivery.skipped_messages();
+                }
+                consumer.log_oversized(&delivery, &self.service.limits);
+                return consumer.write(consumer_id, &delivery, &mut self.output);
+            }
+            (ConsumerEvent::Opened(opened), &mut ConsumerState::Creating { request_id, epoch }) => {
+                // Joining here, not in the background, puts the response ahead of the consumer's events.
+                let callbacks = Callbacks { mailbox: Arc::clone(&self.mailbox), key };
+                match opened.and_then(|joinable| joinable.join(&self.service.stats, epoch, callbacks)) {
+                    Ok(consumer) => {
+                        (slot.state, slot.seeked) = (ConsumerState::Open(consumer), None);
+                        success(request_id)
+                    }
+                    Err(refusal) => {
+                        slot.state = ConsumerState::Seeked { ticks: 0 };
+                        if slot.seeked.is_none() {
+                            self.consumers.remove(&consumer_id);
+                        }
+                        return self.refuse(request_id, refusal);
+                    }
+                }
+            }
+            (ConsumerEvent::Active(is_active), ConsumerState::Open(consumer))
+                if consumer.source.kind == command::SubscriptionType::Failover =>
+            {
+                let is_active = Some(is_active);
+                Command::ActiveConsumerChange(message!(command::ActiveConsumerChange {
+                    consumer_id,
+                    is_active
+                }))
+            }
+            (ConsumerEvent::Finished, ConsumerState::Open(_)) if !is_native(&self.client) => {
+                Command::ReachedEndOfTopic(message!(command::ReachedEndOfTopic { consumer_id }))
+            }
+            (ConsumerEvent::Closed { by_seek }, ConsumerState::Open(consumer)) => {
+                slot.seeked = if by_seek { consumer.source.vacate() } else { None };
+                slot.state = ConsumerState::Seeked { ticks: 0 };
+                if slot.seeked.is_none() {
+                    self.consumers.remove(&consumer_id);
+                }
+                closed_notice(consumer_id)
+            }
+            _ => return,
+        };
+        self.output.push(&notice);
+    }
+
+    /// Removes the consumers that have not come back for a whole timer period after a seek.
+    pub(super) fn expire_seeked_consumers(&mut self) {
+        self.consumers.retain(|_, slot| {
+            let ConsumerState::Seeked { ticks } = &mut slot.state else { return true };
+            *ticks += 1;
+            *ticks < 2
+        });
+    }
+
+    pub(super) fn on_close_consumer(&mut self, request: &command::ConsumerRequest) {
+        let state = self.consumers.remove(&request.consumer_id).map(|slot| slot.state);
+        if let Some(ConsumerState::Open(consumer)) = &state {
+            consumer.handle.keep_batch_indexes(None);
+        }
+        if let Some(ConsumerState::Creating { request_id, .. }) = state {
+            self.refuse(request_id, Refusal::temporary("the consumer was closed before it was ready"));
+        }
+        self.succeed(request.request_id);
+    }
+
+    pub(super) fn on_unsubscribe(&mut self, request: &command::Unsubscribe) {
+        let (request_id, force) = (request.request_id, request.force());
+        let consumer = match self.consumer(request.consumer_id) {
+            Ok(consumer) => consumer,
+            Err(refusal) => return self.refuse(request_id, refusal),
+        };
+        if !force && !consumer.handle.close_if_alone() {
+            // Pulsar reports this with the code for metadata errors.
+            let refusal = Refusal::new(ErrorCode::Metadata, "the subscription has other consumers");
+            return self.refuse(request_id, refusal);
+        }
+        let Source { topic, name, transient, .. } = &consumer.source;
+        let (topic, name, transient) = (topic.clone(), name.clone(), transient.clone());
+        let (mailbox, consumer_id) = (Arc::clone(&self.mailbox), request.consumer_id);
+        self.consumers.remove(&consumer_id);
+        let is_durable = transient.is_none();
+        if let Some(transient) = transient.filter(|_| force) {
+            transient.close();
+        }
+        self.respond_later(request_id, async move {
+            // A consumer that has joined since the check reconnects to a new subscription.
+            if is_durable && let Err(error) = ask(|done| topic.force_unsubscribe(&name, done)).await {
+                // The client still considers its consumer open, so make it reconnect.
+                mailbox.post(Event::Notice(Box::new(closed_notice(consumer_id))));
+                return Err(error.into());
+            }
+            Ok(success(request_id))
+        });
+    }
+}
+
+fn closed_notice(consumer_id: u64) -> Command {
+    Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id, request_id: NO_REQUEST }))
+}
+
+impl Joinable {
+    fn join(self, stats: &Stats, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
+        let attach =
+            if self.is_compacted { Subscription::compacted_consumer } else { Subscription::consumer };
+        let hashes = self.options.hashes.clone();
+        let handle = Arc::new(attach(&self.subscription, self.options, callbacks)?);
+        handle.set_batch_acks(self.batch_acks);
+        if self.source.kind == command::SubscriptionType::Exclusive && !hashes.is_empty() {
+            handle.restrict_keys(&hashes)?;
+        }
+        if let Some(transient) = &self.source.transient {
+            transient.occupy();
+        }
+        let stats = stats.add_consumer(&self.source.topic, &self.source.name, &handle, self.details);
+        if self.wants_replication && stats.note_replication_request() {
+            tracing::warn!(
+                topic = self.source.topic.name(),
+                subscription = self.source.name,
+                "a consumer asked for a replicated subscription, but acknowledgements apply only to this cluster"
+            );
+        }
+        Ok(OpenConsumer {
+            stats,
+            handle,
+            source: self.source,
+            epoch,
+            unearned_permits: 0,
+            has_logged_refusal: false,
+            has_logged_oversized: false,
+            deliveries: None,
+        })
+    }
+}
+
+fn subscription_options(service: &Service, request: &command::Subscribe) -> SubscriptionOptions {
+    let policy = request.key_shared.as_ref();
+    let kind = match request.subscription_type() {
+        command::SubscriptionType::Shared => SubscriptionType::Shared,
+        command::SubscriptionType::Failover => SubscriptionType::Failover,
+        command::SubscriptionType::KeyShared => SubscriptionType::KeyShared(KeyShared {
+            is_sticky: policy.is_some_and(|policy| policy.is_sticky),
+            is_ordered: !policy.is_some_and(command::KeySharedPolicy::allow_out_of_order),
+            ..KeyShared::default()
+        }),
+        _ => SubscriptionType::Exclusive,
+    };
+    SubscriptionOptions {
+        max_read_bytes: MAX_READ_BYTES,
+        max_held_bytes: MAX_HELD_BYTES,
+        retry_first: Duration::from_secs(1),
+        kind,
+        ..service.settings.subscription
+    }
+}
+
+fn consumer_options(request: &command::Subscribe) -> Result<ConsumerOptions, Refusal> {
+    if request.consumer_name().len() > MAX_CONSUMER_NAME_BYTES {
+        let message = format!("the consumer name must be at most {MAX_CONSUMER_NAME_BYTES} bytes long");
+        return Err(Refusal::permanent(message));
+    }
+    let range = |range: &command::HashRange| -> Option<RangeInclusive<u16>> {
+        Some(range.start.try_into().ok()?..=range.end.try_into().ok()?)
+    };
+    let ranges =
+        request.key_shared.iter().filter(|policy| policy.is_sticky).flat_map(|policy| &policy.hash_ranges);
+    let hashes: Vec<_> = ranges.map(range).collect::<Option<_>>().ok_or(SubscribeError::Hashes)?;
+
+    // A later consumer of the subscription would never receive the keys that this consumer skips.
+    let is_exclusive = request.subscription_type() == command::SubscriptionType::Exclusive;
+    if is_exclusive && request.durable() && !hashes.is_empty() {
+        return Err(Refusal::permanent("hash ranges need a reader or a Key_Shared subscription"));
+    }
+
+    Ok(ConsumerOptions {
+        name: request.consumer_name().to_owned(),
+        priority: request.priority_level(),
+        epoch: request.consumer_epoch(),
+        hashes,
+    })
+}
+
+fn subscription_properties(request: &command::Subscribe) -> Result<Properties, Refusal> {
+    let text = |bytes: &[u8]| {
+        let text = str::from_utf8(bytes).map(str::to_owned);
+        text.map_err(|_| Refusal::permanent("the properties of a subscription must be UTF-8"))
+    };
+    let pairs = request.subscription_properties.iter().map(|pair| Ok((text(&pair.key)?, text(&pair.value)?)));
+    let properties = pairs.collect::<Result<_, Refusal>>()?;
+    check_properties(&properties)?;
+    Ok(properties)
+}
+
+/// Returns the first entry of a new subscription. The client itself skips it if the start is exclusive.
+async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<Position, Refusal> {
+    let rollback = Duration::from_secs(zero_if_negative(request.rollback_seconds()));
+    if !rollback.is_zero() {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time_ms = now.saturating_sub(rollback).as_millis();
+        return Ok(ask(|done| topic.position_at_time(time_ms.try_into().unwrap_or(u64::MAX), done)).await?);
+    }
+    // Clients send the ID for "latest" when they have none.
+    let start = request.start_message_id.as_ref().filter(|id| !request.durable() && id.ledger != i64::MAX);
+    Ok(match (start, request.initial_position()) {
+        (Some(id), _) => position(id),
+        (None, InitialPosition::Earliest) => Position::EARLIEST,
+        (None, _) => Position::LATEST,
+    })
+}
+
+/// Opens the requested subscription. `left` is the one that a seek has removed the same consumer from.
+async fn open(
+    service: &Service,
+    (client, mailbox): (&Arc<Client>, &Arc<Mailbox>),
+    mut request: command::Subscribe,
+    left: Option<Arc<Transient>>,
+) -> Result<Joinable, Refusal> {
+    let (topic_name, name) = (TopicName::parse(&request.topic)?, &request.subscription);
+    let (options, consumer) = (subscription_options(service, &request), consumer_options(&request)?);
+    if !(1..=folio_broker::ledger::MAX_CURSOR_NAME_BYTES).contains(&name.len()) {
+        let max = folio_broker::ledger::MAX_CURSOR_NAME_BYTES;
+        return Err(Refusal::permanent(format!("the subscription name must be 1 to {max} bytes long")));
+    }
+    let is_compacted = request.read_compacted();
+    let is_ordered = matches!(options.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
+    if is_compacted && !(is_ordered && topic_name.is_persistent) {
+        return Err(Refusal::permanent(
+            "`readCompacted` needs an Exclusive or Failover subscription of a persistent topic",
+        ));
+    }
+    let topic = service.open_for_client(&topic_name, request.force_topic_creation()).await?;
+    if is_compacted {
+        topic.open_compacted().await?;
+    }
+    let mailbox = Arc::clone(mailbox);
+    let probe = move || mailbox.post(Event::Probe);
+    let seat = service.seat_consumer(&topic_name, (&request, client.address.ip()), probe)?;
+    // An existing subscription does not use the consumer's properties.
+    let properties = subscription_properties(&request).or_else(|refusal| {
+        let exists = service.transient.contains(&topic, name)
+            || topic.ledger().cursors().iter().any(|cursor| cursor.name == *name);
+        exists.then(Properties::new).ok_or(refusal)
+    })?;
+    // First, so that a refused consumer registers no schema.
+    if request.durable() && topic_name.is_persistent {
+        service.check_subscription_creation((&topic_name, &topic), name)?;
+    }
+    service.schemas.admit_consumer(&topic_name, &topic, request.schema.as_ref()).await?;
+    // Only pattern consumers ask not to create the topic.
+    if !request.force_topic_creation() && service.watchers.announced.contains(&topic_name) {
+        request.initial_position = Some(InitialPosition::Earliest.into());
+    }
+    let reader = (!request.durable()).then(|| Reader {
+        address: client.address.ip(),
+        consumer_id: request.consumer_id,
+        name: consumer.name.clone(),
+        start: request.start_message_id.as_ref().map(position),
+    });
+    let visitor = Visitor { left, reader: reader.as_ref() };
+    let _reserved = service.reserve_subscription((&topic_name, &topic), name).await?;
+    let transient = if !topic_name.is_persistent {
+        let cursor = Some(service.unique_id().to_string());
+        Some(
+            service
+                .transient
+                .subscribe(&topic, name, (options, Position::LATEST, &properties), cursor, visitor)
+                .await?,
+        )
+    } else if request.durable() {
+        None
+    } else if topic.ledger().cursors().iter().any(|cursor| cursor.name == *name) {
+        return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}")));
+    } else {
+        let start = start_position(&topic, &request).await?;
+        Some(service.transient.subscribe(&topic, name, (options, start, &properties), None, visitor).await?)
+    };
+    let subscription = match &transient {
+        Some(transient) => transient.subscription.clone(),
+        None if service.transient.contains(&topic, name) => {
+            return Err(Refusal::permanent(format!("a non-durable subscription is already named {name:?}")));
+        }
+        None => {
+            let start = start_position(&topic, &request).await?;
+            ask(|done| topic.subscribe_with_properties(name, options, start, &properties, done)).await?
+        }
+    };
+    let wants_replication = request.replicate_state();
+    let details = ConsumerDetails::new(client, &request, transient.is_none());
+    let source = Source {
+        topic,
+        is_persistent: topic_name.is_persistent,
+        partition: topic_name.parent().and_then(|(_, index)| index.try_into().ok()),
+        kind: request.subscription_type(),
+        name: request.subscription,
+        transient,
+        reader,
+        has_sought_time: false,
+        _seat: seat,
+    };
+    let batch_acks = dialect::batch_acks(client);
+    Ok(Joinable {
+        source,
+        subscription,
+        options: consumer,
+        details,
+        wants_replication,
+        is_compacted,
+        batch_acks,
+    })
+}

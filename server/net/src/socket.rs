@@ -1,0 +1,331 @@
+//! Drives one [`Connection`] on a socket.
+
+mod lend;
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use folio_executor::inline;
+use folio_service::limits::{SMALL_FRAME_BYTES, Share, Total};
+use folio_service::transport::Stream;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, Sleep, sleep, timeout};
+
+use self::lend::{Flush, Lender, Reclaimed};
+use crate::connection::{Connection, Violation};
+
+/// The number of reads after which a connection yields to the others.
+const READS_PER_TURN: usize = 2;
+/// The number of jobs that a connection's turn may run for idle workers and connections.
+const INLINE_JOBS_PER_TURN: usize = 4;
+/// A turn that reads more than this runs none. The workers then batch the messages of many connections.
+const INLINE_READ_BYTES: usize = 2 << 10;
+const MAX_SLICES: usize = 256;
+/// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const MIN_PROGRESS_BYTES: usize = 64 << 10;
+
+thread_local! {
+    /// Shared by the connections of a thread, so that an idle connection has no read buffer.
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_FRAME_BYTES]);
+}
+
+/// The limits on the bytes that all connections buffer.
+pub(crate) struct Buffers {
+    /// One permit for each byte of a large frame that is being received.
+    input: Arc<Semaphore>,
+    /// The number of connections that wait for `input`.
+    waiting: Total,
+    /// The output of the connections whose sockets are full.
+    blocked_output: Total,
+    max_bytes: usize,
+}
+
+impl Buffers {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        let input = Arc::new(Semaphore::new(max_bytes.min(Semaphore::MAX_PERMITS)));
+        Self { input, waiting: Total::default(), blocked_output: Total::default(), max_bytes }
+    }
+}
+
+/// The buffer space for the frame that a connection is receiving.
+enum Reservation {
+    None,
+    Waiting(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>),
+    Held(Option<OwnedSemaphorePermit>),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum End {
+    #[error("the client closed the connection")]
+    ByClient,
+    #[error("the server is stopping")]
+    Drained,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Violation(#[from] Violation),
+    #[error("the client is stalled while the server's buffers are full")]
+    Stalled,
+}
+
+struct Driver {
+    stream: Stream,
+    connection: Connection,
+    buffers: Arc<Buffers>,
+    keep_alive: Pin<Box<Sleep>>,
+    /// Set if the client's token expires.
+    token_timer: Option<Pin<Box<Sleep>>>,
+    reservation: Reservation,
+    /// The reservation of the previous frame, retained while the broker has no capacity for it.
+    storing: Option<OwnedSemaphorePermit>,
+    /// This connection's part of the blocked output, while its socket is full.
+    blocked: Option<Share>,
+    /// Set while the connection has a reservation or blocked output.
+    stall_timer: Option<Pin<Box<Sleep>>>,
+    /// The bytes read and written since `stall_timer` was set.
+    progress: usize,
+    /// Whether all output has reached the socket. TLS has a buffer of its own.
+    is_flushed: bool,
+}
+
+/// Serves `connection` until either side closes it.
+///
+/// Once it has a consumer, it moves to the runtime `consuming`. Otherwise it would get one turn for each turn
+/// of every producer's connection, and fall behind many producers.
+pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<Buffers>, consuming: Handle) {
+    let driver = Box::new(Driver {
+        stream,
+        connection,
+        buffers,
+        keep_alive: Box::pin(sleep(STALL_TIMEOUT)),
+        token_timer: None,
+        reservation: Reservation::None,
+        storing: None,
+        blocked: None,
+        stall_timer: None,
+        progress: 0,
+        is_flushed: true,
+    });
+    let Some(mut driver) = run(driver, Connection::has_consumers).await else { return };
+    let moved = consuming.spawn(async move {
+        // The timers stay with the other runtime.
+        if let Err(error) = driver.stream.move_to_current_runtime() {
+            tracing::debug!(%error, "cannot move a consumer's socket to the delivery threads");
+        }
+        run(driver, |_| false).await;
+    });
+    let _ended = moved.await;
+}
+
+/// Polls `driver` until its connection is closed, or returns it once `should_return` is `true`.
+async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Option<Box<Driver>> {
+    let mut lender = Lender::new(driver);
+    let ended = poll_fn(|context| {
+        // The turn itself counts as the first job, and decides how many may follow.
+        let jobs = Cell::new(1_usize);
+        let has_time = || jobs.replace(jobs.get().saturating_sub(1)) > 0;
+        inline::scope(has_time, || {
+            let (driver, mailbox_waker) = match lender.reclaim(context.waker()) {
+                Reclaimed::Here(driver, mailbox_waker) => (driver, mailbox_waker),
+                Reclaimed::Borrowed => return Poll::Pending,
+                Reclaimed::Lost => return Poll::Ready(None),
+            };
+            match driver.poll(context, mailbox_waker) {
+                Ok(bytes) if !should_return(&driver.connection) => {
+                    jobs.set(if bytes <= INLINE_READ_BYTES { INLINE_JOBS_PER_TURN } else { 0 });
+                }
+                result => return Poll::Ready(result.err()),
+            }
+            if driver.waits_only_for_input() {
+                lender.lend();
+            }
+            Poll::Pending
+        })
+    });
+    let (reason, driver) = (ended.await, lender.into_inner()?);
+    let Some(reason) = reason else { return Some(driver) };
+    close(driver, reason).await;
+    None
+}
+
+async fn close(mut driver: Box<Driver>, reason: End) {
+    let client = tracing::field::display(driver.connection.client_address());
+    match reason {
+        End::Violation(_) | End::Stalled if driver.connection.is_established() => {
+            tracing::warn!(client, %reason, "connection closed");
+        }
+        _ => tracing::debug!(client, %reason, "connection closed"),
+    }
+    if matches!(reason, End::Drained) {
+        // Closing a socket with unread input resets it, which can discard the last receipts.
+        let linger = async {
+            driver.stream.shutdown().await?;
+            tokio::io::copy(&mut driver.stream, &mut tokio::io::sink()).await
+        };
+        let _closed = timeout(STALL_TIMEOUT, linger).await;
+    }
+}
+
+impl Flush for Box<Driver> {
+    /// Writes receipts and messages. It uses no timer, because the runtime may have shut down.
+    fn flush(&mut self, mailbox_waker: &Waker) -> bool {
+        // The task takes over after an error or a full socket, and its own attempt meets the same.
+        let mut context = Context::from_waker(Waker::noop());
+        if !self.waits_only_for_input() || !self.connection.handle_output_events() {
+            return false;
+        }
+        // The second call flushes, unless the first has left output.
+        (0..2).all(|_| self.write(&mut context).is_ok())
+            && self.waits_only_for_input()
+            && self.connection.await_events(mailbox_waker)
+    }
+}
+
+impl Driver {
+    /// Returns `true` if no receipt or delivery, once written, can let the task do more than it could before.
+    fn waits_only_for_input(&self) -> bool {
+        self.is_flushed && self.storing.is_none() && self.connection.waits_only_for_input()
+    }
+
+    /// Makes all possible progress, and arranges for the task or `mailbox_waker` to be woken for more.
+    ///
+    /// Returns the number of bytes read.
+    fn poll(&mut self, context: &mut Context<'_>, mailbox_waker: &Waker) -> Result<usize, End> {
+        let (mut turns, mut total) = (0, 0);
+        loop {
+            let bytes = self.read(context)?;
+            total += bytes;
+            let has_events = self.connection.handle_events(mailbox_waker);
+            let has_written = self.write(context)?;
+            if self.connection.is_drained() {
+                return Err(End::Drained);
+            }
+            if !(self.poll_timers(context)? || bytes > 0 || has_events || has_written) {
+                return Ok(total);
+            }
+            turns += 1;
+            if turns > READS_PER_TURN {
+                context.waker().wake_by_ref();
+                return Ok(total);
+            }
+        }
+    }
+
+    /// Reads once, unless input is paused. Returns the number of bytes.
+    fn read(&mut self, context: &mut Context<'_>) -> Result<usize, End> {
+        if !self.connection.is_waiting_for_broker() {
+            self.storing = None;
+        }
+        if let Reservation::Waiting(waiting) = &mut self.reservation {
+            let Poll::Ready(permit) = waiting.as_mut().poll(context) else { return Ok(0) };
+            self.reservation = Reservation::Held(permit);
+        }
+        if !self.connection.wants_input() {
+            return Ok(0);
+        }
+        let missing = self.connection.partial_frame().map_or(0, |(received, size)| size - received);
+        let bytes = READ_BUFFER.with_borrow_mut(|buffer| {
+            let mut buffer = ReadBuf::new(buffer);
+            match Pin::new(&mut self.stream).poll_read(context, &mut buffer)? {
+                Poll::Pending => Ok(0),
+                Poll::Ready(()) if buffer.filled().is_empty() => Err(End::ByClient),
+                Poll::Ready(()) => {
+                    Ok(self.connection.receive(buffer.filled()).map(|()| buffer.filled().len())?)
+                }
+            }
+        })?;
+        self.progress = self.progress.saturating_add(bytes);
+        if bytes > 0 && bytes >= missing {
+            self.reserve_next_frame();
+        }
+        Ok(bytes)
+    }
+
+    /// Retires the reservation of the previous frame, and requests one if the incomplete frame is large.
+    ///
+    /// The whole frame is reserved at once, so connections cannot wait for each other's remaining bytes.
+    fn reserve_next_frame(&mut self) {
+        if let Reservation::Held(permit) = &mut self.reservation {
+            self.storing = permit.take();
+        }
+        self.reservation = match self.connection.partial_frame() {
+            Some((_, size)) if size > SMALL_FRAME_BYTES => {
+                let buffers = Arc::clone(&self.buffers);
+                Reservation::Waiting(Box::pin(async move {
+                    let _waiting = buffers.waiting.add(1);
+                    Arc::clone(&buffers.input).acquire_many_owned(size.try_into().ok()?).await.ok()
+                }))
+            }
+            _ => Reservation::None,
+        };
+    }
+
+    /// Writes once, if there is output. Returns `true` if the socket took bytes.
+    fn write(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        let output = self.connection.output();
+        if output.len() == 0 {
+            self.blocked = None;
+            self.is_flushed = Pin::new(&mut self.stream).poll_flush(context)?.is_ready();
+            return Ok(false);
+        }
+        self.is_flushed = false;
+        let stream = Pin::new(&mut self.stream);
+        let written = if let Some(bytes) = output.contiguous() {
+            stream.poll_write(context, bytes)
+        } else {
+            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+            let count = output.slices(&mut slices);
+            stream.poll_write_vectored(context, &slices[..count])
+        };
+        let Poll::Ready(bytes) = written? else {
+            self.blocked = Some(self.buffers.blocked_output.add(output.len()));
+            return Ok(false);
+        };
+        output.advance(bytes);
+        self.progress = self.progress.saturating_add(bytes);
+        Ok(true)
+    }
+
+    /// Handles the timers. Returns `true` if one has fired, so that they must be polled again.
+    fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+        if let Some(duration) = self.connection.take_timer() {
+            self.keep_alive.as_mut().reset(Instant::now() + duration);
+        }
+        if let Some(duration) = self.connection.take_token_timer() {
+            self.token_timer = Some(Box::pin(sleep(duration)));
+        }
+        if self.token_timer.take_if(|timer| timer.as_mut().poll(context).is_ready()).is_some() {
+            self.connection.on_token_timer()?;
+            return Ok(true);
+        }
+        if self.keep_alive.as_mut().poll(context).is_ready() {
+            self.connection.on_timer(matches!(self.reservation, Reservation::Waiting(_)))?;
+            return Ok(true);
+        }
+        let is_receiving =
+            matches!(self.reservation, Reservation::Held(_)) && !self.connection.is_waiting_for_broker();
+        if !is_receiving && self.blocked.is_none() {
+            self.stall_timer = None;
+            return Ok(false);
+        }
+        let timer = self.stall_timer.get_or_insert_with(|| {
+            self.progress = 0;
+            Box::pin(sleep(STALL_TIMEOUT))
+        });
+        if timer.as_mut().poll(context).is_pending() {
+            return Ok(false);
+        }
+        self.stall_timer = None;
+        let is_needed = is_receiving && self.buffers.waiting.get() > 0
+            || self.blocked.is_some() && self.buffers.blocked_output.get() > self.buffers.max_bytes;
+        if is_needed && self.progress < MIN_PROGRESS_BYTES { Err(End::Stalled) } else { Ok(true) }
+    }
+}

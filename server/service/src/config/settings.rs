@@ -1,0 +1,182 @@
+//! The typed settings that a server runs with.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use folio_broker::{
+    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, CompactionOptions, Deduplication, SubscriptionOptions,
+    SubscriptionType, TopicPolicies, TransactionOptions,
+};
+
+use super::ListenerUrl;
+use super::expiry::ExpirySettings;
+use super::storage::StorageSettings;
+use crate::limits::{BYTES_PER_UNANSWERED, Limits, MAX_UNANSWERED};
+use crate::policy::Defaults;
+use crate::policy::table::admission::TopicCreation;
+use crate::security::SecuritySettings;
+
+/// Less than the size of any entry, which has a checksum and metadata.
+const MIN_ENTRY_BYTES: usize = 8;
+/// The largest `max_queued` that a ledger accepts.
+const MAX_QUEUED_ENTRIES: usize = (1 << 28) - 1;
+
+/// The listeners of one protocol. At least one must be set.
+#[derive(Clone, Copy, Debug)]
+pub struct Listeners {
+    pub plain: Option<SocketAddr>,
+    pub tls: Option<SocketAddr>,
+    /// The host of both listeners, which is kept while they are disabled.
+    pub(super) host: IpAddr,
+}
+
+impl Listeners {
+    /// Moves both listeners to `host`.
+    pub(super) fn set_host(&mut self, host: IpAddr) {
+        self.host = host;
+        self.plain.iter_mut().chain(&mut self.tls).for_each(|address| address.set_ip(host));
+    }
+
+    /// Sets the address without TLS, and moves the listener with TLS to its host.
+    pub fn set_plain(&mut self, address: SocketAddr) {
+        self.set_host(address.ip());
+        self.plain = Some(address);
+    }
+}
+
+/// The three settings that make up the default backlog quota.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QuotaSettings {
+    /// Overrides `bytes` if it is greater than 0.
+    pub(super) gibibytes: f64,
+    pub(super) bytes: u64,
+    pub(super) policy: BacklogQuotaPolicy,
+}
+
+impl QuotaSettings {
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "positive, and saturates")]
+    pub(super) fn quota(self) -> Option<BacklogQuota> {
+        let bytes =
+            if self.gibibytes > 0.0 { (self.gibibytes * f64::from(1 << 30)) as u64 } else { self.bytes };
+        (bytes != u64::MAX).then_some(BacklogQuota { bytes, then: self.policy })
+    }
+}
+
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent setting")]
+pub struct Settings {
+    /// The addresses of the binary protocol. In a running server, they have the ports that were bound.
+    pub binary: Listeners,
+    /// The addresses of the admin API, likewise.
+    pub http: Listeners,
+    /// `advertisedAddress`: the host name that HTTP lookups return, and in a cluster all lookups.
+    pub advertised_host: Option<String>,
+    /// `advertisedListeners`
+    pub advertised_listeners: Vec<ListenerUrl>,
+    /// `internalListenerName`: the listener of the lookups that name none, and of the other brokers.
+    pub(crate) internal_listener: String,
+    pub allow_unauthenticated: bool,
+    /// `webSocketAllowedOrigins`, in lower case.
+    pub websocket_origins: BTreeSet<String>,
+    /// `clusterName`
+    pub cluster: String,
+    pub limits: Limits,
+    /// The number of publishes without a response at which a connection stops reading.
+    pub max_unanswered: usize,
+    pub security: SecuritySettings,
+    pub storage: Box<StorageSettings>,
+    /// The broker's options at the start, except for those that `limits` determines.
+    pub(crate) broker: BrokerOptions,
+    /// The policies of topics that neither have nor inherit their own.
+    pub(crate) policies: TopicPolicies,
+    pub(crate) quota: QuotaSettings,
+    pub(crate) expiry: ExpirySettings,
+    /// The settings of the topics that have deduplication.
+    pub(crate) deduplication: Deduplication,
+    pub(crate) compaction: CompactionOptions,
+    /// `transactionCoordinatorEnabled`
+    pub(crate) has_transactions: bool,
+    pub(crate) transactions: TransactionOptions,
+    /// The options of subscriptions, except for those that a consumer's request determines.
+    pub subscription: SubscriptionOptions,
+    /// `delayedDeliveryEnabled`
+    pub(crate) is_delay_enabled: bool,
+    /// Whether `Key_Shared` subscriptions use consistent hashing, instead of splitting ranges.
+    pub(crate) uses_consistent_hashing: bool,
+    /// How long a topic that has been opened retains its newest messages for the readers that are reconnecting.
+    pub(crate) reopen_grace: Duration,
+    pub(crate) cache_bytes: u64,
+    /// `pulsar.managedLedger.maxReadCompletionDepth`, which applies to the whole process.
+    pub(crate) completion_depth: Option<u32>,
+    /// `statusFilePath`
+    pub status_file: Option<PathBuf>,
+    /// `replicationMaxReadProcessingStepsPerTurn`
+    pub(crate) replication_steps: u32,
+    /// `autoNamespaceCreationEnabled`
+    pub creates_namespaces: bool,
+    /// Applies to the namespaces without that policy.
+    pub(crate) topic_creation: TopicCreation,
+    /// The values of the settings that the policy table declares.
+    pub(crate) policy_defaults: Defaults,
+}
+
+impl Settings {
+    /// Raises the limits on messages in flight, because a cluster's receipts wait for an object store.
+    pub(super) fn raise_limits_for_cluster(&mut self) {
+        // One connection must be able to fill the publish buffer, at least with messages of 512 bytes.
+        self.max_unanswered = MAX_UNANSWERED.max(self.limits.max_buffered_bytes / BYTES_PER_UNANSWERED);
+        self.broker.topic.max_pending_messages = self.max_unanswered as u64;
+        // Pausing at the publish buffer's limit must come first, because a full queue closes producers.
+        let smallest_entries = self.limits.max_buffered_bytes / MIN_ENTRY_BYTES;
+        let ledger = &mut self.broker.topic.ledger;
+        ledger.max_queued = smallest_entries.clamp(ledger.max_queued, MAX_QUEUED_ENTRIES);
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        let host = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let any_port = Listeners { plain: Some((host, 0).into()), tls: None, host };
+        let mut subscription = SubscriptionOptions::new(SubscriptionType::Exclusive);
+        subscription.is_delay_strict = true;
+        Self {
+            binary: any_port,
+            http: any_port,
+            advertised_host: None,
+            advertised_listeners: Vec::new(),
+            internal_listener: "internal".to_owned(),
+            allow_unauthenticated: false,
+            websocket_origins: BTreeSet::new(),
+            cluster: "standalone".to_owned(),
+            limits: Limits::default(),
+            max_unanswered: MAX_UNANSWERED,
+            security: SecuritySettings::default(),
+            storage: Box::default(),
+            broker: BrokerOptions::default(),
+            policies: TopicPolicies::new().retention(Duration::from_secs(4 * 60 * 60), 1 << 30),
+            quota: QuotaSettings {
+                gibibytes: -1.0,
+                bytes: u64::MAX,
+                policy: BacklogQuotaPolicy::HoldProducers,
+            },
+            expiry: ExpirySettings::default(),
+            deduplication: Deduplication::default(),
+            compaction: CompactionOptions::default(),
+            has_transactions: true,
+            transactions: TransactionOptions::default(),
+            subscription,
+            is_delay_enabled: true,
+            uses_consistent_hashing: true,
+            reopen_grace: Duration::from_secs(120),
+            cache_bytes: 64 << 20,
+            completion_depth: None,
+            status_file: None,
+            replication_steps: 64,
+            creates_namespaces: true,
+            topic_creation: TopicCreation::DEFAULT,
+            policy_defaults: Defaults::default(),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The policies of namespaces and topics, and how topics inherit them.
+//!
+//! Each policy is one row of the [`table`]. Its value is a field of the namespace's or the topic's record,
+//! except for the policies that are [stored with a topic](Policy::stored_with_topic) without partitions.
+
+pub mod command;
+mod commands;
+mod forms;
+mod row;
+mod strategy;
+pub mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_broker::{BacklogQuota, BacklogQuotaPolicy, DispatchRate, TopicPolicies};
+use serde_json::Value;
+
+use self::table::delivery::REPLICATOR_RATE;
+use crate::catalog::{Catalog, Key};
+use crate::names::TopicName;
+
+pub use self::forms::Rejection;
+pub(crate) use self::row::Policy;
+pub use self::row::{AnyPolicy, Route, Row, Shape, Unset};
+pub(crate) use self::strategy::Strategy;
+pub use self::strategy::UNDEFINED;
+
+pub(crate) const NO_QUOTA: BacklogQuota =
+    BacklogQuota { bytes: u64::MAX, then: BacklogQuotaPolicy::HoldProducers };
+
+/// Returns the policy that a record stores in `field`.
+pub(crate) fn find(field: &str) -> Option<&'static dyn AnyPolicy> {
+    table::all().find(|policy| policy.row().name == field)
+}
+
+/// The values that the server's [settings](Policy::setting) give to policies, in their stored form.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Defaults(BTreeMap<&'static str, Value>);
+
+impl Defaults {
+    /// Returns `None` if `policy` has no setting.
+    pub(crate) fn get(&self, policy: &dyn AnyPolicy) -> Option<Value> {
+        self.0.get(policy.row().name).cloned().or_else(|| policy.built_in_default())
+    }
+
+    /// Stores the value of a setting. `None` restores the built-in default.
+    pub(crate) fn set(&mut self, policy: &dyn AnyPolicy, value: Option<Value>) {
+        match value {
+            Some(value) => self.0.insert(policy.row().name, value),
+            None => self.0.remove(policy.row().name),
+        };
+    }
+
+    /// Returns the replicators' rate, which has several settings.
+    pub(crate) fn replicator_rate(&self) -> DispatchRate {
+        self.get(&REPLICATOR_RATE).and_then(|stored| REPLICATOR_RATE.decode(&stored)).unwrap_or_default()
+    }
+
+    pub(crate) fn update_replicator_rate(&mut self, change: impl FnOnce(&mut DispatchRate)) {
+        let mut rate = self.replicator_rate();
+        change(&mut rate);
+        self.set(&REPLICATOR_RATE, Some(forms::REPLICATOR_RATE.encode(&rate)));
+    }
+
+    /// Returns those that the broker enforces.
+    pub(crate) fn for_broker(&self) -> TopicPolicies {
+        for_broker("the server", |policy| self.get(policy))
+    }
+}
+
+/// Decodes the stored values of those policies of `owner` that the broker enforces.
+///
+/// If one cannot be decoded, it may have replaced a limit, so the limits that delete messages are lifted.
+pub fn for_broker(owner: &str, stored: impl Fn(&dyn AnyPolicy) -> Option<Value>) -> TopicPolicies {
+    let (mut policies, mut is_intact) = (TopicPolicies::new(), true);
+    for policy in table::all().filter(|policy| policy.is_for_broker()) {
+        if let Some(value) = stored(policy)
+            && !policy.write(&mut policies, Some(&value))
+        {
+            tracing::warn!(owner, policy = policy.row().name, %value, "cannot decode a policy; retaining everything");
+            is_intact = false;
+        }
+    }
+    if is_intact { policies } else { deleting_nothing(policies) }
+}
+
+fn deleting_nothing(policies: TopicPolicies) -> TopicPolicies {
+    policies.retain_all().message_ttl(Duration::MAX).backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
+}
+
+/// Returns the key of the record that has the policies of `name`. Partitions share that of their topic.
+pub fn topic_key(name: &TopicName) -> Key {
+    name.parent().map_or_else(|| Key::topic(name), |(parent, _)| Key::topic(&parent))
+}
+
+/// The values of one policy that can apply to a topic.
+pub(crate) struct Levels<'a, T> {
+    topic: Option<T>,
+    namespace: Option<T>,
+    server: Option<T>,
+    policies: &'a Policies,
+    namespace_key: Key,
+}
+
+/// Reads the policies that apply to topics.
+pub struct Policies {
+    catalog: Arc<Catalog>,
+    defaults: Defaults,
+}
+
+impl Policies {
+    pub(crate) fn new(catalog: Arc<Catalog>, defaults: Defaults) -> Self {
+        Self { catalog, defaults }
+    }
+
+    /// Returns the value of `policy` for `topic`: its own, else its namespace's, else the server's.
+    ///
+    /// Use [`Topic::policies`](folio_broker::Topic::policies) for those that are stored with the topic.
+    pub fn get<T>(&self, policy: &Policy<T>, topic: &TopicName) -> Option<T> {
+        self.applied(policy, &topic.namespace, Some(topic))
+    }
+
+    /// Returns the value of `policy` for a topic of `namespace` that has none of its own.
+    pub(crate) fn of_namespace<T>(&self, policy: &Policy<T>, namespace: &str) -> Option<T> {
+        self.applied(policy, namespace, None)
+    }
+
+    /// Returns the value of `policy` in the record `key`.
+    pub(crate) fn own<T>(&self, policy: &Policy<T>, key: &Key) -> Option<T> {
+        policy.decode(&self.catalog.get(key, policy.name())?)
+    }
+
+    fn applied<T>(&self, policy: &Policy<T>, namespace: &str, topic: Option<&TopicName>) -> Option<T> {
+        let namespace_key = Key::namespace(namespace);
+        policy.resolve(Levels {
+            topic: topic.and_then(|topic| self.own(policy, &topic_key(topic))),
+            namespace: self.own(policy, &namespace_key),
+            server: self.defaults.get(policy).and_then(|value| policy.decode(&value)),
+            policies: self,
+            namespace_key,
+        })
+    }
+
+    /// Returns the policies in the record `key` that the broker enforces.
+    pub fn of_record(&self, key: &Key) -> TopicPolicies {
+        for_broker(key.name(), |policy| self.catalog.get(key, policy.row().name))
+    }
+
+    /// Returns the policies that the broker gets for `name` from the records of its topic and its namespace.
+    pub fn inherited(&self, name: &TopicName) -> TopicPolicies {
+        // The broker starts first, and its expiry sweep must not apply the defaults in place of unread policies.
+        if !self.catalog.is_loaded() {
+            return deleting_nothing(TopicPolicies::new());
+        }
+        self.of_record(&topic_key(name)).or(self.of_record(&Key::namespace(&name.namespace)))
+    }
+
+    /// Returns the policies of a non-persistent topic, which inherits only its namespace's publish rate.
+    pub(crate) fn of_non_persistent(&self, name: &TopicName) -> TopicPolicies {
+        let mut policies = TopicPolicies::new();
+        policies.publish_rate = self.own(&table::PUBLISH_RATE, &Key::namespace(&name.namespace));
+        policies
+    }
+}

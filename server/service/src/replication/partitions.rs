@@ -1,0 +1,55 @@
+//! Asks another cluster how many partitions its topics have.
+
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode};
+use futures_util::future::try_join_all;
+
+use super::link::{Link, frame};
+use super::peer::Peer;
+use super::{Cluster, Replication};
+use crate::names::TopicName;
+use crate::util::CONCURRENCY;
+
+async fn ask(link: &Link, topic: &TopicName) -> Result<Option<u32>, String> {
+    let request = |request_id| {
+        frame(&Command::PartitionedMetadata(message!(command::PartitionedMetadata {
+            topic: topic.to_string(),
+            request_id,
+            auto_creation: Some(false),
+        })))
+    };
+
+    match link.request(request).await? {
+        Command::PartitionedMetadataResponse(response) if !response.failed() => {
+            Ok(Some(response.partitions()))
+        }
+        Command::PartitionedMetadataResponse(response) if response.error() == ErrorCode::TopicNotFound => {
+            Ok(None)
+        }
+        Command::PartitionedMetadataResponse(response) => Err(response.message().to_owned()),
+        other => Err(format!("the request was answered with command type {}", other.kind())),
+    }
+}
+
+impl Replication {
+    /// Returns the number of partitions that each of `topics` has in `cluster`, or `None` if it is missing there.
+    pub async fn remote_partitions(
+        &self,
+        cluster: &str,
+        topics: &[TopicName],
+    ) -> Result<Vec<Option<u32>>, String> {
+        if topics.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let stored = Cluster::stored(&self.catalog, cluster).ok_or("the cluster does not exist")?;
+        let link = Peer::new(cluster, stored).link(&self.settings).await?;
+
+        let mut counts = Vec::with_capacity(topics.len());
+        for group in topics.chunks(CONCURRENCY) {
+            counts.extend(try_join_all(group.iter().map(|topic| ask(&link, topic))).await?);
+        }
+        Ok(counts)
+    }
+}

@@ -1,0 +1,271 @@
+//! Schemas of all types: validation, identity and compatibility.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use folio_wire::message;
+use folio_wire::protocol::command;
+
+use super::avro::{self, Avro, Budget, Defaults};
+use super::{Error, Strategy, key_value};
+
+/// The maximum size of a schema's definition and properties. It fits in a command.
+pub(super) const MAX_SCHEMA_BYTES: usize = 1_000_000;
+const MAX_PROPERTIES: usize = 1_000;
+
+/// The names of the types, by their number in the protocol.
+const TYPE_NAMES: [&str; 23] = [
+    "NONE",
+    "STRING",
+    "JSON",
+    "PROTOBUF",
+    "AVRO",
+    "BOOLEAN",
+    "INT8",
+    "INT16",
+    "INT32",
+    "INT64",
+    "FLOAT",
+    "DOUBLE",
+    "DATE",
+    "TIME",
+    "TIMESTAMP",
+    "KEY_VALUE",
+    "INSTANT",
+    "LOCAL_DATE",
+    "LOCAL_TIME",
+    "LOCAL_DATE_TIME",
+    "PROTOBUF_NATIVE",
+    "AUTO_CONSUME",
+    "EXTERNAL",
+];
+
+/// The type of a schema, as its number in the protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Type(pub(super) i32);
+
+impl Type {
+    pub(super) const NONE: Self = Self(0);
+    const STRING: Self = Self(1);
+    const JSON: Self = Self(2);
+    const PROTOBUF: Self = Self(3);
+    const AVRO: Self = Self(4);
+    pub(super) const KEY_VALUE: Self = Self(15);
+    const PROTOBUF_NATIVE: Self = Self(20);
+    /// Sent by a consumer that accepts any schema. It cannot be registered.
+    pub(super) const AUTO_CONSUME: Self = Self(21);
+    /// Marks a topic whose clients keep their schemas in another registry.
+    pub(super) const EXTERNAL: Self = Self(22);
+
+    pub(super) fn from_name(name: &str) -> Result<Self, Error> {
+        let known = if name == "BYTES" { "NONE" } else { name };
+        let found = (0..)
+            .zip(TYPE_NAMES)
+            .find(|(number, name)| *name == known && Self(*number) != Self::AUTO_CONSUME);
+        let unknown = || Error::invalid(format!("{name:?} is not a type that can be registered"));
+        found.map(|(number, _)| Self(number)).ok_or_else(unknown)
+    }
+
+    pub(super) fn name(self) -> Option<&'static str> {
+        TYPE_NAMES.get(usize::try_from(self.0).ok()?).copied()
+    }
+
+    fn is_avro_based(self) -> bool {
+        matches!(self, Self::AVRO | Self::JSON | Self::PROTOBUF)
+    }
+}
+
+impl fmt::Display for Type {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.name() {
+            Some(name) => f.write_str(name),
+            None => write!(f, "{}", self.0),
+        }
+    }
+}
+
+/// A schema as a client or an administrator sent it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Definition {
+    pub kind: Type,
+    pub(super) data: Vec<u8>,
+    pub properties: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Definition {
+    pub(super) fn from_command(schema: &command::Schema) -> Self {
+        let properties = schema.properties.iter().map(|pair| (pair.key.clone(), pair.value.clone()));
+        Self { kind: Type(schema.schema_type), data: schema.data.clone(), properties: properties.collect() }
+    }
+
+    pub fn to_command(&self, name: String) -> command::Schema {
+        let pairs = self.properties.clone().into_iter();
+        let properties = pairs.map(|(key, value)| message!(command::KeyValue { key, value })).collect();
+        message!(command::Schema { name, data: self.data.clone(), schema_type: self.kind.0, properties })
+    }
+
+    /// Converts a schema from the form that the admin API uses.
+    pub fn from_text(kind: &str, text: String, properties: BTreeMap<String, String>) -> Result<Self, Error> {
+        let kind = Type::from_name(kind)?;
+        let data = if kind == Type::KEY_VALUE { key_value::from_json(&text)? } else { text.into_bytes() };
+        let properties = properties.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        Ok(Self { kind, data, properties })
+    }
+
+    /// Returns the definition in the form that the admin API uses.
+    pub fn text(&self) -> Result<String, Error> {
+        match self.kind {
+            Type::KEY_VALUE => key_value::to_json(&self.data),
+            _ => Ok(String::from_utf8_lossy(&self.data).into_owned()),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.data.len() + self.properties.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
+    }
+
+    /// Returns an estimate of the memory that this schema uses.
+    pub(super) fn weight(&self) -> usize {
+        self.bytes() + 128 * (1 + self.properties.len())
+    }
+
+    pub(super) fn check_size(&self) -> Result<(), Error> {
+        if self.bytes() <= MAX_SCHEMA_BYTES && self.properties.len() <= MAX_PROPERTIES {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "it must be at most {MAX_SCHEMA_BYTES} bytes long, and have at most {MAX_PROPERTIES} properties"
+        )))
+    }
+
+    /// Returns `true` if `other` has the same type and bytes. Properties are not compared.
+    pub(super) fn is_identical(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.data == other.data
+    }
+
+    /// Returns a value that equivalent Avro definitions share, or `None` if this is not one.
+    pub(super) fn fingerprint(&self) -> Option<avro::Fingerprint> {
+        self.kind.is_avro_based().then(|| avro::fingerprint(&self.data).ok())?
+    }
+
+    /// Validates the definition.
+    pub(super) fn parse(&self) -> Result<Parsed, Error> {
+        let structure = match self.kind {
+            Type::JSON if is_json_schema(&self.data) => Structure::Unchecked,
+            Type::AVRO | Type::JSON => Structure::Avro(Box::new(Avro::parse(&self.data)?)),
+            Type::PROTOBUF => Structure::Protobuf(Avro::parse(&self.data)?.flaw),
+            Type::PROTOBUF_NATIVE => Structure::RootMessage(root_message(&self.data)?),
+            Type::KEY_VALUE => {
+                let [key, value] = key_value::parts(self)?;
+                Structure::KeyValue(Box::new([key.parse()?, value.parse()?]))
+            }
+            Type::NONE | Type::EXTERNAL => Structure::Unchecked,
+            // The Python client sends `null`.
+            Type::STRING if self.data == b"null" => Structure::Unchecked,
+            kind if kind.name().is_none() => return Err(Error::invalid(format!("unknown type {kind}"))),
+            _ if self.data.is_empty() => Structure::Unchecked,
+            kind => return Err(Error::invalid(format!("the definition of {kind} must be empty"))),
+        };
+        Ok(Parsed { kind: self.kind, structure })
+    }
+}
+
+/// Returns `true` if `data` is a JSON Schema, which clients before Pulsar 2.1 sent instead of Avro.
+fn is_json_schema(data: &[u8]) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Root {
+        r#type: String,
+    }
+    data.trim_ascii_start().starts_with(b"{")
+        && serde_json::from_slice(data).is_ok_and(|root: Root| root.r#type == "object")
+}
+
+/// Returns the full name of the message that a `PROTOBUF_NATIVE` definition describes.
+fn root_message(data: &[u8]) -> Result<String, Error> {
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Native {
+        file_descriptor_set: String,
+        root_message_type_name: String,
+        root_file_descriptor_name: String,
+    }
+    let native: Native = serde_json::from_slice(data).map_err(Error::invalid)?;
+    let descriptors = BASE64_STANDARD_NO_PAD
+        .decode(native.file_descriptor_set.trim_end_matches('='))
+        .map_err(|error| Error::invalid(format!("fileDescriptorSet must be Base64: {error}")))?;
+    if descriptors.is_empty()
+        || native.root_message_type_name.is_empty()
+        || native.root_file_descriptor_name.is_empty()
+    {
+        return Err(Error::invalid("the fields of a PROTOBUF_NATIVE definition must not be empty"));
+    }
+    Ok(native.root_message_type_name)
+}
+
+/// A valid schema.
+pub(super) struct Parsed {
+    kind: Type,
+    structure: Structure,
+}
+
+/// What the compatibility check compares, besides the type.
+enum Structure {
+    Unchecked,
+    Avro(Box<Avro>),
+    /// Has the flaw of its Avro definition. Protobuf matches fields by number, so the Avro rules do not apply.
+    Protobuf(Option<Error>),
+    RootMessage(String),
+    KeyValue(Box<[Parsed; 2]>),
+}
+
+impl Parsed {
+    /// Returns the reason why this schema cannot be registered, although stored versions may be like it.
+    pub(super) fn flaw(&self) -> Option<&Error> {
+        match &self.structure {
+            Structure::Avro(avro) => avro.flaw.as_ref(),
+            Structure::Protobuf(flaw) => flaw.as_ref(),
+            Structure::KeyValue(parts) => parts.iter().find_map(Self::flaw),
+            Structure::Unchecked | Structure::RootMessage(_) => None,
+        }
+    }
+
+    /// Checks that this schema may follow `old` under `strategy`. The error is the cause.
+    pub(super) fn check(
+        &self,
+        old: &Self,
+        strategy: Strategy,
+        defaults: Defaults,
+        budget: &mut Budget,
+    ) -> Result<(), String> {
+        if self.kind != old.kind {
+            return Err(format!("the type is {}, but was {}", self.kind, old.kind));
+        }
+        match (&self.structure, &old.structure) {
+            (Structure::Avro(new), Structure::Avro(old)) => {
+                if strategy.is_backward() {
+                    new.can_read(old, defaults, budget)
+                        .map_err(|cause| format!("it cannot read old messages: {cause}"))?;
+                }
+                if strategy.is_forward() {
+                    old.can_read(new, defaults, budget)
+                        .map_err(|cause| format!("its messages cannot be read: {cause}"))?;
+                }
+                Ok(())
+            }
+            (Structure::RootMessage(new), Structure::RootMessage(old)) if new != old => {
+                Err(format!("the root message is {new}, but was {old}"))
+            }
+            (Structure::KeyValue(new), Structure::KeyValue(old)) => {
+                new[0]
+                    .check(&old[0], strategy, defaults, budget)
+                    .map_err(|cause| format!("in the key, {cause}"))?;
+                new[1]
+                    .check(&old[1], strategy, defaults, budget)
+                    .map_err(|cause| format!("in the value, {cause}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! The versions of one topic's schema, and the rules for adding to them.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::avro::{Budget, Defaults, Fingerprint};
+use super::definition::{Definition, Parsed, Type};
+use super::shared::Head;
+use super::store::{Append, Entry, Store};
+use super::{Error, Origin, Strategy, now_ms};
+
+/// The maximum number of versions of a topic, including deleted ones and the deletions.
+pub(super) const MAX_VERSIONS: u64 = 1_000;
+/// The maximum total [weight](Definition::weight) of those versions.
+pub(super) const MAX_HISTORY_BYTES: usize = 16 << 20;
+
+/// A registered schema.
+#[derive(Debug)]
+pub struct Version {
+    pub number: u64,
+    /// When it was registered, in milliseconds since the Unix epoch.
+    pub timestamp: u64,
+    pub definition: Definition,
+}
+
+struct Slot {
+    version: Arc<Version>,
+    fingerprint: OnceCell<Option<Fingerprint>>,
+}
+
+/// A copy of what is stored for a topic.
+pub(super) struct History {
+    topic: String,
+    /// The versions from `first` up to `next`. One that is absent has been lost.
+    versions: BTreeMap<u64, Slot>,
+    /// The version after the last deletion.
+    first: u64,
+    next: u64,
+    /// The weight of all stored versions, including deleted ones.
+    weight: usize,
+    /// In a cluster, the stored state that this is a copy of.
+    pub(super) head: Head,
+}
+
+impl History {
+    pub(super) fn empty(topic: &str) -> Self {
+        let (topic, head) = (topic.to_owned(), Head::default());
+        Self { topic, versions: BTreeMap::new(), first: 0, next: 0, weight: 0, head }
+    }
+
+    pub(super) fn load(store: &Store<'_>) -> Result<Self, Error> {
+        let ((entries, next), mut history) = (store.load()?, Self::empty(store.topic));
+        history.extend(entries, next);
+        Ok(history)
+    }
+
+    /// Adds stored entries. The versions before `next` that have none count as lost.
+    pub(super) fn extend(&mut self, entries: impl IntoIterator<Item = Entry>, next: u64) {
+        self.next = next;
+        for entry in entries {
+            self.apply(entry);
+        }
+    }
+
+    fn apply(&mut self, Entry { version: number, timestamp, definition }: Entry) {
+        self.next = self.next.max(number + 1);
+        if let Some(definition) = definition {
+            self.weight += definition.weight();
+            let version = Arc::new(Version { number, timestamp, definition });
+            self.versions.insert(number, Slot { version, fingerprint: OnceCell::new() });
+        } else {
+            self.versions.clear();
+            self.first = number + 1;
+        }
+    }
+
+    /// Returns an estimate of the memory that this history uses.
+    pub(super) fn weight(&self) -> usize {
+        self.weight + 2 * self.topic.len() + self.head.weight() + 1_024
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.first == self.next
+    }
+
+    /// Returns version `number`, or `None` if it does not exist or has been deleted.
+    pub(super) fn get(&self, number: u64) -> Result<Option<Arc<Version>>, Error> {
+        (self.first..self.next).contains(&number).then(|| self.existing(number).cloned()).transpose()
+    }
+
+    fn existing(&self, number: u64) -> Result<&Arc<Version>, Error> {
+        let lost =
+            || Error::Damaged(format!("version {number} of the schema of {} has been lost", self.topic));
+        self.versions.get(&number).map(|slot| &slot.version).ok_or_else(lost)
+    }
+
+    pub(super) fn latest(&self) -> Result<Option<Arc<Version>>, Error> {
+        self.next.checked_sub(1).map_or(Ok(None), |number| self.get(number))
+    }
+
+    /// Returns the versions that have been neither deleted nor lost.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Version>> {
+        self.versions.values().map(|slot| &slot.version)
+    }
+
+    /// Returns the version that has the type and the bytes of `definition`.
+    pub(super) fn find_identical(&self, definition: &Definition) -> Option<u64> {
+        self.all().find(|version| version.definition.is_identical(definition)).map(|version| version.number)
+    }
+
+    /// Returns the version that counts as the same schema as `definition`.
+    pub(super) fn find_equivalent(&self, definition: &Definition) -> Option<u64> {
+        self.find_identical(definition).or_else(|| {
+            let fingerprint = Some(definition.fingerprint()?);
+            let found = self.versions.values().find(|Slot { version, fingerprint: cached }| {
+                version.definition.kind == definition.kind
+                    && *cached.get_or_init(|| version.definition.fingerprint()) == fingerprint
+            });
+            found.map(|slot| slot.version.number)
+        })
+    }
+
+    /// Checks that `definition` is valid, and compatible with the versions that `strategy` selects.
+    pub(super) fn check(&self, definition: &Definition, strategy: Strategy) -> Result<(), Error> {
+        // A stored schema must stay usable, even if it could no longer be registered.
+        let is_stored = self.find_equivalent(definition).is_some();
+        self.compare(definition, strategy, if is_stored { Defaults::ByKind } else { Defaults::Exact })
+    }
+
+    /// Checks that `definition` may be registered under `strategy`.
+    pub(super) fn check_next(&self, definition: &Definition, strategy: Strategy) -> Result<(), Error> {
+        self.check(definition, strategy)?;
+        self.check_external(definition)
+    }
+
+    /// Fails if `definition` is `EXTERNAL` and a version is not. Pulsar refuses that under every strategy.
+    fn check_external(&self, definition: &Definition) -> Result<(), Error> {
+        match self.all().find(|version| version.definition.kind != Type::EXTERNAL) {
+            Some(other) if definition.kind == Type::EXTERNAL => Err(Error::incompatible(format!(
+                "the type is EXTERNAL, but that of version {} is {}",
+                other.number, other.definition.kind
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn compare(&self, definition: &Definition, strategy: Strategy, defaults: Defaults) -> Result<(), Error> {
+        // An identical version was validated when it was registered.
+        let mut parsed: Option<Parsed> = match self.find_identical(definition) {
+            Some(_) => None,
+            None => Some(definition.parse()?),
+        };
+        if let Some(flaw) = parsed.as_ref().and_then(Parsed::flaw).filter(|_| defaults == Defaults::Exact) {
+            return Err(flaw.clone());
+        }
+        if self.is_empty() || strategy == Strategy::AlwaysCompatible {
+            return Ok(());
+        }
+        if strategy == Strategy::AlwaysIncompatible {
+            let changed = || Error::incompatible(format!("the strategy {strategy} allows no changes"));
+            return self.find_equivalent(definition).map(drop).ok_or_else(changed);
+        }
+        let first = if strategy.is_transitive() { self.first } else { self.next - 1 };
+        let mut budget = Budget::default();
+        for number in (first..self.next).rev() {
+            let old = &self.existing(number)?.definition;
+            if !old.is_identical(definition) {
+                let new = parsed.take().map_or_else(|| definition.parse(), Ok)?;
+                new.check(&old.parse()?, strategy, defaults, &mut budget).map_err(|cause| {
+                    Error::incompatible(format!("compared with version {number} under {strategy}, {cause}"))
+                })?;
+                parsed = Some(new);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the version of `definition`, which is added if it is new and `strategy` allows it.
+    pub(super) fn register(
+        &mut self,
+        store: &dyn Append,
+        definition: Definition,
+        strategy: Strategy,
+        origin: Origin,
+    ) -> Result<u64, Error> {
+        if let Some(number) = self.find_equivalent(&definition) {
+            return Ok(number);
+        }
+        let defaults = match origin {
+            Origin::Client => Defaults::Exact,
+            Origin::Replicator => Defaults::ByKind,
+        };
+        self.compare(&definition, strategy, defaults)?;
+        self.check_external(&definition)?;
+        if self.next >= MAX_VERSIONS || self.weight + definition.weight() > MAX_HISTORY_BYTES {
+            return Err(self.full());
+        }
+        self.append(store, Some(definition))
+    }
+
+    /// Deletes all versions. Returns the version of the deletion, which later versions follow.
+    pub(super) fn delete(&mut self, store: &dyn Append) -> Result<u64, Error> {
+        if self.next >= MAX_VERSIONS && self.is_empty() { Err(self.full()) } else { self.append(store, None) }
+    }
+
+    fn full(&self) -> Error {
+        Error::Full(format!(
+            "the schemas of {} are limited to {MAX_VERSIONS} versions and {MAX_HISTORY_BYTES} bytes; \
+             only a forced deletion resets these counts",
+            self.topic
+        ))
+    }
+
+    fn append(&mut self, store: &dyn Append, definition: Option<Definition>) -> Result<u64, Error> {
+        let entry = Entry { version: self.next, timestamp: now_ms(), definition };
+        store.append(&entry)?;
+        self.apply(entry);
+        Ok(self.next - 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::ledger::LedgerFactory;
+
+    use super::*;
+
+    fn raw(byte: u8, length: usize) -> Definition {
+        Definition { data: vec![byte; length], ..Definition::default() }
+    }
+
+    fn stored(store: &Store<'_>, versions: &[(u64, u8)]) -> History {
+        for &(version, byte) in versions {
+            store.append(&Entry { version, timestamp: 0, definition: Some(raw(byte, 1)) }).unwrap();
+        }
+        History::load(store).unwrap()
+    }
+
+    #[test]
+    fn a_full_history_refuses_only_new_versions() {
+        let factory = LedgerFactory::in_memory().unwrap();
+        let store = Store { factory: &factory, topic: "large" };
+        let mut history = stored(&store, &[]);
+        let mut register =
+            |byte| history.register(&store, raw(byte, 999_000), Strategy::Full, Origin::Client);
+        assert!((0..16).all(|byte| register(byte) == Ok(byte.into())));
+        assert!(matches!([16, 15].map(register), [Err(Error::Full(_)), Ok(15)]));
+
+        let store = Store { factory: &factory, topic: "many" };
+        let mut history = stored(&store, &[(998, 0)]);
+        let registered =
+            [1, 2, 0].map(|byte| history.register(&store, raw(byte, 1), Strategy::Full, Origin::Client));
+        assert!(matches!(registered, [Ok(999), Err(Error::Full(_)), Ok(998)]));
+        assert!(matches!([history.delete(&store), history.delete(&store)], [Ok(1_000), Err(Error::Full(_))]));
+    }
+
+    #[test]
+    fn stored_versions_with_invalid_defaults_stay_usable() {
+        let record = |fields: &str| {
+            let text = format!(r#"{{"type": "record", "name": "R", "fields": [{fields}]}}"#);
+            Definition::from_text("AVRO", text, BTreeMap::new()).unwrap()
+        };
+        let field = r#"{"name": "a", "type": "double", "default": "abc"}"#;
+        let factory = LedgerFactory::in_memory().unwrap();
+        let store = Store { factory: &factory, topic: "t" };
+        for (version, fields) in [(0, ""), (1, field)] {
+            store.append(&Entry { version, timestamp: 0, definition: Some(record(fields)) }).unwrap();
+        }
+        let mut history = History::load(&store).unwrap();
+        let [stored, reformatted] = [record(field), record(&format!(" {field} "))];
+        for definition in [&stored, &reformatted] {
+            assert_eq!(history.check(definition, Strategy::FullTransitive), Ok(()));
+            assert_eq!(history.register(&store, definition.clone(), Strategy::Full, Origin::Client), Ok(1));
+        }
+        let corrected = record(&field.replace("abc", "NaN"));
+        assert_eq!(history.register(&store, corrected, Strategy::FullTransitive, Origin::Client), Ok(2));
+
+        let store = Store { factory: &factory, topic: "copy" };
+        let mut copy = History::empty("copy");
+        let mut register = |definition, origin| copy.register(&store, definition, Strategy::Full, origin);
+        assert_eq!(register(record(""), Origin::Client), Ok(0));
+        assert!(matches!(register(stored.clone(), Origin::Client), Err(Error::Invalid(_))));
+        assert_eq!(register(stored, Origin::Replicator), Ok(1));
+    }
+
+    #[test]
+    fn an_entry_replaces_those_whose_append_had_failed() {
+        let factory = LedgerFactory::in_memory().unwrap();
+        let history = stored(&Store { factory: &factory, topic: "t" }, &[(0, 10), (1, 11), (2, 12), (1, 13)]);
+        let versions: Vec<_> =
+            history.all().map(|version| (version.number, version.definition.data[0])).collect();
+        assert_eq!(versions, [(0, 10), (1, 13)]);
+    }
+}

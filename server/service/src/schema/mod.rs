@@ -1,0 +1,257 @@
+//! The schema registry, and the rules for producers and consumers. See docs/server/schemas.md.
+
+mod avro;
+mod decode;
+mod definition;
+mod error;
+mod history;
+mod json;
+mod key_value;
+mod shared;
+mod store;
+mod topic;
+mod upgrade;
+mod workers;
+
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use folio_broker::ledger::storage::MetadataStore;
+use folio_broker::ledger::{LedgerFactory, Position};
+use folio_broker::{Broker, Topic};
+use folio_cluster::Cluster;
+use folio_wire::protocol::command;
+
+pub(crate) use self::decode::{Decoder, Format};
+pub use self::definition::Definition;
+use self::definition::Type;
+pub use self::error::Error;
+use self::history::History;
+pub use self::history::Version;
+use self::store::Append;
+pub(crate) use self::topic::Schemas;
+use self::workers::Workers;
+use crate::catalog::Catalog;
+use crate::names::{Prefix, TopicName, is_stream};
+use crate::policy::table::{SCHEMA_AUTO_UPDATE, SCHEMA_STRATEGY, SCHEMA_VALIDATION};
+use crate::policy::{Policies, Strategy};
+use crate::refusal::Refusal;
+use crate::util::concurrently;
+
+/// The schema policies that apply to a topic.
+#[derive(Clone, Copy)]
+pub struct Rules {
+    pub strategy: Strategy,
+    pub allows_updates: bool,
+    pub(crate) requires_schema: bool,
+}
+
+impl Rules {
+    pub fn of(policies: &Policies, name: &TopicName) -> Self {
+        Self {
+            strategy: policies.get(&SCHEMA_STRATEGY, name).expect("the policy has a setting"),
+            allows_updates: policies.get(&SCHEMA_AUTO_UPDATE, name) == Some(true),
+            requires_schema: policies.get(&SCHEMA_VALIDATION, name) == Some(true),
+        }
+    }
+}
+
+/// The sender of a schema that is to be registered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    Client,
+    /// Another Folio cluster, which has stored the schema and has messages that need it.
+    Replicator,
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0))
+}
+
+/// Converts a client's schema, unless it stands for no schema or for any schema.
+fn definition(schema: Option<&command::Schema>) -> Option<Definition> {
+    let is_typed = |kind: Type| kind.0 >= Type::NONE.0 && kind != Type::AUTO_CONSUME;
+    schema.filter(|schema| is_typed(Type(schema.schema_type))).map(Definition::from_command)
+}
+
+/// Returns the version of a client's schema, which is registered if `rules` allow it.
+fn register(
+    history: &mut History,
+    store: &dyn Append,
+    definition: Definition,
+    rules: Rules,
+    origin: Origin,
+) -> Result<u64, Error> {
+    if rules.allows_updates {
+        return history.register(store, definition, rules.strategy, origin);
+    }
+    let unknown = || Error::incompatible("it is not registered, and schema auto-update is disabled");
+    history.find_equivalent(&definition).ok_or_else(unknown)
+}
+
+/// Parses the version in a message or a request. Returns `None` if no schema can have it.
+pub fn parse_version(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// Where the schemas are stored.
+enum Storage {
+    /// In a single server's log, so that a repair recovers them with the messages.
+    Log(LedgerFactory),
+    Shared(Arc<dyn MetadataStore>),
+}
+
+pub struct Registry {
+    storage: Storage,
+    workers: Workers,
+    catalog: Arc<Catalog>,
+    policies: Arc<Policies>,
+}
+
+impl Registry {
+    /// Creates the registry of `cluster`, or else of the single server that has `broker`.
+    pub(crate) fn new(
+        cluster: Option<&Cluster>,
+        broker: &Broker,
+        catalog: Arc<Catalog>,
+        policies: Arc<Policies>,
+    ) -> Self {
+        let storage = match cluster {
+            Some(cluster) => Storage::Shared(Arc::new(cluster.metadata())),
+            None => Storage::Log(broker.ledger_factory().clone()),
+        };
+        Self { storage, workers: Workers::default(), catalog, policies }
+    }
+
+    pub fn of(&self, name: &TopicName) -> Schemas<'_> {
+        Schemas::new(self, name)
+    }
+
+    /// Checks or registers the schema of a new producer. Returns its version, which is empty without a schema.
+    pub async fn admit_producer(
+        &self,
+        name: &TopicName,
+        schema: Option<&command::Schema>,
+    ) -> Result<Vec<u8>, Refusal> {
+        self.admit(name, definition(schema), Origin::Client).await
+    }
+
+    /// Like [`admit_producer`](Self::admit_producer), for a schema that an open producer adds.
+    pub async fn get_or_create(
+        &self,
+        name: &TopicName,
+        schema: &command::Schema,
+        origin: Origin,
+    ) -> Result<Vec<u8>, Refusal> {
+        let (definition, is_none) = (definition(Some(schema)), Type(schema.schema_type) == Type::NONE);
+        if is_none && origin == Origin::Client {
+            // The request must have a schema, so clients send `NONE` for a message without one.
+            return self.admit(name, None, origin).await;
+        }
+        match self.admit(name, definition, origin).await {
+            // Bytes can be copied without a version, so they need not stall the stream.
+            Err(refusal) if is_none && refusal.code == command::ErrorCode::IncompatibleSchema => {
+                self.admit(name, None, origin).await
+            }
+            admitted => admitted,
+        }
+    }
+
+    async fn admit(
+        &self,
+        name: &TopicName,
+        definition: Option<Definition>,
+        origin: Origin,
+    ) -> Result<Vec<u8>, Refusal> {
+        if name.is_persistent {
+            self.record_first_producer().await;
+        }
+        let rules = Rules::of(&self.policies, name);
+        let Some(definition) = definition else {
+            if rules.requires_schema && !self.of(name).is_empty().await? {
+                let cause =
+                    "the topic has a schema and schemaValidationEnforced is set, but the producer has none";
+                return Err(Error::incompatible(cause).into());
+            }
+            return Ok(Vec::new());
+        };
+        let schemas = self.of(name);
+        let version = schemas
+            .run_with(definition, move |history, store, new| register(history, store, new, rules, origin));
+        Ok(version.await?.to_be_bytes().to_vec())
+    }
+
+    /// Checks the schema of a new consumer of `topic`, or registers it if the topic is unused and has none.
+    pub async fn admit_consumer(
+        &self,
+        name: &TopicName,
+        topic: &Topic,
+        schema: Option<&command::Schema>,
+    ) -> Result<(), Refusal> {
+        let Some(definition) = definition(schema) else { return Ok(()) };
+        let (rules, statistics) = (Rules::of(&self.policies, name), topic.statistics());
+        let has_messages = if name.is_persistent {
+            topic.ledger().entries_between(Position::EARLIEST, Position::LATEST) > 0
+        } else {
+            statistics.messages > 0
+        };
+        // A replication stream does not count, because it registers a schema only when it has an entry to send.
+        let is_unused = !has_messages && statistics.producers.iter().all(|(name, _)| is_stream(name));
+        let (schemas, is_raw) = (self.of(name), definition.kind == Type::NONE);
+        let is_checked = schemas.run_with(definition, move |history, store, definition| {
+            if history.is_empty() && is_unused {
+                register(history, store, definition, rules, Origin::Client)?;
+            } else {
+                history.check(&definition, rules.strategy.for_consumers())?;
+            }
+            Ok(!history.is_empty())
+        });
+        if is_checked.await?
+            || is_raw
+            || rules.strategy == Strategy::AlwaysCompatible
+            || name.is_persistent && self.has_older_messages(topic).await?
+        {
+            return Ok(());
+        }
+        Err(Error::incompatible("the topic has messages or producers, but no schema to compare with").into())
+    }
+
+    /// Returns the selected topics that have stored schemas, including topics that were never created.
+    pub(crate) async fn topics(&self, prefix: &Prefix) -> Result<Vec<TopicName>, Refusal> {
+        let factory = match &self.storage {
+            Storage::Log(factory) => factory,
+            Storage::Shared(metadata) => {
+                let names = shared::topics(&**metadata, &prefix.full(true)).await?;
+                return Ok(names.iter().filter_map(|name| TopicName::parse(name).ok()).collect());
+            }
+        };
+        let names = factory.names(&format!("{}{}", store::PREFIX, prefix.full(true))).await?;
+        let ledgers =
+            concurrently(names.iter().map(|name| factory.find(name)).collect()).await?.into_iter().flatten();
+        Ok(ledgers
+            .filter_map(|ledger| TopicName::parse(ledger.name.strip_prefix(store::PREFIX)?).ok())
+            .collect())
+    }
+
+    /// Returns the schema that has `version`, for the replicator to register at its destination.
+    pub(crate) async fn find(
+        &self,
+        name: &TopicName,
+        version: &[u8],
+    ) -> Result<Option<command::Schema>, Refusal> {
+        let Some(number) = parse_version(version) else { return Ok(None) };
+        let schemas = self.of(name);
+        Ok(schemas.get(Some(number)).await?.map(|version| version.definition.to_command(schemas.name())))
+    }
+
+    /// Deletes all schemas in `namespace`.
+    pub(crate) async fn delete_namespace(&self, namespace: &str) -> Result<(), Refusal> {
+        let names = self.topics(&Prefix::of(namespace)).await?;
+        let deletions = names.iter().map(|name| async move {
+            self.catalog.check_change_lock()?;
+            // `of` removes one partition suffix, so this keeps one that `name` has itself.
+            Ok(self.of(&name.partition(0)).purge().await?)
+        });
+        concurrently(deletions.collect()).await.map(drop)
+    }
+}

@@ -1,0 +1,161 @@
+//! Accepts and opens TLS connections.
+
+mod unverified;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_sync::Mutex;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use simple_asn1::{ASN1Block, oid};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::{SecuritySettings, pem, validate_role};
+use crate::transport::Stream;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The server's certificate and key, and the certificates that it trusts for clients.
+pub struct ServerTls {
+    settings: SecuritySettings,
+    config: Mutex<Arc<ServerConfig>>,
+}
+
+impl ServerTls {
+    pub(super) fn new(settings: &SecuritySettings) -> Result<Self, String> {
+        Ok(Self { config: Mutex::new(server_config(settings)?), settings: settings.clone() })
+    }
+
+    /// Reloads the files periodically, so that they can be renewed without a restart.
+    pub async fn refresh(self: Arc<Self>) {
+        loop {
+            sleep(self.settings.tls_refresh).await;
+            match server_config(&self.settings) {
+                Ok(config) => *self.config.lock() = config,
+                Err(error) => tracing::warn!(error, "cannot reload the certificate; using the previous one"),
+            }
+        }
+    }
+}
+
+/// The common name in a client's verified certificate, or `None` if it has none that is a valid role.
+#[derive(Clone)]
+pub struct CommonName(pub Option<Arc<str>>);
+
+/// Performs the server's side of the handshake, if the listener has `tls`.
+///
+/// Also returns the common name in the client's certificate, if it has presented one.
+pub async fn accept(tls: Option<Arc<ServerTls>>, socket: TcpStream) -> Option<(Stream, Option<CommonName>)> {
+    let Some(tls) = tls else { return Some((Box::new(socket), None)) };
+    let client = socket.peer_addr().ok().map(tracing::field::display);
+    let acceptor = TlsAcceptor::from(Arc::clone(&tls.config.lock()));
+    // Boxed, so that the tasks of plain connections do not reserve space for the handshake.
+    let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket))).await;
+    match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(stream) => {
+            let name = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(common_name);
+            Some((Box::new(stream), name.map(CommonName)))
+        }
+        Err(error) => {
+            tracing::info!(client, %error, "TLS handshake failed");
+            None
+        }
+    }
+}
+
+/// Returns the most specific common name in the subject of a verified certificate, if it is a valid role.
+fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let subject = simple_asn1::from_der(parsed.subject()).ok()?;
+    let attributes = subject.iter().flat_map(|block| match block {
+        ASN1Block::Set(_, attributes) => &attributes[..],
+        _ => &[],
+    });
+    let value = attributes.rev().find_map(|attribute| match attribute {
+        ASN1Block::Sequence(_, fields) => match &fields[..] {
+            [ASN1Block::ObjectIdentifier(_, id), value] if *id == oid!(2, 5, 4, 3) => Some(value),
+            _ => None,
+        },
+        _ => None,
+    });
+    match value? {
+        ASN1Block::UTF8String(_, name)
+        | ASN1Block::PrintableString(_, name)
+        | ASN1Block::TeletexString(_, name)
+        | ASN1Block::IA5String(_, name) => validate_role(name).ok().map(|()| name.as_str().into()),
+        _ => None,
+    }
+}
+
+/// The client's side of TLS connections.
+pub struct ClientTls(TlsConnector);
+
+impl ClientTls {
+    /// Trusts the certificates in the file `trust`, or else those that the system trusts.
+    ///
+    /// `identity` has the files of a certificate and its key, for the servers that ask for one.
+    pub(super) fn new(trust: Option<&Path>, identity: Option<(&Path, &Path)>) -> Result<Self, String> {
+        let trusted = match trust {
+            Some(path) => pem::certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted);
+        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(roots);
+        let config = match identity {
+            Some((chain, key)) => builder
+                .with_client_auth_cert(pem::certificates(chain)?, pem::private_key(key)?)
+                .map_err(|error| unusable(chain, key, &error))?,
+            None => builder.with_no_client_auth(),
+        };
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+
+    /// Performs the handshake with `host`.
+    pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Stream> {
+        let name =
+            ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
+        Ok(Box::new(timeout(HANDSHAKE_TIMEOUT, self.0.connect(name, socket)).await??))
+    }
+}
+
+/// Names the provider, because a program that embeds the server may have enabled another one too.
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+fn unusable(chain: &Path, key: &Path, error: &rustls::Error) -> String {
+    format!("cannot use the key {} with the certificate {}: {error}", key.display(), chain.display())
+}
+
+fn client_verifier(settings: &SecuritySettings) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let Some(path) = &settings.tls_trust else { return Ok(WebPkiClientVerifier::no_client_auth()) };
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(pem::certificates(path)?);
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+    let builder =
+        if settings.requires_client_certificate { builder } else { builder.allow_unauthenticated() };
+    builder.build().map_err(|error| format!("cannot trust the certificates in {}: {error}", path.display()))
+}
+
+fn server_config(settings: &SecuritySettings) -> Result<Arc<ServerConfig>, String> {
+    let (Some(chain_path), Some(key_path)) = (&settings.tls_certificate, &settings.tls_key) else {
+        return Err("a TLS port needs `tlsCertificateFilePath` and `tlsKeyFilePath`".to_owned());
+    };
+    let (chain, key) = (pem::certificates(chain_path)?, pem::private_key(key_path)?);
+    let verifier = client_verifier(settings)?;
+    let versions = if settings.allows_tls12 { rustls::DEFAULT_VERSIONS } else { &[&rustls::version::TLS13] };
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions)
+        .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key));
+    config.map(Arc::new).map_err(|error| unusable(chain_path, key_path, &error))
+}

@@ -1,0 +1,218 @@
+//! The parts of a server, and the operations that span parts or brokers.
+
+pub mod admission;
+mod blocking;
+pub mod browse;
+mod changes;
+mod compaction;
+mod creation;
+mod deletion;
+pub mod exclusion;
+mod expiry;
+mod fields;
+mod listing;
+pub mod partitions;
+pub mod peers;
+pub mod steps;
+pub mod subscriptions;
+pub mod tenancy;
+#[cfg(test)]
+mod tests;
+pub mod transactions;
+pub mod watchers;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::UNIX_EPOCH;
+
+use folio_broker::{Broker, BrokerBuilder, ErrorKind, Topic};
+use folio_cluster::Cluster;
+use folio_wire::protocol::command::ErrorCode;
+
+use self::admission::Admission;
+use self::blocking::Blocks;
+pub use self::expiry::expire;
+pub use self::fields::is_valid as is_valid_field;
+use self::peers::Peers;
+use self::watchers::Watchers;
+use crate::catalog::Catalog;
+use crate::cluster::Member;
+use crate::config::Settings;
+use crate::error::Error;
+use crate::limits::{Limits, Total};
+use crate::names::TopicName;
+use crate::policy::Policies;
+use crate::refusal::Refusal;
+use crate::replication::{Replication, Supervisor};
+use crate::schema::Registry;
+use crate::security::Security;
+use crate::stats::Stats;
+use crate::topics::Topics;
+use crate::transient::TransientSubscriptions;
+
+/// The state that all connections and admin requests share.
+pub struct Service {
+    pub settings: Arc<Settings>,
+    pub limits: Limits,
+    pub security: Security,
+    pub catalog: Arc<Catalog>,
+    pub policies: Arc<Policies>,
+    pub member: Arc<Member>,
+    pub topics: Arc<Topics>,
+    pub schemas: Arc<Registry>,
+    pub replication: Arc<Replication>,
+    pub stats: Arc<Stats>,
+    pub peers: Peers,
+    pub blocks: Blocks,
+    admission: Admission,
+    scans: browse::Scans,
+    pub transient: TransientSubscriptions,
+    pub watchers: Watchers,
+    pub producers: Total,
+    pub consumers: Total,
+    /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
+    next_id: AtomicU64,
+}
+
+/// What opening does with a missing topic. A partition of a partitioned topic is always created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Fail,
+    /// Creates it, unless it is named like a partition.
+    Create,
+    CreateAnyName,
+}
+
+impl Service {
+    /// Starts the broker on the stores that `open` selects, and loads the catalogue.
+    pub fn start(
+        settings: Settings,
+        security: Security,
+        cluster: Option<Cluster>,
+        open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
+    ) -> Result<Arc<Self>, Error> {
+        let catalog = Arc::new(Catalog::new(cluster.as_ref(), fields::is_valid));
+        let member = Arc::new(Member::new(cluster, &settings).map_err(Error::Config)?);
+        let settings = Arc::new(settings);
+        let topics =
+            Arc::new(Topics::start(Arc::clone(&settings), Arc::clone(&catalog), Arc::clone(&member), open)?);
+        topics.broker.ledger_factory().set_reopen_grace(settings.reopen_grace);
+        if let Err(error) = folio_broker::wait(catalog.load(&topics.broker)) {
+            // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
+            if member.is_single() {
+                let _nothing_to_persist = folio_broker::wait(topics.broker.close());
+            }
+            return Err(error);
+        }
+        let policies = Arc::clone(&topics.policies);
+        let schemas = Arc::new(Registry::new(
+            member.cluster(),
+            &topics.broker,
+            Arc::clone(&catalog),
+            Arc::clone(&policies),
+        ));
+        let replication =
+            Replication::new(Arc::clone(&topics), Arc::clone(&schemas)).map_err(Error::Config)?;
+        topics.apply_settings()?;
+        let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
+        let service = Arc::new(Self {
+            limits: settings.limits,
+            settings,
+            security,
+            catalog,
+            policies,
+            member,
+            peers: Peers::new(Arc::clone(&topics)),
+            topics,
+            schemas,
+            replication: Arc::new(replication),
+            stats: Arc::default(),
+            blocks: Blocks::default(),
+            admission: Admission::default(),
+            scans: browse::Scans::default(),
+            transient: TransientSubscriptions::default(),
+            watchers: Watchers::default(),
+            producers: Total::default(),
+            consumers: Total::default(),
+            next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),
+        });
+        if !service.member.is_single() {
+            service.resolve_transactions_on_owners();
+        }
+        Ok(service)
+    }
+
+    /// Returns a number that no other call returns.
+    pub fn unique_id(&self) -> u64 {
+        // Relaxed: the counter publishes no other data.
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Opens a topic or partition. A missing topic is created if `create` is set, whatever the policies say.
+    ///
+    /// `NAME-partition-N` is created only as a partition of `NAME`. Otherwise the clients of a deleted
+    /// partitioned topic would bring its partitions back as topics that no new consumer of `NAME` reads.
+    pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
+        self.open_with(name, if create { IfMissing::Create } else { IfMissing::Fail }).await
+    }
+
+    async fn open_with(&self, name: &TopicName, if_missing: IfMissing) -> Result<Topic, Refusal> {
+        // The broker checks too, but would first wait for a topic that is still being unloaded.
+        self.member.check_owner(name).await?;
+        let _opening = self.blocks.start_open(name)?;
+        self.check_cluster_block(name).await?;
+        self.topics.catch_up(name).await?;
+        if self.topics.partitions(name) > 0 {
+            return Err(Refusal::permanent(format!("{name} is partitioned; connect to its partitions")));
+        }
+        let parent = name.parent().map(|(parent, index)| (self.topics.partitions(&parent), index));
+        let create = match parent {
+            Some((partitions @ 1.., index)) if index >= partitions => {
+                let message = format!("{name} does not exist: its topic has {partitions} partitions");
+                return Err(Refusal::new(ErrorCode::TopicNotFound, message));
+            }
+            Some((1.., _)) => true,
+            Some((0, _)) => if_missing == IfMissing::CreateAnyName,
+            None => if_missing != IfMissing::Fail,
+        };
+        let (broker, stored) = (self.topics.broker_of(name)?, name.stored());
+        let mut opened = broker.existing_topic(&stored).await;
+        if create && opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            if !self.topics.is_partition(name) {
+                self.check_namespace(&name.namespace).await?;
+            }
+            opened = broker.create_topic(&stored).await;
+            self.topic_created(name);
+        }
+        let topic = opened.map_err(|error| match (error.kind(), if_missing) {
+            (ErrorKind::NotFound, IfMissing::Create) => Refusal::permanent(format!(
+                "{name} is the name of a partition, but its partitioned topic does not exist"
+            )),
+            _ => error.into(),
+        })?;
+        self.replication.attach(name, &topic).await?;
+        Ok(topic)
+    }
+}
+
+/// Makes the changes of the catalogue take effect, until the server stops.
+pub async fn follow(service: Arc<Service>) {
+    tokio::join!(changes::follow(Arc::clone(&service)), service.close_unencrypted_producers());
+}
+
+/// Runs the outgoing replication streams, and keeps the replicated topics open, until the server stops.
+pub async fn replicate(service: Arc<Service>) {
+    service.replication.register_all().await;
+    tokio::spawn(Arc::clone(&service.replication).run_streams());
+    let mut supervisor = Supervisor::default();
+    loop {
+        for partition in supervisor.check(&service.replication).await {
+            if let Err(refusal) = service.open(&partition, false).await
+                && refusal.code != ErrorCode::TopicNotFound
+            {
+                tracing::debug!(topic = %partition, error = refusal.message, "cannot open a replicated partition");
+            }
+        }
+        tokio::time::sleep(Supervisor::INTERVAL).await;
+    }
+}

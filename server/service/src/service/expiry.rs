@@ -1,0 +1,229 @@
+//! Deletes the subscriptions and topics that have been inactive for longer than their policies allow.
+//!
+//! A periodic *sweep* updates a [`Watch`] for each topic that has such a policy and is assigned to this
+//! broker. It reads a closed topic's metadata without opening it, and reuses the result. A client that comes
+//! and goes between two sweeps is found in the [`Activity`](crate::stats::Stats::activity).
+//!
+//! The times are only in memory, so they start again after a restart, when topics may have moved between
+//! brokers, and after an error. What a sweep finds due is checked again as it is [deleted](delete).
+
+mod delete;
+mod patterns;
+mod safeguards;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_broker::StoredTopic;
+use tokio::time::{Instant, sleep_until};
+
+use self::watch::{Observed, Watch};
+use super::Service;
+use crate::catalog::{Key, Kind};
+use crate::names::TopicName;
+use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics, SUBSCRIPTION_EXPIRY};
+use crate::refusal::Refusal;
+
+/// What a sweep may delete.
+#[derive(Clone, Copy)]
+struct Checks {
+    topics: bool,
+    subscriptions: bool,
+}
+
+impl Service {
+    fn subscription_limit(&self, name: &TopicName) -> Option<Duration> {
+        let minutes = self.policies.get(&SUBSCRIPTION_EXPIRY, name);
+        let minutes = minutes.filter(|minutes| *minutes > 0 && name.is_persistent)?;
+        Some(Duration::from_secs(u64::from(minutes) * 60))
+    }
+
+    fn topic_limit(&self, name: &TopicName) -> Option<(DeleteMode, Duration)> {
+        self.policies.get(&INACTIVE_TOPICS, name)?.limit()
+    }
+
+    /// Returns `true` if this broker must track the inactive times of `name`.
+    fn is_watched(&self, name: &TopicName) -> bool {
+        (self.topic_limit(name).is_some() || self.subscription_limit(name).is_some())
+            && self.member.is_assigned(&name.stored())
+    }
+
+    /// Returns `true` if a setting or a stored policy deletes inactive topics or subscriptions.
+    fn has_expiry_policy(&self) -> bool {
+        let default_minutes = self.settings.policy_defaults.get(&SUBSCRIPTION_EXPIRY);
+        let has_policy = |key: Key| {
+            self.policies.own(&SUBSCRIPTION_EXPIRY, &key).is_some_and(|minutes| minutes > 0)
+                || self.policies.own(&INACTIVE_TOPICS, &key).and_then(InactiveTopics::limit).is_some()
+        };
+        let any_record_has_policy =
+            |kind| self.catalog.names(kind, "").iter().any(|name| has_policy(Key::new(kind, name)));
+        self.settings.expiry.deletes_topics
+            || default_minutes.is_some_and(|minutes| minutes != 0)
+            || [Kind::Namespace, Kind::Topic].into_iter().any(any_record_has_policy)
+    }
+}
+
+/// Sweeps at the configured intervals, until the server stops. Without a policy, it does not use the store.
+pub async fn expire(service: Arc<Service>) {
+    let settings = service.settings.expiry;
+    if settings.deletes_topics {
+        tracing::warn!(
+            "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
+             policies and permissions, unless that would lose messages"
+        );
+    }
+    let intervals = [settings.topic_interval, settings.subscription_interval];
+    let mut due = intervals.map(|interval| interval.map(|_| Instant::now()));
+    let (mut sweeper, mut changes) = (Sweeper::new(Arc::clone(&service)), service.catalog.changes());
+    while let Some(next) = due.into_iter().flatten().min() {
+        sleep_until(next).await;
+        let is_due = due.map(|time| time.is_some_and(|time| time <= Instant::now()));
+        changes.mark_unchanged();
+        if service.has_expiry_policy() {
+            let checks = Checks { topics: is_due[0], subscriptions: is_due[1] };
+            if let Err(refusal) = sweeper.sweep(checks).await {
+                tracing::warn!(error = refusal.message, "cannot check for inactive topics and subscriptions");
+            }
+        } else {
+            sweeper.watches.clear();
+            service.stats.activity.stop();
+            // This fails only if the catalogue is dropped.
+            drop(changes.changed().await);
+        }
+        for index in (0..due.len()).filter(|index| is_due[*index]) {
+            due[index] = intervals[index].map(|interval| Instant::now() + interval);
+        }
+    }
+}
+
+struct Sweeper {
+    service: Arc<Service>,
+    /// The [ownership generation](crate::cluster::Member::ownership_generation) that `watches` belong to.
+    generation: u64,
+    watches: BTreeMap<TopicName, Watch>,
+}
+
+/// The stored persistent topics.
+#[derive(Default)]
+struct Listing {
+    /// The watched ones, each with its metadata if that was read.
+    watched: BTreeMap<TopicName, Option<StoredTopic>>,
+    /// The partitioned topics that have a stored partition, on any broker.
+    with_partitions: BTreeSet<TopicName>,
+}
+
+impl Sweeper {
+    fn new(service: Arc<Service>) -> Self {
+        Self { service, generation: 0, watches: BTreeMap::new() }
+    }
+
+    /// Returns `false` if another broker may have served a watched topic.
+    fn is_current(&self) -> bool {
+        self.service.member.has_lease() && self.service.member.ownership_generation() == self.generation
+    }
+
+    async fn sweep(&mut self, checks: Checks) -> Result<(), Refusal> {
+        let started = Instant::now();
+        self.observe().await?;
+        if checks.topics {
+            self.delete_under_patterns(started).await;
+        }
+
+        for (name, mut watch) in std::mem::take(&mut self.watches) {
+            match self.delete_due(&name, &mut watch, checks, started).await {
+                Ok(true) => {}
+                Ok(false) => drop(self.watches.insert(name, watch)),
+                Err(refusal) => {
+                    tracing::warn!(topic = %name, error = refusal.message, "cannot delete what is inactive");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the watches. Removes all of them if it fails.
+    async fn observe(&mut self) -> Result<(), Refusal> {
+        let (service, mut previous) = (Arc::clone(&self.service), std::mem::take(&mut self.watches));
+        let generation = service.member.ownership_generation();
+        if !self.is_current() {
+            previous.clear();
+        }
+        self.generation = generation;
+        for (stored, used) in service.stats.activity.take() {
+            if let Some(watch) = TopicName::from_stored(&stored).and_then(|name| previous.get_mut(&name)) {
+                watch.restart(&used);
+            }
+        }
+        let mut open = BTreeMap::new();
+        for broker in service.topics.brokers() {
+            broker.visit_open_topics(|topic| {
+                if let Some(name) =
+                    TopicName::from_stored(topic.name()).filter(|name| service.is_watched(name))
+                {
+                    let observed = Observed::open(&service, &name, topic);
+                    open.insert(name, observed);
+                }
+            });
+        }
+        let unchanged = previous.iter().filter(|(_, watch)| watch.is_reusable()).map(|(name, _)| name);
+        let listing = self.list(unchanged.chain(open.keys()).cloned().collect()).await?;
+        let closed = listing.watched.into_iter().map(|(name, stored)| (name, stored.map(Observed::closed)));
+        let mut found: BTreeMap<_, _> = closed.collect();
+        found.extend(open.into_iter().map(|(name, observed)| (name, Some(observed))));
+        if service.settings.expiry.deletes_partitioned {
+            let names = service.catalog.names(Kind::Topic, "persistent://");
+            let empty = names.iter().filter_map(|name| TopicName::parse(name).ok()).filter(|name| {
+                service.topics.partitions(name) > 0
+                    && !listing.with_partitions.contains(name)
+                    && service.is_watched(name)
+            });
+            found.extend(empty.map(|name| (name, Some(Observed::default()))));
+        }
+        for (name, observed) in found {
+            let mut watch = previous.remove(&name).unwrap_or_default();
+            if let Some(observed) = observed {
+                watch.update(observed);
+            }
+            watch.run_clocks(
+                service.topic_limit(&name).map(|(mode, _)| mode),
+                service.subscription_limit(&name).is_some(),
+            );
+            self.watches.insert(name, watch);
+        }
+        Ok(())
+    }
+
+    /// Lists the stored topics, and reads the metadata of the watched ones other than `known`.
+    ///
+    /// Omits a topic whose metadata cannot be read.
+    async fn list(&self, known: BTreeSet<TopicName>) -> Result<Listing, Refusal> {
+        let service = Arc::clone(&self.service);
+        let list = async move {
+            let mut listing = Listing::default();
+            let is_wanted = |stored: &str| {
+                let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else {
+                    return false;
+                };
+                listing.with_partitions.extend(name.parent().map(|(parent, _)| parent));
+                if known.contains(&name) && service.is_watched(&name) {
+                    listing.watched.insert(name, None);
+                    return false;
+                }
+                service.is_watched(&name)
+            };
+            for (stored, topic) in service.topics.broker.stored_topics(is_wanted).await? {
+                listing.watched.extend(TopicName::from_stored(&stored).zip(topic.ok().map(Some)));
+            }
+            Ok(listing)
+        };
+        // A store on disk is read on the calling thread. A cluster's can wait indefinitely, and would block a stop.
+        if !self.service.member.is_single() {
+            return list.await;
+        }
+        tokio::task::spawn_blocking(|| folio_broker::wait(list)).await.map_err(Refusal::temporary)?
+    }
+}

@@ -1,0 +1,300 @@
+//! Makes the other brokers of a cluster take part in an operation.
+//!
+//! The broker that receives a client's request authorizes it. Its calls to other brokers carry a
+//! [signature] instead of the client's token, so no client can make them.
+
+mod http;
+mod links;
+mod receive;
+mod signature;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use folio_wire::protocol::command::ErrorCode;
+use futures_util::{StreamExt, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use self::links::Links;
+use self::signature::Signatures;
+use super::Service;
+use super::exclusion::Scope;
+use super::steps::Step;
+use crate::catalog::lock::MAX_STEP_TIME;
+use crate::cluster::{Owner, Urls};
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::topics::Topics;
+use crate::util::{CONCURRENCY, concurrently};
+
+pub use self::http::PEER_ROUTE;
+
+/// The number of calls that one operation has in flight. Each has steps for up to [`CONCURRENCY`] topics.
+const CALLS_IN_FLIGHT: usize = 4;
+/// How long a call is repeated while its topics move or its broker does not respond.
+const RETRY_TIME: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The body of a request from one broker to another.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Call {
+    /// The reply is an [`Outcome`] for each topic.
+    Steps { topics: Vec<String>, step: Step },
+    /// The reply is one [`Outcome`].
+    Task(Task),
+}
+
+/// Work for every broker, whichever topics it owns.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Task {
+    /// Waits for the opens that have already started.
+    AwaitOpens(Scope),
+    /// Returns the names of the open non-persistent topics that start with this text.
+    ListNonPersistent(String),
+    /// Calls [`restart_streams`](crate::replication::Replication::restart_streams) for a topic.
+    RestartStreams(String),
+    /// Notifies the watchers of changed topics, each with whether it was deleted.
+    TopicsChanged { sender: String, topics: Vec<(String, bool)> },
+    /// Records new topics that a watcher is about to report.
+    AnnounceTopics(Vec<String>),
+    /// Returns whether a watcher's pattern matches this topic.
+    HasWatcher(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Outcome {
+    Done(Value),
+    /// An `ErrorCode` and a message.
+    Failed(i32, String),
+    /// The broker does not own the topic, or did not respond. The text says why.
+    Retry(String),
+}
+
+impl From<Result<Value, Refusal>> for Outcome {
+    fn from(result: Result<Value, Refusal>) -> Self {
+        result.map_or_else(|refusal| Self::Failed(refusal.code.into(), refusal.message), Self::Done)
+    }
+}
+
+impl Outcome {
+    /// Returns `None` if the call must be repeated. The message of an error starts with `subject`.
+    fn settle(self, subject: impl Fn() -> String, deadline: Instant) -> Option<Result<Value, Refusal>> {
+        let (code, message) = match self {
+            Self::Done(value) => return Some(Ok(value)),
+            Self::Retry(_) if Instant::now() < deadline => return None,
+            Self::Retry(cause) => (ErrorCode::ServiceNotReady, cause),
+            Self::Failed(code, message) => (ErrorCode::try_from(code).unwrap_or(ErrorCode::Unknown), message),
+        };
+        Some(Err(Refusal::new(code, format!("{}: {message}", subject()))))
+    }
+}
+
+/// This broker's end of the calls between brokers.
+pub struct Peers {
+    topics: Arc<Topics>,
+    /// The runtime of the admin API, and the service that contains this.
+    context: watch::Sender<Option<(Handle, Weak<Service>)>>,
+    signatures: Signatures,
+    links: Links,
+    /// Held while this broker waits to remove a marker that may have been abandoned.
+    pub(super) removing_marker: tokio::sync::Mutex<()>,
+}
+
+fn stopping() -> Refusal {
+    Refusal::temporary("the server is stopping")
+}
+
+impl Peers {
+    pub(super) fn new(topics: Arc<Topics>) -> Self {
+        let (context, signatures, links, removing_marker) = Default::default();
+        Self { topics, context, signatures, links, removing_marker }
+    }
+
+    /// Makes the current runtime run the calls that `service` makes to other brokers.
+    pub fn enable(&self, service: &Arc<Service>) {
+        self.context.send_replace(Some((Handle::current(), Arc::downgrade(service))));
+    }
+
+    /// Returns the numbers that the signature of a call to this broker must include.
+    pub fn challenge(&self) -> (u64, u64) {
+        self.signatures.challenge()
+    }
+
+    /// Checks that a broker of this cluster has signed `body`, and that it has not been received before.
+    pub async fn verify(&self, authorization: &[u8], body: &[u8]) -> Result<(), Refusal> {
+        self.signatures.verify(self.topics.metadata(), authorization, body).await
+    }
+
+    /// Repeats `call` until the broker responds. Returns `None` if it has left the cluster.
+    async fn call_member(&self, urls: &Urls, call: &Call) -> Result<Option<Value>, Refusal> {
+        let deadline = Instant::now() + RETRY_TIME;
+        loop {
+            let (outcome, subject) =
+                (self.call(urls, call, 1).await.pop(), || format!("the broker {}", label(urls)));
+            if matches!(outcome, Some(Outcome::Retry(_)))
+                && !self.topics.member.other_brokers().await?.contains(urls)
+            {
+                return Ok(None);
+            }
+            if let Some(result) = outcome.and_then(|outcome| outcome.settle(subject, deadline)) {
+                return result.map(Some);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the runtime and the service, once [`enable`](Self::enable) has been called.
+    pub(super) async fn context(&self) -> Result<(Handle, Arc<Service>), Refusal> {
+        let mut receiver = self.context.subscribe();
+        let context = receiver.wait_for(Option::is_some).await.ok().and_then(|context| context.clone());
+        context.and_then(|(runtime, service)| Some((runtime, service.upgrade()?))).ok_or_else(stopping)
+    }
+
+    /// Runs `task` on the runtime, because the futures of the binary protocol have no timers or sockets.
+    async fn run<T: Send + 'static, F: Future<Output = Result<T, Refusal>> + Send + 'static>(
+        &self,
+        task: impl FnOnce(Arc<Service>) -> F,
+    ) -> Result<T, Refusal> {
+        let (runtime, service) = self.context().await?;
+        runtime.spawn(task(service)).await.map_err(|_| stopping())?
+    }
+}
+
+/// Returns the URL that identifies a broker in messages.
+fn label(urls: &Urls) -> &str {
+    urls.http.as_ref().or(urls.https.as_ref()).map_or("", String::as_str)
+}
+
+fn parse_all<T: DeserializeOwned>(values: Vec<Value>) -> Result<Vec<T>, Refusal> {
+    let malformed =
+        |error| Refusal::new(ErrorCode::Unknown, format!("unexpected reply of a broker: {error}"));
+    values.into_iter().map(|value| serde_json::from_value(value).map_err(malformed)).collect()
+}
+
+impl Service {
+    /// Awaits `step`. In a cluster, drops it and fails after [`MAX_STEP_TIME`].
+    pub(super) async fn within_step_time<T>(&self, step: impl Future<Output = T>) -> Result<T, Refusal> {
+        if self.member.is_single() {
+            return Ok(step.await);
+        }
+        // The timer is a task, because the caller's executor may have no timers. Dropping the set aborts it.
+        let mut timer = JoinSet::new();
+        timer.spawn_on(async { sleep(MAX_STEP_TIME).await }, &self.peers.context().await?.0);
+        tokio::select! {
+            biased;
+            result = step => Ok(result),
+            _ = timer.join_next() => Err(Refusal::temporary(format!(
+                "the storage did not respond within {} seconds; repeat the request",
+                MAX_STEP_TIME.as_secs()
+            ))),
+        }
+    }
+
+    /// Has the owner of each of `topics` perform `step`, and returns the results in order.
+    ///
+    /// Returns the first error, after the other steps in flight have completed.
+    pub async fn on_owners<T: DeserializeOwned>(
+        &self,
+        topics: &[TopicName],
+        step: Step,
+    ) -> Result<Vec<T>, Refusal> {
+        parse_all(self.values_from_owners(topics, step).await?)
+    }
+
+    /// Like [`on_owners`](Self::on_owners), without converting the results.
+    pub async fn values_from_owners(&self, topics: &[TopicName], step: Step) -> Result<Vec<Value>, Refusal> {
+        if self.member.is_single() {
+            return concurrently(topics.iter().map(|name| self.perform(name, &step)).collect()).await;
+        }
+        let topics = topics.to_vec();
+        self.peers.run(|service| async move { service.distribute(&topics, &step).await }).await
+    }
+
+    async fn distribute(&self, topics: &[TopicName], step: &Step) -> Result<Vec<Value>, Refusal> {
+        let mut values = vec![Value::Null; topics.len()];
+        // Working in rounds ends an operation at its first failure, and gives each round its own deadline.
+        let round = CALLS_IN_FLIGHT * CONCURRENCY;
+        for (topics, values) in topics.chunks(round).zip(values.chunks_mut(round)) {
+            let (mut pending, deadline) =
+                ((0..topics.len()).collect::<Vec<_>>(), Instant::now() + RETRY_TIME);
+            while !pending.is_empty() {
+                if matches!(step, Step::Delete) {
+                    self.catalog.check_change_lock()?;
+                }
+                for (index, broker, outcome) in
+                    self.attempt(topics, std::mem::take(&mut pending), step).await?
+                {
+                    let subject = || format!("{} on the broker {broker}", topics[index]);
+                    match outcome.settle(subject, deadline) {
+                        Some(result) => values[index] = result?,
+                        None => pending.push(index),
+                    }
+                }
+                if !pending.is_empty() {
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+        Ok(values)
+    }
+
+    /// Sends `step` once for the topics at `indexes`. Returns each index with its broker and outcome.
+    async fn attempt(
+        &self,
+        topics: &[TopicName],
+        indexes: Vec<usize>,
+        step: &Step,
+    ) -> Result<Vec<(usize, String, Outcome)>, Refusal> {
+        let owners =
+            concurrently(indexes.iter().map(|index| self.member.owner(&topics[*index])).collect()).await?;
+        let (own, mut groups) = (self.member.own_urls().unwrap_or_default(), BTreeMap::new());
+        for (index, owner) in indexes.into_iter().zip(&owners) {
+            let broker = label(if let Owner::Other(urls) = owner { urls } else { &own });
+            groups.entry((broker, *owner == Owner::This)).or_insert((owner, Vec::new())).1.push(index);
+        }
+        let mut calls = Vec::new();
+        for ((broker, _), (owner, indexes)) in &groups {
+            for indexes in indexes.chunks(CONCURRENCY) {
+                calls.push(async move {
+                    let names: Vec<_> = indexes.iter().map(|index| topics[*index].clone()).collect();
+                    let outcomes = match owner {
+                        Owner::This => self.perform_owned(&names, step).await,
+                        Owner::Other(urls) => {
+                            let topics = names.iter().map(ToString::to_string).collect();
+                            self.peers
+                                .call(urls, &Call::Steps { topics, step: step.clone() }, names.len())
+                                .await
+                        }
+                    };
+                    let labelled = |(index, outcome): (&usize, _)| (*index, (*broker).to_owned(), outcome);
+                    indexes.iter().zip(outcomes).map(labelled).collect::<Vec<_>>()
+                });
+            }
+        }
+        Ok(stream::iter(calls).buffered(CALLS_IN_FLIGHT).concat().await)
+    }
+
+    /// Has every live broker perform `task`, and returns the results. Skips a broker that leaves meanwhile.
+    pub async fn on_all_brokers<T: DeserializeOwned>(&self, task: Task) -> Result<Vec<T>, Refusal> {
+        let mut values = vec![self.perform_task(&task).await?];
+        if !self.member.is_single() {
+            let others = self.peers.run(|service| async move {
+                let (brokers, call) = (service.member.other_brokers().await?, Call::Task(task));
+                concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect())
+                    .await
+            });
+            values.extend(others.await?.into_iter().flatten());
+        }
+        parse_all(values)
+    }
+}

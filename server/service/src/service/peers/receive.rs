@@ -1,0 +1,97 @@
+//! Performs the calls of other brokers.
+
+use bytes::Bytes;
+use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::{Call, Outcome, Task, stopping};
+use crate::cluster::Owner;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+use crate::service::Service;
+use crate::service::steps::Step;
+
+impl Service {
+    /// Performs a [verified](super::Peers::verify) call, and returns the reply.
+    pub async fn answer_call(&self, body: &[u8]) -> Result<Bytes, Refusal> {
+        let unknown = |error| format!("this broker's version does not know the request: {error}");
+        let call =
+            serde_json::from_slice(body).map_err(|error| Refusal::new(ErrorCode::Unknown, unknown(error)))?;
+        let outcomes = match call {
+            Call::Task(task) => vec![self.perform_task(&task).await.into()],
+            Call::Steps { topics, step } => {
+                let names: Vec<_> =
+                    topics.iter().map(|name| TopicName::parse(name)).collect::<Result<_, _>>()?;
+                // A commit waits for this step, which depends on no record of the catalogue.
+                if !matches!(step, Step::ResolveTransaction(_)) {
+                    self.catalog.refresh().await?;
+                }
+                // A request that arrives after its sender has given up must not delete a recreated topic.
+                if matches!(step, Step::Delete) && names.iter().any(|name| name.is_persistent) {
+                    let blocked = self.blocked_scope().await?;
+                    if !blocked.is_some_and(|scope| names.iter().all(|name| scope.covers(name))) {
+                        return Err(Refusal::temporary("the deletion was interrupted; repeat it"));
+                    }
+                }
+                self.perform_owned(&names, &step).await
+            }
+        };
+        // Statistics can list many clients.
+        let reply = tokio::task::spawn_blocking(move || serde_json::to_vec(&outcomes)).await;
+        let reply = reply.map_err(|_| stopping())?;
+        reply.map(Bytes::from).map_err(|error| Refusal::new(ErrorCode::Unknown, error))
+    }
+
+    /// Performs `step` on those of `topics` that this broker owns.
+    pub(super) async fn perform_owned(&self, topics: &[TopicName], step: &Step) -> Vec<Outcome> {
+        let perform = async |name: &TopicName| {
+            let result = match self.member.owner(name).await {
+                Ok(Owner::This) if step.may_hold_lock() => self.perform_bounded(name, step).await,
+                Ok(Owner::This) => self.perform(name, step).await,
+                Ok(Owner::Other(_)) => return Outcome::Retry("the topic has moved".to_owned()),
+                Err(refusal) => return Outcome::Retry(refusal.message),
+            };
+            match result {
+                Err(refusal) if !self.member.owns(name) => Outcome::Retry(refusal.message),
+                result => result.into(),
+            }
+        };
+        let mut steps = Vec::new();
+        for name in topics {
+            steps.push(perform(name));
+        }
+        join_all(steps).await
+    }
+
+    /// Performs `step`, but stops waiting for it after a time limit. The step then continues in its own task.
+    async fn perform_bounded(&self, name: &TopicName, step: &Step) -> Result<Value, Refusal> {
+        let (name, step) = (name.clone(), step.clone());
+        let performing = self.peers.run(|service| async move { service.perform(&name, &step).await });
+        self.within_step_time(performing).await?
+    }
+
+    pub(super) async fn perform_task(&self, task: &Task) -> Result<Value, Refusal> {
+        match task {
+            Task::AwaitOpens(scope) => drop(self.block_locally(scope).await?),
+            Task::ListNonPersistent(prefix) => {
+                // A non-persistent topic has a ledger only while it is open.
+                let Some(broker) = self.topics.non_persistent_broker() else { return Ok(json!([])) };
+                return Ok(json!(broker.ledger_factory().names(prefix).await?));
+            }
+            Task::TopicsChanged { sender, topics } => self.on_topics_changed(sender, topics)?,
+            Task::AnnounceTopics(topics) => {
+                for name in topics {
+                    self.watchers.announced.add(TopicName::parse(name)?);
+                }
+            }
+            Task::HasWatcher(topic) => {
+                return Ok(self.watchers.covers(&TopicName::parse(topic)?).await.into());
+            }
+            Task::RestartStreams(topic) => {
+                self.replication.restart_streams(&TopicName::parse(topic)?).await?;
+            }
+        }
+        Ok(Value::Null)
+    }
+}

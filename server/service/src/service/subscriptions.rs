@@ -1,0 +1,92 @@
+//! Finds and creates subscriptions without attaching a consumer.
+
+use std::collections::BTreeMap;
+
+use folio_broker::ledger::{CursorError, Properties, ask};
+use folio_broker::{Position, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic};
+
+use super::Service;
+use super::steps::Step;
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+
+/// The maximum size of a subscription's properties as JSON. They then fit in its cursor, and in one step.
+const MAX_PROPERTIES_BYTES: usize = 8 << 10;
+/// The number of subscriptions in one step, which keeps a call to another broker within the body limit.
+const SUBSCRIPTIONS_PER_STEP: usize = 8;
+
+/// Checks the size of a subscription's properties.
+pub fn check_properties(properties: &Properties) -> Result<(), Refusal> {
+    if serde_json::json!(properties).to_string().len() > MAX_PROPERTIES_BYTES {
+        return Err(Refusal::permanent(format!(
+            "the properties of a subscription must be at most {MAX_PROPERTIES_BYTES} bytes long as JSON"
+        )));
+    }
+    Ok(())
+}
+
+impl Service {
+    /// Returns a durable or non-durable subscription of a persistent topic, without affecting its consumers.
+    pub async fn subscription(&self, topic: &Topic, name: &str) -> Result<Option<Subscription>, Refusal> {
+        if let Some(transient) = self.transient.get(topic, name) {
+            return Ok(Some(transient.subscription.clone()));
+        }
+        match ask(|done| topic.existing_subscription(name, done)).await {
+            Err(SubscribeError::Cursor(CursorError::NotFound | CursorError::Deleted)) => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
+    }
+
+    /// Creates a durable subscription at `start`. Returns `false` if the name is taken.
+    pub(crate) async fn create_subscription(
+        &self,
+        topic: &Topic,
+        name: &str,
+        start: Position,
+        properties: &Properties,
+    ) -> Result<bool, Refusal> {
+        if self.subscription(topic, name).await?.is_some() {
+            return Ok(false);
+        }
+        // The first consumer replaces these options.
+        let options = SubscriptionOptions::new(SubscriptionType::Exclusive);
+        match ask(|done| topic.subscribe_with_properties(name, options, start, properties, done)).await {
+            Err(SubscribeError::OtherKind) => Ok(false),
+            created => Ok(created.map(|_| true)?),
+        }
+    }
+
+    /// Gives the new partitions `added` the durable subscriptions that any of `existing` has.
+    ///
+    /// Each gets the properties that it has in the first of those partitions.
+    pub(super) async fn copy_subscriptions(
+        &self,
+        existing: &[TopicName],
+        added: &[TopicName],
+    ) -> Result<(), Refusal> {
+        // For each subscription, the partition to read its properties from, if it has any.
+        let mut sources = BTreeMap::new();
+        for (partition, state) in self.inspect(existing).await? {
+            for name in state.durable.into_keys() {
+                let has_properties = state.with_properties.contains(&name);
+                sources.entry(name).or_insert_with(|| has_properties.then(|| partition.clone()));
+            }
+        }
+        let mut plain = Vec::new();
+        for (name, source) in sources {
+            let Some(source) = source else {
+                plain.push(name);
+                continue;
+            };
+            let mut read: Vec<Option<_>> =
+                self.on_owners(&[source], Step::GetProperties(name.clone())).await?;
+            let properties = read.pop().flatten().unwrap_or_default();
+            let step = Step::AddPartition { subscriptions: vec![name] }.with_properties(properties);
+            self.on_owners::<()>(added, step).await?;
+        }
+        for names in plain.chunks(SUBSCRIPTIONS_PER_STEP) {
+            self.on_owners::<()>(added, Step::AddPartition { subscriptions: names.to_vec() }).await?;
+        }
+        Ok(())
+    }
+}

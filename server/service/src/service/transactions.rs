@@ -1,0 +1,127 @@
+//! Begins and ends transactions for clients, and reaches the topics that other brokers own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use folio_broker::{Position, TransactionCoordinator, TransactionInfo};
+use folio_wire::protocol::command::ErrorCode;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Service;
+use super::steps::Step;
+use crate::names::{COORDINATOR_TOPIC, TopicName};
+use crate::refusal::Refusal;
+use crate::security::Principal;
+
+/// The part that transactions have in one topic, as its owner sees it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Participation {
+    /// The last position that consumers may receive.
+    pub max_read_position: String,
+    /// The position of the last entry, even if it is withheld. Empty from a broker of an earlier release.
+    #[serde(default)]
+    pub last_position: String,
+    /// The position of the first message of each open transaction that publishes.
+    pub writers: BTreeMap<u64, String>,
+    pub retained_aborted: usize,
+    /// For each durable subscription, the transactions that hold messages, each with its cumulative position.
+    pub holders: BTreeMap<String, BTreeMap<u64, Option<String>>>,
+}
+
+/// Returns the ID of the transaction that a client calls (`most`, `least`). All are from the coordinator 0.
+pub fn transaction_id(most: u64, least: u64) -> Result<u64, Refusal> {
+    let unknown = || {
+        Refusal::new(ErrorCode::TransactionNotFound, format!("transaction ({most},{least}) does not exist"))
+    };
+    (most == 0).then_some(least).ok_or_else(unknown)
+}
+
+impl Service {
+    pub fn coordinator(&self) -> Result<TransactionCoordinator, Refusal> {
+        if !self.settings.has_transactions {
+            return Err(Refusal::permanent(
+                "transactions are disabled; set `transactionCoordinatorEnabled` to true",
+            ));
+        }
+        Ok(self.topics.broker.coordinator())
+    }
+
+    /// Returns `true` if clients look `name` up to find the coordinator. Every broker answers with itself.
+    pub fn is_coordinator(&self, name: &str) -> bool {
+        let is_assignment = |rest: &str| ["", "-partition-0"].contains(&rest);
+        self.settings.has_transactions && name.strip_prefix(COORDINATOR_TOPIC).is_some_and(is_assignment)
+    }
+
+    /// Returns the transaction `id` if `principal` has begun it or is a superuser.
+    pub async fn own_transaction(&self, principal: &Principal, id: u64) -> Result<TransactionInfo, Refusal> {
+        let info = self.coordinator()?.get(id).await?;
+        if self.security.is_superuser(principal) || principal.role.as_deref() == Some(&info.owner) {
+            return Ok(info);
+        }
+        // Pulsar's code for this.
+        Err(Refusal::new(ErrorCode::TransactionNotFound, format!("transaction {id} belongs to another role")))
+    }
+
+    /// Checks that `principal` may use the transaction `id`. Without authorization, this reads nothing.
+    pub async fn authorize_transaction(&self, principal: &Principal, id: u64) -> Result<(), Refusal> {
+        if self.security.is_superuser(principal) {
+            return self.coordinator().map(drop);
+        }
+        self.own_transaction(principal, id).await.map(drop)
+    }
+
+    /// Lets the coordinator reach the topics of other brokers.
+    pub(super) fn resolve_transactions_on_owners(self: &Arc<Self>) {
+        let service = Arc::downgrade(self);
+        self.topics.broker.coordinator().set_resolver(move |id, stored| {
+            let service = service.upgrade();
+            async move {
+                let Some(service) = service else { return false };
+                let topics: Vec<_> = stored.iter().filter_map(|name| TopicName::from_stored(name)).collect();
+                let resolved = service.values_from_owners(&topics, Step::ResolveTransaction(id)).await;
+                if let Err(refusal) = &resolved {
+                    tracing::debug!(
+                        id,
+                        error = refusal.message,
+                        "cannot resolve a transaction on all its topics"
+                    );
+                }
+                resolved.is_ok() && topics.len() == stored.len()
+            }
+        });
+    }
+
+    pub(super) async fn resolve_transaction(&self, name: &TopicName, id: u64) -> Result<(), Refusal> {
+        let Some(topic) = self.topics.stored(name).await? else { return Ok(()) };
+        Ok(topic.resolve_transaction(id).await?)
+    }
+
+    /// Returns the [`Participation`] of `name`, which is `null` if the topic is not stored.
+    pub(super) async fn participation(&self, name: &TopicName) -> Result<Value, Refusal> {
+        let Some(topic) = self.topics.stored(name).await? else { return Ok(Value::Null) };
+        let (ledger, status) = (topic.ledger(), topic.transactions());
+        let start = |after: &Position| ledger.valid_from(after.next()).to_string();
+        let mut holders = BTreeMap::new();
+        for info in topic.subscriptions() {
+            let held =
+                self.subscription(&topic, &info.name).await?.map(|found| found.holders()).unwrap_or_default();
+            let last =
+                |(id, end): (u64, Option<Position>)| (id, end.map(|end| ledger.before(end).to_string()));
+            holders.insert(info.name, held.into_iter().map(last).collect());
+        }
+        Ok(serde_json::json!(Participation {
+            max_read_position: status
+                .open
+                .values()
+                .copied()
+                .min()
+                .unwrap_or(ledger.last_confirmed())
+                .to_string(),
+            last_position: ledger.before(ledger.last_confirmed().next()).to_string(),
+            writers: status.open.iter().map(|(id, after)| (*id, start(after))).collect(),
+            retained_aborted: status.retained_aborted,
+            holders,
+        }))
+    }
+}

@@ -1,0 +1,67 @@
+//! Statistics of topics and their clients.
+//!
+//! A producer or consumer adds only to its own meter. Its counts are added to those of its subscription
+//! and topic when they are read, and when it leaves. A background task derives the rates.
+
+mod activity;
+mod clients;
+mod compaction;
+pub mod history;
+mod json;
+mod metrics;
+mod registry;
+mod report;
+mod snapshot;
+mod stalls;
+mod storage;
+mod sum;
+mod traffic;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::topics::Topics;
+
+pub(crate) use self::activity::Use;
+pub use self::clients::{ConsumerDetails, type_name};
+pub use self::json::{JsonOptions, write_open_topics};
+pub use self::metrics::write_metrics;
+pub use self::registry::{ConsumerStats, ProducerStats, Stats};
+pub use self::report::Report;
+pub(crate) use self::report::report;
+pub use self::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
+pub use self::stalls::Stall;
+pub use self::sum::sum_partitions;
+pub use self::traffic::{Traffic, float};
+
+/// The period over which rates are averaged.
+pub const RATE_PERIOD: Duration = Duration::from_secs(5);
+/// The number of rate periods between two visits of all open topics, which prune them and sample their storage.
+///
+/// Pulsar's dashboards divide the histograms by 60 seconds.
+const PERIODS_PER_MINUTE: u64 = 12;
+
+impl Stats {
+    /// Updates the rates and their history, and removes obsolete counters, until the server stops.
+    pub async fn run(self: Arc<Self>, topics: Arc<Topics>) {
+        let (mut started, mut minute_started) = (Instant::now(), Instant::now());
+        for period in 1_u64.. {
+            sleep(RATE_PERIOD).await;
+            let (stats, topics, elapsed) = (Arc::clone(&self), Arc::clone(&topics), started.elapsed());
+            started += elapsed;
+            let minute = (period % PERIODS_PER_MINUTE == 0)
+                .then(|| started - std::mem::replace(&mut minute_started, started));
+            let updated = tokio::task::spawn_blocking(move || {
+                let rates = stats.update_rates(elapsed);
+                stats.history.sample(&topics, rates);
+                if let Some(elapsed) = minute {
+                    stats.update_storage(&topics.broker, elapsed);
+                    stats.prune(topics.brokers());
+                }
+            });
+            let _cancelled_by_shutdown = updated.await;
+        }
+    }
+}

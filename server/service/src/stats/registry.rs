@@ -1,0 +1,383 @@
+//! The connected producers and consumers of each topic, and their counters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use folio_broker::{Broker, ConsumerHandle, Topic};
+use folio_sync::Mutex;
+use folio_wire::protocol::command::{self, AccessMode, SubscriptionType};
+use tokio::sync::mpsc;
+
+use super::activity::Activity;
+use super::clients::{ConsumerDetails, Peer};
+use super::snapshot::{ConsumerSnapshot, ProducerSnapshot};
+use super::storage::{StorageCounts, StorageTally};
+use super::traffic::{Meter, Tally};
+use crate::limits::Total;
+use crate::transport::Client;
+
+type SharedEntry = Arc<Mutex<TopicEntry>>;
+
+#[derive(Default)]
+pub struct Stats {
+    /// The topics that have or recently had clients, by stored name. Never locked together with an entry.
+    topics: Mutex<BTreeMap<String, SharedEntry>>,
+    /// The open connections of the binary protocol.
+    pub connections: Total,
+    pub activity: Activity,
+    pub history: super::history::History,
+}
+
+/// The values of its maps are boxed, because a map allocates space for eleven with the first.
+#[derive(Default)]
+pub(super) struct TopicEntry {
+    last_id: u64,
+    pub(super) producers: BTreeMap<u64, Box<ProducerEntry>>,
+    pub(super) inbound: Tally,
+    /// The ledger epoch of the topic instance that the following fields belong to.
+    epoch: u64,
+    pub(super) outbound: Tally,
+    pub(super) subscriptions: BTreeMap<String, Box<SubscriptionEntry>>,
+    /// The publish time of the entry that was the last when the topic was opened, once it has been read.
+    pub(super) earlier_publish_ms: Option<u64>,
+    /// `None` until the topic has used the store.
+    pub(super) storage: Option<Box<StorageTally>>,
+}
+
+pub(super) struct ProducerEntry {
+    name: String,
+    /// The ID that the client has chosen.
+    id: u64,
+    access: AccessMode,
+    peer: Arc<Peer>,
+    meter: Arc<Meter>,
+    tally: Tally,
+}
+
+#[derive(Default)]
+pub(super) struct SubscriptionEntry {
+    /// The type that the latest consumer asked for.
+    pub(super) kind: Option<SubscriptionType>,
+    pub(super) is_durable: bool,
+    has_replication_request: bool,
+    pub(super) consumers: BTreeMap<u64, Box<ConsumerEntry>>,
+    pub(super) tally: Tally,
+}
+
+pub(super) struct ConsumerEntry {
+    pub(super) handle: Arc<ConsumerHandle>,
+    follows_pattern: bool,
+    peer: Arc<Peer>,
+    meter: Arc<Meter>,
+    tally: Tally,
+}
+
+impl ProducerEntry {
+    pub(super) fn snapshot(&self) -> ProducerSnapshot {
+        let (name, peer) = (self.name.clone(), Arc::clone(&self.peer));
+        ProducerSnapshot { name, id: self.id, access: self.access, peer, traffic: self.tally.traffic }
+    }
+}
+
+impl ConsumerEntry {
+    /// Brings the consumer's totals up to date, and adds the increase to each of `sums`.
+    fn collect(&mut self, sums: [&mut Tally; 2]) {
+        self.meter.redelivered.set(self.handle.statistics().redelivered);
+        self.tally.collect(&self.meter, sums);
+    }
+
+    pub(super) fn snapshot(&self) -> ConsumerSnapshot {
+        ConsumerSnapshot::new(self.handle.statistics(), &self.peer, self.tally.traffic)
+    }
+}
+
+impl TopicEntry {
+    /// Brings all totals up to date with the clients' meters.
+    pub(super) fn collect(&mut self) {
+        for producer in self.producers.values_mut() {
+            producer.tally.collect(&producer.meter, [&mut self.inbound]);
+        }
+        for subscription in self.subscriptions.values_mut() {
+            for consumer in subscription.consumers.values_mut() {
+                consumer.collect([&mut subscription.tally, &mut self.outbound]);
+            }
+        }
+    }
+
+    /// Discards the consumers and the delivery and storage counters of an earlier instance of `topic`.
+    ///
+    /// No consumer is closed by this, because each one's connection also holds its handle.
+    pub(super) fn follow(&mut self, topic: &Topic) {
+        if self.epoch < topic.ledger().epoch() {
+            (self.epoch, self.outbound) = (topic.ledger().epoch(), Tally::default());
+            self.subscriptions.clear();
+            (self.storage, self.earlier_publish_ms) = (None, None);
+        }
+    }
+
+    /// Makes the dispatchers update their counts of unacknowledged messages, and drops `guard` afterwards.
+    fn refresh(&self, guard: &(impl Clone + Send + 'static)) {
+        for consumer in self.subscriptions.values().filter_map(|entry| entry.consumers.values().next_back()) {
+            let guard = guard.clone();
+            consumer.handle.refresh_statistics(move || drop(guard));
+        }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn end_period(&mut self, elapsed: Duration) {
+        self.refresh(&());
+        self.collect();
+        self.inbound.end_period(elapsed);
+        self.outbound.end_period(elapsed);
+        self.producers.values_mut().for_each(|producer| producer.tally.end_period(elapsed));
+        for subscription in self.subscriptions.values_mut() {
+            subscription.tally.end_period(elapsed);
+            subscription.consumers.values_mut().for_each(|consumer| consumer.tally.end_period(elapsed));
+        }
+    }
+}
+
+impl Stats {
+    pub(super) fn get(&self, topic: &str) -> Option<SharedEntry> {
+        self.topics.lock().get(topic).cloned()
+    }
+
+    pub(super) fn get_or_insert(&self, topic: &str) -> SharedEntry {
+        Arc::clone(self.topics.lock().entry(topic.to_owned()).or_default())
+    }
+
+    /// Lists an open producer of `topic`, which is the stored name.
+    pub fn add_producer(
+        &self,
+        topic: &str,
+        name: &str,
+        client: &Arc<Client>,
+        request: &command::Producer,
+    ) -> ProducerStats {
+        self.activity.record(topic, None);
+        let (topic, meter) = (self.get_or_insert(topic), Arc::<Meter>::default());
+        let producer = ProducerEntry {
+            name: name.to_owned(),
+            id: request.producer_id,
+            access: request.access_mode(),
+            peer: Peer::new(client, &request.metadata),
+            meter: Arc::clone(&meter),
+            tally: Tally::default(),
+        };
+        let mut entry = topic.lock();
+        let id = entry.next_id();
+        entry.producers.insert(id, Box::new(producer));
+        drop(entry);
+        ProducerStats { topic, id, meter }
+    }
+
+    /// Lists a consumer that has just joined the subscription `name`.
+    pub fn add_consumer(
+        &self,
+        topic: &Topic,
+        name: &str,
+        handle: &Arc<ConsumerHandle>,
+        ConsumerDetails { peer, kind, is_durable, follows_pattern }: ConsumerDetails,
+    ) -> ConsumerStats {
+        self.activity.record(topic.name(), is_durable.then_some(name));
+        let (shared, meter) = (self.get_or_insert(topic.name()), Arc::<Meter>::default());
+        let mut entry = shared.lock();
+        entry.follow(topic);
+        let id = entry.next_id();
+        let subscription = entry.subscriptions.entry(name.to_owned()).or_default();
+        if subscription.consumers.is_empty() && handle.subscription().statistics().delivered == 0 {
+            // Any counts are those of a deleted subscription with the same name.
+            subscription.tally = Tally::default();
+        }
+        (subscription.kind, subscription.is_durable) = (Some(kind), is_durable);
+        let consumer = ConsumerEntry {
+            handle: Arc::clone(handle),
+            follows_pattern,
+            peer: Arc::clone(&peer),
+            meter: Arc::clone(&meter),
+            tally: Tally::default(),
+        };
+        subscription.consumers.insert(id, Box::new(consumer));
+        drop(entry);
+        ConsumerStats {
+            topic: shared,
+            subscription: name.to_owned(),
+            id,
+            handle: Arc::clone(handle),
+            peer,
+            meter,
+        }
+    }
+
+    /// Returns the number of consumers of `topic` if all of them follow a pattern.
+    pub(crate) fn only_pattern_consumers(&self, topic: &str) -> Option<usize> {
+        let shared = Arc::clone(self.topics.lock().get(topic)?);
+        let entry = shared.lock();
+        let consumers =
+            || entry.subscriptions.values().flat_map(|subscription| subscription.consumers.values());
+        consumers().all(|consumer| consumer.follows_pattern).then(|| consumers().count())
+    }
+
+    /// Waits until the statistics of `topic` include the acknowledgements received so far.
+    pub(crate) async fn refresh(&self, topic: &Topic) {
+        let (sender, mut receiver) = mpsc::channel::<()>(1);
+        if let Some(entry) = self.get(topic.name()) {
+            entry.lock().refresh(&sender);
+        }
+        drop(sender);
+        receiver.recv().await;
+    }
+
+    /// Computes all rates for a period that has lasted for `elapsed`.
+    ///
+    /// Returns the messages per second that all topics have received, and delivered.
+    pub(super) fn update_rates(&self, elapsed: Duration) -> (f64, f64) {
+        let topics: Vec<_> = self.topics.lock().values().cloned().collect();
+        topics.into_iter().fold((0.0, 0.0), |(inbound, outbound), topic| {
+            let mut topic = topic.lock();
+            topic.end_period(elapsed);
+            (inbound + topic.inbound.traffic.message_rate, outbound + topic.outbound.traffic.message_rate)
+        })
+    }
+
+    /// Returns the messages and the KiB that each busy topic has received and delivered per second, in one sum.
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "rates are positive, and saturate"
+    )]
+    pub fn loads(&self) -> Vec<(String, u64)> {
+        let topics = self.topics.lock().clone().into_iter().map(|(name, entry)| {
+            let entry = entry.lock();
+            let rates = [&entry.inbound, &entry.outbound]
+                .map(|tally| tally.traffic.message_rate + tally.traffic.byte_rate / 1024.0);
+            (name, (rates[0] + rates[1]).round() as u64)
+        });
+        topics.filter(|(_, load)| *load > 0).collect()
+    }
+
+    /// Computes the storage activity of the open topics of `broker`, for a period that has lasted for `elapsed`.
+    pub(super) fn update_storage(&self, broker: &Broker, elapsed: Duration) {
+        broker.visit_open_topics(|topic| {
+            let totals = StorageCounts::of(topic);
+            if totals == StorageCounts::default() {
+                return;
+            }
+            let shared = self.get_or_insert(topic.name());
+            let mut entry = shared.lock();
+            entry.follow(topic);
+            // The topic may have been reopened during the visit.
+            if entry.epoch == topic.ledger().epoch() {
+                entry.storage.get_or_insert_default().end_period(&totals, elapsed);
+            }
+        });
+    }
+
+    /// Removes the counters of deleted subscriptions, and of topics that none of `brokers` has open.
+    pub(super) fn prune(&self, brokers: impl IntoIterator<Item = Broker>) {
+        // Holding these marks them as used, like the entries that clients hold.
+        let mut open = Vec::new();
+        for broker in brokers {
+            broker.visit_open_topics(|topic| {
+                let Some(shared) = self.get(topic.name()) else { return };
+                let mut entry = shared.lock();
+                entry.follow(topic);
+                if entry.subscriptions.values().any(|subscription| subscription.consumers.is_empty()) {
+                    let stored: BTreeSet<_> =
+                        topic.ledger().cursors().into_iter().map(|cursor| cursor.name).collect();
+                    entry
+                        .subscriptions
+                        .retain(|name, entry| !entry.consumers.is_empty() || stored.contains(name));
+                }
+                drop(entry);
+                open.push(shared);
+            });
+        }
+        self.topics.lock().retain(|_, entry| Arc::strong_count(entry) > 1);
+        drop(open);
+    }
+}
+
+/// Lists a producer in the statistics until it is dropped.
+pub struct ProducerStats {
+    topic: SharedEntry,
+    id: u64,
+    meter: Arc<Meter>,
+}
+
+impl ProducerStats {
+    /// Counts the messages of one publish call.
+    #[inline]
+    pub fn record(&self, messages: u64, bytes: u64) {
+        self.meter.add(messages, bytes);
+    }
+}
+
+impl Drop for ProducerStats {
+    fn drop(&mut self) {
+        let mut topic = self.topic.lock();
+        if let Some(mut producer) = topic.producers.remove(&self.id) {
+            producer.tally.collect(&self.meter, [&mut topic.inbound]);
+        }
+    }
+}
+
+/// Lists a consumer in the statistics until it is dropped.
+pub struct ConsumerStats {
+    topic: SharedEntry,
+    subscription: String,
+    id: u64,
+    /// Keeps the registry's reference from being the last one, whose drop would close the consumer.
+    handle: Arc<ConsumerHandle>,
+    peer: Arc<Peer>,
+    meter: Arc<Meter>,
+}
+
+impl ConsumerStats {
+    /// Counts the messages of one delivery.
+    #[inline]
+    pub fn record(&self, messages: u64, bytes: u64) {
+        self.meter.add(messages, bytes);
+    }
+
+    /// Records that the consumer has asked for a replicated subscription. Returns `true` if it is the first.
+    pub fn note_replication_request(&self) -> bool {
+        let mut topic = self.topic.lock();
+        let subscription = topic.subscriptions.get_mut(&self.subscription);
+        subscription.is_some_and(|entry| !std::mem::replace(&mut entry.has_replication_request, true))
+    }
+
+    /// Records that the consumer has granted permits.
+    pub fn record_flow(&self) {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.meter.last_flow_ms.set(now.as_millis().try_into().unwrap_or(u64::MAX));
+    }
+
+    /// Returns the consumer's state and rates. Its totals may be one period old.
+    pub fn snapshot(&self) -> ConsumerSnapshot {
+        let topic = self.topic.lock();
+        let own = topic.subscriptions.get(&self.subscription).and_then(|entry| entry.consumers.get(&self.id));
+        let traffic = own.map(|own| own.tally.traffic).unwrap_or_default();
+        ConsumerSnapshot::new(self.handle.statistics(), &self.peer, traffic)
+    }
+}
+
+impl Drop for ConsumerStats {
+    fn drop(&mut self) {
+        let topic = &mut *self.topic.lock();
+        let Some(subscription) = topic.subscriptions.get_mut(&self.subscription) else { return };
+        let Some(mut consumer) = subscription.consumers.remove(&self.id) else { return };
+        consumer.collect([&mut subscription.tally, &mut topic.outbound]);
+        if subscription.consumers.is_empty() && !subscription.is_durable {
+            topic.subscriptions.remove(&self.subscription);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

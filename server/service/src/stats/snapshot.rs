@@ -1,0 +1,361 @@
+//! Combines the broker's statistics with those of the clients. All output formats render these snapshots.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use folio_broker::ledger::{LedgerStatistics, Properties};
+use folio_broker::{
+    CompactionStatus, ConsumerStatistics, Position, RemoteStatus, StoredTopic, SubscriptionStatistics, Topic,
+};
+use folio_wire::protocol::command::{AccessMode, SubscriptionType};
+
+use super::Stats;
+use super::clients::Peer;
+use super::registry::TopicEntry;
+use super::stalls::{self, Keys, Stall};
+use super::storage::StorageActivity;
+use super::traffic::Traffic;
+use crate::names::TopicName;
+use crate::topics::Topics;
+
+#[derive(Clone)]
+pub struct ProducerSnapshot {
+    pub(crate) name: String,
+    pub(crate) id: u64,
+    pub(crate) access: AccessMode,
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) traffic: Traffic,
+}
+
+#[derive(Clone)]
+pub struct ConsumerSnapshot {
+    pub name: String,
+    pub peer: Arc<Peer>,
+    pub traffic: Traffic,
+    pub permits: i64,
+    pub unacked: u64,
+    pub is_active: bool,
+    /// Whether the limit on its unacknowledged messages blocks the consumer.
+    pub is_blocked: bool,
+}
+
+impl ConsumerSnapshot {
+    pub(crate) fn new(statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
+        let ConsumerStatistics { name, permits, unacked, is_active, is_blocked, .. } = statistics;
+        Self { name, peer: Arc::clone(peer), traffic, permits, unacked, is_active, is_blocked }
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct SubscriptionSnapshot {
+    /// `None` if no client has consumed from the subscription since the topic was opened.
+    pub kind: Option<SubscriptionType>,
+    pub is_durable: bool,
+    /// The number of unacknowledged entries.
+    pub backlog: u64,
+    pub backlog_bytes: u64,
+    /// `None` for a topic that is not open.
+    pub(crate) first_unacked: Option<Position>,
+    pub(crate) delayed: u64,
+    pub(crate) unacked: u64,
+    pub(crate) expired: u64,
+    /// The number of entries discarded to meet the backlog quota.
+    pub(crate) dropped: u64,
+    pub traffic: Traffic,
+    pub consumers: Vec<ConsumerSnapshot>,
+    /// Only in the statistics of a single topic, because they can be large.
+    pub(crate) properties: Option<Properties>,
+    /// Whether the subscription's or the broker's limit on unacknowledged messages pauses delivery.
+    pub(crate) is_blocked: bool,
+    pub(crate) draining_hashes: u64,
+    /// Why the subscription is not advancing.
+    pub stalls: Vec<Stall>,
+}
+
+impl SubscriptionSnapshot {
+    fn new(topic: &Topic, first_unacked: Position, statistics: &SubscriptionStatistics) -> Self {
+        let &SubscriptionStatistics {
+            backlog,
+            delayed,
+            unacked,
+            expired,
+            dropped,
+            is_blocked,
+            draining_hashes,
+            ..
+        } = statistics;
+        let unopened = Self::unopened(topic, first_unacked, backlog);
+        Self { delayed, unacked, expired, dropped, is_blocked, draining_hashes, ..unopened }
+    }
+
+    pub(crate) fn unopened(topic: &Topic, first_unacked: Position, backlog: u64) -> Self {
+        let backlog_bytes = topic.ledger().bytes_from(first_unacked);
+        Self {
+            is_durable: true,
+            backlog,
+            backlog_bytes,
+            first_unacked: Some(first_unacked),
+            ..Self::default()
+        }
+    }
+
+    /// Returns `true` if several consumers receive messages at once.
+    pub fn is_shared(&self) -> bool {
+        matches!(self.kind, Some(SubscriptionType::Shared | SubscriptionType::KeyShared))
+    }
+}
+
+#[derive(Clone)]
+pub struct TopicSnapshot {
+    pub name: TopicName,
+    /// `None` if the topic is not open. It then has only sizes and backlogs.
+    pub ledger: Option<LedgerStatistics>,
+    /// In milliseconds since the Unix epoch, or `None` if the topic is from a release that did not record it.
+    pub(crate) created_ms: Option<u64>,
+    /// `None` if nothing was stored since the topic was opened, and its last entry has not been read.
+    pub(crate) last_publish_ms: Option<u64>,
+    /// `None` if the topic has not used the store in the last complete minute.
+    pub(super) storage: Option<Box<StorageActivity>>,
+    pub(crate) is_deduplicated: bool,
+    pub storage_bytes: u64,
+    /// The size of the largest backlog of a durable subscription or a remote.
+    pub backlog_bytes: u64,
+    /// The backlog quota in bytes.
+    pub(crate) quota: Option<u64>,
+    /// The totals count what was stored, and the rates what producers have sent.
+    pub inbound: Traffic,
+    pub outbound: Traffic,
+    pub(crate) duplicates: u64,
+    pub producers: Vec<ProducerSnapshot>,
+    /// Boxed, because a map allocates space for eleven values with the first.
+    pub subscriptions: BTreeMap<String, Box<SubscriptionSnapshot>>,
+    pub remotes: Vec<RemoteStatus>,
+    /// `None` if the topic has had no run since it was opened.
+    pub(crate) compaction: Option<Box<CompactionStatus>>,
+    /// The numbers of open, committed and aborted transactions that publish to the topic.
+    pub(crate) transactions: [u64; 3],
+    /// Why producers are held.
+    pub publish_stalls: Vec<Stall>,
+    /// Why replication is not advancing, by remote cluster.
+    pub replication_stalls: BTreeMap<String, Vec<Stall>>,
+}
+
+impl TopicSnapshot {
+    /// Returns the snapshot of a topic without messages, subscriptions or clients.
+    pub(crate) fn empty(name: TopicName) -> Self {
+        Self {
+            name,
+            ledger: None,
+            created_ms: None,
+            last_publish_ms: None,
+            storage: None,
+            is_deduplicated: false,
+            storage_bytes: 0,
+            backlog_bytes: 0,
+            quota: None,
+            inbound: Traffic::default(),
+            outbound: Traffic::default(),
+            duplicates: 0,
+            producers: Vec::new(),
+            subscriptions: BTreeMap::new(),
+            remotes: Vec::new(),
+            compaction: None,
+            transactions: [0; 3],
+            publish_stalls: Vec::new(),
+            replication_stalls: BTreeMap::new(),
+        }
+    }
+
+    fn stored(name: TopicName, stored: StoredTopic) -> Self {
+        let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
+            let (backlog, stalls, empty) =
+                (cursor.backlog, stalls::of_unused(&cursor), SubscriptionSnapshot::default());
+            (
+                cursor.name,
+                Box::new(SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, stalls, ..empty }),
+            )
+        });
+        let (subscriptions, remotes) = (subscriptions.collect(), stored.remotes);
+        let replication_stalls = stalls::of_remotes(&remotes, false);
+        Self { storage_bytes: stored.bytes, subscriptions, remotes, replication_stalls, ..Self::empty(name) }
+            .with_backlog_bytes()
+    }
+
+    pub(crate) fn open(stats: &Stats, name: TopicName, topic: &Topic) -> Self {
+        Self::read(stats, name, topic, false, &Keys::new())
+    }
+
+    /// Reads the statistics of an open topic. The reasons for stalls name the `keys` that they concern.
+    pub(super) fn read(
+        stats: &Stats,
+        name: TopicName,
+        topic: &Topic,
+        with_properties: bool,
+        keys: &Keys,
+    ) -> Self {
+        let (statistics, ledger) = (topic.statistics(), topic.ledger().statistics());
+        let (transactions, remotes) = (topic.transactions(), topic.remotes());
+        let mut snapshot = Self {
+            ledger: Some(ledger),
+            created_ms: topic.ledger().created_at_ms(),
+            last_publish_ms: topic.ledger().append_statistics().map(|appends| appends.last_append_ms),
+            is_deduplicated: topic.options().deduplication.is_some(),
+            storage_bytes: ledger.bytes,
+            quota: topic.backlog_quota().map(|quota| quota.bytes),
+            duplicates: statistics.duplicates,
+            publish_stalls: stalls::of_producers(topic),
+            replication_stalls: stalls::of_remotes(&remotes, true),
+            remotes,
+            transactions: [transactions.open.len() as u64, transactions.committed, transactions.aborted],
+            compaction: Some(topic.compaction_status())
+                .filter(|status| status.succeeded_at_ms.or(status.failed_at_ms).is_some())
+                .map(Box::new),
+            ..Self::empty(name)
+        };
+        // The subscriptions that have delivered nothing since they were opened or created.
+        let mut unused = HashSet::new();
+        // The cursors of a non-persistent topic have generated names, and end with their consumers.
+        if snapshot.name.is_persistent {
+            let cursors = topic.ledger().cursors();
+            for info in topic.subscriptions() {
+                let Ok(index) = cursors.binary_search_by(|cursor| cursor.name.cmp(&info.name)) else {
+                    continue;
+                };
+                let first_unacked = cursors[index].mark_deleted;
+                let subscription = match &info.statistics {
+                    Some(statistics) => SubscriptionSnapshot::new(topic, first_unacked, statistics),
+                    None => SubscriptionSnapshot::unopened(topic, first_unacked, info.backlog),
+                };
+                let is_unused =
+                    info.statistics.as_ref().is_none_or(|statistics| statistics.consumers.is_empty());
+                let stalls = if is_unused { stalls::of_unused(&cursors[index]) } else { Vec::new() };
+                if info.statistics.is_none_or(|statistics| statistics.delivered == 0) {
+                    unused.insert(info.name.clone());
+                }
+                let properties = with_properties.then_some(info.properties);
+                let subscription = SubscriptionSnapshot { properties, stalls, ..subscription };
+                snapshot.subscriptions.insert(info.name, Box::new(subscription));
+            }
+        }
+        if let Some(entry) = stats.get(topic.name()) {
+            snapshot.add_clients(topic, &mut entry.lock(), &unused, with_properties, keys);
+        }
+        (snapshot.inbound.messages, snapshot.inbound.bytes) = (statistics.messages, statistics.bytes);
+        snapshot.with_backlog_bytes()
+    }
+
+    fn add_clients(
+        &mut self,
+        topic: &Topic,
+        entry: &mut TopicEntry,
+        unused: &HashSet<String>,
+        with_properties: bool,
+        keys: &Keys,
+    ) {
+        entry.follow(topic);
+        entry.collect();
+        (self.inbound, self.outbound) = (entry.inbound.traffic, entry.outbound.traffic);
+        self.last_publish_ms = self.last_publish_ms.or(entry.earlier_publish_ms);
+        self.storage = entry.storage.as_ref().and_then(|storage| storage.last_period.clone());
+        self.producers = entry.producers.values().map(|producer| producer.snapshot()).collect();
+        for (name, listed) in &entry.subscriptions {
+            if let Some(consumer) = listed.consumers.values().next_back().filter(|_| !listed.is_durable) {
+                let transient = consumer.handle.subscription();
+                let snapshot =
+                    SubscriptionSnapshot::new(topic, transient.first_unacked(), &transient.statistics());
+                let snapshot = SubscriptionSnapshot {
+                    is_durable: false,
+                    properties: with_properties.then(|| transient.properties()),
+                    ..snapshot
+                };
+                self.subscriptions.insert(name.clone(), Box::new(snapshot));
+            }
+            let Some(subscription) = self.subscriptions.get_mut(name) else { continue };
+            subscription.kind = listed.kind;
+            subscription.consumers = listed.consumers.values().map(|consumer| consumer.snapshot()).collect();
+            if let Some(consumer) = listed.consumers.values().next_back() {
+                let (backlog, is_shared) = (subscription.backlog, subscription.is_shared());
+                subscription.stalls =
+                    stalls::of_subscription(consumer.handle.subscription(), backlog, is_shared, keys);
+            }
+            // Otherwise any counts are those of a deleted subscription with the same name.
+            if !listed.consumers.is_empty() || !unused.contains(name) {
+                subscription.traffic = listed.tally.traffic;
+            }
+            // Permits can be granted without any delivery.
+            subscription.traffic.last_flow_ms = listed.tally.traffic.last_flow_ms;
+        }
+    }
+
+    fn with_backlog_bytes(self) -> Self {
+        let durable = self.subscriptions.values().filter(|subscription| subscription.is_durable);
+        let remotes = self.remotes.iter().map(|remote| remote.backlog_bytes);
+        let largest = durable.map(|subscription| subscription.backlog_bytes).chain(remotes).max();
+        Self { backlog_bytes: largest.unwrap_or(0), ..self }
+    }
+
+    /// Returns the sum of the subscriptions' backlogs, in entries.
+    pub fn backlog(&self) -> u64 {
+        self.subscriptions.values().map(|subscription| subscription.backlog).sum()
+    }
+
+    pub fn consumers(&self) -> usize {
+        self.subscriptions.values().map(|subscription| subscription.consumers.len()).sum()
+    }
+}
+
+/// What a broker knows about its cluster.
+#[derive(Clone, Copy)]
+pub struct Membership {
+    pub is_member: bool,
+    pub live_brokers: usize,
+}
+
+/// All topics that clients can name, whether or not they are open.
+///
+/// In a cluster, only those that are open on this broker.
+pub struct ServerSnapshot {
+    pub cluster: String,
+    /// `None` if the server is on its own.
+    pub membership: Option<Membership>,
+    pub(crate) connections: usize,
+    pub topics: Vec<TopicSnapshot>,
+    /// Why topics are missing: an error for each unreadable topic, or one if none could be listed.
+    pub errors: Vec<String>,
+}
+
+impl ServerSnapshot {
+    /// Reads the statistics without opening any topic. Blocks while it reads the metadata store.
+    ///
+    /// In a cluster it reads only memory, so that it works during an outage and does not load etcd.
+    pub fn take(stats: &Stats, source: &Topics) -> Self {
+        let (mut topics, mut errors, mut open) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut visit = |topic: &Topic| {
+            open.insert(topic.name().to_owned());
+            let name = TopicName::from_stored(topic.name());
+            topics.extend(name.map(|name| TopicSnapshot::open(stats, name, topic)));
+        };
+        source.brokers().for_each(|broker| broker.visit_open_topics(&mut visit));
+        let is_wanted = |name: &str| !open.contains(name) && TopicName::from_stored(name).is_some();
+        let member = &source.member;
+        let membership = (!member.is_single())
+            .then(|| Membership { is_member: member.has_lease(), live_brokers: member.live_brokers() });
+        let stored = match membership {
+            Some(_) => Ok(Vec::new()),
+            None => folio_broker::wait(source.broker.stored_topics(is_wanted)),
+        };
+        let stored = stored.unwrap_or_else(|error| {
+            errors.push(format!("cannot list the stored topics: {error}"));
+            Vec::new()
+        });
+        for (name, stored) in stored {
+            let Some(name) = TopicName::from_stored(&name) else { continue };
+            match stored {
+                Ok(stored) => topics.push(TopicSnapshot::stored(name, stored)),
+                Err(error) => errors.push(format!("cannot read {name}: {error}")),
+            }
+        }
+        let (cluster, connections) = (source.settings.cluster.clone(), stats.connections.get());
+        Self { cluster, membership, connections, topics, errors }
+    }
+}

@@ -1,0 +1,105 @@
+//! Explains why a subscription, a topic's producers or its replication are not advancing.
+//!
+//! The broker derives the [causes](folio_broker::StallCause), and this module puts them into words.
+
+mod keys;
+mod partitions;
+#[cfg(test)]
+mod tests;
+mod words;
+
+use std::collections::BTreeMap;
+
+use folio_broker::ledger::{CursorError, CursorInfo};
+use folio_broker::{RemoteState, RemoteStatus, StallCause, Subscription, Topic};
+
+pub(super) use self::keys::{Keys, read_keys};
+pub(super) use self::partitions::merge_partitions;
+use self::words::{Subject, clip, count, describe, entries};
+
+/// One reason why something is not advancing.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Stall {
+    /// Identifies the kind of reason to programs, such as `noPermits`.
+    pub(crate) code: &'static str,
+    /// The reason in a sentence or two, with the names and numbers that it concerns.
+    pub message: String,
+}
+
+fn describe_all(causes: &[StallCause], subject: Subject<'_>) -> Vec<Stall> {
+    causes.iter().filter_map(|cause| describe(cause, subject)).collect()
+}
+
+/// Returns the reasons of a subscription that has consumers. They name the `keys` that have been read.
+pub(super) fn of_subscription(
+    subscription: &Subscription,
+    backlog: u64,
+    is_shared: bool,
+    keys: &Keys,
+) -> Vec<Stall> {
+    if backlog == 0 {
+        return Vec::new();
+    }
+    describe_all(&subscription.stalls(), Subject { backlog, is_shared, keys })
+}
+
+/// Returns the reasons of a durable subscription that has no consumers.
+pub(super) fn of_unused(cursor: &CursorInfo) -> Vec<Stall> {
+    if let Some(error @ (CursorError::Damaged { .. } | CursorError::Version { .. })) = &cursor.error {
+        let message = format!("The subscription's stored position cannot be read: {}.", clip(error));
+        return vec![Stall { code: "cursorUnreadable", message }];
+    }
+    let subject = Subject { backlog: cursor.backlog, ..Subject::NONE };
+    describe_all((cursor.backlog > 0).then_some(StallCause::NoConsumer).as_slice(), subject)
+}
+
+pub(super) fn of_producers(topic: &Topic) -> Vec<Stall> {
+    describe_all(&topic.publish_stalls(), Subject::NONE)
+}
+
+/// Returns the reasons of the `remotes` that have any. `is_open` is that of their topic.
+pub(super) fn of_remotes(remotes: &[RemoteStatus], is_open: bool) -> BTreeMap<String, Vec<Stall>> {
+    let behind = remotes.iter().filter(|remote| remote.backlog > 0);
+    behind.filter_map(|remote| Some((remote.name.clone(), vec![of_remote(remote, is_open)?]))).collect()
+}
+
+fn of_remote(remote: &RemoteStatus, is_open: bool) -> Option<Stall> {
+    let (name, backlog) = (words::quoted(&remote.name), entries(remote.backlog));
+    let error = remote.last_error.as_ref().map(|error| format!(" Last error: {}.", clip(error)));
+    let error = error.unwrap_or_default();
+    let (code, message) = match (remote.state, &remote.stall) {
+        (RemoteState::Paused, _) => {
+            ("replicationPaused", format!("Replication to {name} is paused, with a backlog of {backlog}."))
+        }
+        (RemoteState::Stopped, _) if !is_open => (
+            "topicNotOpen",
+            format!("The topic is not open, so its backlog of {backlog} is not being sent to {name}."),
+        ),
+        (RemoteState::Stopped, _) => (
+            "replicationStopped",
+            format!("Replication to {name} has stopped, with a backlog of {backlog}.{error}"),
+        ),
+        (RemoteState::Connecting, _) => (
+            "remoteDisconnected",
+            format!("The replicator is not connected to {name}, and has a backlog of {backlog}.{error}"),
+        ),
+        (_, Some(StallCause::ReplicationRate)) => {
+            let rate = words::limits(remote.options.rate.messages, remote.options.rate.bytes);
+            let message = format!(
+                "Replication to {name} is limited to {rate} per second by the policy replicatorDispatchRate, and \
+                 has a backlog of {backlog}."
+            );
+            ("replicationRate", message)
+        }
+        (_, Some(StallCause::RemoteUnresponsive { elapsed, .. })) => {
+            let (in_flight, elapsed) = (count(remote.in_flight, "entry", "entries"), words::time(*elapsed));
+            let message = format!(
+                "Cluster {name} is connected, but has acknowledged nothing for {elapsed}, with {in_flight} in \
+                 flight. Check whether it holds the producers of this topic."
+            );
+            ("remoteUnresponsive", message)
+        }
+        (_, cause) => return describe(cause.as_ref()?, Subject { backlog: remote.backlog, ..Subject::NONE }),
+    };
+    Some(Stall { code, message })
+}

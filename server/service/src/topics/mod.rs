@@ -1,0 +1,143 @@
+//! The server's two brokers: one for the persistent topics, and one in memory for the others.
+
+mod membership;
+pub mod partitions;
+mod settings;
+pub mod stored;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use folio_broker::ledger::storage::MetadataStore;
+use folio_broker::{
+    BacklogQuotaPolicy, Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies,
+};
+use folio_sync::Mutex;
+
+use self::settings::delay_policy;
+use crate::catalog::Catalog;
+use crate::cluster::Member;
+use crate::config::Settings;
+use crate::limits::{self, Limits};
+use crate::names::TopicName;
+use crate::policy::Policies;
+use crate::refusal::Refusal;
+
+/// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
+const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
+/// The age at which a non-persistent topic's ledger is closed, and so is freed once no subscription needs it.
+const NON_PERSISTENT_LEDGER_AGE: Duration = Duration::from_secs(2);
+
+pub struct Topics {
+    /// The broker of the persistent topics.
+    pub broker: Broker,
+    /// Started on first use.
+    non_persistent: Mutex<Option<Broker>>,
+    pub(crate) settings: Arc<Settings>,
+    pub catalog: Arc<Catalog>,
+    pub(crate) policies: Arc<Policies>,
+    pub(crate) member: Arc<Member>,
+}
+
+fn broker_options(mut options: BrokerOptions, limits: &Limits) -> BrokerOptions {
+    options.max_publish_bytes = Some(limits.max_buffered_bytes as u64);
+    // The entry includes its metadata, so the frame limit is the one that applies.
+    options.topic.max_message_bytes = limits::max_frame_bytes(limits);
+    options
+}
+
+/// Returns the function that tells a broker which policies a stored topic inherits.
+fn inherit(
+    policies: &Arc<Policies>,
+    select: fn(&Policies, &TopicName) -> TopicPolicies,
+) -> impl Fn(&str) -> TopicPolicies + use<> {
+    let policies = Arc::clone(policies);
+    move |stored| TopicName::from_stored(stored).map(|name| select(&policies, &name)).unwrap_or_default()
+}
+
+impl Topics {
+    /// Starts the broker on the stores that `open` selects. It deletes nothing until `catalog` is loaded.
+    pub(crate) fn start(
+        settings: Arc<Settings>,
+        catalog: Arc<Catalog>,
+        member: Arc<Member>,
+        open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
+    ) -> Result<Self, folio_broker::Error> {
+        let policies = Arc::new(Policies::new(Arc::clone(&catalog), settings.policy_defaults.clone()));
+        let builder = member
+            .restrict(&catalog, Broker::builder())
+            .allow_inline(true)
+            .allow_entry_bytes(limits::max_entry_bytes(&settings.limits))
+            .split_hash_ranges(!settings.uses_consistent_hashing)
+            .options(broker_options(settings.broker.clone(), &settings.limits))
+            .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
+            .default_policies(
+                settings.policies.or(settings.policy_defaults.for_broker()).or(delay_policy(&settings)),
+            )
+            .deduplication_settings(settings.deduplication)
+            .compaction(settings.compaction)
+            .transactions(settings.transactions)
+            .inherited_policies(inherit(&policies, Policies::inherited));
+        Ok(Self {
+            broker: open(builder)?,
+            non_persistent: Mutex::new(None),
+            settings,
+            catalog,
+            policies,
+            member,
+        })
+    }
+
+    pub(crate) fn metadata(&self) -> &dyn MetadataStore {
+        &*self.broker.ledger_factory().parts().metadata
+    }
+
+    /// Returns the brokers that have been started.
+    pub(crate) fn brokers(&self) -> impl Iterator<Item = Broker> {
+        [self.broker.clone()].into_iter().chain(self.non_persistent_broker())
+    }
+
+    /// Returns the broker of the non-persistent topics, if it has been started.
+    pub(crate) fn non_persistent_broker(&self) -> Option<Broker> {
+        self.non_persistent.lock().clone()
+    }
+
+    /// Returns the broker that serves `name`.
+    pub(crate) fn broker_of(&self, name: &TopicName) -> Result<Broker, Refusal> {
+        if name.is_persistent {
+            return Ok(self.broker.clone());
+        }
+        let mut slot = self.non_persistent.lock();
+        if let Some(broker) = &*slot {
+            return Ok(broker.clone());
+        }
+        let mut options = broker_options(BrokerOptions::default(), &self.settings.limits);
+        options.topic.ledger.max_bytes_per_ledger = 1 << 20;
+        options.topic.ledger.min_roll_age = Duration::ZERO;
+        options.topic.ledger.max_roll_age = NON_PERSISTENT_LEDGER_AGE;
+        let quota =
+            NON_PERSISTENT_BACKLOG_BYTES.max(2 * limits::max_frame_bytes(&self.settings.limits) as u64);
+        let policies = delay_policy(&self.settings).backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
+        let broker = self
+            .member
+            .restrict(&self.catalog, Broker::builder())
+            .threads(1)
+            .allow_entry_bytes(limits::max_entry_bytes(&self.settings.limits))
+            .delete_on_unload(true)
+            .split_hash_ranges(!self.settings.uses_consistent_hashing)
+            .options(options)
+            .default_policies(policies)
+            .inherited_policies(inherit(&self.policies, Policies::of_non_persistent))
+            .in_memory()?;
+        Ok(slot.insert(broker).clone())
+    }
+
+    /// Opens the topic or partition `name` if it is stored.
+    pub async fn stored(&self, name: &TopicName) -> Result<Option<Topic>, Refusal> {
+        self.member.check_owner(name).await?;
+        match self.broker_of(name)?.existing_topic(&name.stored()).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            opened => Ok(Some(opened?)),
+        }
+    }
+}

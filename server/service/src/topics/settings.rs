@@ -1,0 +1,117 @@
+//! Applies the stored settings and policies to the brokers.
+
+use std::time::Duration;
+
+use folio_broker::{DelayedDelivery, TopicPolicies};
+
+use super::Topics;
+use crate::catalog::Key;
+use crate::config::{Settings, dynamic};
+use crate::names::{Prefix, TopicName};
+use crate::policy::{self, NO_QUOTA};
+use crate::refusal::Refusal;
+
+/// Returns the settings for delayed messages as a policy.
+fn delayed_delivery(settings: &Settings) -> DelayedDelivery {
+    let mut delayed = DelayedDelivery::default();
+    delayed.is_enabled = settings.is_delay_enabled;
+    delayed.tick = settings.subscription.delay_tick;
+    delayed.max_delay = settings.broker.topic.max_delay;
+    delayed
+}
+
+/// Returns the default policy that disables delays, if the settings do.
+///
+/// The other settings are options of the broker and the subscriptions, which cost a topic no memory.
+pub(super) fn delay_policy(settings: &Settings) -> TopicPolicies {
+    let mut policies = TopicPolicies::new();
+    policies.delayed_delivery = (!settings.is_delay_enabled).then(|| delayed_delivery(settings));
+    policies
+}
+
+/// Converts a limit of the subscriptions' options to a policy, which must fit Pulsar's `int`.
+fn unacked_limit(limit: u64) -> u32 {
+    if limit == u64::MAX { 0 } else { i32::try_from(limit).unwrap_or(i32::MAX).cast_unsigned() }
+}
+
+impl Topics {
+    /// Applies the dynamic settings to the topics that are opened from now on.
+    pub(crate) fn apply_settings(&self) -> Result<(), folio_broker::Error> {
+        loop {
+            let (stored, mut options) = (dynamic::overrides(&self.catalog), self.broker.options());
+            let current = dynamic::current(&self.settings, &self.catalog);
+            options.topic.ledger.handover = current.broker.topic.ledger.handover;
+            self.broker.set_options(options)?;
+            // In a cluster, a concurrent call may just have applied newer values.
+            if dynamic::overrides(&self.catalog) == stored {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the policies of a topic that neither has nor inherits any. All of them are set.
+    pub fn default_policies(&self) -> TopicPolicies {
+        // The broker's options include `settings.policies`, except for those that dispatchers enforce.
+        let (options, configured) = (self.broker.options().topic, self.settings.policies);
+        let of_settings = TopicPolicies::new()
+            .max_unacked_per_consumer(unacked_limit(self.settings.subscription.max_unacked_per_consumer))
+            .max_unacked_per_subscription(unacked_limit(self.settings.subscription.max_unacked))
+            .delayed_delivery(delayed_delivery(&self.settings))
+            .compaction_threshold(0);
+        let quota = options.backlog_quota.unwrap_or(NO_QUOTA);
+        TopicPolicies::new()
+            .retention(
+                options.ledger.retention_time.unwrap_or(Duration::MAX),
+                options.ledger.retention_bytes.unwrap_or(u64::MAX),
+            )
+            .message_ttl(options.message_ttl.unwrap_or(Duration::MAX))
+            .backlog_quota(quota.bytes, quota.then)
+            .deduplication(options.deduplication.is_some())
+            .publish_rate(options.publish_rate.messages, options.publish_rate.bytes)
+            .dispatch_rate(configured.dispatch_rate.unwrap_or_default())
+            .subscription_dispatch_rate(configured.subscription_dispatch_rate.unwrap_or_default())
+            .or(configured)
+            .or(of_settings)
+            .or(self.settings.policy_defaults.for_broker())
+    }
+
+    /// Applies the inherited policies to the open topics that `prefix` selects.
+    pub async fn refresh_policies(&self, prefix: &Prefix) -> Result<(), Refusal> {
+        if let Some(broker) = self.non_persistent_broker() {
+            broker.refresh_policies_with_prefix(&prefix.full(false), |_| true).await?;
+        }
+        let mut result = Ok(());
+        for (start, filter) in prefix.stored() {
+            result = result.and(self.broker.refresh_policies_with_prefix(start, filter).await);
+        }
+        Ok(result?)
+    }
+
+    /// Applies the inherited policies to the topic or partition `name`, if it is open.
+    pub(crate) async fn refresh_policies_of(&self, name: &TopicName) -> Result<(), Refusal> {
+        let broker =
+            if name.is_persistent { Some(self.broker.clone()) } else { self.non_persistent_broker() };
+        let (Some(broker), stored) = (broker, name.stored()) else { return Ok(()) };
+        Ok(broker.refresh_policies_with_prefix(&stored, |open| open == stored).await?)
+    }
+
+    /// [Refreshes](crate::catalog::Catalog::refresh) the catalogue, and applies what has changed for `name`.
+    ///
+    /// A client that opens the topic next gets all policies that any broker has acknowledged before.
+    pub(crate) async fn catch_up(&self, name: &TopicName) -> Result<(), Refusal> {
+        if self.member.is_single() {
+            return Ok(());
+        }
+        self.catalog.refresh().await?;
+        let unapplied = &self.catalog.unapplied;
+        if unapplied.contains(&dynamic::record()) {
+            self.apply_settings()?;
+        }
+        if unapplied.contains(&policy::topic_key(name))
+            || unapplied.contains(&Key::namespace(&name.namespace))
+        {
+            self.refresh_policies_of(name).await?;
+        }
+        Ok(())
+    }
+}

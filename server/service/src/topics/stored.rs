@@ -1,0 +1,74 @@
+//! Lists the stored persistent topics, without opening them or assigning them to a broker.
+
+use std::collections::BTreeSet;
+
+use folio_broker::ledger::{HELD_PROPERTY, StoredLedger};
+
+use super::Topics;
+use crate::catalog::{Key, Kind};
+use crate::names::{Prefix, TopicName};
+use crate::refusal::Refusal;
+use crate::util::concurrently;
+
+/// Returns the key of the record that changes when topics of a cluster have been released.
+pub fn release_record() -> Key {
+    Key::new(Kind::Server, "release")
+}
+
+impl Topics {
+    /// Returns the selected persistent topics that have a key, even if they are half created or half deleted.
+    async fn candidates(&self, prefix: &Prefix) -> Result<BTreeSet<TopicName>, Refusal> {
+        let mut topics = BTreeSet::new();
+        for (start, filter) in prefix.stored() {
+            let names = self.broker.ledger_factory().names(start).await?;
+            let names =
+                names.iter().filter(|name| filter(name)).filter_map(|name| TopicName::from_stored(name));
+            topics.extend(names.filter(|name| name.is_persistent));
+        }
+        Ok(topics)
+    }
+
+    /// Returns the ledgers of the selected persistent topics and partitions. Reads no other topic's metadata.
+    pub(crate) async fn stored_ledgers(&self, prefix: &Prefix) -> Result<Vec<StoredLedger>, Refusal> {
+        let names: Vec<_> = self.candidates(prefix).await?.iter().map(TopicName::stored).collect();
+        let found = concurrently(names.iter().map(|name| self.broker.ledger_factory().find(name)).collect());
+        Ok(found.await?.into_iter().flatten().collect())
+    }
+
+    /// Unloads the open topics that are held here, but no longer in their stored record.
+    pub(crate) async fn unload_released(&self) -> Result<(), Refusal> {
+        let mut held = Vec::new();
+        self.broker.visit_open_topics(|topic| {
+            held.extend(
+                topic.ledger().properties().contains_key(HELD_PROPERTY).then(|| topic.name().to_owned()),
+            );
+        });
+        let unloads = held.iter().map(|name| async {
+            let stored = self.broker.ledger_factory().find(name).await?;
+            if stored.is_none_or(|stored| !stored.properties.contains_key(HELD_PROPERTY)) {
+                let _is_fenced = self.broker.unload_topic(name).await;
+            }
+            Ok::<_, Refusal>(())
+        });
+        concurrently(unloads.collect()).await.map(drop)
+    }
+
+    /// Returns the selected persistent topics and partitions that are stored.
+    pub(crate) async fn persistent_topics(&self, prefix: &Prefix) -> Result<BTreeSet<TopicName>, Refusal> {
+        let ledgers = self.stored_ledgers(prefix).await?;
+        Ok(ledgers.iter().filter_map(|ledger| TopicName::from_stored(&ledger.name)).collect())
+    }
+
+    /// Returns the namespaces of the selected persistent topics. Reads about one topic's metadata for each.
+    pub(crate) async fn namespaces_with_topics(&self, prefix: &Prefix) -> Result<BTreeSet<String>, Refusal> {
+        let mut namespaces = BTreeSet::new();
+        for name in self.candidates(prefix).await? {
+            if !namespaces.contains(&name.namespace)
+                && self.broker.ledger_factory().find(&name.stored()).await?.is_some()
+            {
+                namespaces.insert(name.namespace);
+            }
+        }
+        Ok(namespaces)
+    }
+}
