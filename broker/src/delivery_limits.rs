@@ -8,8 +8,8 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::drop_all;
 use folio_sync::{Arc, Mutex};
 
-use crate::compacted::Snapshots;
 use crate::options::{DeliveryPolicies, DispatchRates, TopicPolicies};
+use crate::snapshot::Snapshots;
 use crate::stall::StallCause;
 use crate::transaction::Participants;
 use crate::util::time::{millis, unix_millis};

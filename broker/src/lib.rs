@@ -98,7 +98,6 @@ mod backlog;
 mod broker;
 pub mod client;
 mod compact;
-mod compacted;
 mod compat;
 mod consumer;
 mod delivery_limits;
@@ -107,6 +106,7 @@ mod error;
 mod options;
 mod publish;
 mod replicate;
+mod snapshot;
 mod stall;
 mod subscription;
 mod topic;
@@ -126,7 +126,6 @@ pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position
 pub use broker::BrokerBuilder;
 pub use broker::{Broker, BrokerParts, StoredTopic, TransactionCoordinator};
 pub use compact::CompactionStatus;
-pub use compacted::StoredSnapshots;
 pub use consumer::{Batch, BatchAcks, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use dispatch::Acknowledgement;
 pub use error::{
@@ -145,6 +144,7 @@ pub use publish::{
 pub use replicate::{
     RemoteConnector, RemoteListener, RemoteProducer, RemoteState, RemoteStatus, ReplicationStream,
 };
+pub use snapshot::StoredSnapshots;
 pub use stall::StallCause;
 pub use subscription::{ConsumerHandle, ConsumerStatistics, Subscription, SubscriptionStatistics};
 pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};

@@ -7,7 +7,7 @@ use folio_ledger::{FILLER_PROPERTY, SalvagedLedger};
 
 use super::TransactionCoordinator;
 use super::catalog::is_topic;
-use crate::compacted::filler;
+use crate::snapshot::filler;
 use crate::transaction::{KEY_PREFIX, NEXT_ID_KEY, USED_PROPERTY};
 
 impl TransactionCoordinator {

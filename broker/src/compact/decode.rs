@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use folio_wire::{Batch, BatchMessage, Entry, Metadata, decompress};
 
-use crate::compacted::MAX_BATCH_BYTES;
+use crate::snapshot::MAX_BATCH_BYTES;
 
 /// The size of an encrypted empty payload: the tag of AES-GCM.
 const ENCRYPTION_TAG_BYTES: usize = 16;

@@ -6,8 +6,8 @@ use folio_wire::{BatchMessage, Entry, Metadata};
 
 use super::decode::{Decoded, Message, decode};
 use super::range::Range;
-use crate::compacted::{Contents, Record};
 use crate::options::CompactionOptions;
+use crate::snapshot::{Contents, Record};
 use crate::util::mask;
 use crate::util::time::millis;
 

@@ -1,4 +1,4 @@
-//! Compacts a topic: replaces its [snapshot](crate::compacted) with one that also covers the newer entries.
+//! Compacts a topic: replaces its [snapshot](crate::snapshot) with one that also covers the newer entries.
 //!
 //! A durable cursor retains the log after the horizon. Each pass of a run has these steps:
 //!
@@ -29,11 +29,11 @@ use folio_sync::{Arc, Executor, Mutex};
 use self::run::Run;
 use self::threshold::Threshold;
 use crate::backlog::CursorKind;
-use crate::compacted::{MANIFEST_PROPERTY, Manifest, Snapshots, Version, filler};
 use crate::delivery_limits::DeliveryLimits;
 use crate::error::{Cause, CompactionError, Error};
 use crate::options::CompactionOptions;
 use crate::publish::PendingPublish;
+use crate::snapshot::{MANIFEST_PROPERTY, Manifest, Snapshots, Version, filler};
 use crate::util::StdArc;
 use crate::util::lock::AsyncLock;
 use crate::util::time::unix_millis;

@@ -7,8 +7,8 @@ use super::Run;
 use super::filter::{Filter, awaits_chunks};
 use super::range::Range;
 use super::writer::Writer;
-use crate::compacted::{Snapshot, SnapshotReader, Summary, Version};
 use crate::error::CompactionError;
+use crate::snapshot::{Snapshot, SnapshotReader, Summary, Version};
 use crate::util::time::unix_millis;
 
 /// The upper bound on the memory for keys, which keeps offsets and message numbers within 32 bits.

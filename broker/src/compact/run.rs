@@ -5,8 +5,8 @@ use folio_sync::{Arc, Job};
 
 use super::Compactor;
 use super::pass::Pass;
-use crate::compacted::{Manifest, Snapshot, Snapshots};
 use crate::error::CompactionError;
+use crate::snapshot::{Manifest, Snapshot, Snapshots};
 
 /// The bytes that a step reads, and that may be in flight to the store, if its latency is low and if it is high.
 ///

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use folio_ledger::{AppendFuture, ManagedLedger, Promise, ask};
 
-use crate::compacted::{Contents, FORMAT, Record, SUMMARY, Summary};
 use crate::error::CompactionError;
+use crate::snapshot::{Contents, FORMAT, Record, SUMMARY, Summary};
 use crate::util::mask;
 
 /// The size at which a block is full.

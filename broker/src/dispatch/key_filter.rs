@@ -10,9 +10,9 @@ use super::DispatchState;
 use super::compacted::CompactedEntries;
 use super::reader::ReadOutcome;
 use super::shared::RoutingParser;
-use crate::compacted::{LastMessages, MessageId};
 use crate::consumer::Message;
 use crate::options::{KeyShared, PayloadFormat};
+use crate::snapshot::{LastMessages, MessageId};
 use crate::util::mask;
 
 /// The result of a search of the log for the last message that passes a filter.

@@ -4,9 +4,9 @@ use folio_ledger::storage::StoreError;
 use folio_ledger::{CursorError, Done, ManagedCursor, Position, ReadError, ask};
 use folio_sync::Arc;
 
-use crate::compacted::{FILLER_MARKER, SnapshotReader, Snapshots};
 use crate::dispatch::DispatchState;
 use crate::error::CompactionError;
+use crate::snapshot::{FILLER_MARKER, SnapshotReader, Snapshots};
 
 /// Returns `true` if the encoded `entry` was published at or after `publish_time_ms`.
 ///

@@ -5,9 +5,9 @@ use folio_sync::Arc;
 
 use super::{Topic, TopicState};
 use crate::compact::{CompactionStatus, Compactor};
-use crate::compacted::{Manifest, Snapshots};
 use crate::error::{CompactionError, Error};
 use crate::options::{PayloadFormat, TopicPolicies};
+use crate::snapshot::{Manifest, Snapshots};
 use crate::util::StdArc;
 
 impl Topic {

@@ -19,13 +19,13 @@ use self::features::Features;
 use self::replication::Remotes;
 use self::subscriptions::SubscriptionRegistry;
 use self::transactions::Transactions;
-use crate::compacted::Manifest;
 use crate::error::{CloseReason, ProducerError, TopicError};
 use crate::options::{TopicOptions, TopicPolicies};
 use crate::publish::{
     Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest, ProducerTable,
     PublishLimiters, PublishSink, Publisher,
 };
+use crate::snapshot::Manifest;
 use crate::util::StdArc;
 use crate::util::retry::{cancel, schedule};
 

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 /// Layers from the bottom up. Modules joined by `+` form one unit and may import each other.
-const BROKER: &str = "error util < consumer < options < stall < compacted transaction \
+const BROKER: &str = "error util < consumer < options < stall < snapshot transaction \
                       < backlog delivery_limits < publish dispatch replicate < compact subscription < topic \
                       < broker < client < compat lib";
 const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use folio_ledger::Position;
 use folio_wire::{Batch, Entry, Properties, decompress};
 
-use crate::compacted::MAX_BATCH_BYTES;
 use crate::consumer::Message;
 use crate::options::PayloadFormat;
+use crate::snapshot::MAX_BATCH_BYTES;
 use crate::util::key::decode_base64;
 
 /// A message received by a [`Consumer`](super::Consumer).

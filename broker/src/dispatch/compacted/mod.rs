@@ -15,9 +15,9 @@ use folio_sync::Arc;
 use super::batches::renumber::Numbering;
 use super::batches::{Selection, batch_size};
 use super::{ConsumerState, DispatchState};
-use crate::compacted::{Contents, Record, SnapshotReader, Snapshots};
 use crate::consumer::Message;
 use crate::error::CompactionError;
+use crate::snapshot::{Contents, Record, SnapshotReader, Snapshots};
 use crate::util::mask;
 
 pub(crate) use self::state::Tracking;

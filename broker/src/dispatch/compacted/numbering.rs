@@ -3,13 +3,13 @@
 use folio_ledger::Position;
 
 use super::state::Tracking;
-use crate::compacted::{MessageId, SnapshotReader, Snapshots};
 use crate::consumer::BatchAcks;
 use crate::dispatch::batches::renumber::Numbering;
 use crate::dispatch::batches::{ClientId, Selection};
 use crate::dispatch::holds::Indexes;
 use crate::dispatch::{ConsumerState, DispatchState};
 use crate::error::CompactionError;
+use crate::snapshot::{MessageId, SnapshotReader, Snapshots};
 use crate::util::mask;
 
 /// The number of clients whose last seek is remembered.

@@ -10,9 +10,9 @@ use folio_ledger::Position;
 use roaring::RoaringTreemap;
 
 use super::ranges::Ranges;
-use crate::compacted::Summary;
 use crate::dispatch::batches::Selection;
 use crate::dispatch::batches::renumber::Numbering;
+use crate::snapshot::Summary;
 
 /// The number of ranges and ack sets beyond which acknowledgements of unread entries are not recorded.
 ///

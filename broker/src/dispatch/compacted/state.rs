@@ -7,10 +7,10 @@ use folio_sync::{Mutex, MutexGuard};
 
 use super::progress::Progress;
 use super::stored::PROPERTY;
-use crate::compacted::{MessageId, Snapshots, Summary};
 use crate::dispatch::batches::{ClientId, Selection};
 use crate::dispatch::{ConsumerState, DispatchState};
 use crate::error::CompactionError;
+use crate::snapshot::{MessageId, Snapshots, Summary};
 
 /// The state of a subscription that has had a compacted consumer, or was positioned on a compacted topic.
 ///

@@ -3,9 +3,9 @@
 use folio_ledger::{Entry, Position};
 use folio_sync::Arc;
 
-use crate::compacted::{LastMessages, MessageId, Snapshot, SnapshotReader, Snapshots, Summary};
 use crate::dispatch::{DispatchState, KeyFilter, LogSearch, SnapshotSearch};
 use crate::error::{CompactionError, Error};
+use crate::snapshot::{LastMessages, MessageId, Snapshot, SnapshotReader, Snapshots, Summary};
 use crate::subscription::ConsumerHandle;
 use crate::topic::Topic;
 

@@ -11,10 +11,10 @@ use folio_sync::{Arc, Mutex};
 
 use super::rows;
 use crate::backlog::CursorKind;
-use crate::compacted::filler;
 use crate::dispatch::stored_holders;
 use crate::error::{TopicError, TransactionError};
 use crate::publish::PendingPublish;
+use crate::snapshot::filler;
 use crate::transaction::{Participants, USED_PROPERTY};
 
 /// The property of the main cursor. Each row has an ID, and the ledger and entry ID before its entries.
