@@ -3,6 +3,7 @@
 mod compaction;
 mod context;
 mod features;
+mod last_message;
 mod maintenance;
 mod policies;
 mod replication;

@@ -1,6 +1,5 @@
 //! The subscriptions of a topic.
 
-mod last_message;
 mod unused;
 
 use std::collections::BTreeMap;
