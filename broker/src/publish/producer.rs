@@ -417,7 +417,7 @@ impl ProducerState {
             backpressure = Backpressure::Wait;
         }
         if backpressure == Backpressure::Wait {
-            this.publisher.counters.held_producers.add(1);
+            this.publisher.counters.producer_pauses.add(1);
         }
         backpressure
     }

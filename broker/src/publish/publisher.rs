@@ -40,7 +40,7 @@ pub(crate) struct PublishCounters {
     pub(crate) refused: Counter,
     pub(crate) not_stored: Counter,
     pub(crate) fences: Counter,
-    pub(crate) held_producers: Counter,
+    pub(crate) producer_pauses: Counter,
     pub(crate) failed_cleanups: Counter,
 }
 
@@ -203,11 +203,11 @@ impl Publisher {
                 }
             }
         }
-        let is_holding =
+        let has_blocked_producers =
             quota_policy == Some(BacklogQuotaPolicy::HoldProducers) && !registry.waiting.is_empty();
         drop(registry);
         deferred.run(this.ledger.name());
-        if is_holding {
+        if has_blocked_producers {
             Self::schedule_quota_recheck(this);
         }
         if let Some(epoch) = next_epoch {

@@ -20,7 +20,7 @@ use crate::error::CloseReason;
 use crate::options::{BacklogQuota, BacklogQuotaPolicy};
 use crate::util::retry::schedule;
 
-/// How often held producers check whether the backlog has fallen below the quota.
+/// How often blocked producers check whether the backlog has fallen below the quota.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// With `DropOldest`, the backlog may exceed the quota by this fraction of it between evictions. Each
 /// eviction reads the oldest ledger, which would be too costly for every write.
@@ -167,7 +167,7 @@ impl Publisher {
     }
 
     /// Returns `true` if new producers must wait because a subscription exceeds the quota.
-    pub(crate) fn is_holding_producers(&self) -> bool {
+    pub(crate) fn is_blocking_producers(&self) -> bool {
         self.exceeded_quota().is_some_and(|quota| quota.then == BacklogQuotaPolicy::HoldProducers)
     }
 
@@ -225,7 +225,7 @@ impl Publisher {
         Self::admit_waiting(this);
     }
 
-    /// Sets the timer that admits held producers once the backlog is within the quota.
+    /// Sets the timer that admits blocked producers once the backlog is within the quota.
     pub(super) fn schedule_quota_recheck(this: &Arc<Self>) {
         let Some(enforcer) = this.quota.get() else { return };
         if std::mem::replace(&mut enforcer.state.lock().is_recheck_scheduled, true) {

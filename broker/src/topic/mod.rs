@@ -322,7 +322,7 @@ impl Topic {
             refused: counters.refused.get(),
             not_stored: counters.not_stored.get(),
             fences: counters.fences.get(),
-            held_producers: counters.held_producers.get(),
+            held_producers: counters.producer_pauses.get(),
             unreadable_entries: dedup.get().map_or(0, |dedup| dedup.unreadable),
             failed_snapshots: dedup.get().map_or(0, |dedup| dedup.failures()),
             failed_cleanups: counters.failed_cleanups.get(),

@@ -84,14 +84,15 @@ impl TopicState {
     /// Makes the TTL, publish rate and backlog quota of `options` take effect.
     pub(super) fn apply_limits(this: &StdArc<Self>, options: &TopicOptions) {
         // A repair lost policies of this topic, so no limit may discard its messages until they are released.
-        let is_held = this.ledger.properties().contains_key(HELD_PROPERTY);
-        if is_held {
+        let awaits_release = this.ledger.properties().contains_key(HELD_PROPERTY);
+        if awaits_release {
             let topic = this.ledger.name();
             tracing::warn!(topic, "a repair lost policies; retaining everything until `folio release`");
         }
-        let quota =
-            options.backlog_quota.filter(|quota| !is_held || quota.then != BacklogQuotaPolicy::DropOldest);
-        this.publisher.delivery_limits.set_ttl(options.message_ttl.filter(|_| !is_held));
+        let quota = options
+            .backlog_quota
+            .filter(|quota| !awaits_release || quota.then != BacklogQuotaPolicy::DropOldest);
+        this.publisher.delivery_limits.set_ttl(options.message_ttl.filter(|_| !awaits_release));
         this.publisher.limiters.set_topic_rate(
             options.publish_rate,
             &this.context.clock,

@@ -55,7 +55,7 @@ impl Topic {
         if self.0.publisher.options.contents == PayloadFormat::Raw {
             return done.complete(Err(RemoteError::retryable(ReplicationError::RawTopic)));
         }
-        if self.0.publisher.is_holding_producers()
+        if self.0.publisher.is_blocking_producers()
             && !self.0.publisher.has_unfinished_message(&stream_producer_name(request.stream.id))
         {
             // Waiting for admission would hide the cause from the source.

@@ -85,9 +85,12 @@ impl Replication {
             // by it. Starting at the earliest entry then misses nothing.
             let is_new_cluster = setting.as_ref().is_some_and(|(_, before)| !before.contains(&cluster));
             // A repair may have lost the remote of a topic that it holds, along with its backlog.
-            let is_held = topic.ledger().properties().contains_key(HELD_PROPERTY);
-            let start =
-                if is_new_cluster && !is_held { InitialPosition::Latest } else { InitialPosition::Earliest };
+            let awaits_release = topic.ledger().properties().contains_key(HELD_PROPERTY);
+            let start = if is_new_cluster && !awaits_release {
+                InitialPosition::Latest
+            } else {
+                InitialPosition::Earliest
+            };
             options.start = existing.as_ref().map_or(start, |existing| existing.options.start);
             // A damaged setting pauses a remote until it is added again.
             if existing

@@ -35,15 +35,16 @@ impl Topics {
         Ok(found.await?.into_iter().flatten().collect())
     }
 
-    /// Unloads the open topics that are held here, but no longer in their stored record.
+    /// Unloads the open topics that still await release after a repair, although their records are released.
     pub(crate) async fn unload_released(&self) -> Result<(), Refusal> {
-        let mut held = Vec::new();
+        let mut unreleased = Vec::new();
         self.broker.visit_open_topics(|topic| {
-            held.extend(
-                topic.ledger().properties().contains_key(HELD_PROPERTY).then(|| topic.name().to_owned()),
-            );
+            if topic.ledger().properties().contains_key(HELD_PROPERTY) {
+                unreleased.push(topic.name().to_owned());
+            }
         });
-        let unloads = held.iter().map(|name| async {
+
+        let unloads = unreleased.iter().map(|name| async {
             let stored = self.broker.ledger_factory().find(name).await?;
             if stored.is_none_or(|stored| !stored.properties.contains_key(HELD_PROPERTY)) {
                 let _is_fenced = self.broker.unload_topic(name).await;

@@ -79,9 +79,10 @@ impl ProducerDriver {
     /// Stops the producer if its connection attempt has timed out, and otherwise sets the timer again.
     pub(super) fn on_attempt_timer(&mut self, turn: &Turn<Self>) {
         let Some(mut attempt) = self.attempt.take() else { return };
-        let is_held = attempt.publisher.as_ref().is_some_and(|publisher| publisher.is_holding_producers());
+        let is_blocked =
+            attempt.publisher.as_ref().is_some_and(|publisher| publisher.is_blocking_producers());
         let now = self.broker.clock().now();
-        if is_held && self.config.is_built {
+        if is_blocked && self.config.is_built {
             if self.broker.senders().is_closed() {
                 // Shutdown waits for this producer, and nothing may ever consume the backlog.
                 attempt.deadline = now;
@@ -93,7 +94,7 @@ impl ProducerDriver {
         }
         if self.config.is_built && now < attempt.deadline {
             self.attempt = Some(Attempt { timer: self.set_attempt_timer(turn), ..attempt });
-        } else if is_held {
+        } else if is_blocked {
             self.close_with_error(SendError::Closed(CloseReason::Quota));
         } else {
             self.close_with_error(SendError::Topic(TopicError::Unanswered));
