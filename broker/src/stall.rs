@@ -12,7 +12,7 @@ pub(crate) const STALL_AFTER: Duration = Duration::from_secs(2);
 /// How long a rate limit is reported after its last wait has ended, which bridges the time between two waits.
 const THROTTLE_GRACE: Duration = Duration::from_secs(1);
 
-/// Returns the time at which a rate limit that makes its user `wait` from `now` on is no longer reported.
+/// Returns until when a rate limit is reported, if it imposes a `wait` from `now` on.
 pub(crate) fn throttled_until(now: Instant, wait: Duration) -> Instant {
     let nanos = wait.saturating_add(THROTTLE_GRACE).as_nanos().try_into().unwrap_or(u64::MAX);
     Instant::from_nanos(now.as_nanos().saturating_add(nanos))
@@ -68,18 +68,18 @@ pub enum StallCause {
         held: Position,
         others: usize,
     },
-    /// No consumer's range has the `hash` of the entry at `position`, the first of that many `entries`.
+    /// No consumer's range has the `hash` of the entry at `position`. `entries` counts all such entries.
     #[non_exhaustive]
     KeyWithoutConsumer { hash: u16, position: Position, entries: usize },
     /// The entry at `position` is the first of the `entries` that wait for a `consumer` that cannot take them.
     #[non_exhaustive]
     KeyConsumerFull { hash: u16, position: Position, consumer: String, entries: usize, others: usize },
-    /// Reading is paused for all keys, because that many `entries` wait for their consumers.
+    /// Reading is paused for all keys, because too many `entries` wait for their consumers.
     #[non_exhaustive]
     KeyQueueFull { entries: u64 },
-    /// That many `entries` are delayed, the earliest until `next_due_ms` after the Unix epoch.
+    /// A number of `entries` are delayed, the earliest until `next_due_ms` after the Unix epoch.
     ///
-    /// With `pauses_reading`, there are so many that no later entry is read.
+    /// With `pauses_reading`, so many entries are delayed that no later entry is read.
     #[non_exhaustive]
     Delayed { entries: u64, next_due_ms: u64, pauses_reading: bool },
     /// Delivery waits for the topic's dispatch `rate` if `is_topic_wide`, and otherwise for the subscription's.
@@ -99,7 +99,7 @@ pub enum StallCause {
     SlowRead { elapsed: Duration },
     /// The topic is terminated.
     Terminated,
-    /// The largest backlog, that of `subscription`, has that many `bytes` and exceeds the `quota`.
+    /// The `subscription` with the largest backlog exceeds the `quota`. `bytes` is the size of its backlog.
     #[non_exhaustive]
     BacklogQuota { quota: BacklogQuota, subscription: String, bytes: u64 },
     /// Producers are paused by the broker's publish `rate` if `is_broker_wide`, and otherwise by the topic's.
@@ -114,7 +114,7 @@ pub enum StallCause {
     /// An append failed with `error` in the last minute, and none has succeeded since.
     #[non_exhaustive]
     WriteFailed { error: AppendError },
-    /// That many publishes are `pending`, and none has been stored for `elapsed`.
+    /// No publish has been stored for `elapsed`. `pending` counts the publishes in flight.
     #[non_exhaustive]
     SlowWrite { pending: u64, elapsed: Duration },
     /// The replicator waits for the remote's [rate](crate::RemoteOptions::rate).

@@ -19,6 +19,7 @@ use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
 
 use super::reader::ReadOutcome;
+use super::stalls::Throttled;
 use super::{DispatchState, RATE};
 use crate::consumer::Message;
 use crate::delivery_limits::{PublishTotals, RateUsage, SharedRates};
@@ -163,7 +164,7 @@ impl Throttle {
             let until = throttled_until(state.clock.now(), Duration::from_nanos(wait));
             let is_topic_wide = topic.wait() > subscription.wait();
             let rate = if is_topic_wide { topic.rate } else { subscription.rate };
-            state.stall_notes().throttled = Some((until, rate, is_topic_wide));
+            state.stall_notes().throttled = Some(Throttled { until, rate, is_topic_wide });
             let notifier = Arc::clone(&state.notifier);
             self.timer = schedule(&*state.timers, Duration::from_nanos(wait), move || notifier.notify(RATE));
             // Without a timer, nothing would resume the dispatcher, so it reads a slice.

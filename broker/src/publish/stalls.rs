@@ -1,4 +1,4 @@
-//! Derives why a topic holds or refuses its producers.
+//! Derives why a topic pauses, blocks or refuses its producers.
 
 use std::time::Duration;
 
@@ -15,32 +15,96 @@ use crate::error::CloseReason;
 use crate::options::BacklogQuotaPolicy;
 use crate::stall::{STALL_AFTER, StallCause, throttled_until};
 
-/// How long a failed append is reported if no other follows. Clients retry at least this often.
+/// How long a failed append is reported if no other append follows. Clients retry at least this often.
 const FAILURE_PERIOD: Duration = Duration::from_secs(60);
 
 /// What a topic records about the waits and failures of its producers.
 #[derive(Default)]
 pub(super) struct StallNotes {
-    /// Until when the topic's rate, and the broker's, is reported.
-    throttled_until: [Option<Instant>; 2],
+    throttled_until: ThrottledUntil,
     /// When the publish buffer last paused a producer.
     buffer_full_at: Option<Instant>,
-    /// The last error that closed the producers, its time, and the number of entries appended before it.
-    failure: Option<(AppendError, Instant, u64)>,
-    /// When publishes were first seen in flight with this number of completed appends.
-    pending_since: Option<(Instant, u64)>,
+    failure: Option<FailedAppend>,
+    last_progress: Option<Progress>,
+}
+
+/// Until when each publish rate is reported as a cause.
+#[derive(Clone, Copy, Default)]
+struct ThrottledUntil {
+    topic: Option<Instant>,
+    broker: Option<Instant>,
+}
+
+/// The last failure that closed the topic's producers.
+struct FailedAppend {
+    error: AppendError,
+    at: Instant,
+    /// The number of entries that had been appended. It changes once another append succeeds.
+    appended: u64,
+}
+
+/// An observation of the topic while publishes were in flight.
+#[derive(Clone, Copy)]
+struct Progress {
+    /// The number of appends that had succeeded or failed.
+    completed: u64,
+    /// When this number was first observed.
+    since: Instant,
+}
+
+impl StallNotes {
+    /// Returns the last failure, unless the topic has recovered and the failure is old or a later append has
+    /// succeeded.
+    fn failed_write(&mut self, appended: u64, is_recovering: bool, now: Instant) -> Option<StallCause> {
+        let failure = self.failure.as_ref()?;
+        let is_outdated = failure.appended != appended || now.since(failure.at) > FAILURE_PERIOD;
+        if is_outdated && !is_recovering {
+            self.failure = None;
+            return None;
+        }
+
+        Some(StallCause::WriteFailed { error: failure.error.clone() })
+    }
+
+    /// Returns a cause if publishes are `pending`, and the number of `completed` appends has stopped growing.
+    ///
+    /// Publishes are not timed, so the wait is measured from the first call that observes it.
+    fn slow_write(&mut self, pending: u64, completed: u64, now: Instant) -> Option<StallCause> {
+        if pending == 0 {
+            self.last_progress = None;
+            return None;
+        }
+
+        let since = match self.last_progress {
+            Some(progress) if progress.completed == completed => progress.since,
+            _ => now,
+        };
+        self.last_progress = Some(Progress { completed, since });
+
+        let elapsed = now.since(since);
+        if elapsed >= STALL_AFTER { Some(StallCause::SlowWrite { pending, elapsed }) } else { None }
+    }
 }
 
 impl Publisher {
+    /// Changes the notes under the registry's lock, and allocates them on first use.
     fn note(&self, change: impl FnOnce(&mut StallNotes)) {
         change(self.registry.lock().stall_notes.get_or_insert_default());
     }
 
+    /// Records that `limiter` pauses a producer for `wait`.
     pub(super) fn note_throttled(&self, limiter: &Arc<RateLimiter>, wait: Duration) {
         let is_broker_wide =
             self.limiters.broker_rate.as_ref().is_some_and(|other| Arc::ptr_eq(other, limiter));
         let until = throttled_until(self.clock.now(), wait);
-        self.note(|notes| notes.throttled_until[usize::from(is_broker_wide)] = Some(until));
+
+        self.note(|notes| {
+            if is_broker_wide {
+                notes.throttled_until.broker = Some(until);
+            } else {
+                notes.throttled_until.topic = Some(until);
+            }
+        });
     }
 
     pub(super) fn note_buffer_full(&self) {
@@ -49,51 +113,67 @@ impl Publisher {
     }
 
     pub(super) fn note_failed_append(&self, error: &AppendError) {
-        let failure = (error.clone(), self.clock.now(), self.ledger.statistics().appended_entries);
+        let failure = FailedAppend {
+            error: error.clone(),
+            at: self.clock.now(),
+            appended: self.ledger.statistics().appended_entries,
+        };
         self.note(|notes| notes.failure = Some(failure));
     }
 
-    /// Returns the causes that hold or refuse producers, each kind at most once.
+    /// Returns the causes that pause, block or refuse producers, each kind at most once.
     pub(crate) fn stalls(&self) -> Vec<StallCause> {
-        let (now, appended) = (self.clock.now(), self.ledger.statistics().appended_entries);
+        let now = self.clock.now();
+        let appended = self.ledger.statistics().appended_entries;
+
         let mut registry = self.registry.lock();
         if registry.state == State::Closed(CloseReason::Terminated) {
             return vec![StallCause::Terminated];
         }
-        let (mut causes, is_recovering) = (Vec::new(), registry.state == State::Recovering);
+
+        let mut causes = Vec::new();
+        let is_recovering = registry.state == State::Recovering;
         let pending: u64 = registry.producers().map(|producer| producer.pending()).sum();
+
+        // Inspecting an idle topic must not allocate its notes.
         if pending > 0 || registry.stall_notes.is_some() {
             let notes = registry.stall_notes.get_or_insert_default();
-            notes.failure.take_if(|(_, at, before)| {
-                !is_recovering && (*before != appended || now.since(*at) > FAILURE_PERIOD)
-            });
-            causes.extend(notes.failure.clone().map(|(error, ..)| StallCause::WriteFailed { error }));
             let completed = appended + self.counters.not_stored.get();
-            let earlier = notes.pending_since.filter(|(_, before)| *before == completed);
-            notes.pending_since = (pending > 0).then_some(earlier.unwrap_or((now, completed)));
-            let elapsed = notes.pending_since.map_or(Duration::ZERO, |(since, _)| now.since(since));
-            causes.extend((elapsed >= STALL_AFTER).then_some(StallCause::SlowWrite { pending, elapsed }));
+            causes.extend(notes.failed_write(appended, is_recovering, now));
+            causes.extend(notes.slow_write(pending, completed, now));
         }
+
+        // The listeners are user code, so they are cloned here and called after the lock is released.
         let live: Vec<_> = registry.live.values().map(Arc::clone).collect();
-        let waiting =
-            registry.waiting.iter().filter(|request| request.options.access == AccessMode::WaitForExclusive);
-        let mut waiting: Vec<_> =
-            waiting.map(|request| (request.options.name.clone(), Arc::clone(&request.listener))).collect();
+        let mut waiting: Vec<_> = registry
+            .waiting
+            .iter()
+            .filter(|request| request.options.access == AccessMode::WaitForExclusive)
+            .map(|request| (request.options.name.clone(), Arc::clone(&request.listener)))
+            .collect();
         let throttled_until = registry.stall_notes.as_ref().map(|notes| notes.throttled_until);
         drop(registry);
 
+        // The quota also keeps producers from connecting. The remaining causes need a connected producer.
         causes.extend(self.quota_stall());
         let Some(holder) = live.first() else { return causes };
+
         waiting.retain(|(_, listener)| {
             let mut is_abandoned = false;
             contained(|| is_abandoned = listener.is_abandoned());
             !is_abandoned
         });
         if let Some((producer, _)) = waiting.first() {
-            let (producer, holder, others) = (producer.clone(), holder.name.clone(), waiting.len() - 1);
-            causes.push(StallCause::WaitingForExclusive { producer, holder, others });
+            causes.push(StallCause::WaitingForExclusive {
+                producer: producer.clone(),
+                holder: holder.name.clone(),
+                others: waiting.len() - 1,
+            });
         }
-        causes.extend(throttled_until.and_then(|until| self.rate_stall(until, now)));
+
+        if let Some(until) = throttled_until {
+            causes.extend(self.rate_stall(until, now));
+        }
         causes.extend(self.buffer_stall(&live, now));
         causes
     }
@@ -102,23 +182,36 @@ impl Publisher {
         let quota = self.exceeded_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest)?;
         let oldest = subscription_cursors(&self.ledger).min_by_key(|cursor| cursor.mark_deleted)?;
         let bytes = self.ledger.bytes_from(oldest.mark_deleted);
-        (bytes > quota.bytes).then_some(StallCause::BacklogQuota { quota, subscription: oldest.name, bytes })
+        if bytes <= quota.bytes {
+            return None;
+        }
+
+        Some(StallCause::BacklogQuota { quota, subscription: oldest.name, bytes })
     }
 
-    fn rate_stall(&self, throttled_until: [Option<Instant>; 2], now: Instant) -> Option<StallCause> {
-        let limiters = [(self.limiters.topic_rate.get(), false), (self.limiters.broker_rate.as_ref(), true)];
-        limiters.into_iter().find_map(|(limiter, is_broker_wide)| {
-            let until = throttled_until[usize::from(is_broker_wide)]?;
-            let rate = limiter.filter(|_| now < until)?.exceeded_rate(now)?;
-            Some(StallCause::PublishRate { rate, is_broker_wide })
-        })
+    /// Returns the rate that has recently paused a producer. The topic's rate takes precedence.
+    fn rate_stall(&self, until: ThrottledUntil, now: Instant) -> Option<StallCause> {
+        let exceeded = |limiter: Option<&Arc<RateLimiter>>, until: Option<Instant>| {
+            if now < until? { limiter?.exceeded_rate(now) } else { None }
+        };
+
+        if let Some(rate) = exceeded(self.limiters.topic_rate.get(), until.topic) {
+            return Some(StallCause::PublishRate { rate, is_broker_wide: false });
+        }
+
+        let rate = exceeded(self.limiters.broker_rate.as_ref(), until.broker)?;
+        Some(StallCause::PublishRate { rate, is_broker_wide: true })
     }
 
     fn buffer_stall(&self, live: &[Arc<ProducerState>], now: Instant) -> Option<StallCause> {
         let limiter = self.limiters.buffer.as_ref().filter(|limiter| limiter.has_paused(live))?;
+
         // The time is read last, because it is set before a producer is paused.
         let paused_at = self.registry.lock().stall_notes.as_ref()?.buffer_full_at?;
-        (now.since(paused_at) >= STALL_AFTER)
-            .then_some(StallCause::PublishBufferFull { limit: limiter.max_bytes })
+        if now.since(paused_at) < STALL_AFTER {
+            return None;
+        }
+
+        Some(StallCause::PublishBufferFull { limit: limiter.max_bytes })
     }
 }

@@ -6,6 +6,7 @@ mod keys;
 mod partitions;
 #[cfg(test)]
 mod tests;
+mod text;
 mod words;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,8 @@ use folio_broker::{RemoteState, RemoteStatus, StallCause, Subscription, Topic};
 
 pub(super) use self::keys::{Keys, read_keys};
 pub(super) use self::partitions::merge_partitions;
-use self::words::{Subject, clip, count, describe, entries};
+use self::text::{clip, entries};
+use self::words::{Subject, describe};
 
 /// One reason why something is not advancing.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -49,57 +51,72 @@ pub(super) fn of_unused(cursor: &CursorInfo) -> Vec<Stall> {
         let message = format!("The subscription's stored position cannot be read: {}.", clip(error));
         return vec![Stall { code: "cursorUnreadable", message }];
     }
-    let subject = Subject { backlog: cursor.backlog, ..Subject::NONE };
-    describe_all((cursor.backlog > 0).then_some(StallCause::NoConsumer).as_slice(), subject)
+
+    if cursor.backlog == 0 {
+        return Vec::new();
+    }
+    describe_all(&[StallCause::NoConsumer], Subject { backlog: cursor.backlog, ..Subject::NONE })
 }
 
 pub(super) fn of_producers(topic: &Topic) -> Vec<Stall> {
     describe_all(&topic.publish_stalls(), Subject::NONE)
 }
 
-/// Returns the reasons of the `remotes` that have any. `is_open` is that of their topic.
+/// Returns the reasons of each stalled remote, by name. `is_open` says whether their topic is open.
 pub(super) fn of_remotes(remotes: &[RemoteStatus], is_open: bool) -> BTreeMap<String, Vec<Stall>> {
-    let behind = remotes.iter().filter(|remote| remote.backlog > 0);
-    behind.filter_map(|remote| Some((remote.name.clone(), vec![of_remote(remote, is_open)?]))).collect()
+    let mut stalls = BTreeMap::new();
+    for remote in remotes {
+        if remote.backlog > 0
+            && let Some(stall) = of_remote(remote, is_open)
+        {
+            stalls.insert(remote.name.clone(), vec![stall]);
+        }
+    }
+    stalls
 }
 
 fn of_remote(remote: &RemoteStatus, is_open: bool) -> Option<Stall> {
-    let (name, backlog) = (words::quoted(&remote.name), entries(remote.backlog));
+    let name = text::quoted(&remote.name);
+    let backlog = entries(remote.backlog);
     let error = remote.last_error.as_ref().map(|error| format!(" Last error: {}.", clip(error)));
     let error = error.unwrap_or_default();
-    let (code, message) = match (remote.state, &remote.stall) {
+
+    Some(match (remote.state, &remote.stall) {
         (RemoteState::Paused, _) => {
-            ("replicationPaused", format!("Replication to {name} is paused, with a backlog of {backlog}."))
+            let message = format!("Replication to {name} is paused, with a backlog of {backlog}.");
+            Stall { code: "replicationPaused", message }
         }
-        (RemoteState::Stopped, _) if !is_open => (
-            "topicNotOpen",
-            format!("The topic is not open, so its backlog of {backlog} is not being sent to {name}."),
-        ),
-        (RemoteState::Stopped, _) => (
-            "replicationStopped",
-            format!("Replication to {name} has stopped, with a backlog of {backlog}.{error}"),
-        ),
-        (RemoteState::Connecting, _) => (
-            "remoteDisconnected",
-            format!("The replicator is not connected to {name}, and has a backlog of {backlog}.{error}"),
-        ),
+        (RemoteState::Stopped, _) if !is_open => {
+            let message =
+                format!("The topic is not open, so its backlog of {backlog} is not being sent to {name}.");
+            Stall { code: "topicNotOpen", message }
+        }
+        (RemoteState::Stopped, _) => {
+            let message = format!("Replication to {name} has stopped, with a backlog of {backlog}.{error}");
+            Stall { code: "replicationStopped", message }
+        }
+        (RemoteState::Connecting, _) => {
+            let message =
+                format!("The replicator is not connected to {name}, and has a backlog of {backlog}.{error}");
+            Stall { code: "remoteDisconnected", message }
+        }
         (_, Some(StallCause::ReplicationRate)) => {
-            let rate = words::limits(remote.options.rate.messages, remote.options.rate.bytes);
+            let rate = text::limits(remote.options.rate.messages, remote.options.rate.bytes);
             let message = format!(
                 "Replication to {name} is limited to {rate} per second by the policy replicatorDispatchRate, and \
                  has a backlog of {backlog}."
             );
-            ("replicationRate", message)
+            Stall { code: "replicationRate", message }
         }
         (_, Some(StallCause::RemoteUnresponsive { elapsed, .. })) => {
-            let (in_flight, elapsed) = (count(remote.in_flight, "entry", "entries"), words::time(*elapsed));
+            let in_flight = entries(remote.in_flight);
+            let elapsed = text::time(*elapsed);
             let message = format!(
                 "Cluster {name} is connected, but has acknowledged nothing for {elapsed}, with {in_flight} in \
                  flight. Check whether it holds the producers of this topic."
             );
-            ("remoteUnresponsive", message)
+            Stall { code: "remoteUnresponsive", message }
         }
         (_, cause) => return describe(cause.as_ref()?, Subject { backlog: remote.backlog, ..Subject::NONE }),
-    };
-    Some(Stall { code, message })
+    })
 }

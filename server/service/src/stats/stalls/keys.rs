@@ -1,4 +1,4 @@
-//! Reads the keys that the reasons of a `Key_Shared` subscription concern. Its dispatcher has only their hashes.
+//! Reads the keys that block a `Key_Shared` subscription, because its dispatcher has only their hashes.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use folio_broker::{Position, StallCause, Topic};
 use folio_wire::Entry;
 use folio_wire::protocol::command::SubscriptionType;
 
-use super::words::MAX_NAME_CHARS;
+use super::text::MAX_NAME_CHARS;
 use crate::stats::Stats;
 
 /// The maximum number of entries that one request reads.
 const MAX_KEYS: usize = 16;
-/// Enough for one more character than a message quotes.
+/// Enough UTF-8 for one more character than a message quotes, so that a longer key gets its ellipsis.
 const MAX_KEY_BYTES: usize = 4 * (MAX_NAME_CHARS + 1);
 
 /// The start of the key of the entry at each position.
@@ -23,12 +23,13 @@ pub(in crate::stats) async fn read_keys(stats: &Stats, topic: &Topic, keys: &mut
     let Some(entry) = stats.get(topic.name()) else { return };
     let subscriptions: Vec<_> = {
         let entry = entry.lock();
-        let by_key =
+        let key_shared =
             entry.subscriptions.values().filter(|each| each.kind == Some(SubscriptionType::KeyShared));
-        by_key
+        key_shared
             .filter_map(|each| Some(each.consumers.values().next_back()?.handle.subscription().clone()))
             .collect()
     };
+
     let causes = subscriptions.into_iter().flat_map(|subscription| subscription.stalls());
     let positions = causes.filter_map(|cause| match cause {
         StallCause::KeyDraining { position, .. }
@@ -36,6 +37,7 @@ pub(in crate::stats) async fn read_keys(stats: &Stats, topic: &Topic, keys: &mut
         | StallCause::KeyConsumerFull { position, .. } => Some(position),
         _ => None,
     });
+
     for position in positions.take(MAX_KEYS).collect::<Vec<_>>() {
         if let Some(key) = read_key(topic, position).await {
             keys.insert(position, key);
@@ -47,7 +49,10 @@ pub(in crate::stats) async fn read_keys(stats: &Stats, topic: &Topic, keys: &mut
 async fn read_key(topic: &Topic, position: Position) -> Option<String> {
     let cursor = topic.ledger().cursor(position, || ());
     let entries = ask(|done| cursor.read(1, Vec::new(), |read| done.complete(read))).await.ok()?;
+
+    // If the entry has been trimmed, the cursor returns a later entry.
     let entry = entries.first().filter(|entry| entry.position == position)?;
+
     let metadata = Entry::parse_trusted(&entry.payload).ok()?.metadata;
     let key = metadata.ordering_key.or(metadata.partition_key)?;
     Some(String::from_utf8_lossy(&key[..key.len().min(MAX_KEY_BYTES)]).into_owned())

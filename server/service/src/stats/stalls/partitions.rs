@@ -10,9 +10,12 @@ const MAX_MESSAGES: usize = 3;
 const MAX_NAMED: usize = 8;
 
 /// Names the partitions with `indexes`, which must not be empty.
-fn name(indexes: &[usize]) -> String {
+fn name_partitions(indexes: &[usize]) -> String {
     let mut items: Vec<_> = indexes.iter().take(MAX_NAMED).map(ToString::to_string).collect();
-    items.extend((indexes.len() > MAX_NAMED).then(|| format!("{} more", indexes.len() - MAX_NAMED)));
+    if indexes.len() > MAX_NAMED {
+        items.push(format!("{} more", indexes.len() - MAX_NAMED));
+    }
+
     let last = items.pop().unwrap_or_default();
     if items.is_empty() {
         format!("Partition {last}")
@@ -21,40 +24,52 @@ fn name(indexes: &[usize]) -> String {
     }
 }
 
-/// The partitions that have one code.
+/// The partitions that report the same message.
+struct SameMessage<'a> {
+    message: &'a str,
+    indexes: Vec<usize>,
+}
+
+/// The partitions that report the same code.
 #[derive(Default)]
 struct Group<'a> {
-    by_message: Vec<(&'a str, Vec<usize>)>,
-    /// Those whose message is not retained.
+    by_message: Vec<SameMessage<'a>>,
+    /// The partitions whose message is not among the first [`MAX_MESSAGES`].
     others: Vec<usize>,
 }
 
-/// Returns one array of reasons from those that `select` finds in each partition, in the order of their indexes.
+/// Merges the reasons that `select` finds in each partition. `partitions` must be ordered by index.
 pub(in crate::stats) fn merge_partitions(partitions: &[Value], select: impl Fn(&Value) -> &Value) -> Value {
     let mut groups = BTreeMap::<_, Group<'_>>::new();
     for (index, reasons) in partitions.iter().map(select).enumerate() {
         for reason in reasons.as_array().into_iter().flatten() {
-            let (Some(code), Some(message)) = (reason["code"].as_str(), reason["message"].as_str()) else {
-                continue;
-            };
+            let Some(code) = reason["code"].as_str() else { continue };
+            let Some(message) = reason["message"].as_str() else { continue };
+
             let Group { by_message, others } = groups.entry(code).or_default();
-            match by_message.iter().position(|(known, _)| *known == message) {
-                Some(found) => by_message[found].1.push(index),
-                None if by_message.len() < MAX_MESSAGES => by_message.push((message, vec![index])),
+            match by_message.iter().position(|known| known.message == message) {
+                Some(found) => by_message[found].indexes.push(index),
+                None if by_message.len() < MAX_MESSAGES => {
+                    by_message.push(SameMessage { message, indexes: vec![index] });
+                }
                 None => others.push(index),
             }
         }
     }
-    let reasons = groups.into_iter().flat_map(|(code, Group { mut by_message, others })| {
+
+    let mut merged = Vec::new();
+    for (code, Group { mut by_message, others }) in groups {
         if !others.is_empty() {
-            by_message.push(("The same reason, with other details in each partition's statistics.", others));
+            let message = "The same reason, with other details in each partition's statistics.";
+            by_message.push(SameMessage { message, indexes: others });
         }
-        let reason = move |(message, indexes): (_, Vec<_>)| {
-            json!({ "code": code, "message": format!("{}: {message}", name(&indexes)) })
-        };
-        by_message.into_iter().map(reason)
-    });
-    reasons.collect()
+
+        for SameMessage { message, indexes } in by_message {
+            let message = format!("{}: {message}", name_partitions(&indexes));
+            merged.push(json!({ "code": code, "message": message }));
+        }
+    }
+    Value::Array(merged)
 }
 
 #[cfg(test)]
@@ -67,7 +82,9 @@ mod tests {
         let mut partitions: Vec<_> = (0..1_000)
             .map(|index| json!([reason("a", "Same."), reason("b", &format!("{index}."))]))
             .collect();
-        (partitions[1], partitions[2]) = (Value::Null, json!([reason("b", "0.")]));
+        partitions[1] = Value::Null;
+        partitions[2] = json!([reason("b", "0.")]);
+
         let others = "Each of partitions 5, 6, 7, 8, 9, 10, 11, 12 and 987 more: The same reason, with other details \
                       in each partition's statistics.";
         let expected = json!([

@@ -1,16 +1,13 @@
 //! The code and the message of each cause of a stall.
 
-use std::fmt::Display;
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{BacklogQuotaPolicy, Position, StallCause};
 
+use super::text::{also, bytes, clip, count, entries, limits, quoted, time};
 use super::{Keys, Stall};
 use crate::util::number;
 
-/// The maximum numbers of characters that a message quotes of a name or key, and of an error.
-pub(super) const MAX_NAME_CHARS: usize = 64;
-const MAX_ERROR_CHARS: usize = 300;
 /// The last second that RFC 3339 can express. A producer can set any delivery time.
 const MAX_SECONDS: u64 = 253_402_300_799;
 
@@ -25,6 +22,7 @@ pub(super) struct Subject<'a> {
 impl Subject<'_> {
     pub(super) const NONE: Self = Self { backlog: 0, is_shared: false, keys: &Keys::new() };
 
+    /// Describes an `unacked` count, which is in messages for a shared subscription and otherwise in entries.
     fn unacked(self, unacked: u64) -> String {
         if self.is_shared {
             count(unacked, "unacknowledged message", "unacknowledged messages")
@@ -42,71 +40,22 @@ impl Subject<'_> {
     }
 }
 
-/// Returns at most `max` characters of `text`, without control characters.
-fn shorten(text: &str, max: usize) -> String {
-    let mut characters =
-        text.chars().map(|character| if character.is_control() { '\u{fffd}' } else { character });
-    let mut short: String = characters.by_ref().take(max).collect();
-    short.extend(characters.next().map(|_| '…'));
-    short
-}
-
-pub(super) fn quoted(name: &str) -> String {
-    if name.is_empty() { "(unnamed)".to_owned() } else { format!("\"{}\"", shorten(name, MAX_NAME_CHARS)) }
-}
-
-pub(super) fn clip(error: &impl Display) -> String {
-    shorten(error.to_string().trim_end_matches('.'), MAX_ERROR_CHARS)
-}
-
-pub(super) fn count(value: u64, one: &str, many: &str) -> String {
-    format!("{} {}", number(value), if value == 1 { one } else { many })
-}
-
-pub(super) fn entries(value: u64) -> String {
-    count(value, "entry", "entries")
-}
-
-fn bytes(value: u64) -> String {
-    count(value, "byte", "bytes")
-}
-
-/// Returns `duration` in whole seconds, such as `1m 5s`.
-pub(super) fn time(duration: Duration) -> String {
-    humantime::format_duration(Duration::from_secs(duration.as_secs())).to_string()
-}
-
-/// Describes the limits of a rate, of which 0 is none.
-pub(super) fn limits(messages: u64, max_bytes: u64) -> String {
-    let limits = [(messages, count(messages, "message", "messages")), (max_bytes, bytes(max_bytes))];
-    limits.into_iter().filter(|(limit, _)| *limit > 0).map(|(_, text)| text).collect::<Vec<_>>().join(" and ")
-}
-
-/// Returns the sentence about the `others` of a cause, with a leading space, or nothing if there are none.
-fn also(others: usize, noun: &str) -> String {
-    match others {
-        0 => String::new(),
-        1 => format!(" The same applies to 1 other {noun}."),
-        _ => format!(" The same applies to {} other {noun}s.", number(others as u64)),
-    }
-}
-
-/// Returns the words for `cause`, or `None` if it needs those of a remote.
+/// Returns the code and the message of `cause`, or `None` for a cause that only a remote can have.
 pub(super) fn describe(cause: &StallCause, subject: Subject<'_>) -> Option<Stall> {
-    let (code, message) = of_consumers(cause, subject)
+    of_consumers(cause, subject)
         .or_else(|| of_keys(cause, subject))
         .or_else(|| of_entries(cause, subject))
-        .or_else(|| of_producers(cause))?;
-    Some(Stall { code, message })
+        .or_else(|| of_producers(cause))
 }
 
-type Words = Option<(&'static str, String)>;
-
-fn of_consumers(cause: &StallCause, subject: Subject<'_>) -> Words {
+/// Describes the causes that concern consumers and their acknowledgements.
+fn of_consumers(cause: &StallCause, subject: Subject<'_>) -> Option<Stall> {
     let backlog = entries(subject.backlog);
+
     Some(match cause {
         StallCause::NoConsumer => {
-            ("noConsumer", format!("No consumer is connected, and the backlog is {backlog}."))
+            let message = format!("No consumer is connected, and the backlog is {backlog}.");
+            Stall { code: "noConsumer", message }
         }
         StallCause::FailoverDelay { delay, .. } => {
             let message = format!(
@@ -114,35 +63,40 @@ fn of_consumers(cause: &StallCause, subject: Subject<'_>) -> Words {
                  activeConsumerFailoverDelayTimeMillis).",
                 time(*delay)
             );
-            ("failoverDelay", message)
+            Stall { code: "failoverDelay", message }
         }
         StallCause::NoPermits { consumer, unacked, idle, others, .. } => {
-            let (consumer, unacked, idle) = (quoted(consumer), subject.unacked(*unacked), time(*idle));
+            let consumer = quoted(consumer);
+            let unacked = subject.unacked(*unacked);
+            let idle = time(*idle);
             let message = format!(
                 "Consumer {consumer} has no permits and {unacked}, and the backlog is {backlog}. It has received \
                  and acknowledged nothing for {idle}: check that its application still takes messages.{}",
                 also(*others, "consumer")
             );
-            ("noPermits", message)
+            Stall { code: "noPermits", message }
         }
         StallCause::ConsumerNotWritable { consumer, idle, others, .. } => {
-            let (consumer, idle, others) = (quoted(consumer), time(*idle), also(*others, "consumer"));
+            let consumer = quoted(consumer);
+            let idle = time(*idle);
+            let others = also(*others, "consumer");
             let message = format!(
                 "The connection of consumer {consumer} has not taken the messages that were sent {idle} ago or \
                  earlier. Check its process and its network.{others}"
             );
-            ("consumerNotReading", message)
+            Stall { code: "consumerNotReading", message }
         }
         StallCause::ConsumerUnackedLimit { consumer, unacked, limit, others, .. } => {
-            let (consumer, unacked, others) =
-                (quoted(consumer), subject.unacked(*unacked), also(*others, "consumer"));
+            let consumer = quoted(consumer);
+            let unacked = subject.unacked(*unacked);
+            let others = also(*others, "consumer");
             let message = format!(
                 "Consumer {consumer} has {unacked}, and reached the limit of {} in the policy \
                  maxUnackedMessagesPerConsumer. Delivery to it resumes at {} or fewer.{others}",
                 number(*limit),
                 number(limit / 2)
             );
-            ("consumerUnackedLimit", message)
+            Stall { code: "consumerUnackedLimit", message }
         }
         StallCause::SubscriptionUnackedLimit { unacked, limit, .. } => {
             let message = format!(
@@ -152,7 +106,7 @@ fn of_consumers(cause: &StallCause, subject: Subject<'_>) -> Words {
                 number(*limit),
                 number(limit.div_ceil(2))
             );
-            ("subscriptionUnackedLimit", message)
+            Stall { code: "subscriptionUnackedLimit", message }
         }
         StallCause::BrokerUnackedLimit { unacked, limit, .. } => {
             let message = format!(
@@ -161,49 +115,56 @@ fn of_consumers(cause: &StallCause, subject: Subject<'_>) -> Words {
                 number(*limit),
                 subject.unacked(*unacked)
             );
-            ("brokerUnackedLimit", message)
+            Stall { code: "brokerUnackedLimit", message }
         }
         StallCause::Unacknowledged { consumer, unacked, first, idle, others, .. } => {
-            let (consumer, unacked, idle) = (quoted(consumer), subject.unacked(*unacked), time(*idle));
+            let consumer = quoted(consumer);
+            let unacked = subject.unacked(*unacked);
+            let idle = time(*idle);
             let message = format!(
                 "Consumer {consumer} has {unacked}, and has acknowledged nothing for {idle}. The backlog starts \
                  at message {first}.{}",
                 also(*others, "consumer")
             );
-            ("unacknowledged", message)
+            Stall { code: "unacknowledged", message }
         }
         _ => return None,
     })
 }
 
-fn of_keys(cause: &StallCause, subject: Subject<'_>) -> Words {
+/// Describes the causes that are specific to `Key_Shared` subscriptions.
+fn of_keys(cause: &StallCause, subject: Subject<'_>) -> Option<Stall> {
     Some(match cause {
         StallCause::KeyDraining { hash, position, owner, holder, held, others, .. } => {
-            let (key, owner, holder) = (subject.key(*position, *hash), quoted(owner), quoted(holder));
+            let key = subject.key(*position, *hash);
+            let owner = quoted(owner);
+            let holder = quoted(holder);
             let message = format!(
                 "Message {position} with {key} is blocked by consumer {holder}, which has not acknowledged message \
                  {held} with the same hash. The key has moved to consumer {owner}, which must wait for that.{}",
                 also(*others, "key")
             );
-            ("keyBlocked", message)
+            Stall { code: "keyBlocked", message }
         }
         StallCause::KeyWithoutConsumer { hash, position, entries: waiting, .. } => {
-            let (key, waiting) = (subject.key(*position, *hash), entries(*waiting as u64));
+            let key = subject.key(*position, *hash);
+            let waiting = entries(*waiting as u64);
             let message = format!(
                 "Message {position} has {key}, which is in no consumer's hash range. Connect consumers for the \
                  missing ranges to deliver {waiting}."
             );
-            ("keyWithoutConsumer", message)
+            Stall { code: "keyWithoutConsumer", message }
         }
         StallCause::KeyConsumerFull { hash, position, consumer, entries: waiting, others, .. } => {
-            let (key, consumer, waiting) =
-                (subject.key(*position, *hash), quoted(consumer), entries(*waiting as u64));
+            let key = subject.key(*position, *hash);
+            let consumer = quoted(consumer);
+            let waiting = entries(*waiting as u64);
             let message = format!(
                 "Message {position} with {key} belongs to consumer {consumer}, which cannot take more messages and \
                  has {waiting} queued.{}",
                 also(*others, "consumer")
             );
-            ("keyConsumerFull", message)
+            Stall { code: "keyConsumerFull", message }
         }
         StallCause::KeyQueueFull { entries: waiting, .. } => {
             let message = format!(
@@ -211,21 +172,24 @@ fn of_keys(cause: &StallCause, subject: Subject<'_>) -> Words {
                  other keys wait too.",
                 entries(*waiting)
             );
-            ("keyQueueFull", message)
+            Stall { code: "keyQueueFull", message }
         }
         _ => return None,
     })
 }
 
-fn of_entries(cause: &StallCause, subject: Subject<'_>) -> Words {
+/// Describes the causes that keep entries from all consumers.
+fn of_entries(cause: &StallCause, subject: Subject<'_>) -> Option<Stall> {
     Some(match cause {
         StallCause::Delayed { entries, next_due_ms, pauses_reading, .. } => {
             let due = UNIX_EPOCH + Duration::from_secs((next_due_ms / 1_000).min(MAX_SECONDS));
-            let (delayed, due) =
-                (count(*entries, "entry is", "entries are"), humantime::format_rfc3339_seconds(due));
+            let delayed = count(*entries, "entry is", "entries are");
+            let due = humantime::format_rfc3339_seconds(due);
             let pause =
                 if *pauses_reading { " There are so many that no later message is read." } else { "" };
-            ("delayed", format!("{delayed} delayed, and the next is due at {due}.{pause}"))
+
+            let message = format!("{delayed} delayed, and the next is due at {due}.{pause}");
+            Stall { code: "delayed", message }
         }
         StallCause::DispatchRate { rate, is_topic_wide, .. } => {
             let period =
@@ -236,19 +200,21 @@ fn of_entries(cause: &StallCause, subject: Subject<'_>) -> Words {
             } else {
                 "subscriptionDispatchRate"
             };
-            let (limits, backlog) = (limits(rate.messages, rate.bytes), entries(subject.backlog));
+            let limits = limits(rate.messages, rate.bytes);
+            let backlog = entries(subject.backlog);
+
             let message = format!(
                 "Delivery is limited to {limits} per {period}{relative} by the policy {policy}. The backlog is \
                  {backlog}."
             );
-            ("dispatchRate", message)
+            Stall { code: "dispatchRate", message }
         }
         StallCause::OpenTransaction { id, first, .. } => {
             let message = format!(
                 "Transaction (0,{id}) is open, and holds back all messages from {first} on until it commits, aborts \
                  or times out."
             );
-            ("openTransaction", message)
+            Stall { code: "openTransaction", message }
         }
         StallCause::PendingAcks { id, others, .. } => {
             let message = format!(
@@ -256,31 +222,38 @@ fn of_entries(cause: &StallCause, subject: Subject<'_>) -> Words {
                  redelivered, until it commits, aborts or times out.{}",
                 also(*others, "transaction")
             );
-            ("pendingAcks", message)
+            Stall { code: "pendingAcks", message }
         }
         StallCause::ReadFailed { error, .. } => {
-            ("readFailed", format!("Reading from storage has failed, and is retried: {}.", clip(error)))
+            let message = format!("Reading from storage has failed, and is retried: {}.", clip(error));
+            Stall { code: "readFailed", message }
         }
         StallCause::SlowRead { elapsed, .. } => {
-            ("slowRead", format!("A read from storage has not completed after {}.", time(*elapsed)))
+            let message = format!("A read from storage has not completed after {}.", time(*elapsed));
+            Stall { code: "slowRead", message }
         }
         _ => return None,
     })
 }
 
-fn of_producers(cause: &StallCause) -> Words {
+/// Describes the causes that pause, block or refuse producers.
+fn of_producers(cause: &StallCause) -> Option<Stall> {
     Some(match cause {
         StallCause::Terminated => {
-            ("terminated", "The topic is terminated, and refuses all producers.".to_owned())
+            let message = "The topic is terminated, and refuses all producers.".to_owned();
+            Stall { code: "terminated", message }
         }
         StallCause::BacklogQuota { quota, subscription, bytes: backlog, .. } => {
             let effect = if quota.then == BacklogQuotaPolicy::HoldProducers { "held" } else { "refused" };
-            let (subscription, backlog, quota) = (quoted(subscription), bytes(*backlog), bytes(quota.bytes));
+            let subscription = quoted(subscription);
+            let backlog = bytes(*backlog);
+            let quota = bytes(quota.bytes);
+
             let message = format!(
                 "Subscription {subscription} has a backlog of {backlog}, above the {quota} of the policy \
                  backlogQuota. Producers are {effect} until it is consumed or skipped."
             );
-            ("backlogQuota", message)
+            Stall { code: "backlogQuota", message }
         }
         StallCause::PublishRate { rate, is_broker_wide, .. } => {
             let source = if *is_broker_wide {
@@ -290,7 +263,8 @@ fn of_producers(cause: &StallCause) -> Words {
                 "the policy publishRate"
             };
             let limits = limits(rate.messages, rate.bytes);
-            ("publishRate", format!("Producers are limited to {limits} per second by {source}."))
+            let message = format!("Producers are limited to {limits} per second by {source}.");
+            Stall { code: "publishRate", message }
         }
         StallCause::PublishBufferFull { limit, .. } => {
             let message = format!(
@@ -298,28 +272,33 @@ fn of_producers(cause: &StallCause) -> Words {
                  setting maxMessagePublishBufferSizeInMB.",
                 bytes(*limit)
             );
-            ("publishBufferFull", message)
+            Stall { code: "publishBufferFull", message }
         }
         StallCause::WaitingForExclusive { producer, holder, others, .. } => {
-            let producer = producer
-                .as_ref()
-                .map_or("A producer".to_owned(), |name| format!("Producer {}", quoted(name)));
-            let (holder, others) = (quoted(holder), also(*others, "producer"));
+            let producer = match producer {
+                Some(name) => format!("Producer {}", quoted(name)),
+                None => "A producer".to_owned(),
+            };
+            let holder = quoted(holder);
+            let others = also(*others, "producer");
+
             let message = format!(
                 "{producer} waits for exclusive access while producer {holder} is connected.{others}"
             );
-            ("waitingForExclusive", message)
+            Stall { code: "waitingForExclusive", message }
         }
         StallCause::WriteFailed { error, .. } => {
             let message = format!(
                 "The last write to storage failed, which disconnected the producers: {}.",
                 clip(error)
             );
-            ("writeFailed", message)
+            Stall { code: "writeFailed", message }
         }
         StallCause::SlowWrite { pending, elapsed, .. } => {
-            let (elapsed, pending) = (time(*elapsed), entries(*pending));
-            ("slowWrite", format!("Storage has confirmed no write for {elapsed}, with {pending} in flight."))
+            let elapsed = time(*elapsed);
+            let pending = entries(*pending);
+            let message = format!("Storage has confirmed no write for {elapsed}, with {pending} in flight.");
+            Stall { code: "slowWrite", message }
         }
         _ => return None,
     })
