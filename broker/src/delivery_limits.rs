@@ -11,7 +11,7 @@ use folio_sync::{Arc, Mutex};
 use crate::options::{DeliveryPolicies, DispatchRates, TopicPolicies};
 use crate::snapshot::Snapshots;
 use crate::stall::StallCause;
-use crate::transaction::Participants;
+use crate::transaction::{CheckedEntries, Participants};
 use crate::util::time::{millis, unix_millis};
 
 /// The stored form of "no TTL".
@@ -154,10 +154,11 @@ impl DeliveryLimits {
         entries: &mut Vec<Entry>,
     ) -> Vec<Position> {
         let Some(participants) = self.participants() else { return Vec::new() };
-        let (stable, aborted) = participants.check(entries);
-        if let Some(withheld) = entries.get(stable) {
+        let CheckedEntries { stable_count, aborted } = participants.check(entries);
+
+        if let Some(withheld) = entries.get(stable_count) {
             cursor.seek(withheld.position);
-            drop_all(entries.drain(stable..));
+            drop_all(entries.drain(stable_count..));
         }
         if !aborted.is_empty() {
             drop_all(entries.extract_if(.., |entry| aborted.binary_search(&entry.position).is_ok()));

@@ -20,17 +20,23 @@ impl TransactionCoordinator {
         ledgers: &mut BTreeMap<String, SalvagedLedger>,
         values: &BTreeMap<String, Option<Bytes>>,
     ) -> (BTreeSet<String>, Vec<u64>) {
-        let is_used = values.contains_key(NEXT_ID_KEY);
+        let store_has_transactions = values.contains_key(NEXT_ID_KEY);
         let mut topics = BTreeSet::new();
+
         for (name, ledger) in ledgers.iter_mut().filter(|(name, _)| is_topic(name)) {
-            if ledger.properties.contains_key(USED_PROPERTY)
-                || is_used && (ledger.has_lost_properties || ledger.may_have_lost_properties)
-            {
+            // A topic that has lost properties may have lost `USED_PROPERTY` too.
+            let is_uncertain = ledger.has_lost_properties || ledger.may_have_lost_properties;
+            if ledger.properties.contains_key(USED_PROPERTY) || (store_has_transactions && is_uncertain) {
                 ledger.properties.insert(FILLER_PROPERTY.to_owned(), filler());
                 topics.insert(name.clone());
             }
         }
-        let lost = values.iter().filter(|(_, value)| value.is_none());
-        (topics, lost.filter_map(|(key, _)| key.strip_prefix(KEY_PREFIX)?.parse().ok()).collect())
+
+        let lost_ids = values
+            .iter()
+            .filter(|(_, value)| value.is_none())
+            .filter_map(|(key, _)| key.strip_prefix(KEY_PREFIX)?.parse().ok())
+            .collect();
+        (topics, lost_ids)
     }
 }

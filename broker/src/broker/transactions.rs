@@ -1,23 +1,20 @@
-//! Begins and ends transactions, and has their topics resolve them.
+//! The API that begins and ends transactions by their IDs.
+
+mod end;
 
 use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
-use folio_ledger::{Answer, LedgerOpenError, Promise, ask, detach};
 use folio_sync::Arc;
 
 use super::Broker;
 use crate::error::{Error, TopicError, TransactionError};
-use crate::topic::{Confirmation, TopicState};
-use crate::transaction::{Record, Records, TransactionInfo, TransactionState};
-use crate::util::retry::{cancel, schedule};
+use crate::transaction::{Records, TransactionInfo, TransactionState};
 use crate::util::task::spawn;
 
-/// How long the end of a transaction waits for its topics. Those that miss it find it out by polling.
-const RESOLVE_TIME: Duration = Duration::from_secs(3);
-
 type Resolved = Pin<Box<dyn Future<Output = bool> + Send>>;
+/// See [`TransactionCoordinator::set_resolver`].
 pub(super) type Resolver = Box<dyn Fn(u64, Vec<String>) -> Resolved + Send + Sync>;
 
 /// Begins and ends transactions by their IDs, for a protocol server.
@@ -44,8 +41,8 @@ impl TransactionCoordinator {
 
     /// Commits the transaction `id`. Succeeds too if it has been committed in the last two minutes.
     ///
-    /// The caller must have waited for the results of its messages and acknowledgements. This waits up to 3 seconds
-    /// for the topics to deliver them.
+    /// The caller must have waited for the results of the transaction's messages and acknowledgements. This
+    /// method waits up to 3 seconds for the topics to apply the commit.
     ///
     /// # Errors
     /// Fails with [`TransactionEnded`](crate::ErrorKind::TransactionEnded) if it has been aborted or has timed out,
@@ -87,6 +84,7 @@ impl TransactionCoordinator {
         for id in self.0.records().unfinished().await.map_err(Error::new)? {
             match self.0.records().get(id).await {
                 Ok(record) if record.info.state == TransactionState::Open => open.push(record.info),
+                // A sweep may have deleted the record since it was listed.
                 Ok(_) | Err(TransactionError::NotFound(_)) => {}
                 Err(error) => return Err(Error::new(error)),
             }
@@ -101,8 +99,10 @@ impl TransactionCoordinator {
 
     /// Sets the function that reaches the topics of other brokers. Only the first call has an effect.
     ///
-    /// It receives an ended transaction, and those of its topics that are not open on this broker. It must have the
-    /// owner of each one that exists [resolve](crate::Topic::resolve_transaction) it, and return `true` if all have.
+    /// `resolve` receives the ID of an ended transaction, and the transaction's topics that are not open on
+    /// this broker. It must make the owner of each existing topic [resolve](crate::Topic::resolve_transaction)
+    /// the transaction, and return `true` if all owners have succeeded.
+    ///
     /// Without a resolver, the record of a commit that spans brokers is never deleted.
     pub fn set_resolver<F>(&self, resolve: impl Fn(u64, Vec<String>) -> F + Send + Sync + 'static)
     where
@@ -128,6 +128,7 @@ impl Broker {
         &self.0.context.records
     }
 
+    /// Begins a transaction and returns its ID. With `is_transient`, only this process can commit it.
     pub(crate) async fn begin_transaction(
         &self,
         timeout: Duration,
@@ -137,100 +138,12 @@ impl Broker {
         if self.0.registry.lock().is_draining {
             return Err(TopicError::Shut.into());
         }
+
+        // In its own task, because `Records::begin` must not be cancelled.
         let records = Arc::clone(self.records());
         let id = spawn(async move { records.begin(timeout, owner, is_transient).await }).await;
+
         self.schedule_maintenance();
         id.map_err(Error::new)
-    }
-
-    async fn end_transaction(&self, id: u64, wanted: TransactionState) -> Result<(), TransactionError> {
-        let record = self.records().decide(id, wanted).await?;
-        let result = if record.info.state == wanted { Ok(()) } else { Err(record.ended()) };
-        self.schedule_maintenance();
-        let (promise, applied) = Promise::<(), TransactionError>::new();
-        let (promise, broker) = (Arc::new(promise), self.clone());
-        let on_timeout = Arc::clone(&promise);
-        let timer = schedule(self.timers(), RESOLVE_TIME, move || on_timeout.offer(Ok(())));
-        detach(async move {
-            let confirmations = broker.resolve(&record).await;
-            timer.inspect(|timer| cancel(broker.timers(), *timer));
-            promise.offer(Ok(()));
-            broker.finish(&record, confirmations).await;
-        });
-        let _applied = applied.await;
-        result
-    }
-
-    /// Makes the outcome take effect on all topics. Returns their confirmations, or `None` if one has failed.
-    async fn resolve(&self, record: &Record) -> Option<Vec<Confirmation>> {
-        let (id, outcome) = (record.info.id, record.info.state);
-        let is_local =
-            |name: &String| self.0.resolver.get().is_none() || self.0.registry.lock().is_open(name);
-        let (local, remote): (Vec<_>, Vec<_>) = record.info.topics.iter().cloned().partition(is_local);
-        let resolve = |name: String| -> Answer<_, TransactionError> {
-            let broker = self.clone();
-            spawn(async move {
-                match ask(|done| broker.get_topic(&name, false, done)).await {
-                    Err(TopicError::Open(LedgerOpenError::NotFound)) => Ok(None),
-                    topic => TopicState::resolve(&topic?.0, id, outcome).await.map(Some),
-                }
-            })
-        };
-        let local: Vec<_> = local.into_iter().map(resolve).collect();
-        let mut is_complete = match self.0.resolver.get().filter(|_| !remote.is_empty()) {
-            Some(resolver) => resolver(id, remote).await,
-            None => true,
-        };
-        let mut confirmations = Vec::new();
-        for applied in local {
-            let applied = applied.await;
-            is_complete &= applied.is_ok();
-            confirmations.extend(applied.ok().flatten());
-        }
-        is_complete.then_some(confirmations)
-    }
-
-    /// Lets `record` be deleted, unless a topic may still need it. A later sweep then resolves it again.
-    async fn finish(&self, record: &Record, confirmations: Option<Vec<Confirmation>>) {
-        if record.info.state == TransactionState::Committed {
-            let Some(confirmations) = confirmations else { return };
-            for confirmation in confirmations {
-                if confirmation.await.is_err() {
-                    return;
-                }
-            }
-        }
-        self.records().finish(record);
-    }
-
-    /// Finishes the transactions that other processes have left behind, and deletes old records, if that is due.
-    pub(super) fn sweep_transactions(&self) {
-        if !self.records().start_sweep(self.clock().now()) {
-            return;
-        }
-        let broker = self.clone();
-        detach(async move {
-            let swept = broker.finish_abandoned().await;
-            let result = swept.and(broker.records().forget_finished().await);
-            if let (Err(error), false) = (result, broker.0.registry.lock().is_draining) {
-                tracing::warn!(%error, "failed to delete the records of ended transactions");
-            }
-            broker.records().end_sweep();
-        });
-    }
-
-    async fn finish_abandoned(&self) -> Result<(), TransactionError> {
-        let mut result = Ok(());
-        for id in self.records().unfinished().await? {
-            match self.records().abandoned(id).await {
-                Ok(Some(record)) if record.info.state == TransactionState::Committed => {
-                    self.finish(&record, self.resolve(&record).await).await;
-                }
-                Ok(Some(record)) => self.records().finish(&record),
-                Ok(None) => {}
-                Err(error) => result = Err(error),
-            }
-        }
-        result
     }
 }

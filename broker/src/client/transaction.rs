@@ -47,6 +47,7 @@ pub struct Transaction {
     is_ended: bool,
 }
 
+/// The state that a [`Transaction`] shares with its sends and acknowledgements.
 pub(super) struct Shared {
     pub(super) broker: Broker,
     pub(super) id: u64,
@@ -57,13 +58,21 @@ pub(super) struct Shared {
 struct State {
     /// The number of sends and acknowledgements in flight.
     pending: usize,
+    /// The error with which the commit must fail.
     first_error: Option<Error>,
     /// Completed when nothing is in flight.
     waiter: Option<Promise<(), TransactionError>>,
     /// The topics that the transaction may publish to.
     joined: BTreeSet<String>,
-    /// The Exclusive and Failover consumers that have acknowledged, each with its address.
-    ordered: Vec<(usize, Rewind)>,
+    /// The consumers that an abort rewinds.
+    ordered: Vec<OrderedConsumer>,
+}
+
+/// An Exclusive or Failover consumer that has acknowledged a message in the transaction.
+struct OrderedConsumer {
+    /// The address of the consumer's state, which identifies it.
+    address: usize,
+    rewind: Rewind,
 }
 
 /// A send or an acknowledgement that a commit waits for.
@@ -73,9 +82,9 @@ impl Drop for Operation {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.pending -= 1;
-        let is_idle = state.pending == 0;
-        let waiter = state.waiter.take_if(|_| is_idle);
+        let waiter = if state.pending == 0 { state.waiter.take() } else { None };
         drop(state);
+
         if let Some(waiter) = waiter {
             waiter.complete(Ok(()));
         }
@@ -92,12 +101,13 @@ impl Operation {
 }
 
 impl Shared {
+    /// Starts an operation. The commit waits until the operation is finished or dropped.
     pub(super) fn start(this: &Arc<Self>) -> Operation {
         this.state.lock().pending += 1;
         Operation(Arc::clone(this))
     }
 
-    /// Makes the commit fail with the first such error, and returns `error`.
+    /// Makes the commit fail with `error`, unless an earlier operation has failed. Returns `error`.
     pub(super) fn fail(&self, error: Error) -> Error {
         self.state.lock().first_error.get_or_insert_with(|| error.clone());
         error
@@ -107,8 +117,11 @@ impl Shared {
     pub(super) async fn join(&self, topic: &str) -> Result<(), Error> {
         let mut attempts = 1;
         while !self.state.lock().joined.contains(topic) {
-            match async { self.broker.existing_topic(topic).await?.join_transaction(self.id).await }.await {
-                Ok(()) => drop(self.state.lock().joined.insert(topic.to_owned())),
+            let joined = async { self.broker.existing_topic(topic).await?.join_transaction(self.id).await };
+            match joined.await {
+                Ok(()) => {
+                    self.state.lock().joined.insert(topic.to_owned());
+                }
                 Err(error) if error.is_retryable() && attempts < JOIN_ATTEMPTS => attempts += 1,
                 Err(error) => return Err(error),
             }
@@ -116,21 +129,28 @@ impl Shared {
         Ok(())
     }
 
-    /// Adds the consumer at `address` to those that an abort rewinds.
+    /// Makes an abort rewind the consumer at `address`. Calls `rewind` only if the consumer is new.
     pub(super) fn add_ordered(&self, address: usize, rewind: impl FnOnce() -> Rewind) {
         let ordered = &mut self.state.lock().ordered;
-        if ordered.iter().all(|(other, _)| *other != address) {
-            ordered.push((address, rewind()));
+        if ordered.iter().all(|consumer| consumer.address != address) {
+            ordered.push(OrderedConsumer { address, rewind: rewind() });
         }
     }
 
-    /// Aborts the transaction. If the application `continues` meanwhile, its consumers are rewound first too.
-    async fn abort(this: Arc<Self>, continues: bool) -> Result<(), Error> {
+    /// Aborts the transaction and rewinds its ordered consumers. With `is_dropped`, no caller waits for it.
+    async fn abort(this: Arc<Self>, is_dropped: bool) -> Result<(), Error> {
         let ordered = std::mem::take(&mut this.state.lock().ordered);
-        let rewind = || ordered.iter().for_each(|(_, rewind)| rewind());
-        if continues {
+        let rewind = || {
+            for consumer in &ordered {
+                (consumer.rewind)();
+            }
+        };
+
+        // After a drop, the application keeps receiving during the abort, so its consumers rewind at once too.
+        if is_dropped {
             rewind();
         }
+
         let aborted = this.broker.coordinator().abort(this.id).await;
         rewind();
         aborted
@@ -173,9 +193,9 @@ impl Transaction {
     /// Waits for the transaction's sends and acknowledgements, and makes them all take effect.
     ///
     /// # Errors
-    /// If one of them has failed, aborts the transaction and returns that error. Fails with
+    /// If a send or an acknowledgement has failed, aborts the transaction and returns that error. Fails with
     /// [`TransactionEnded`](crate::ErrorKind::TransactionEnded) if the transaction has timed out, or if a seek or a
-    /// deletion has aborted it. If the store fails, it may have been committed. It is atomic in either case.
+    /// deletion has aborted it. If the store fails, the transaction may have been committed, but is still atomic.
     ///
     /// # Cancel safety
     /// If the future is dropped, the transaction is either committed or aborted.
@@ -186,11 +206,13 @@ impl Transaction {
             state => state.waiter = Some(promise),
         }
         idle.await.map_err(Error::new)?;
+
         let failure = self.shared.state.lock().first_error.take();
         let result = match failure {
             Some(error) => Err(error),
             None => self.shared.broker.coordinator().commit(self.id()).await,
         };
+
         if result.is_ok() {
             self.is_ended = true;
         } else {
@@ -199,7 +221,7 @@ impl Transaction {
         result
     }
 
-    /// Discards the transaction's messages, and has those that it has acknowledged redelivered.
+    /// Discards the transaction's messages, and redelivers the messages that it has acknowledged.
     ///
     /// An Exclusive or Failover consumer continues with its first unacknowledged message.
     ///
@@ -210,7 +232,10 @@ impl Transaction {
     /// The transaction is aborted even if the future is dropped.
     pub async fn abort(mut self) -> Result<(), Error> {
         self.is_ended = true;
-        let (shared, (promise, aborted)) = (Arc::clone(&self.shared), Promise::<_, TransactionError>::new());
+
+        // In its own task, so that the abort continues if this future is dropped.
+        let shared = Arc::clone(&self.shared);
+        let (promise, aborted) = Promise::<_, TransactionError>::new();
         detach(async move { promise.complete(Ok(Shared::abort(shared, false).await)) });
         aborted.await.map_err(Error::new)?
     }

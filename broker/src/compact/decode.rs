@@ -1,7 +1,5 @@
 //! Finds the keys and the tombstones in an entry.
 
-use std::borrow::Cow;
-
 use folio_wire::{Batch, BatchMessage, Entry, Metadata, decompress};
 
 use crate::snapshot::MAX_BATCH_BYTES;
@@ -9,7 +7,7 @@ use crate::snapshot::MAX_BATCH_BYTES;
 /// The size of an encrypted empty payload: the tag of AES-GCM.
 const ENCRYPTION_TAG_BYTES: usize = 16;
 
-/// What compaction knows of one message.
+/// The properties of a message that decide whether compaction retains it.
 #[derive(Clone, Copy)]
 pub(super) struct Message<'a> {
     pub(super) key: Option<&'a [u8]>,
@@ -24,18 +22,23 @@ impl<'a> Message<'a> {
     fn single(Entry { metadata, payload, .. }: &Entry<'a>) -> Self {
         // Producers state the size of a compressed payload, but may omit any other.
         let empty_bytes = if metadata.is_encrypted() { ENCRYPTION_TAG_BYTES } else { 0 };
-        let is_empty = if metadata.compression == 0 {
+        let looks_empty = if metadata.compression == 0 {
             payload.len() == empty_bytes
         } else {
             metadata.uncompressed_bytes == 0
         };
-        // Another cipher may have no tag.
-        let is_empty = is_empty && !(metadata.is_encrypted() && metadata.uncompressed_bytes > 0);
+
+        // With a cipher that has no tag, a value can have the size of an empty AES-GCM payload.
+        let has_encrypted_value = metadata.is_encrypted() && metadata.uncompressed_bytes > 0;
+        let is_empty = looks_empty && !has_encrypted_value;
+
         Self { key: metadata.partition_key, is_tombstone: metadata.null_value || is_empty }
     }
 }
 
+/// The messages of one entry.
 pub(super) enum Decoded<'a> {
+    /// An internal entry, which consumers never receive.
     Marker,
     Single(Message<'a>),
     Chunk(Message<'a>, &'a Metadata<'a>),
@@ -45,9 +48,12 @@ pub(super) enum Decoded<'a> {
 }
 
 /// Calls `visit` with the messages of the encoded `entry`.
+///
+/// The messages cannot be returned, because they may borrow from a temporary decompression buffer.
 pub(super) fn decode<R>(entry: &[u8], visit: impl FnOnce(Decoded<'_>) -> R) -> R {
     let Ok(entry) = Entry::parse_trusted(entry) else { return visit(Decoded::Opaque) };
     let metadata = &entry.metadata;
+
     if metadata.marker_type.is_some() {
         return visit(Decoded::Marker);
     }
@@ -57,11 +63,15 @@ pub(super) fn decode<R>(entry: &[u8], visit: impl FnOnce(Decoded<'_>) -> R) -> R
     let Some(size) = metadata.messages_in_batch else {
         return visit(Decoded::Single(Message::single(&entry)));
     };
-    let plain: Option<Cow<'_, [u8]>> = (!metadata.is_encrypted())
-        .then(|| decompress(metadata, entry.payload, MAX_BATCH_BYTES).ok())
-        .flatten();
-    match plain.as_deref().map(|plain| Batch::new(size, plain).collect::<Result<Vec<_>, _>>()) {
-        Some(Ok(messages)) => visit(Decoded::Batch(&messages, metadata)),
-        _ => visit(Decoded::Opaque),
+
+    if metadata.is_encrypted() {
+        return visit(Decoded::Opaque);
+    }
+    let Ok(payload) = decompress(metadata, entry.payload, MAX_BATCH_BYTES) else {
+        return visit(Decoded::Opaque);
+    };
+    match Batch::new(size, &payload).collect::<Result<Vec<_>, _>>() {
+        Ok(messages) => visit(Decoded::Batch(&messages, metadata)),
+        Err(_) => visit(Decoded::Opaque),
     }
 }

@@ -14,11 +14,21 @@ use crate::util::time::millis;
 /// How long the chunks of an incomplete message are retained, in milliseconds.
 const UNFINISHED_RETENTION_MS: u64 = 24 * 60 * 60 * 1_000;
 
+/// What becomes of one message in the new snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
+    /// The message is retained for all compacted consumers.
     Value,
+    /// The message is retained, but consumers that start with an empty table skip it.
     Hidden,
     Removed,
+}
+
+/// What remains of an entry that the new snapshot retains.
+struct Remainder {
+    contents: Contents,
+    /// A smaller encoding of the entry, without the payloads of its removed messages.
+    shrunk_entry: Option<Bytes>,
 }
 
 /// Returns `true` if `record` is a chunk of the previous snapshot whose message may still be completed.
@@ -32,43 +42,59 @@ pub(super) struct Filter<'a> {
     range: &'a Range,
     options: &'a CompactionOptions,
     now_ms: u64,
-    /// The number of the next message of the range. The first ones are the previous snapshot's unfinished chunks.
-    pub(super) next: u32,
+    /// The number that the range has given to the next message.
+    ///
+    /// The range starts with the unfinished chunks of the previous snapshot, and continues with the log.
+    pub(super) next_number: u32,
     /// Whether an opaque entry has been retained. A later tombstone may delete one of its keys.
     follows_opaque: bool,
 }
 
 impl<'a> Filter<'a> {
     pub(super) fn new(range: &'a Range, options: &'a CompactionOptions, now_ms: u64) -> Self {
-        Self { range, options, now_ms, next: 0, follows_opaque: false }
+        Self { range, options, now_ms, next_number: 0, follows_opaque: false }
     }
 
     /// Returns what remains of a record of the previous snapshot.
     pub(super) fn old_record(&mut self, record: Record) -> Option<Record> {
         if record.contents == Contents::Unfinished {
-            return awaits_chunks(&record, self.now_ms).then(|| self.entry_since(record))?;
+            // The scan has numbered only the chunks that pass this check.
+            if !awaits_chunks(&record, self.now_ms) {
+                return None;
+            }
+            return self.next_in_range(record);
         }
-        let (range, retention_ms) = (self.range, millis(self.options.tombstone_retention));
-        let is_expired = self.now_ms.saturating_sub(record.since_ms) >= retention_ms;
+
+        let range = self.range;
+        let age_ms = self.now_ms.saturating_sub(record.since_ms);
+        let is_expired = age_ms >= millis(self.options.tombstone_retention);
         let retained = record.visible(false).unwrap_or_default();
+
         self.reduce(record, |index, message, verdict| {
+            // An empty mask stands for the whole entry.
             let was_retained = retained.is_empty() || mask::contains(&retained, index);
-            // The last message stays until there is a later one.
+
+            // A consumer may be waiting for the topic's last message, so hidden messages stay until the
+            // range has a later message.
             let is_obsolete =
                 verdict == Verdict::Hidden && range.has_message() && (is_expired || message.key.is_none());
+
             was_retained && !is_obsolete && !message.key.is_some_and(|key| range.keys.contains(key))
         })
     }
 
-    /// Returns what remains of the next entry of the range.
+    /// Returns what remains of the next entry of the log.
     pub(super) fn new_entry(&mut self, position: Position, entry: Bytes) -> Option<Record> {
-        self.entry_since(Record { position, since_ms: self.now_ms, contents: Contents::Value, entry })
+        self.next_in_range(Record { position, since_ms: self.now_ms, contents: Contents::Value, entry })
     }
 
-    fn entry_since(&mut self, record: Record) -> Option<Record> {
-        let (range, first) = (self.range, self.next);
-        self.next = range.next_entry(first);
-        if !(first..self.next).any(|number| range.is_live(number)) {
+    /// Advances past the next entry of the range, which must be `record`, and returns its live messages.
+    fn next_in_range(&mut self, record: Record) -> Option<Record> {
+        let range = self.range;
+        let first = self.next_number;
+        self.next_number = range.next_entry(first);
+
+        if !(first..self.next_number).any(|number| range.is_live(number)) {
             return None;
         }
         if range.is_unfinished(first) {
@@ -77,7 +103,9 @@ impl<'a> Filter<'a> {
         self.reduce(record, |index, _, _| range.is_live(first + index))
     }
 
-    /// Removes the messages that `retains` rejects. It receives the batch index, and what the message would be.
+    /// Removes the messages that `retains` rejects. Returns `None` if no message remains.
+    ///
+    /// `retains` receives each message with its batch index, and the verdict that applies if it is retained.
     fn reduce(
         &mut self,
         record: Record,
@@ -85,42 +113,64 @@ impl<'a> Filter<'a> {
     ) -> Option<Record> {
         let judge = |index, message: Message<'_>| {
             let is_hidden = match message.key {
+                // Every consumer receives an opaque entry, and so needs the tombstones that follow it.
                 Some(_) => message.is_tombstone && !self.follows_opaque,
                 None => !self.options.retains_keyless,
             };
             let verdict = if is_hidden { Verdict::Hidden } else { Verdict::Value };
             if retains(index, message, verdict) { verdict } else { Verdict::Removed }
         };
-        let (contents, smaller) = decode(&record.entry, |decoded| match decoded {
+
+        let unchanged = |contents| Some(Remainder { contents, shrunk_entry: None });
+        let Remainder { contents, shrunk_entry } = decode(&record.entry, |decoded| match decoded {
             Decoded::Marker => None,
-            Decoded::Opaque => Some((Contents::Opaque, None)),
+            Decoded::Opaque => unchanged(Contents::Opaque),
             Decoded::Single(message) | Decoded::Chunk(message, _) => match judge(0, message) {
-                Verdict::Value => Some((Contents::Value, None)),
-                Verdict::Hidden => Some((Contents::Hidden, None)),
+                Verdict::Value => unchanged(Contents::Value),
+                Verdict::Hidden => unchanged(Contents::Hidden),
                 Verdict::Removed => None,
             },
-            Decoded::Batch(messages, metadata) => {
-                let (size, mut values, mut hidden) = (metadata.messages(), Vec::new(), Vec::new());
-                for (index, message) in (0..).zip(messages) {
-                    match judge(index, Message::in_batch(message)) {
-                        Verdict::Value => mask::insert(&mut values, index),
-                        Verdict::Hidden => mask::insert(&mut hidden, index),
-                        Verdict::Removed => {}
-                    }
-                }
-                let retained = Some(mask::union(&values, &hidden)).filter(|retained| !retained.is_empty())?;
-                let emptied = without_removed(metadata, messages, &retained, record.entry.len());
-                Some((Contents::Batch { size, values, hidden }, emptied))
-            }
+            Decoded::Batch(messages, metadata) => reduce_batch(metadata, messages, record.entry.len(), judge),
         })?;
+
         self.follows_opaque |= contents == Contents::Opaque;
-        Some(Record { contents, entry: smaller.unwrap_or(record.entry), ..record })
+        Some(Record { contents, entry: shrunk_entry.unwrap_or(record.entry), ..record })
     }
 }
 
-/// Returns the uncompressed batch in which the messages that are not `retained` are empty, if it has fewer than
-/// `max_bytes`. Each message keeps its index.
-fn without_removed(
+/// Applies the verdict of `judge` to each message of a batch. Returns `None` if all are removed.
+fn reduce_batch(
+    metadata: &Metadata<'_>,
+    messages: &[BatchMessage<'_>],
+    entry_bytes: usize,
+    judge: impl Fn(u32, Message<'_>) -> Verdict,
+) -> Option<Remainder> {
+    let mut values = Vec::new();
+    let mut hidden = Vec::new();
+    for (index, message) in (0..).zip(messages) {
+        match judge(index, Message::in_batch(message)) {
+            Verdict::Value => mask::insert(&mut values, index),
+            Verdict::Hidden => mask::insert(&mut hidden, index),
+            Verdict::Removed => {}
+        }
+    }
+
+    let retained = mask::union(&values, &hidden);
+    if retained.is_empty() {
+        return None;
+    }
+
+    Some(Remainder {
+        contents: Contents::Batch { size: metadata.messages(), values, hidden },
+        shrunk_entry: shrink_batch(metadata, messages, &retained, entry_bytes),
+    })
+}
+
+/// Encodes a batch with an empty placeholder for each message that is not `retained`, so no index changes.
+///
+/// Returns `None` unless the result is smaller than `max_bytes`. It is not compressed, so it can be larger
+/// than the original entry.
+fn shrink_batch(
     metadata: &Metadata<'_>,
     messages: &[BatchMessage<'_>],
     retained: &[u64],
@@ -130,9 +180,13 @@ fn without_removed(
     if slots().all(|(is_retained, message)| is_retained || message.compacted_out) {
         return None;
     }
-    let (mut removed, mut placeholder, mut payload) = (BatchMessage::new(&[]), Vec::new(), Vec::new());
+
+    let mut removed = BatchMessage::new(&[]);
     removed.compacted_out = true;
+    let mut placeholder = Vec::new();
     removed.encode_into(&mut placeholder).ok()?;
+
+    let mut payload = Vec::new();
     for (is_retained, message) in slots() {
         if is_retained {
             message.encode_into(&mut payload).ok()?;
@@ -143,7 +197,11 @@ fn without_removed(
             return None;
         }
     }
+
     let mut metadata = *metadata;
-    (metadata.compression, metadata.uncompressed_bytes) = (0, payload.len().try_into().ok()?);
-    Entry::new(metadata, &payload).encode().ok().filter(|entry| entry.len() < max_bytes).map(Bytes::from)
+    metadata.compression = 0;
+    metadata.uncompressed_bytes = payload.len().try_into().ok()?;
+
+    let entry = Entry::new(metadata, &payload).encode().ok()?;
+    if entry.len() < max_bytes { Some(Bytes::from(entry)) } else { None }
 }

@@ -16,7 +16,7 @@ pub struct CompactionStatus {
     /// Whether the topic retains its uncompacted entries: from its first run or threshold until
     /// [`drop_compacted`](crate::Topic::drop_compacted).
     pub is_enabled: bool,
-    /// Whether a run is in progress, or waits for that of another topic.
+    /// Whether a run is in progress, or is waiting for the run of another topic.
     pub is_running: bool,
     /// The error of the last run, if it failed.
     pub last_error: Option<Error>,
@@ -34,7 +34,8 @@ pub struct CompactionStatus {
     pub ledger: Option<i64>,
     /// The number of entries in the snapshot that have a value.
     pub entries: u64,
-    /// Those of them that are encrypted batches or cannot be decoded, and so are never removed.
+    /// The number of entries that are encrypted batches or cannot be decoded, and so are never removed.
+    /// They are included in `entries`.
     pub opaque_entries: u64,
     /// The size of the snapshot, once it is open.
     pub bytes: u64,
@@ -43,19 +44,31 @@ pub struct CompactionStatus {
 impl CompactionStatus {
     /// Records the end of a run. `result` has the number of removed messages.
     pub(super) fn end_run(&mut self, result: Result<u64, Error>, duration: Duration, now_ms: u64) {
-        (self.is_running, self.duration) = (false, duration);
+        self.is_running = false;
+        self.duration = duration;
+
         match result {
             Ok(removed) => {
-                (self.removed, self.succeeded_at_ms, self.last_error) = (removed, Some(now_ms), None);
+                self.removed = removed;
+                self.succeeded_at_ms = Some(now_ms);
+                self.last_error = None;
             }
-            Err(error) => (self.failed_at_ms, self.last_error) = (Some(now_ms), Some(error)),
+            Err(error) => {
+                self.failed_at_ms = Some(now_ms);
+                self.last_error = Some(error);
+            }
         }
     }
 }
 
 impl Compactor {
     pub(crate) fn status(&self) -> CompactionStatus {
-        let (runs, (summary, snapshot)) = (self.state.lock().status.clone(), self.snapshots.peek());
+        // Both are read under the lock, so that no run starts or ends in between.
+        let state = self.state.lock();
+        let runs = state.status.clone();
+        let (summary, snapshot) = self.snapshots.peek();
+        drop(state);
+
         let ledger = snapshot.as_ref().map(|snapshot| &snapshot.ledger);
         CompactionStatus {
             is_enabled: self.snapshots.is_enabled(),

@@ -9,16 +9,19 @@ use super::Compactor;
 use crate::util::StdArc;
 use crate::util::retry::schedule;
 
-/// Each run rewrites the whole snapshot. If that is larger than this, a run waits until the new entries have a
-/// quarter of its size, or have exceeded the threshold for [`MAX_WAIT`].
+/// The size of a snapshot up to which a run starts as soon as the threshold is exceeded.
+///
+/// Each run rewrites the whole snapshot. For a larger snapshot, a run therefore waits until the new entries
+/// have a quarter of its size, or have exceeded the threshold for [`MAX_WAIT`].
 const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
 const MAX_WAIT: Duration = Duration::from_secs(60 * 60);
 
 #[derive(Default)]
 pub(super) struct Threshold {
-    /// 0 if there is none.
+    /// The size of the uncompacted entries above which a run is due, or 0 if the topic has no threshold.
     bytes: u64,
     is_timer_set: bool,
+    /// When a check first found the threshold exceeded, if the run has been postponed since.
     exceeded_since: Option<Instant>,
 }
 
@@ -35,14 +38,17 @@ impl Compactor {
         Self::schedule_check(this);
     }
 
+    /// Sets the timer for the next check, unless it is already set or no check is needed.
     fn schedule_check(this: &StdArc<Self>) {
-        let (interval, mut state) = (this.shared.options.check_interval, this.state.lock());
+        let interval = this.shared.options.check_interval;
+        let mut state = this.state.lock();
         if interval.is_zero() || state.is_closed || !state.threshold.is_set() || state.threshold.is_timer_set
         {
             return;
         }
         state.threshold.is_timer_set = true;
         drop(state);
+
         let compactor = StdArc::downgrade(this);
         let timer = schedule(&*this.shared.timers, interval, move || {
             if let Some(this) = compactor.upgrade() {
@@ -51,41 +57,53 @@ impl Compactor {
                 Self::schedule_check(&this);
             }
         });
+
         if timer.is_none() {
             this.state.lock().threshold.is_timer_set = false;
         }
     }
 
-    /// Starts a run if one is due. That of an idle topic does not wait for more entries.
+    /// Starts a run if one is due. If the topic `is_idle`, the run does not wait for more entries.
     fn check_threshold(this: &StdArc<Self>, is_idle: bool) {
         let (summary, snapshot) = this.snapshots.peek();
-        let new_bytes = this.ledger.bytes_from(summary.map_or(Position::EARLIEST, |summary| summary.horizon));
-        let old_bytes = snapshot.map_or(0, |snapshot| snapshot.ledger.statistics().bytes);
-        let (now, mut state) = (this.shared.clock.now(), this.state.lock());
-        let (is_wanted, has_cursor) = (state.threshold.is_set() && !state.is_closed, state.has_cursor);
-        let since = state.threshold.exceeded_since.take();
-        if is_wanted && new_bytes > state.threshold.bytes {
-            let since = since.unwrap_or(now);
-            let is_worthwhile = old_bytes <= SMALL_SNAPSHOT_BYTES || new_bytes > old_bytes / 4;
+        let horizon = summary.map_or(Position::EARLIEST, |summary| summary.horizon);
+        let new_bytes = this.ledger.bytes_from(horizon);
+        let snapshot_bytes = snapshot.map_or(0, |snapshot| snapshot.ledger.statistics().bytes);
+        let now = this.shared.clock.now();
+
+        let mut state = this.state.lock();
+        let exceeded_since = state.threshold.exceeded_since.take();
+        if !state.threshold.is_set() || state.is_closed {
+            return;
+        }
+
+        if new_bytes > state.threshold.bytes {
+            let since = exceeded_since.unwrap_or(now);
+            let is_worthwhile = snapshot_bytes <= SMALL_SNAPSHOT_BYTES || new_bytes > snapshot_bytes / 4;
             if is_idle || is_worthwhile || now.since(since) >= MAX_WAIT {
                 drop(state);
-                return drop(Self::start(this, Done::new(drop)));
+                let _may_be_running = Self::start(this, Done::new(drop));
+            } else {
+                state.threshold.exceeded_since = Some(since);
             }
-            state.threshold.exceeded_since = Some(since);
-        } else if is_wanted && !has_cursor {
+        } else if !state.has_cursor {
             drop(state);
+
+            // Storing the cursor may have failed when the threshold was set.
             let this = StdArc::clone(this);
             detach(async move { drop(this.enable().await) });
         }
     }
 
-    /// Returns `true` if a topic without clients can be unloaded. Otherwise a run is in progress, or starts now.
+    /// Starts a run if one is due on a topic without clients. Returns `true` if no run is in progress, so
+    /// that the topic can be unloaded.
     pub(crate) fn is_idle(this: &StdArc<Self>) -> bool {
-        // A topic whose runs keep failing must not stay open for that.
+        // Retrying a run that keeps failing would keep the topic open forever.
         let has_failed = this.state.lock().status.last_error.is_some();
         if !has_failed && !this.shared.options.check_interval.is_zero() {
             Self::check_threshold(this, true);
         }
+
         !this.state.lock().status.is_running
     }
 }

@@ -32,6 +32,14 @@ pub(crate) enum CompactionError {
     Cursor(#[from] CursorError),
 }
 
+impl CompactionError {
+    /// Returns `true` if repeating the operation may succeed.
+    pub(crate) fn is_retryable(&self) -> bool {
+        let (_, is_retryable) = self.classify();
+        is_retryable
+    }
+}
+
 impl Unanswered for CompactionError {
     fn unanswered() -> Self {
         Self::Stopped
@@ -67,7 +75,7 @@ impl From<CompactionError> for ReadError {
         match error {
             CompactionError::Open(LedgerOpenError::Storage(error)) => Self::Storage(error),
             CompactionError::Read(error) if !matches!(error, Self::Closed | Self::Fenced) => error,
-            error if error.classify().1 => Self::Storage(StoreError::Dropped),
+            error if error.is_retryable() => Self::Storage(StoreError::Dropped),
             _ => Self::Storage(StoreError::Invalid(DAMAGED)),
         }
     }

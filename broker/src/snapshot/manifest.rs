@@ -12,7 +12,7 @@ pub(super) const NAME_PREFIX: &str = "folio://compacted/";
 /// The length up to which a topic's name is part of its snapshots' names in full.
 const MAX_LABEL_BYTES: usize = 400;
 
-/// The position of a message's entry, and its index if that is a batch.
+/// The position of a message's entry, and the message's index if the entry is a batch.
 pub(crate) type MessageId = (Position, Option<u32>);
 
 /// Returns the start of the names of the snapshots of `topic`. The [`Version`] follows it.
@@ -20,7 +20,8 @@ pub(crate) fn name_prefix(topic: &str) -> String {
     if topic.len() <= MAX_LABEL_BYTES {
         return format!("{NAME_PREFIX}{topic}/");
     }
-    // The label is longer than any topic name that is used in full.
+
+    // The shortened name exceeds `MAX_LABEL_BYTES`, so it cannot equal a name that is used in full.
     let length = (MAX_LABEL_BYTES..topic.len()).find(|index| topic.is_char_boundary(*index));
     let (start, rest) = topic.split_at(length.unwrap_or(topic.len()));
     let hashes = [topic, rest].map(|text| murmur3_32(text.as_bytes()));
@@ -59,12 +60,15 @@ pub(crate) struct Summary {
     pub(crate) last_value: Option<MessageId>,
     /// The last complete message.
     pub(crate) last_message: Option<MessageId>,
+    /// The position of the first chunk whose message is incomplete at the horizon.
     pub(crate) first_unfinished: Option<Position>,
     /// The number of blocks, including the last one.
     pub(crate) blocks: u64,
-    /// The number of entries that have a message which is not hidden, and the number of those messages.
+    /// The number of entries with at least one message that is not hidden.
     pub(crate) entries: u64,
+    /// The number of messages that are not hidden.
     pub(crate) messages: u64,
+    /// The number of entries whose keys are unknown.
     pub(crate) opaque: u64,
 }
 
@@ -85,27 +89,26 @@ fn id_text(id: Option<MessageId>) -> String {
 
 impl Summary {
     pub(crate) fn empty(version: Version, horizon: Position, origin: Position) -> Self {
-        let (last_value, last_message, first_unfinished) = (None, None, None);
-        let [blocks, entries, messages, opaque] = [0; 4];
         Self {
             version,
             horizon,
             origin,
-            last_value,
-            last_message,
-            first_unfinished,
-            blocks,
-            entries,
-            messages,
-            opaque,
+            last_value: None,
+            last_message: None,
+            first_unfinished: None,
+            blocks: 0,
+            entries: 0,
+            messages: 0,
+            opaque: 0,
         }
     }
 
-    /// Parses the fields, which are separated by commas. Any further ones are ignored.
+    /// Parses the comma-separated form that `Display` writes. Ignores additional fields at the end.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let fields: Vec<_> = text.split(',').collect();
         let [version, horizon, origin, value, message, unfinished, blocks, entries, messages, opaque] =
             *fields.first_chunk()?;
+
         let optional = |text| if text == "-" { Some(None) } else { parse_id(text).map(Some) };
         Some(Self {
             version: Version::parse(version)?,
@@ -122,8 +125,8 @@ impl Summary {
     }
 
     /// Returns the last complete message that a consumer receives.
-    pub(crate) fn last(&self, hides: bool) -> Option<MessageId> {
-        if hides { self.last_value } else { self.last_message }
+    pub(crate) fn last(&self, skips_hidden: bool) -> Option<MessageId> {
+        if skips_hidden { self.last_value } else { self.last_message }
     }
 }
 
@@ -138,22 +141,26 @@ impl fmt::Display for Summary {
 
 /// The stored state of a topic's compaction.
 ///
-/// The current snapshot is the newest complete one from `floor` on, or else the named one. All others below `floor`
-/// are garbage. Writing the manifest fails on a former owner, so it deletes nothing that its successor reads.
+/// The current snapshot is the newest complete snapshot from `floor` on, or else the `named` snapshot. A
+/// former owner of the topic fails to store a manifest, so it deletes nothing that its successor reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
+    /// The version below which all snapshots except the named snapshot are garbage.
     pub(crate) floor: Version,
+    /// The summary of the last committed snapshot.
     pub(crate) named: Option<Summary>,
     /// Whether there must be a snapshot, although none is named.
     pub(crate) is_required: bool,
-    /// Whether a repair has run since, and so has reported any blocks that the named snapshot lacks.
+    /// Whether a repair has reported any lost blocks of the snapshot, so that the remaining blocks may be read.
     pub(crate) is_repaired: bool,
 }
 
 impl Manifest {
-    /// Returns `None` if the topic does not use compaction. An undecodable manifest accepts no snapshot.
+    /// Returns the manifest in a topic's `properties`, or `None` if the topic does not use compaction.
     pub(crate) fn stored(properties: &Properties) -> Option<Self> {
         let text = properties.get(MANIFEST_PROPERTY).filter(|text| !text.is_empty())?;
+
+        // An undecodable manifest requires a snapshot but accepts none, so that compacted reads fail.
         let floor = Version { epoch: u64::MAX, pass: 0 };
         Some(Self::parse(text).unwrap_or(Self { floor, is_required: true, ..Self::default() }))
     }
@@ -161,6 +168,7 @@ impl Manifest {
     fn parse(text: &str) -> Option<Self> {
         let words: Vec<_> = text.split(' ').collect();
         let ["1", floor, named, ref flags @ ..] = words[..] else { return None };
+
         Some(Self {
             floor: Version::parse(floor)?,
             named: if named == "-" { None } else { Some(Summary::parse(named)?) },
@@ -173,9 +181,15 @@ impl Manifest {
 impl fmt::Display for Manifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = self.named.map_or_else(|| "-".to_owned(), |summary| summary.to_string());
-        let flag = |is_set, text| if is_set { text } else { "" };
-        let flags = [flag(self.is_required, " required"), flag(self.is_repaired, " repaired")].concat();
-        write!(f, "1 {} {named}{flags}", self.floor)
+        write!(f, "1 {} {named}", self.floor)?;
+
+        if self.is_required {
+            f.write_str(" required")?;
+        }
+        if self.is_repaired {
+            f.write_str(" repaired")?;
+        }
+        Ok(())
     }
 }
 

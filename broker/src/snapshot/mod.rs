@@ -1,11 +1,13 @@
 //! The stored result of compaction.
 //!
-//! Compaction never rewrites a topic's log. It writes a *snapshot*: a terminated managed ledger with the entries
-//! before a position, the *horizon*, that still have the last message of a key. Each keeps its position in the log.
-//! A compacted read takes what is before the horizon from the snapshot, and the rest from the log.
+//! Compaction never rewrites a topic's log. It writes a *snapshot*: a terminated managed ledger that covers
+//! the log before a position, the *horizon*. The snapshot retains the entries that have the last message of a
+//! key, each with its original position. A compacted read takes the entries before the horizon from the
+//! snapshot, and the rest from the log.
 //!
 //! [`compact`](crate::compact) writes snapshots, and dispatchers read them.
 
+mod ledgers;
 mod manifest;
 mod reader;
 mod record;

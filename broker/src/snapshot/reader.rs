@@ -7,7 +7,7 @@ use folio_ledger::{Entry, ManagedCursor, ManagedLedger, Position, Promise, ReadB
 use folio_sync::Arc;
 
 use super::Summary;
-use super::record::{Contents, Record};
+use super::record::{Contents, Record, StoredRecord};
 use crate::error::CompactionError;
 
 /// An open, complete snapshot.
@@ -23,13 +23,22 @@ impl Snapshot {
     }
 }
 
+/// A record whose last fragment has not been read yet.
+struct PartialRecord {
+    /// The record, without its entry.
+    head: Record,
+    /// The bytes of the entry so far.
+    entry: Vec<u8>,
+    missing_bytes: u64,
+}
+
+/// Reads the blocks of a snapshot, and joins the records that span several blocks.
 pub(crate) struct SnapshotReader {
     pub(crate) snapshot: Arc<Snapshot>,
     cursor: ManagedCursor,
     /// The records that have been read and not taken.
     pub(crate) records: VecDeque<Record>,
-    /// A record that lacks fragments, its bytes so far, and the number that are missing.
-    partial: Option<(Record, Vec<u8>, u64)>,
+    partial: Option<PartialRecord>,
 }
 
 impl SnapshotReader {
@@ -38,19 +47,24 @@ impl SnapshotReader {
         Self { snapshot: Arc::clone(snapshot), cursor, records: VecDeque::new(), partial: None }
     }
 
-    /// Returns a reader whose first record is the first that `matches`, which must also match all later ones.
+    /// Returns a reader that starts at the first record that `matches`.
+    ///
+    /// If a record matches, all later records must match too.
     pub(crate) async fn find(
         snapshot: &Arc<Snapshot>,
         matches: impl Fn(&Record) -> bool + Copy + Send + 'static,
     ) -> Result<Self, CompactionError> {
         let mut reader = Self::new(snapshot);
+
         // A malformed block matches, so that it is reported instead of skipped.
         let ends_with_match = move |block: &Entry| {
             let last = Record::decode_all(&block.payload).and_then(|mut records| records.pop());
-            last.is_none_or(|(last, _)| matches(&last))
+            last.is_none_or(|last| matches(&last.record))
         };
         let first = ask(|done| reader.cursor.find(ends_with_match, |found| done.complete(found))).await?;
         reader.cursor.seek(first);
+
+        // The block can start with records that do not match. A limit of one byte reads one block at a time.
         while reader.fill(1).await? {
             let skipped = reader.records.iter().take_while(|record| !matches(record)).count();
             reader.records.drain(..skipped);
@@ -77,33 +91,45 @@ impl SnapshotReader {
             if blocks.is_empty() {
                 return Ok(false);
             }
+
             for block in blocks {
-                for (record, missing) in Record::decode_all(&block.payload).ok_or(CompactionError::Damaged)? {
-                    self.push(record, missing);
+                for stored in Record::decode_all(&block.payload).ok_or(CompactionError::Damaged)? {
+                    self.push(stored);
                 }
             }
         }
         Ok(true)
     }
 
-    /// Adds a record or a fragment. A record is dropped if a repair has found one of its blocks lost.
-    fn push(&mut self, record: Record, missing: u64) {
-        let (first, bytes) = match self.partial.take() {
-            Some((first, mut bytes, expected)) if record.contents == Contents::Fragment => {
-                if first.position != record.position || expected != record.entry.len() as u64 + missing {
-                    return;
-                }
-                bytes.extend_from_slice(&record.entry);
-                (first, bytes)
+    /// Adds a record or a fragment. Drops a record that has lost a block, which a repair has reported.
+    fn push(&mut self, StoredRecord { record, missing_bytes }: StoredRecord) {
+        let previous = self.partial.take();
+
+        if record.contents != Contents::Fragment {
+            if missing_bytes == 0 {
+                self.records.push_back(record);
+            } else {
+                let entry = record.entry.to_vec();
+                let head = Record { entry: Bytes::new(), ..record };
+                self.partial = Some(PartialRecord { head, entry, missing_bytes });
             }
-            _ if record.contents == Contents::Fragment => return,
-            _ if missing == 0 => return self.records.push_back(record),
-            _ => (Record { entry: Bytes::new(), ..record }, record.entry.to_vec()),
-        };
-        if missing == 0 {
-            self.records.push_back(Record { entry: bytes.into(), ..first });
+            return;
+        }
+
+        // Unless the fragment continues exactly where the partial record ends, a block has been lost.
+        let Some(mut partial) = previous else { return };
+        if partial.head.position != record.position
+            || partial.missing_bytes != record.entry.len() as u64 + missing_bytes
+        {
+            return;
+        }
+
+        partial.entry.extend_from_slice(&record.entry);
+        partial.missing_bytes = missing_bytes;
+        if missing_bytes == 0 {
+            self.records.push_back(Record { entry: partial.entry.into(), ..partial.head });
         } else {
-            self.partial = Some((first, bytes, missing));
+            self.partial = Some(partial);
         }
     }
 }

@@ -18,6 +18,7 @@ use folio_ledger::Position;
 use super::MessageId;
 use crate::util::mask;
 
+/// The format version, which is the first byte of each block.
 pub(crate) const FORMAT: u8 = 1;
 /// The kind of a snapshot's last block.
 pub(crate) const SUMMARY: u8 = 6;
@@ -30,15 +31,12 @@ const LENGTHS_BYTES: usize = 20;
 /// consumer that starts with an empty table needs neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
-    /// A single message, or a chunk of a complete one.
+    /// A single message, or a chunk of a complete message.
     Value,
+    /// Like `Value`, but the message is hidden.
     Hidden,
-    /// A batch of `size` messages. The indexes that neither mask has were removed.
-    Batch {
-        size: u32,
-        values: Vec<u64>,
-        hidden: Vec<u64>,
-    },
+    /// A batch of `size` messages, with masks of their indexes. A message in neither mask has been removed.
+    Batch { size: u32, values: Vec<u64>, hidden: Vec<u64> },
     /// An encrypted or undecodable entry, whose keys are unknown.
     Opaque,
     /// A chunk of a message whose last chunk is after the horizon.
@@ -47,13 +45,22 @@ pub(crate) enum Contents {
     Fragment,
 }
 
+/// An entry of the log that a snapshot retains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) position: Position,
-    /// When the entry was first compacted.
+    /// When the entry was first compacted, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
     pub(crate) contents: Contents,
     pub(crate) entry: Bytes,
+}
+
+/// A record as one block stores it, possibly with only a part of its entry.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StoredRecord {
+    pub(super) record: Record,
+    /// How many bytes of the entry follow in fragments.
+    pub(super) missing_bytes: u64,
 }
 
 /// The last messages that consumers receive from one or more records.
@@ -90,8 +97,9 @@ fn take_mask(input: &mut &[u8]) -> Option<Vec<u64>> {
 }
 
 impl Record {
-    /// Appends the record to `block`, which grows to at most `max_bytes` unless it has no room for one byte of the
-    /// entry. Returns the fragment that must follow, if any.
+    /// Appends the record to `block`, with as much of its entry as keeps the block within `max_bytes`.
+    ///
+    /// Returns the rest of the entry, if any, as a fragment for the next block.
     pub(crate) fn encode(&self, block: &mut Vec<u8>, max_bytes: usize) -> Option<Self> {
         let kind = match self.contents {
             Contents::Value => 0,
@@ -105,6 +113,7 @@ impl Record {
         for number in [kind, ledger.cast_unsigned(), entry.cast_unsigned(), self.since_ms] {
             put_varint(block, number);
         }
+
         if let Contents::Batch { size, values, hidden } = &self.contents {
             put_varint(block, (*size).into());
             for words in [values, hidden] {
@@ -114,70 +123,95 @@ impl Record {
                 }
             }
         }
-        let length = max_bytes.saturating_sub(block.len() + LENGTHS_BYTES).max(1).min(self.entry.len());
+
+        // At least one byte is written, even beyond `max_bytes`, so that each fragment makes progress.
+        let capacity = max_bytes.saturating_sub(block.len() + LENGTHS_BYTES).max(1);
+        let length = capacity.min(self.entry.len());
         put_varint(block, (self.entry.len() - length) as u64);
         put_varint(block, length as u64);
         block.extend_from_slice(&self.entry[..length]);
-        let rest = || Self { contents: Contents::Fragment, entry: self.entry.slice(length..), ..*self };
-        (length < self.entry.len()).then(rest)
+
+        if length == self.entry.len() {
+            return None;
+        }
+        Some(Self { contents: Contents::Fragment, entry: self.entry.slice(length..), ..*self })
     }
 
-    /// Returns the records of `block`, each with its number of missing bytes, or `None` if it is malformed.
-    pub(crate) fn decode_all(block: &Bytes) -> Option<Vec<(Self, u64)>> {
-        let (mut input, mut records) = (block.strip_prefix(&[FORMAT])?, Vec::new());
+    /// Returns the records of `block`, or `None` if it is malformed. The summary's block has no records.
+    pub(super) fn decode_all(block: &Bytes) -> Option<Vec<StoredRecord>> {
+        let mut input = block.strip_prefix(&[FORMAT])?;
+        let mut records = Vec::new();
+
         while input.first().is_some_and(|kind| *kind != SUMMARY) {
-            let input = &mut input;
-            let [kind, ledger, entry, since_ms] = [(); 4].map(|()| take_varint(input));
-            let position = Position { ledger: ledger?.cast_signed(), entry: entry?.cast_signed() };
-            let contents = match kind? {
-                0 => Contents::Value,
-                1 => Contents::Hidden,
-                2 => Contents::Batch {
-                    size: take_varint(input)?.try_into().ok()?,
-                    values: take_mask(input)?,
-                    hidden: take_mask(input)?,
-                },
-                3 => Contents::Opaque,
-                4 => Contents::Unfinished,
-                5 => Contents::Fragment,
-                _ => return None,
-            };
-            let (missing, length) = (take_varint(input)?, usize::try_from(take_varint(input)?).ok()?);
-            let entry = block.slice_ref(input.split_off(..length)?);
-            records.push((Self { position, since_ms: since_ms?, contents, entry }, missing));
+            records.push(Self::decode_next(block, &mut input)?);
         }
         Some(records)
     }
 
-    pub(crate) fn last_messages(&self) -> LastMessages {
-        let whole = Some((self.position, None));
-        let (value, hidden) = match &self.contents {
-            Contents::Value => (whole, None),
-            Contents::Hidden | Contents::Fragment => (None, whole),
-            Contents::Batch { values, hidden, .. } => {
-                let last = |indexes| mask::last(indexes).map(|index| (self.position, Some(index)));
-                (last(values), last(hidden))
-            }
-            Contents::Opaque => {
-                let entry = folio_wire::Entry::parse_trusted(&self.entry).ok();
-                let size = entry.and_then(|entry| entry.metadata.messages_in_batch);
-                (Some((self.position, size.map(|size| size - 1))), None)
-            }
-            Contents::Unfinished => (None, None),
+    /// Takes one record from `input`, which is the unread part of `block`.
+    fn decode_next(block: &Bytes, input: &mut &[u8]) -> Option<StoredRecord> {
+        let kind = take_varint(input)?;
+        let ledger_id = take_varint(input)?.cast_signed();
+        let entry_id = take_varint(input)?.cast_signed();
+        let position = Position { ledger: ledger_id, entry: entry_id };
+        let since_ms = take_varint(input)?;
+
+        let contents = match kind {
+            0 => Contents::Value,
+            1 => Contents::Hidden,
+            2 => Contents::Batch {
+                size: take_varint(input)?.try_into().ok()?,
+                values: take_mask(input)?,
+                hidden: take_mask(input)?,
+            },
+            3 => Contents::Opaque,
+            4 => Contents::Unfinished,
+            5 => Contents::Fragment,
+            _ => return None,
         };
-        LastMessages { value, any: value.max(hidden) }
+
+        let missing_bytes = take_varint(input)?;
+        let length = usize::try_from(take_varint(input)?).ok()?;
+        let entry = block.slice_ref(input.split_off(..length)?);
+
+        Some(StoredRecord { record: Self { position, since_ms, contents, entry }, missing_bytes })
     }
 
-    /// Returns `None` if a consumer receives nothing of the entry, and otherwise the batch indexes that it receives.
-    /// The mask is empty if it receives the whole entry.
-    pub(crate) fn visible(&self, hides: bool) -> Option<Vec<u64>> {
+    /// Returns the last complete messages of this record.
+    pub(crate) fn last_messages(&self) -> LastMessages {
+        let whole = Some((self.position, None));
+
         match &self.contents {
-            Contents::Hidden if hides => None,
+            Contents::Value => LastMessages { value: whole, any: whole },
+            Contents::Hidden | Contents::Fragment => LastMessages { value: None, any: whole },
+            Contents::Batch { values, hidden, .. } => {
+                let last = |indexes| mask::last(indexes).map(|index| (self.position, Some(index)));
+                let value = last(values);
+                LastMessages { value, any: value.max(last(hidden)) }
+            }
+            Contents::Opaque => {
+                // The size of a batch is in its metadata, which is not encrypted.
+                let entry = folio_wire::Entry::parse_trusted(&self.entry).ok();
+                let size = entry.and_then(|entry| entry.metadata.messages_in_batch);
+                let last = Some((self.position, size.map(|size| size - 1)));
+                LastMessages { value: last, any: last }
+            }
+            Contents::Unfinished => LastMessages::default(),
+        }
+    }
+
+    /// Returns a mask of the batch indexes that a consumer receives, or `None` if it skips the entry.
+    ///
+    /// The mask is empty if the consumer receives the whole entry.
+    pub(crate) fn visible(&self, skips_hidden: bool) -> Option<Vec<u64>> {
+        match &self.contents {
+            Contents::Hidden if skips_hidden => None,
             Contents::Batch { size, values, hidden } => {
-                let visible = mask::union(values, if hides { &[] } else { hidden });
+                let visible = mask::union(values, if skips_hidden { &[] } else { hidden });
                 match mask::count(&visible) {
                     0 => None,
-                    count => Some(if count == *size { Vec::new() } else { visible }),
+                    count if count == *size => Some(Vec::new()),
+                    _ => Some(visible),
                 }
             }
             _ => Some(Vec::new()),
@@ -199,7 +233,9 @@ mod tests {
         let mut block = vec![FORMAT];
         assert_eq!(batch().encode(&mut block, usize::MAX), None);
         assert_eq!(block, [1, 2, 0xac, 2, 2, 5, 70, 2, 1, 32, 1, 2, 0, 3, b'a', b'b', b'c']);
-        assert_eq!(Record::decode_all(&block.into()), Some(vec![(batch(), 0)]));
+
+        let stored = StoredRecord { record: batch(), missing_bytes: 0 };
+        assert_eq!(Record::decode_all(&block.into()), Some(vec![stored]));
     }
 
     #[test]

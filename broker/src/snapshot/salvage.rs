@@ -6,22 +6,24 @@ use std::fmt::Write as _;
 use folio_ledger::{FILLER_PROPERTY, Properties};
 use folio_wire::{Entry, Metadata};
 
-use super::manifest::name_prefix;
+use super::manifest::{NAME_PREFIX, name_prefix};
 use super::{MANIFEST_PROPERTY, Manifest, Version};
 
-/// The marker type, which Pulsar calls unknown, of the entries that stand in for lost ones.
+/// The marker type of the entries that a repair puts in place of lost entries. Pulsar calls it unknown.
 pub(crate) const FILLER_MARKER: i32 = 0;
 
-/// Returns the [filler](FILLER_PROPERTY) of a compacted topic: a marker, which is neither delivered nor replicated.
+/// Returns a topic's [filler](FILLER_PROPERTY) in hexadecimal: a marker that is not delivered or replicated.
 pub(crate) fn filler() -> String {
     let mut metadata = Metadata::new("folio.repair", 0, 0);
     metadata.marker_type = Some(FILLER_MARKER);
     metadata.set_replicate_to(&["__local__"]);
     let entry = Entry::new(metadata, &[]).encode().unwrap_or_default();
-    entry.iter().fold(String::new(), |mut text, byte| {
+
+    let mut text = String::new();
+    for byte in entry {
         let _infallible = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }
 
 /// The [compacted](crate::Topic::compact) snapshots of a store, for tools that inspect or repair it.
@@ -31,13 +33,14 @@ pub struct StoredSnapshots(BTreeSet<String>);
 impl StoredSnapshots {
     /// Finds the snapshots among the names of a store's managed ledgers.
     pub fn new(names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        let names = names.into_iter().filter(|name| name.as_ref().starts_with(super::manifest::NAME_PREFIX));
+        let names = names.into_iter().filter(|name| name.as_ref().starts_with(NAME_PREFIX));
         Self(names.map(|name| name.as_ref().to_owned()).collect())
     }
 
-    /// Returns the topic whose snapshot has the name `name`, or its start if that is longer than 400 bytes.
+    /// Returns the topic of the snapshot `name`. A topic name of more than 400 bytes is shortened.
     pub fn topic_of(name: &str) -> Option<&str> {
-        Some(name.strip_prefix(super::manifest::NAME_PREFIX)?.rsplit_once('/')?.0)
+        let (topic, _version) = name.strip_prefix(NAME_PREFIX)?.rsplit_once('/')?;
+        Some(topic)
     }
 
     fn versions(&self, topic: &str) -> Vec<Version> {
@@ -48,23 +51,33 @@ impl StoredSnapshots {
 
     /// Returns `true` if `topic`, whose managed ledger has `properties`, needs a snapshot that the store lacks.
     pub fn is_missing(&self, topic: &str, properties: &Properties) -> bool {
-        Manifest::stored(properties).is_some_and(|Manifest { floor, named, is_required, .. }| {
-            let named = named.map(|summary| summary.version);
-            let is_usable = |version: Version| version >= floor || Some(version) == named;
-            (named.is_some() || is_required) && !self.versions(topic).into_iter().any(is_usable)
-        })
+        let Some(manifest) = Manifest::stored(properties) else { return false };
+        let named = manifest.named.map(|summary| summary.version);
+        if named.is_none() && !manifest.is_required {
+            return false;
+        }
+
+        let is_usable = |version: Version| version >= manifest.floor || Some(version) == named;
+        !self.versions(topic).into_iter().any(is_usable)
     }
 
     /// Returns the properties that a repair must give `topic`, so that it serves what is intact of its snapshot.
     ///
-    /// If its `properties` may be outdated or lost, it gets the newest complete snapshot that has its name.
+    /// If `properties` have no manifest but `may_be_lost`, the topic adopts its newest complete snapshot.
     pub fn repaired_properties(&self, topic: &str, properties: &Properties, may_be_lost: bool) -> Properties {
-        let required = Manifest { is_required: true, ..Manifest::default() };
-        let found = || (may_be_lost && !self.versions(topic).is_empty()).then_some(required);
-        let Some(manifest) = Manifest::stored(properties).or_else(found) else { return Properties::new() };
-        let manifest = Manifest { is_repaired: true, ..manifest }.to_string();
-        [(MANIFEST_PROPERTY, manifest), (FILLER_PROPERTY, filler())]
-            .map(|(name, text)| (name.to_owned(), text))
-            .into()
+        let manifest = match Manifest::stored(properties) {
+            Some(manifest) => manifest,
+            // The default floor accepts every version.
+            None if may_be_lost && !self.versions(topic).is_empty() => {
+                Manifest { is_required: true, ..Manifest::default() }
+            }
+            None => return Properties::new(),
+        };
+
+        let repaired = Manifest { is_repaired: true, ..manifest };
+        Properties::from([
+            (MANIFEST_PROPERTY.to_owned(), repaired.to_string()),
+            (FILLER_PROPERTY.to_owned(), filler()),
+        ])
     }
 }

@@ -6,7 +6,7 @@ use folio_sync::Arc;
 
 use crate::dispatch::DispatchState;
 use crate::error::CompactionError;
-use crate::snapshot::{FILLER_MARKER, SnapshotReader, Snapshots};
+use crate::snapshot::{FILLER_MARKER, Record, SnapshotReader, Snapshots};
 
 /// Returns `true` if the encoded `entry` was published at or after `publish_time_ms`.
 ///
@@ -23,9 +23,11 @@ pub(crate) async fn find_time(
     snapshots: Option<Arc<Snapshots>>,
     publish_time_ms: u64,
 ) -> Result<Position, ReadError> {
+    // The log goes first: whatever is trimmed from it in the meantime is then in the snapshot.
     let matches = move |entry: &folio_ledger::Entry| is_published_since(&entry.payload, publish_time_ms);
     let in_log = ask(|done| cursor.find(matches, |found| done.complete(found))).await?;
     let Some(snapshots) = snapshots else { return Ok(in_log) };
+
     loop {
         let (snapshot, replacements) = match Snapshots::current(&snapshots).await {
             Ok((Some(snapshot), replacements)) => (snapshot, replacements),
@@ -33,14 +35,13 @@ pub(crate) async fn find_time(
             Ok((None, _)) | Err(CompactionError::Damaged) => return Ok(in_log),
             Err(error) => return Err(error.into()),
         };
-        match SnapshotReader::find(&snapshot, move |record| {
-            is_published_since(&record.entry, publish_time_ms)
-        })
-        .await
-        {
+
+        let matches = move |record: &Record| is_published_since(&record.entry, publish_time_ms);
+        match SnapshotReader::find(&snapshot, matches).await {
             Ok(reader) => {
                 return Ok(reader.records.front().map_or(in_log, |first| first.position.min(in_log)));
             }
+            // A compaction has replaced the snapshot during the search.
             Err(error)
                 if snapshots.recover(&snapshot, &error) && snapshots.replacements() != replacements => {}
             Err(
@@ -63,5 +64,6 @@ pub(super) fn reset(state: &Arc<DispatchState>, position: Position, done: Done<(
             done.complete(result);
         }
     });
+
     state.cursor.reset(position, on_reset);
 }

@@ -30,7 +30,9 @@ impl Topic {
     /// # Cancel safety
     /// The run continues if the future is dropped.
     pub fn compact(&self) -> Result<impl Future<Output = Result<(), Error>> + Send + use<>, Error> {
-        let ((promise, ended), name) = (Promise::new(), self.name().to_owned());
+        let (promise, ended) = Promise::new();
+        let name = self.name().to_owned();
+
         let started = match self.0.publisher.options.contents {
             PayloadFormat::Raw => Err(CompactionError::RawTopic),
             PayloadFormat::Entries => {
@@ -38,6 +40,7 @@ impl Topic {
             }
         };
         started.map_err(Error::of_topic(self.name()))?;
+
         Ok(async move { ended.await.map_err(Error::of_topic(&name)) })
     }
 
@@ -57,6 +60,7 @@ impl Topic {
     /// Once the future has been polled, the deletion continues even if it is dropped.
     pub async fn drop_compacted(&self) -> Result<(), Error> {
         let Some(compactor) = self.0.features.compactor().cloned() else { return Ok(()) };
+
         let dropped = ask(|done| detach(async move { done.complete(compactor.drop_all().await) }));
         dropped.await.map_err(Error::of_topic(self.name()))
     }
@@ -71,32 +75,42 @@ impl Topic {
     /// This method is cancel safe.
     pub async fn open_compacted(&self) -> Result<(), Error> {
         let Some(compactor) = self.0.features.compactor() else { return Ok(()) };
-        match Snapshots::current(&compactor.snapshots).await {
-            // Its summary may name a last message that is lost.
+
+        let opened = match Snapshots::current(&compactor.snapshots).await {
+            // The summary may name a last message that is lost, for which a reader would wait forever.
             Ok((Some(snapshot), _)) if !snapshot.is_whole() => {
                 let _may_be_running = Compactor::start(compactor, Done::new(drop));
                 Err(CompactionError::Rewriting)
             }
             opened => opened.map(drop),
-        }
-        .map_err(Error::of_topic(self.name()))
+        };
+        opened.map_err(Error::of_topic(self.name()))
     }
 }
 
 /// Returns the threshold that applies to a topic with `policies` and payloads of `format`, or 0 for none.
 pub(super) fn threshold(policies: &TopicPolicies, format: PayloadFormat) -> u64 {
-    policies.compaction_threshold.filter(|_| format == PayloadFormat::Entries).unwrap_or(0)
+    match format {
+        PayloadFormat::Entries => policies.compaction_threshold.unwrap_or(0),
+        PayloadFormat::Raw => 0,
+    }
 }
 
 impl TopicState {
+    /// Returns the topic's compactor, and creates it on first use.
     fn compactor(&self) -> &StdArc<Compactor> {
         let compactor = self.features.slots().compactor.get_or_init(|| {
             let snapshots =
                 Snapshots::new(&self.context.factory, &self.ledger, &self.publisher.options.ledger);
-            let services = (Arc::clone(&self.context.compaction), Arc::clone(&self.executor));
-            let limits = Arc::clone(&self.publisher.delivery_limits);
-            StdArc::new(Compactor::new(Arc::clone(&self.ledger), snapshots, services, limits))
+            StdArc::new(Compactor::new(
+                Arc::clone(&self.ledger),
+                snapshots,
+                Arc::clone(&self.context.compaction),
+                Arc::clone(&self.executor),
+                Arc::clone(&self.publisher.delivery_limits),
+            ))
         });
+
         // The topic may have been closed before it had a compactor to stop.
         if self.is_closing() {
             compactor.stop();
@@ -106,24 +120,29 @@ impl TopicState {
 
     /// Resumes compaction while the topic is opened. Returns `false` if nothing retains its uncompacted entries.
     pub(super) async fn resume_compaction(&self, threshold: u64) -> bool {
-        let (compactor, was_enabled) =
-            (self.compactor(), Manifest::stored(&self.ledger.properties()).is_some());
+        let compactor = self.compactor();
+        // Checked first, because `enable` stores a manifest.
+        let was_enabled = Manifest::stored(&self.ledger.properties()).is_some();
+
         Compactor::set_threshold(compactor, threshold);
         let enabled = compactor.enable().await;
         if let Err(error) = &enabled {
             tracing::warn!(topic = self.ledger.name(), %error, "cannot enable compaction; retaining everything");
         }
+
         if was_enabled {
             Compactor::recover(compactor);
         }
         enabled.is_ok()
     }
 
-    /// Applies `threshold`, and retains the log from now on if it is not 0. Calls `done` once that is stored.
+    /// Applies `threshold`. Unless it is 0, also stores the cursor that retains the log. Then calls `done`.
     pub(super) fn set_compaction_threshold(&self, threshold: u64, done: impl FnOnce() + Send + 'static) {
+        // Removing a threshold must not create a compactor.
         let compactor = if threshold == 0 { self.features.compactor() } else { Some(self.compactor()) };
         let Some(compactor) = compactor.cloned() else { return done() };
         Compactor::set_threshold(&compactor, threshold);
+
         detach(async move {
             // After a failure, the next check of the threshold tries again.
             if threshold > 0
@@ -138,6 +157,7 @@ impl TopicState {
     /// Deletes the snapshots, and then the topic's ledger.
     pub(super) fn delete_stored(this: &StdArc<Self>, done: Done<(), LedgerError>) {
         let Some(compactor) = this.features.compactor().cloned() else { return this.ledger.delete(done) };
+
         let ledger = Arc::clone(&this.ledger);
         detach(async move {
             match compactor.delete().await {

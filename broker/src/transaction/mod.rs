@@ -1,4 +1,4 @@
-//! The records that decide transactions, and each topic's part in them.
+//! The records that decide transactions, and the state that each topic has for them.
 //!
 //! # Protocol
 //!
@@ -6,21 +6,21 @@
 //!
 //! 1. **Begin** creates the record.
 //! 2. A topic **joins** on the transaction's first message or acknowledgement: it adds its name to the open record.
-//!    It is a [participant](Participants) before it reads the record, so that it cannot miss step 5.
+//!    The topic lists the transaction as a [participant](Participants) first, so that it cannot miss step 5.
 //! 3. The topic stores that the transaction is a *writer*, or a subscription stores a *hold*, before it appends the
 //!    message or confirms the acknowledgement. These writes are fenced, so every later owner of the topic finds them.
 //! 4. **End** changes the record's state. That write is the decision.
-//! 5. Each topic **resolves** the transaction. A topic also polls the records of its participants, and aborts those
-//!    that have timed out, so it depends on no other broker.
-//! 6. The record is **forgotten** two minutes later, and a missing record means aborted. A committed one therefore
-//!    stays until each of its topics has confirmed step 5 with a fenced write.
+//! 5. Each topic **resolves** the transaction: it applies the outcome. A topic also polls the records of its
+//!    participants, and aborts a transaction that has timed out, so it depends on no other broker.
+//! 6. The record is **deleted** two minutes later, and a missing record means aborted. The record of a commit
+//!    therefore stays until each of its topics has confirmed step 5 with a fenced write.
 
 mod participants;
 mod record;
 mod records;
 mod retirement;
 
-pub(crate) use self::participants::{Participants, Role};
+pub(crate) use self::participants::{CheckedEntries, Enlisted, Participants, Role};
 pub use self::participants::{TransactionGuard, TransactionStatus};
 pub(crate) use self::record::{KEY_PREFIX, NEXT_ID_KEY, Record};
 pub use self::record::{TransactionInfo, TransactionState};

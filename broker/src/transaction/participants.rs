@@ -2,13 +2,13 @@
 //!
 //! # Protocol
 //!
-//! One lock protects all state. A transaction appends only while it has a [`TransactionGuard`], and gets one only
-//! while it is a *writer*. Each writer notes the log's last position, and the lowest of those is the *stable
-//! position*. An aborted transaction is listed before it stops being a writer.
+//! One lock protects all state. A transaction appends only while it has a [`TransactionGuard`] and is a
+//! *writer*. Each new writer records the log's last position, and the lowest such position is the *stable
+//! position*. An aborted transaction is listed as aborted before it stops being a writer.
 //!
-//! A reader that checks its entries **after** it has read them therefore finds each entry of a transaction after the
-//! stable position, listed as aborted, or committed. A check before the read is not enough, because a transaction can
-//! become a writer and append in between.
+//! A reader checks its entries **after** it has read them. Each entry of a transaction is then either after
+//! the stable position, or listed as aborted, or committed. A check before the read is not enough, because a
+//! transaction can become a writer and append between the check and the read.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::util::time::millis;
 
 /// The maximum number of writers, all of which must fit into the properties of one cursor.
 const MAX_WRITERS: usize = 1_000;
-/// A record is read in one of this many polls, unless its deadline has passed.
+/// The number of polls from one read of a record to the next, until the transaction's deadline.
 const POLLS_PER_READ: u32 = 3;
 
 /// The transactions of a topic, returned by [`Topic::transactions`](crate::Topic::transactions).
@@ -45,28 +45,49 @@ pub struct TransactionStatus {
 /// How a transaction takes part in a topic.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
-    /// It publishes.
+    /// The transaction publishes messages.
     Writer,
-    /// It acknowledges.
+    /// The transaction acknowledges messages, which it holds until it ends.
     Holder,
 }
 
+/// The result of [`Participants::enlist`].
+pub(crate) struct Enlisted {
+    pub(crate) guard: TransactionGuard,
+    /// Whether the transaction has already joined the topic, and needs no write to take on the role.
+    pub(crate) is_ready: bool,
+}
+
+/// The result of [`Participants::check`].
+pub(crate) struct CheckedEntries {
+    /// The number of entries, from the first on, that no open transaction withholds.
+    pub(crate) stable_count: usize,
+    /// The positions of the stable entries that belong to aborted transactions, in ascending order.
+    pub(crate) aborted: Vec<Position>,
+}
+
+/// A transaction that has started to join the topic, and has not been resolved.
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Participant {
+    /// The subscriptions in which the transaction may hold messages.
     subscriptions: BTreeSet<String>,
     /// Whether the record names the topic.
     is_joined: bool,
-    /// Whether the topic has stored it as a writer. Only then can it have entries.
+    /// Whether the topic has stored the transaction as a writer. Only then can the transaction have entries.
     is_stored: bool,
+    /// Whether the topic has started to apply the outcome, and so refuses new guards.
     is_ending: bool,
+    /// Whether a poll of the record is in flight.
     is_polling: bool,
     polls: u32,
+    /// When the transaction times out, or `None` until the topic has read its open record.
     deadline_ms: Option<u64>,
-    /// When it became a writer, in milliseconds since the Unix epoch, or 0 if that was before the topic was opened.
+    /// When the transaction became a writer, in milliseconds since the Unix epoch, or 0 for a restored writer.
     writer_since_ms: u64,
+    /// The number of live [`TransactionGuard`]s.
     guards: usize,
-    /// Completed when there are no guards.
+    /// Completed when the last guard is dropped.
     waiters: Vec<Promise<(), TransactionError>>,
 }
 
@@ -76,11 +97,13 @@ struct State {
     writers: BTreeMap<u64, Position>,
     /// The lowest position of `writers`, or `LATEST`.
     stable: Position,
+    /// The aborted transactions whose entries the log may still retain.
     aborted: HashSet<u64>,
-    /// The numbers of committed and of aborted writers.
-    outcomes: [u64; 2],
+    committed_writers: u64,
+    aborted_writers: u64,
 }
 
+/// The transactions of one topic, shared by its producers and everything that reads its log.
 pub(crate) struct Participants {
     pub(crate) records: Arc<Records>,
     state: Mutex<State>,
@@ -100,17 +123,22 @@ impl Drop for TransactionGuard {
     fn drop(&mut self) {
         let mut state = self.participants.state.lock();
         let Some(participant) = state.by_id.get_mut(&self.id) else { return };
+
         participant.guards -= 1;
         if participant.guards > 0 {
             return;
         }
         let waiters = std::mem::take(&mut participant.waiters);
-        // A transaction that has been refused leaves nothing behind.
-        if participant.deadline_ms.is_none() && participant.subscriptions.is_empty() && !participant.is_stored
-        {
+
+        // A transaction that was refused before it could join has nothing to resolve.
+        let was_refused = participant.deadline_ms.is_none()
+            && participant.subscriptions.is_empty()
+            && !participant.is_stored;
+        if was_refused {
             state.by_id.remove(&self.id);
         }
         drop(state);
+
         for waiter in waiters {
             waiter.complete(Ok(()));
         }
@@ -125,14 +153,18 @@ impl fmt::Debug for TransactionGuard {
 
 impl Participants {
     pub(crate) fn new(records: Arc<Records>) -> Self {
-        let (by_id, writers, aborted, outcomes) = Default::default();
-        Self {
-            records,
-            state: Mutex::new(State { by_id, writers, stable: Position::LATEST, aborted, outcomes }),
-        }
+        let state = State {
+            by_id: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            stable: Position::LATEST,
+            aborted: HashSet::new(),
+            committed_writers: 0,
+            aborted_writers: 0,
+        };
+        Self { records, state: Mutex::new(state) }
     }
 
-    /// Restores a stored writer.
+    /// Restores a stored writer, whose entries follow the position `after`, when the topic is opened.
     pub(crate) fn restore_writer(&self, id: u64, after: Position) {
         let mut state = self.state.lock();
         state.by_id.entry(id).or_default().is_stored = true;
@@ -140,38 +172,37 @@ impl Participants {
         state.stable = state.stable.min(after);
     }
 
-    /// Notes that `subscription` has, or is about to get, a hold of `id`.
+    /// Records that the transaction `id` holds, or is about to hold, messages of `subscription`.
     pub(crate) fn add_holder(&self, id: u64, subscription: &str) {
         self.state.lock().by_id.entry(id).or_default().subscriptions.insert(subscription.to_owned());
     }
 
-    /// Makes `id` a participant. Also returns whether it has joined, and needs no write to take on `role`.
-    pub(crate) fn enlist(
-        this: &Arc<Self>,
-        id: u64,
-        role: Role,
-    ) -> Result<(TransactionGuard, bool), TransactionError> {
+    /// Makes `id` a participant, and keeps it from being resolved. Fails if it is already being resolved.
+    pub(crate) fn enlist(this: &Arc<Self>, id: u64, role: Role) -> Result<Enlisted, TransactionError> {
         let mut state = this.state.lock();
         let participant = state.by_id.entry(id).or_default();
         if participant.is_ending {
             return Err(TransactionError::Ended(id));
         }
+
         participant.guards += 1;
         let is_ready = participant.is_joined && (participant.is_stored || matches!(role, Role::Holder));
-        Ok((TransactionGuard { participants: Arc::clone(this), id }, is_ready))
+        Ok(Enlisted { guard: TransactionGuard { participants: Arc::clone(this), id }, is_ready })
     }
 
     /// Returns a guard if `id` may append entries.
     pub(crate) fn enter(this: &Arc<Self>, id: u64) -> Option<TransactionGuard> {
         let mut state = this.state.lock();
         let participant = state.by_id.get_mut(&id)?;
-        (participant.is_joined && participant.is_stored && !participant.is_ending).then(|| {
-            participant.guards += 1;
-            TransactionGuard { participants: Arc::clone(this), id }
-        })
+        if !participant.is_joined || !participant.is_stored || participant.is_ending {
+            return None;
+        }
+
+        participant.guards += 1;
+        Some(TransactionGuard { participants: Arc::clone(this), id })
     }
 
-    /// Notes the open `record` of a participant of `topic`.
+    /// Updates a participant of `topic` from its `record`, which has just been read and is open.
     pub(crate) fn on_open(&self, record: &Record, topic: &str) {
         if let Some(participant) = self.state.lock().by_id.get_mut(&record.info.id) {
             participant.deadline_ms = Some(record.deadline_ms());
@@ -194,24 +225,28 @@ impl Participants {
         last_confirmed: impl FnOnce() -> Position,
     ) -> Result<(), TransactionError> {
         let mut state = self.state.lock();
-        if state.writers.len() >= MAX_WRITERS && !state.writers.contains_key(&id) {
+        let is_new = !state.writers.contains_key(&id);
+        if is_new && state.writers.len() >= MAX_WRITERS {
             return Err(TransactionError::TooManyWriters(MAX_WRITERS));
         }
-        if !state.writers.contains_key(&id)
-            && let Some(participant) = state.by_id.get_mut(&id)
-        {
+        if is_new && let Some(participant) = state.by_id.get_mut(&id) {
             participant.writer_since_ms = self.records.now_ms();
         }
-        // Under the lock, so that no reader has passed that position.
+
+        // The position is read under the lock, so that no reader has already accepted a later entry.
         let after = *state.writers.entry(id).or_insert_with(last_confirmed);
         state.stable = state.stable.min(after);
         Ok(())
     }
 
-    /// Refuses further guards. Returns a future that completes when there are none, or `None` for an unknown ID.
+    /// Refuses new guards for `id`, and returns a future that completes when the last guard is dropped.
+    ///
+    /// Returns `None` if `id` is not a participant.
     pub(crate) fn close(&self, id: u64) -> Option<Answer<(), TransactionError>> {
-        let ((promise, drained), mut state) = (Promise::new(), self.state.lock());
+        let (promise, drained) = Promise::new();
+        let mut state = self.state.lock();
         let participant = state.by_id.get_mut(&id)?;
+
         participant.is_ending = true;
         if participant.guards == 0 {
             promise.complete(Ok(()));
@@ -233,7 +268,14 @@ impl Participants {
     pub(crate) fn remove_writer(&self, id: u64, outcome: TransactionState) -> bool {
         let mut state = self.state.lock();
         let Some(after) = state.writers.remove(&id) else { return false };
-        state.outcomes[usize::from(outcome == TransactionState::Aborted)] += 1;
+        debug_assert!(state.stable <= after, "the stable position is the lowest position of any writer");
+
+        if outcome == TransactionState::Aborted {
+            state.aborted_writers += 1;
+        } else {
+            state.committed_writers += 1;
+        }
+
         if after == state.stable {
             state.stable = state.writers.values().copied().min().unwrap_or(Position::LATEST);
         }
@@ -248,21 +290,23 @@ impl Participants {
         }
     }
 
+    /// Returns the subscriptions in which the transaction `id` may hold messages.
     pub(crate) fn subscriptions_of(&self, id: u64) -> BTreeSet<String> {
-        self.state
-            .lock()
-            .by_id
-            .get(&id)
-            .map(|participant| participant.subscriptions.clone())
-            .unwrap_or_default()
+        let state = self.state.lock();
+        state.by_id.get(&id).map(|participant| participant.subscriptions.clone()).unwrap_or_default()
     }
 
     /// Forgets the holds of `subscription`, and returns the transactions that had any.
     pub(crate) fn remove_subscription(&self, subscription: &str) -> Vec<u64> {
         let mut state = self.state.lock();
-        let held = state.by_id.iter_mut();
-        held.filter_map(|(id, participant)| participant.subscriptions.remove(subscription).then_some(*id))
-            .collect()
+        let mut holders = Vec::new();
+
+        for (id, participant) in &mut state.by_id {
+            if participant.subscriptions.remove(subscription) {
+                holders.push(*id);
+            }
+        }
+        holders
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -275,17 +319,23 @@ impl Participants {
 
     /// Returns the participants whose records must be read in this poll. Call [`end_poll`](Self::end_poll) for each.
     pub(crate) fn start_poll(&self) -> Vec<u64> {
-        let (now_ms, mut state) = (self.records.now_ms(), self.state.lock());
-        let due = state.by_id.iter_mut().filter_map(|(id, participant)| {
+        let now_ms = self.records.now_ms();
+        let mut state = self.state.lock();
+        let mut due = Vec::new();
+
+        for (id, participant) in &mut state.by_id {
             participant.polls = participant.polls.wrapping_add(1);
-            // Most transactions end before their second poll.
-            let is_due = !participant.is_polling
-                && (participant.polls % POLLS_PER_READ == 2
-                    || participant.deadline_ms.is_none_or(|deadline_ms| deadline_ms <= now_ms));
-            participant.is_polling |= is_due;
-            is_due.then_some(*id)
-        });
-        due.collect()
+
+            // The first read is in the second poll, because most transactions have ended by then.
+            let is_scheduled = participant.polls % POLLS_PER_READ == 2;
+            let may_have_timed_out = participant.deadline_ms.is_none_or(|deadline_ms| deadline_ms <= now_ms);
+
+            if !participant.is_polling && (is_scheduled || may_have_timed_out) {
+                participant.is_polling = true;
+                due.push(*id);
+            }
+        }
+        due
     }
 
     pub(crate) fn end_poll(&self, id: u64) {
@@ -294,6 +344,7 @@ impl Participants {
         }
     }
 
+    /// Makes readers skip the entries of the transactions `ids`.
     pub(crate) fn list_aborted(&self, ids: impl IntoIterator<Item = u64>) {
         self.state.lock().aborted.extend(ids);
     }
@@ -312,15 +363,17 @@ impl Participants {
         self.state.lock().stable
     }
 
-    /// Returns the writer that sets the stable position, with that position, unless it has only just begun.
+    /// Returns the writer that sets the stable position, and that position, once it counts as a stall.
     pub(crate) fn stalling_writer(&self) -> Option<(u64, Position)> {
-        let (now_ms, state) = (self.records.now_ms(), self.state.lock());
+        let now_ms = self.records.now_ms();
+        let state = self.state.lock();
+
         let (id, after) = state.writers.iter().find(|(_, after)| **after == state.stable)?;
-        let since_ms = state.by_id.get(id)?.writer_since_ms;
-        (now_ms.saturating_sub(since_ms) >= millis(STALL_AFTER)).then_some((*id, *after))
+        let age_ms = now_ms.saturating_sub(state.by_id.get(id)?.writer_since_ms);
+        if age_ms >= millis(STALL_AFTER) { Some((*id, *after)) } else { None }
     }
 
-    /// Returns the state of the transaction that the encoded `entry` is from. It is committed if there is none.
+    /// Returns the state of the transaction of the encoded `entry`. An entry without one counts as committed.
     pub(crate) fn state_of(&self, entry: &[u8]) -> TransactionState {
         let id = transaction_of(entry);
         let state = self.state.lock();
@@ -331,27 +384,32 @@ impl Participants {
         }
     }
 
-    /// Checks entries that have been read. Returns how many of them are stable, and which of those are aborted.
-    pub(crate) fn check(&self, entries: &[Entry]) -> (usize, Vec<Position>) {
+    /// Finds the withheld and the aborted entries among `entries`, which must be in the order of the log.
+    pub(crate) fn check(&self, entries: &[Entry]) -> CheckedEntries {
         let state = self.state.lock();
-        let stable = &entries[..entries.partition_point(|entry| entry.position <= state.stable)];
+        let stable_count = entries.partition_point(|entry| entry.position <= state.stable);
         if state.aborted.is_empty() {
-            return (stable.len(), Vec::new());
+            return CheckedEntries { stable_count, aborted: Vec::new() };
         }
         drop(state);
-        let ids = stable.iter().filter_map(|entry| Some((entry.position, transaction_of(&entry.payload)?)));
-        let (ids, state): (Vec<_>, _) = (ids.collect(), self.state.lock());
-        let aborted = ids.into_iter().filter(|(_, id)| state.aborted.contains(id));
-        (stable.len(), aborted.map(|(position, _)| position).collect())
+
+        // The transactions of stable entries have ended, so the entries can be parsed without the lock.
+        let transactional: Vec<_> = entries[..stable_count]
+            .iter()
+            .filter_map(|entry| Some((entry.position, transaction_of(&entry.payload)?)))
+            .collect();
+
+        let state = self.state.lock();
+        let aborted = transactional.into_iter().filter(|(_, id)| state.aborted.contains(id));
+        CheckedEntries { stable_count, aborted: aborted.map(|(position, _)| position).collect() }
     }
 
     pub(crate) fn status(&self) -> TransactionStatus {
         let state = self.state.lock();
-        let [committed, aborted] = state.outcomes;
         TransactionStatus {
             open: state.writers.clone(),
-            committed,
-            aborted,
+            committed: state.committed_writers,
+            aborted: state.aborted_writers,
             retained_aborted: state.aborted.len(),
         }
     }

@@ -1,4 +1,10 @@
 //! The stored form of a transaction.
+//!
+//! | Field | Encoding |
+//! |---|---|
+//! | Version, state, whether it is transient | One byte each |
+//! | Begin, deadline, end | Milliseconds since the Unix epoch, each a little-endian `u64` |
+//! | Owner, and then each topic | A little-endian `u16` length, and that many bytes of UTF-8 |
 
 use std::time::Duration;
 
@@ -11,6 +17,7 @@ pub(crate) const KEY_PREFIX: &str = "txn/";
 /// The key of the first transaction ID that is not reserved.
 pub(crate) const NEXT_ID_KEY: &str = "txn-next";
 const VERSION: u8 = 1;
+/// The states, indexed by their stored byte.
 const STATES: [TransactionState; 3] =
     [TransactionState::Open, TransactionState::Committed, TransactionState::Aborted];
 
@@ -18,7 +25,7 @@ const STATES: [TransactionState; 3] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransactionState {
-    /// It accepts messages and acknowledgements, none of which has taken effect.
+    /// The transaction accepts messages and acknowledgements, none of which has taken effect.
     Open,
     /// All its messages and acknowledgements take effect.
     Committed,
@@ -32,27 +39,29 @@ pub enum TransactionState {
 pub struct TransactionInfo {
     /// The ID, which is unique on the broker's stores.
     pub id: u64,
-    /// Whether it has ended, and how.
+    /// Whether the transaction has ended, and how.
     pub state: TransactionState,
-    /// The text that it was [begun](crate::TransactionCoordinator::begin) with, such as the role of a client.
+    /// The text that was passed to [`begin`](crate::TransactionCoordinator::begin), such as a client's role.
     pub owner: String,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// When the transaction began, in milliseconds since the Unix epoch.
     pub begun_at_ms: u64,
-    /// The time after which it is aborted if it is still open.
+    /// How long the transaction can stay open before it is aborted.
     pub timeout: Duration,
-    /// The topics that it has published to or acknowledged messages of.
+    /// The topics on which the transaction has published or acknowledged messages.
     pub topics: Vec<String>,
 }
 
+/// A transaction as the metadata store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) info: TransactionInfo,
     /// Whether only the process that began the transaction can commit it.
     pub(crate) is_transient: bool,
-    /// When it ended, in milliseconds since the Unix epoch, or 0 while it is open.
+    /// When the transaction ended, in milliseconds since the Unix epoch, or 0 while it is open.
     pub(crate) ended_at_ms: u64,
 }
 
+/// Returns the metadata key of the transaction `id`. The padding makes keys sort like IDs.
 pub(super) fn key(id: u64) -> String {
     format!("{KEY_PREFIX}{id:020}")
 }
@@ -72,7 +81,9 @@ impl Record {
     }
 
     pub(super) fn encode(&self) -> Result<Bytes, TransactionError> {
-        let (info, too_large) = (&self.info, || TransactionError::TooManyTopics(MAX_VALUE_BYTES));
+        let info = &self.info;
+        let too_large = || TransactionError::TooManyTopics(MAX_VALUE_BYTES);
+
         let mut out = vec![VERSION, info.state as u8, self.is_transient.into()];
         for time in [info.begun_at_ms, self.deadline_ms(), self.ended_at_ms] {
             out.put_u64_le(time);
@@ -81,18 +92,24 @@ impl Record {
             out.put_u16_le(text.len().try_into().map_err(|_| too_large())?);
             out.put_slice(text.as_bytes());
         }
+
         if out.len() > MAX_VALUE_BYTES { Err(too_large()) } else { Ok(out.into()) }
     }
 
+    /// Decodes the record of the transaction `id`. Returns `None` if it is malformed or has another version.
     pub(super) fn decode(id: u64, bytes: &[u8]) -> Option<Self> {
         let (&[VERSION, state, is_transient], mut bytes) = bytes.split_first_chunk()? else { return None };
-        let mut time = || bytes.try_get_u64_le().ok();
-        let (begun_at_ms, deadline_ms, ended_at_ms) = (time()?, time()?, time()?);
+        let begun_at_ms = bytes.try_get_u64_le().ok()?;
+        let deadline_ms = bytes.try_get_u64_le().ok()?;
+        let ended_at_ms = bytes.try_get_u64_le().ok()?;
+
         let mut texts = Vec::new();
         while !bytes.is_empty() {
             let len = bytes.try_get_u16_le().ok()?;
-            texts.push(String::from_utf8(bytes.split_off(..len.into())?.to_vec()).ok()?);
+            let text = bytes.split_off(..len.into())?;
+            texts.push(String::from_utf8(text.to_vec()).ok()?);
         }
+
         let mut texts = texts.into_iter();
         let info = TransactionInfo {
             id,
@@ -113,16 +130,16 @@ mod tests {
     #[test]
     fn a_record_survives_encoding_and_a_cut_one_is_rejected() {
         for state in STATES {
-            let (owner, topics) = ("rôle".to_owned(), vec!["a\nb".to_owned()]);
             let info = TransactionInfo {
                 id: 7,
                 state,
-                owner,
+                owner: "rôle".to_owned(),
                 begun_at_ms: 5,
                 timeout: Duration::from_secs(1),
-                topics,
+                topics: vec!["a\nb".to_owned()],
             };
             let record = Record { info, is_transient: true, ended_at_ms: 9 };
+
             let bytes = record.encode().expect("the record is small");
             assert_eq!(Record::decode(7, &bytes), Some(record));
             assert_eq!(Record::decode(7, &bytes[..bytes.len() - 1]), None);

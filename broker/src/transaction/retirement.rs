@@ -1,4 +1,6 @@
-//! Deletes the records that are no longer needed, and finds those that a stopped broker has left behind.
+//! Deletes the records that are no longer needed, and finds the records that a stopped broker has left.
+//!
+//! A record is *finished* once no topic needs it. A periodic *sweep* deletes the finished records.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +16,15 @@ use crate::error::TransactionError;
 /// How long a record outlives its transaction, so that a repeated commit succeeds.
 const RETENTION_MS: u64 = 120_000;
 const SWEEP_INTERVAL_MS: u64 = 55_000;
-/// The age at which a record is no longer left to the broker that has ended its transaction.
+/// The time after a transaction's end from which any broker finishes its record.
 const ABANDONED_AFTER_MS: u64 = 2 * RETENTION_MS;
 const MAX_DELETIONS_PER_COMMIT: usize = 512;
+/// The number of IDs that are checked each time the lock is taken.
+const IDS_PER_LOCK: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Retirement {
-    /// When each transaction ended whose record no topic needs.
+    /// When the transaction of each finished record ended, in milliseconds since the Unix epoch, by ID.
     finished: BTreeMap<u64, u64>,
     swept_at: Option<Instant>,
     is_sweeping: bool,
@@ -41,38 +45,44 @@ impl Records {
     /// Returns `true` if a sweep is due. The caller must then call [`end_sweep`](Self::end_sweep).
     pub(crate) fn start_sweep(&self, now: Instant) -> bool {
         let mut state = self.retirement.lock();
-        let is_due = !state.is_sweeping
-            && state.swept_at.is_none_or(|at| now.since(at).as_millis() >= SWEEP_INTERVAL_MS.into());
-        if is_due {
-            (state.is_sweeping, state.swept_at) = (true, Some(now));
+        let has_just_swept =
+            state.swept_at.is_some_and(|at| now.since(at).as_millis() < SWEEP_INTERVAL_MS.into());
+        if state.is_sweeping || has_just_swept {
+            return false;
         }
-        is_due
+
+        state.is_sweeping = true;
+        state.swept_at = Some(now);
+        true
     }
 
     pub(crate) fn end_sweep(&self) {
         self.retirement.lock().is_sweeping = false;
     }
 
-    /// Returns the IDs of the stored records, except for those that this broker has finished.
+    /// Returns the IDs of the stored records that this broker has not finished.
     pub(crate) async fn unfinished(&self) -> Result<Vec<u64>, TransactionError> {
         let keys = ask(|done| self.metadata.list(KEY_PREFIX, done)).await?;
         let ids: Vec<u64> = keys.iter().filter_map(|(key, _)| key[KEY_PREFIX.len()..].parse().ok()).collect();
-        // In chunks, because each commit takes the lock.
-        let mut kept = Vec::new();
-        for chunk in ids.chunks(1_024) {
+
+        // The lock is released between chunks, because every transaction needs it to finish.
+        let mut unfinished = Vec::new();
+        for chunk in ids.chunks(IDS_PER_LOCK) {
             let state = self.retirement.lock();
-            kept.extend(chunk.iter().filter(|id| !state.finished.contains_key(id)));
+            unfinished.extend(chunk.iter().filter(|id| !state.finished.contains_key(id)));
         }
-        Ok(kept)
+        Ok(unfinished)
     }
 
-    /// Returns the record of `id` if its transaction ended long ago. Aborts it if it has timed out.
+    /// Returns the record of `id` if its transaction ended long ago. Aborts an old transaction that has timed out.
     pub(crate) async fn abandoned(&self, id: u64) -> Result<Option<Record>, TransactionError> {
         let is_old = |time_ms: u64| time_ms.saturating_add(ABANDONED_AFTER_MS) <= self.now_ms();
-        // No transaction began before its block of IDs was reserved.
+
+        // A block of IDs starts at `BLOCK_SIZE` times the time of its reservation, so a recent ID needs no read.
         if !is_old(id / BLOCK_SIZE) {
             return Ok(None);
         }
+
         match self.get(id).await {
             Ok(record) if record.info.state != TransactionState::Open && is_old(record.ended_at_ms) => {
                 Ok(Some(record))
@@ -83,9 +93,11 @@ impl Records {
     }
 
     /// Deletes the finished records that have been retained for long enough.
-    pub(crate) async fn forget_finished(&self) -> Result<(), TransactionError> {
-        let (cutoff_ms, mut next) = (self.now_ms().saturating_sub(RETENTION_MS), 0);
+    pub(crate) async fn delete_finished(&self) -> Result<(), TransactionError> {
+        let cutoff_ms = self.now_ms().saturating_sub(RETENTION_MS);
         let max = self.metadata.limits().max_changes.min(MAX_DELETIONS_PER_COMMIT);
+        let mut next = 0;
+
         loop {
             let ids: Vec<u64> = {
                 let state = self.retirement.lock();
@@ -94,9 +106,12 @@ impl Records {
             };
             let Some(last) = ids.last() else { return Ok(()) };
             next = last.saturating_add(1);
+
             let deletions =
                 ids.iter().map(|id| Change { key: key(*id), expected: Expected::Any, value: None });
             ask(|done| self.metadata.commit(deletions.collect(), done)).await?;
+
+            // Only after the commit, so that the next sweep repeats a failed deletion.
             let mut state = self.retirement.lock();
             for id in ids {
                 state.finished.remove(&id);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_ledger::Position;
-use folio_wire::{Entry, decompress};
+use folio_wire::{Entry, Metadata, decompress};
 
 use super::{Consumer, Received};
 use crate::broker::Broker;
@@ -59,8 +59,17 @@ impl Broker {
 pub struct TableView {
     reader: Consumer,
     values: HashMap<Bytes, Bytes>,
-    /// The producer and ID, the number of chunks and the bytes so far of each incomplete message, oldest first.
-    unfinished: Vec<(String, u32, Vec<u8>)>,
+    /// Oldest first.
+    unfinished: Vec<UnfinishedMessage>,
+}
+
+/// A chunked message whose last chunk has not been received.
+#[derive(Debug)]
+struct UnfinishedMessage {
+    /// The name of the producer, and the ID that it has given the message.
+    id: String,
+    received_chunks: u32,
+    payload: Vec<u8>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +108,7 @@ impl TableView {
             if self.reader.backlog().await? == 0 {
                 return Ok(());
             }
+
             let message = match self.reader.receive_timeout(RECHECK_INTERVAL).await {
                 Ok(Some(message)) => message,
                 Ok(None) => continue,
@@ -106,8 +116,9 @@ impl TableView {
                 Err(error) => return Err(error),
             };
             self.apply(&message)?;
+
             if message.position > last {
-                // A run may have replaced the older values of some keys with ones after `last`.
+                // A compaction may have replaced the values of some keys with values after `last`.
                 match self.topic().await?.compaction_status().horizon {
                     Some(horizon) if horizon > message.position => last = horizon,
                     _ => return Ok(()),
@@ -140,10 +151,11 @@ impl TableView {
     fn apply(&mut self, message: &Received) -> Result<Option<Bytes>, Error> {
         let value =
             self.value_of(message).map_err(|why| self.reader.error()(Unreadable(message.position, why)))?;
-        // Copies, because a message shares its buffer with many others.
-        let Some((key, value)) = message.key.as_deref().map(Bytes::copy_from_slice).zip(value) else {
-            return Ok(None);
-        };
+
+        // The table stores copies, because a message shares its buffer with many other messages.
+        let Some(key) = message.key.as_deref().map(Bytes::copy_from_slice) else { return Ok(None) };
+        let Some(value) = value else { return Ok(None) };
+
         if value.is_empty() {
             self.values.remove(&key);
         } else {
@@ -157,6 +169,7 @@ impl TableView {
         if message.part.is_some() {
             return Ok(Some(Bytes::copy_from_slice(&message.payload)));
         }
+
         let Entry { metadata, mut payload, .. } =
             Entry::parse_trusted(&message.source.encoded).map_err(|error| format!("is corrupt: {error}"))?;
         if metadata.null_value {
@@ -165,28 +178,42 @@ impl TableView {
         if metadata.is_encrypted() || metadata.messages_in_batch.is_some() {
             return Err("is encrypted or corrupt".to_owned());
         }
+
         let joined;
         if let Some(count @ 2..) = metadata.chunks {
-            let (id, index) = (
-                format!("{:?}", (metadata.producer_name, metadata.chunk_uuid)),
-                metadata.chunk_id.unwrap_or(0),
-            );
-            let found = self.unfinished.iter().position(|(other, ..)| *other == id);
-            let found = found.map(|found| self.unfinished.remove(found)).filter(|_| index > 0);
-            let (_, mut received, mut bytes) = found.unwrap_or_default();
-            if index == received {
-                bytes.extend_from_slice(payload);
-                received += 1;
-            }
-            if received < count {
-                self.unfinished.push((id, received, bytes));
-                self.unfinished.drain(..self.unfinished.len().saturating_sub(MAX_UNFINISHED));
-                return Ok(None);
-            }
-            joined = bytes;
+            let Some(complete) = self.add_chunk(&metadata, payload, count) else { return Ok(None) };
+            joined = complete;
             payload = &joined;
         }
+
         let plain = decompress(&metadata, payload, u32::MAX >> 2).map_err(|error| error.to_string())?;
         Ok(Some(plain.into_owned().into()))
+    }
+
+    /// Buffers one of the `count` chunks of a message. Returns the whole payload once it is complete.
+    fn add_chunk(&mut self, metadata: &Metadata<'_>, chunk: &[u8], count: u32) -> Option<Vec<u8>> {
+        let id = format!("{:?}", (metadata.producer_name, metadata.chunk_uuid));
+        let index = metadata.chunk_id.unwrap_or(0);
+
+        // A first chunk starts the message again, and a chunk that is out of order is ignored.
+        let slot = self.unfinished.iter().position(|message| message.id == id);
+        let mut message = match slot.map(|slot| self.unfinished.remove(slot)) {
+            Some(message) if index > 0 => message,
+            _ => UnfinishedMessage { id, received_chunks: 0, payload: Vec::new() },
+        };
+        if index == message.received_chunks {
+            message.payload.extend_from_slice(chunk);
+            message.received_chunks += 1;
+        }
+
+        if message.received_chunks >= count {
+            return Some(message.payload);
+        }
+
+        self.unfinished.push(message);
+        if self.unfinished.len() > MAX_UNFINISHED {
+            self.unfinished.remove(0);
+        }
+        None
     }
 }

@@ -31,31 +31,40 @@ impl Consumer {
         self.hold(transaction, message, true).map_err(|error| transaction.shared.fail(error))
     }
 
+    /// Starts making `transaction` hold `message`. The commit reports any failure after this call.
     fn hold(&self, transaction: &Transaction, message: &Received, is_cumulative: bool) -> Result<(), Error> {
         let handle = self.inner.handle_for_ack(message, |redeliveries| {
             if is_cumulative { redeliveries.remove_through(message) } else { redeliveries.remove(message) }
         });
         let handle = handle.map_err(self.error())?;
+
+        // Refuses a reader now, instead of only at the commit.
         handle.holder().map_err(self.error())?;
-        let mut ack = Acknowledgement::new(message.position);
-        if let Some((index, batch_size)) = message.part {
-            let first = if is_cumulative { 0 } else { index };
-            ack = ack.batch_indexes(&ack_set_without(first..index + 1, batch_size), batch_size);
-        }
-        let (acks, shared) = (vec![if is_cumulative { ack.cumulative() } else { ack }], &transaction.shared);
+
+        let acks = vec![acknowledgement(message, is_cumulative)];
+        let shared = &transaction.shared;
         if !handle.is_shared() {
             let inner = StdArc::downgrade(&self.inner);
-            let rewind = move || drop(inner.upgrade().inspect(|inner| inner.redeliver_all()));
+            let rewind = move || {
+                if let Some(inner) = inner.upgrade() {
+                    inner.redeliver_all();
+                }
+            };
             shared.add_ordered(StdArc::as_ptr(&self.inner).addr(), || Box::new(rewind));
         }
-        let (broker, name) = (self.inner.broker.clone(), self.inner.topic.clone());
+
+        let broker = self.inner.broker.clone();
+        let name = self.inner.topic.clone();
         let operation = Shared::start(shared);
         let id = shared.id;
         detach(async move {
-            let held =
-                async { broker.existing_topic(&name).await?.acknowledge_in(id, &handle, acks.clone()).await }
-                    .await;
-            // The abort redelivers only what is held.
+            let request = async {
+                let topic = broker.existing_topic(&name).await?;
+                topic.acknowledge_in(id, &handle, acks.clone()).await
+            };
+            let held = request.await;
+
+            // An abort redelivers only the messages that the transaction holds.
             if held.is_err() {
                 handle.redeliver_refused(&acks);
             }
@@ -63,4 +72,15 @@ impl Consumer {
         });
         Ok(())
     }
+}
+
+/// Returns the acknowledgement of `message`, and of all earlier messages if it `is_cumulative`.
+fn acknowledgement(message: &Received, is_cumulative: bool) -> Acknowledgement {
+    let mut ack = Acknowledgement::new(message.position);
+    if let Some((index, batch_size)) = message.part {
+        let first = if is_cumulative { 0 } else { index };
+        ack = ack.batch_indexes(&ack_set_without(first..index + 1, batch_size), batch_size);
+    }
+
+    if is_cumulative { ack.cumulative() } else { ack }
 }

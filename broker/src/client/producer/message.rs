@@ -150,6 +150,7 @@ impl<'a> MessageBuilder<'a> {
     async fn queue(self) -> Result<Sent, Error> {
         let Self { producer, draft, transaction } = self;
         let Some(Transaction { shared, .. }) = transaction else { return producer.queue(draft).await };
+
         let queued = Box::pin(async {
             // The producer creates the topic when it first connects.
             producer.last_sequence().await.map_err(Error::of_topic(producer.topic()))?;
@@ -157,7 +158,9 @@ impl<'a> MessageBuilder<'a> {
             producer.queue(draft).await
         });
         let sent = queued.await.map_err(|error| shared.fail(error))?;
-        let (operation, topic) = (Shared::start(shared), StdArc::clone(&producer.0.topic));
+
+        let operation = Shared::start(shared);
+        let topic = StdArc::clone(&producer.0.topic);
         Ok(spawn(async move {
             let result = sent.await;
             operation.finish(result.clone().err().map(Error::of_topic(&topic)));

@@ -1,13 +1,15 @@
 //! Lets transactions publish to a topic and acknowledge its messages. See [`crate::transaction`] for the protocol.
 
+mod poll;
 mod resolve;
 mod rows;
+mod shards;
 mod store;
 mod visible;
 
 use folio_ledger::ManagedLedger;
 use folio_sync::Arc;
-use folio_sync::atomic::{AtomicBool, Ordering};
+use folio_sync::atomic::AtomicBool;
 
 pub(crate) use self::resolve::Confirmation;
 use self::store::{Cursors, Store};
@@ -18,7 +20,7 @@ use crate::options::PayloadFormat;
 use crate::publish::PendingPublish;
 use crate::subscription::ConsumerHandle;
 use crate::transaction::{
-    Participants, Records, Role, TransactionGuard, TransactionState, TransactionStatus,
+    Enlisted, Participants, Records, Role, TransactionGuard, TransactionState, TransactionStatus,
 };
 use crate::util::StdArc;
 use crate::util::task::spawn;
@@ -28,7 +30,7 @@ pub(super) struct Transactions {
     participants: Arc<Participants>,
     store: Arc<Store>,
     /// Whether the timer for the next poll is set.
-    is_polling: AtomicBool,
+    is_poll_scheduled: AtomicBool,
 }
 
 impl Transactions {
@@ -39,7 +41,7 @@ impl Transactions {
     ) -> Self {
         let participants = Arc::new(participants);
         let store = Arc::new(Store::new(Arc::clone(ledger), Arc::clone(&participants), cursors));
-        Self { participants, store, is_polling: AtomicBool::new(false) }
+        Self { participants, store, is_poll_scheduled: AtomicBool::new(false) }
     }
 
     /// Returns the stored state, or `None` if the topic has never used transactions.
@@ -51,6 +53,7 @@ impl Transactions {
         if stored.is_empty() {
             return Ok(None);
         }
+
         let participants = Participants::new(Arc::clone(records));
         let cursors = Cursors::load(stored, &participants)?;
         Ok(Some(Self::new(ledger, participants, cursors)))
@@ -68,12 +71,6 @@ impl Transactions {
             drop(Store::maintain(&self.store));
         }
     }
-
-    /// Returns `true` if the caller must set the timer for the next poll.
-    fn claim_poll(&self) -> bool {
-        // AcqRel: a poll clears the flag before it looks for participants, so it or this caller sets the timer.
-        !self.is_polling.swap(true, Ordering::AcqRel)
-    }
 }
 
 impl Topic {
@@ -89,15 +86,17 @@ impl Topic {
     /// # Cancel safety
     /// The operation starts at once, and continues if the future is dropped.
     pub fn join_transaction(&self, id: u64) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (topic, name) = (StdArc::clone(&self.0), self.name().to_owned());
+        let topic = StdArc::clone(&self.0);
+        let name = self.name().to_owned();
+
         let joined = spawn(async move { TopicState::enlist(&topic, id, Role::Writer).await.map(drop) });
         async move { joined.await.map_err(Error::of_topic(&name)) }
     }
 
     /// Makes the open transaction `id` *hold* messages of `consumer`, and completes once that is stored.
     ///
-    /// A commit acknowledges them. Until then, they are not redelivered, and no other transaction can hold them. An
-    /// abort redelivers those that are not held cumulatively.
+    /// A commit acknowledges the messages. Until then, they are not redelivered, and no other transaction can
+    /// hold them. An abort redelivers the messages, unless they are held cumulatively.
     ///
     /// # Errors
     /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
@@ -112,46 +111,53 @@ impl Topic {
         consumer: &ConsumerHandle,
         acks: Vec<Acknowledgement>,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (topic, holder) = (StdArc::clone(&self.0), consumer.holder());
+        let topic = StdArc::clone(&self.0);
+        let holder = consumer.holder();
         let state = Arc::clone(&consumer.subscription().0.state);
-        let (limits, subscription) = (Arc::clone(&state.delivery_limits), state.subscription.clone());
+        let limits = Arc::clone(&state.delivery_limits);
+        let subscription = state.subscription.clone();
+
         let held = spawn(async move {
+            // The consumer belongs to another topic, or to an earlier instance of this topic.
             if !Arc::ptr_eq(&limits, &topic.publisher.delivery_limits) {
                 return Err(TransactionError::Ack(AckError::Closed));
             }
             let holder = holder?;
+
+            // The guard delays the outcome until the hold exists, so that the outcome releases the hold.
             let guard = TopicState::enlist(&topic, id, Role::Holder).await?;
             topic.transactions().participants.add_holder(id, &subscription);
             let flushed = holder.hold(id, acks)?;
             drop(guard);
-            Ok(flushed.await.map(drop)?)
+
+            flushed.await?;
+            Ok(())
         });
+
         async move { held.await.map_err(Error::of_subscription(&state.topic, &state.subscription)) }
     }
 
     /// Returns the state of the transactions that publish to the topic.
     pub fn transactions(&self) -> TransactionStatus {
-        self.0.features.transactions().map(|used| used.participants.status()).unwrap_or_default()
+        self.0.features.transactions().map(|state| state.participants.status()).unwrap_or_default()
     }
 }
 
 impl TopicState {
-    /// Makes readers honour `transactions`, unless the topic already has some, and returns those that it has.
-    pub(super) fn install_transactions(&self, transactions: impl FnOnce() -> Transactions) -> &Transactions {
+    /// Returns the topic's transactional state. If there is none, calls `create` and makes readers check it.
+    pub(super) fn install_transactions(&self, create: impl FnOnce() -> Transactions) -> &Transactions {
         self.features.slots().transactions.get_or_init(|| {
-            let transactions = transactions();
+            let transactions = create();
             self.publisher.delivery_limits.set_participants(Arc::clone(&transactions.participants));
             transactions
         })
     }
 
+    /// Returns the topic's transactional state, and creates it on first use.
     fn transactions(&self) -> &Transactions {
         self.install_transactions(|| {
-            Transactions::new(
-                &self.ledger,
-                Participants::new(Arc::clone(&self.context.records)),
-                Cursors::NONE,
-            )
+            let participants = Participants::new(Arc::clone(&self.context.records));
+            Transactions::new(&self.ledger, participants, Cursors::NONE)
         })
     }
 
@@ -160,27 +166,34 @@ impl TopicState {
         if this.publisher.options.contents == PayloadFormat::Raw {
             return Err(TransactionError::Unsupported("on a topic with raw payloads"));
         }
+
+        // The transaction becomes a participant before its record is read, so its end cannot be missed.
         let Transactions { participants, store, .. } = this.transactions();
-        let (guard, is_ready) = Participants::enlist(participants, id, role)?;
+        let Enlisted { guard, is_ready } = Participants::enlist(participants, id, role)?;
         if is_ready && store.is_written() {
             return Ok(guard);
         }
+
         let record = participants.records.get(id).await?;
         if record.info.state != TransactionState::Open {
             return Err(record.ended());
         }
         participants.on_open(&record, this.ledger.name());
         Self::schedule_poll(this);
+
         let is_writer = matches!(role, Role::Writer);
         if is_writer {
             participants.add_writer(id, || this.ledger.last_confirmed())?;
         }
+
         // The two writes are independent, because nothing is appended or held before both have succeeded.
-        let written = (is_writer || !store.is_written()).then(|| Store::write(store, None));
+        let must_write = is_writer || !store.is_written();
+        let written = if must_write { Some(Store::write(store, None)) } else { None };
         Records::join(&participants.records, id, this.ledger.name()).await?;
         if let Some(written) = written {
             written.await?;
         }
+
         participants.on_joined(id, role);
         Ok(guard)
     }

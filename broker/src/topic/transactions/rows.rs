@@ -4,13 +4,15 @@
 
 use std::fmt::Write as _;
 
-/// Appends `row` to `text`, whose last row is `previous`, and updates that.
+/// Appends `row` to `text`. `previous` must be the last row of `text`, or zeros, and is set to `row`.
 pub(super) fn push<const N: usize>(text: &mut String, previous: &mut [i64; N], row: [i64; N]) {
     for (column, (number, previous)) in row.into_iter().zip(previous).enumerate() {
         if !text.is_empty() {
             text.push(if column == 0 { ' ' } else { ',' });
         }
-        let _infallible = write!(text, "{}", number.wrapping_sub(std::mem::replace(previous, number)));
+
+        let _infallible = write!(text, "{}", number.wrapping_sub(*previous));
+        *previous = number;
     }
 }
 
@@ -24,6 +26,7 @@ pub(super) fn parse<const N: usize>(text: &str) -> Option<Vec<[i64; N]>> {
         }
         numbers.next().is_none().then_some(row)
     };
+
     text.split_terminator(' ').map(parse_row).collect()
 }
 
@@ -34,7 +37,8 @@ mod tests {
     #[test]
     fn rows_survive_encoding() {
         let rows = [[1 << 50, 3], [(1 << 50) + 2, -1], [i64::MIN, i64::MAX]];
-        let (mut text, mut previous) = (String::new(), [0; 2]);
+        let mut text = String::new();
+        let mut previous = [0; 2];
         for (index, row) in rows.into_iter().enumerate() {
             assert_eq!(parse(&text), Some(rows[..index].to_vec()));
             push(&mut text, &mut previous, row);

@@ -1,4 +1,4 @@
-//! Tells committed entries from others, outside of delivery.
+//! Identifies committed entries for queries that do not go through a dispatcher.
 
 use folio_ledger::{Entry, Position, ReadBounds, ask};
 
@@ -15,8 +15,10 @@ impl Topic {
     ///
     /// An entry that was published outside of a transaction counts as committed.
     pub fn transaction_state(&self, entry: &Entry) -> TransactionState {
-        let transactions = self.0.features.transactions();
-        transactions.map_or(TransactionState::Committed, |used| used.participants.state_of(&entry.payload))
+        match self.0.features.transactions() {
+            Some(transactions) => transactions.participants.state_of(&entry.payload),
+            None => TransactionState::Committed,
+        }
     }
 
     /// Returns the last retained entry that is neither aborted nor withheld by an open transaction.
@@ -33,6 +35,7 @@ impl Topic {
     /// Returns the position of the last entry that no open transaction withholds.
     pub(crate) fn last_decided(&self) -> Position {
         let ledger = &self.0.ledger;
+
         // In this order, so that each transaction with an entry up to `last` is already a writer.
         let last = ledger.before(Position::LATEST);
         match self.0.publisher.delivery_limits.participants() {
@@ -41,7 +44,7 @@ impl Topic {
         }
     }
 
-    /// Returns the last committed entry that `matches`, among those after `after` and up to `last`.
+    /// Returns the last committed entry that `matches`, from `after` (exclusive) to `last` (inclusive).
     pub(crate) async fn find_last_committed(
         &self,
         after: Position,
@@ -52,32 +55,42 @@ impl Topic {
         let participants = self.0.publisher.delivery_limits.participants();
         let is_visible = |entry: &Entry| {
             participants.as_ref().is_none_or(|participants| {
-                participants.state_of(&entry.payload) == TransactionState::Committed
-                    && !folio_wire::Entry::parse_trusted(&entry.payload)
-                        .is_ok_and(|entry| entry.metadata.marker_type.is_some())
+                participants.state_of(&entry.payload) == TransactionState::Committed && !is_marker(entry)
             })
         };
 
+        // Cursors only read forwards, so the search moves back in growing steps, each within one ledger.
         let mut step = 1;
         while last > after && ledger.contains(last) {
             let first = Position { entry: (last.entry + 1 - step).max(0), ..last }.max(after.next());
-            let (cursor, mut found) = (ledger.cursor(first, || ()), None);
+            let cursor = ledger.cursor(first, || ());
             let bounds =
                 ReadBounds { max_entries: usize::MAX, max_bytes: MAX_STEP_BYTES, max_position: last };
+
+            let mut found = None;
             while cursor.position() <= last {
                 let read = ask(|done| cursor.read(bounds, Vec::new(), |read| done.complete(read))).await;
                 let entries = read.map_err(TransactionError::Read).map_err(Error::of_topic(self.name()))?;
                 if entries.is_empty() {
                     break;
                 }
+
                 let newest = entries.into_iter().rfind(|entry| is_visible(entry) && matches(&entry.payload));
-                found = newest.map(Entry::detach).or(found);
+                if let Some(newest) = newest {
+                    found = Some(newest.detach());
+                }
             }
             if found.is_some() {
                 return Ok(found);
             }
-            (last, step) = (ledger.before(first), (step * 8).min(MAX_STEP_ENTRIES));
+
+            last = ledger.before(first);
+            step = (step * 8).min(MAX_STEP_ENTRIES);
         }
         Ok(None)
     }
+}
+
+fn is_marker(entry: &Entry) -> bool {
+    folio_wire::Entry::parse_trusted(&entry.payload).is_ok_and(|entry| entry.metadata.marker_type.is_some())
 }

@@ -265,6 +265,7 @@ impl ProducerDriver {
                 let transaction =
                     draft.extras.as_ref().and_then(|extras| NonZeroU64::new(extras.transaction?));
                 self.has_used_transactions |= transaction.is_some();
+
                 match draft.encode(*format, (producer.name(), sequence_id, publish_time_ms)) {
                     Ok(entry) => {
                         self.pending.push_back(PendingMessage { sequence_id, entry, transaction, send });
@@ -273,7 +274,9 @@ impl ProducerDriver {
                 }
             }
         }
+
         while !self.is_paused && self.sent_count < self.pending.len() {
+            // The guard keeps the transaction from ending until the batch has been published.
             let transaction = self.pending[self.sent_count].transaction;
             let guard = transaction.map(|id| producer.enter_transaction(id.get()));
             if let Some(None) = guard
@@ -282,9 +285,11 @@ impl ProducerDriver {
                 self.completions.push_failure(self.sent_count, message.send, SendError::TransactionEnded);
                 continue;
             }
+
             // Publishing in batches is cheaper, but they must be small, because backpressure comes after
             // each.
-            let (mut capacity, mut bytes) = (producer.batch_limit(), 0);
+            let mut capacity = producer.batch_limit();
+            let mut bytes = 0;
             let mut previous = self.sent_count.checked_sub(1).map(|index| self.pending[index].sequence_id);
             for message in self.pending.range(self.sent_count..) {
                 // Results are matched by sequence ID, and a rejection can overtake a receipt. A message whose
@@ -294,8 +299,10 @@ impl ProducerDriver {
                 {
                     break;
                 }
+
                 self.batch.push(Publish::new(message.sequence_id, message.entry.clone()));
-                (capacity, bytes) = (capacity - 1, bytes + message.entry.len());
+                capacity -= 1;
+                bytes += message.entry.len();
                 if capacity == 0 || bytes >= MAX_BATCH_BYTES {
                     break;
                 }
