@@ -142,7 +142,9 @@ async fn id_at_time(
     Path(path): Path<TopicPath>,
     Path(time_ms): Path<NumberPath>,
 ) -> Result<Json<Value>, Failure> {
-    let (name, time_ms) = (path.name()?, time_ms.time_ms()?);
+    let name = path.name()?;
+    let time_ms = time_ms.time_ms()?;
+
     let position = match open(&admin, &name).await? {
         Some(topic) => ask(|done| topic.position_at_time(time_ms, done)).await?,
         None => Position::EARLIEST,
@@ -152,12 +154,11 @@ async fn id_at_time(
 
 async fn last_id(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<Json<Value>, Failure> {
     let name = path.name()?;
-    let (position, size) = match open(&admin, &name).await? {
-        Some(topic) => match topic.last_committed().await.map_err(Refusal::from)? {
-            Some(last) => (last.position, batch_size(&last)),
-            None => (topic.ledger().before(Position::EARLIEST), None),
-        },
-        None => (Position::EARLIEST, None),
-    };
-    Ok(Json(id_json(position, partition(&name), size.map(|size| size.saturating_sub(1)))))
+    let id = |position, index| Json(id_json(position, partition(&name), index));
+    let Some(topic) = open(&admin, &name).await? else { return Ok(id(Position::EARLIEST, None)) };
+
+    match topic.last_committed().await.map_err(Refusal::from)? {
+        Some(last) => Ok(id(last.position, batch_size(&last).map(|size| size.saturating_sub(1)))),
+        None => Ok(id(topic.ledger().before(Position::EARLIEST), None)),
+    }
 }

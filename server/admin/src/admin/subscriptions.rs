@@ -87,7 +87,8 @@ impl Target {
     }
 
     fn position(&self) -> Position {
-        let (ledger, entry) = (self.ledger_id, self.entry_id.max(-1));
+        let ledger = self.ledger_id;
+        let entry = self.entry_id.max(-1);
         if ledger < 0 { Position::EARLIEST } else { Position { ledger, entry } }
     }
 }
@@ -171,11 +172,13 @@ async fn create(
     Query(creation): Query<Creation>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let (name, subscription) = (path.name()?, subscription.name());
+    let name = path.name()?;
+    let subscription = subscription.name();
     let target = match body.trim_ascii() {
         b"" | b"null" => None,
         body => Some(Target::parse(body)?),
     };
+
     if !name.is_persistent {
         let reason = "only a consumer can create a subscription of a non-persistent topic";
         return Err(Failure::new(StatusCode::BAD_REQUEST, reason));
@@ -213,12 +216,17 @@ async fn delete(
     Path(subscription): Path<SubscriptionPath>,
     Query(Force { force }): Query<Force>,
 ) -> Result<StatusCode, Failure> {
-    let (service, name, subscription) = (&admin.service, path.name()?, subscription.name());
+    let service = &admin.service;
+    let name = path.name()?;
+    let subscription = subscription.name();
     existing(&admin, &name).await?;
-    let (mut is_found, mut is_in_use) = (false, false);
+
+    let mut is_found = false;
+    let mut is_in_use = false;
     for (_, state) in service.inspect(&service.topics.parts(&name)).await? {
         if state.transient.contains(&subscription) {
-            (is_found, is_in_use) = (true, true);
+            is_found = true;
+            is_in_use = true;
         } else if let Some(has_consumers) = state.listed().get(&subscription) {
             is_found = true;
             is_in_use |= has_consumers;
@@ -243,8 +251,11 @@ async fn get_properties(
     Path(path): Path<TopicPath>,
     Path(subscription): Path<SubscriptionPath>,
 ) -> Result<Json<Properties>, Failure> {
-    let (service, name, subscription) = (&admin.service, path.name()?, subscription.name());
+    let service = &admin.service;
+    let name = path.name()?;
+    let subscription = subscription.name();
     existing(&admin, &name).await?;
+
     let step = Step::GetProperties(subscription.clone());
     let each: Vec<Option<Properties>> = service.on_owners(&service.topics.parts(&name), step).await?;
     let merged = each.into_iter().flatten().reduce(|merged, later| merged.into_iter().chain(later).collect());
@@ -257,9 +268,12 @@ async fn set_properties(
     Path(subscription): Path<SubscriptionPath>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let (name, subscription, properties) = (path.name()?, subscription.name(), properties::parse(&body)?);
+    let name = path.name()?;
+    let subscription = subscription.name();
+    let properties = properties::parse(&body)?;
     check_properties(&properties)?;
     existing(&admin, &name).await?;
+
     let step = Step::SetProperties { subscription: subscription.clone(), properties };
     let found = admin.service.for_each_part(&name, step).await?;
     if found.contains(&true) { Ok(StatusCode::NO_CONTENT) } else { Err(missing(&name, &subscription)) }
@@ -290,7 +304,8 @@ async fn expire_by_id(
     Path(subscription): Path<SubscriptionPath>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
-    let (name, last) = (path.name()?, Target::parse(&body)?.position());
+    let name = path.name()?;
+    let last = Target::parse(&body)?.position();
     let (topic, subscription) = find_single(&admin, &name, &subscription.name()).await?;
     if last > topic.ledger().last_confirmed() {
         return Err(Failure::new(
@@ -344,15 +359,18 @@ async fn reset_to_id(
     let (topic, subscription) = find_single(&admin, &path.name()?, &name).await?;
     admin.service.stats.activity.record(topic.name(), Some(&name));
     let position = target.position();
-    let (index, size) = match target.batch_index.and_then(|index| u32::try_from(index).ok()) {
-        Some(index) => (index, read_entry(&topic, position).await?.as_ref().and_then(batch_size)),
-        None => (0, None),
-    };
-    // The first message of the entry to deliver again, where an entry that is not a batch has one message.
-    let (first, size) = match size.filter(|size| *size <= MAX_BATCH_MESSAGES) {
-        Some(size) => (index + u32::from(target.excluded), size),
-        None => (u32::from(target.excluded), 1),
-    };
+
+    // `first` is the first message of the entry to deliver again. An entry that is not a batch has one message.
+    let mut first = u32::from(target.excluded);
+    let mut size = 1;
+    if let Some(index) = target.batch_index.and_then(|index| u32::try_from(index).ok())
+        && let Some(messages) = read_entry(&topic, position).await?.as_ref().and_then(batch_size)
+        && messages <= MAX_BATCH_MESSAGES
+    {
+        first += index;
+        size = messages;
+    }
+
     ask(|done| match first {
         0 => subscription.seek(position, done),
         _ if first >= size => subscription.seek(position.next(), done),

@@ -203,7 +203,7 @@ impl Connection {
                 Some((ProducerState::Open(created), has_parked)) => {
                     (run.producer_id, run.has_rules) = (producer_id, created.rules.refresh(&self.service));
                     if has_parked || transaction.is_some() {
-                        match self.start_transactional_run((send, &entry, transaction), pending, run) {
+                        match self.start_transactional_run(send, &entry, transaction, pending, run) {
                             Some(admitted) => pending = admitted,
                             None => return Ok(()),
                         }

@@ -14,7 +14,7 @@ use crate::names::{COORDINATOR_TOPIC, TopicName};
 use crate::refusal::Refusal;
 use crate::security::Principal;
 
-/// The part that transactions have in one topic, as its owner sees it.
+/// The state of one topic's transactions, as reported by the topic's owner.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Participation {
     /// The last position that consumers may receive.
@@ -29,15 +29,17 @@ pub struct Participation {
     pub holders: BTreeMap<String, BTreeMap<u64, Option<String>>>,
 }
 
-/// Returns the ID of the transaction that a client calls (`most`, `least`). All are from the coordinator 0.
+/// Converts the two halves of a client's transaction ID. `most` names the coordinator, which is always 0.
 pub fn transaction_id(most: u64, least: u64) -> Result<u64, Refusal> {
-    let unknown = || {
-        Refusal::new(ErrorCode::TransactionNotFound, format!("transaction ({most},{least}) does not exist"))
-    };
-    (most == 0).then_some(least).ok_or_else(unknown)
+    if most != 0 {
+        let message = format!("transaction ({most},{least}) does not exist");
+        return Err(Refusal::new(ErrorCode::TransactionNotFound, message));
+    }
+    Ok(least)
 }
 
 impl Service {
+    /// Returns the coordinator, or refuses if transactions are disabled.
     pub fn coordinator(&self) -> Result<TransactionCoordinator, Refusal> {
         if !self.settings.has_transactions {
             return Err(Refusal::permanent(
@@ -59,7 +61,8 @@ impl Service {
         if self.security.is_superuser(principal) || principal.role.as_deref() == Some(&info.owner) {
             return Ok(info);
         }
-        // Pulsar's code for this.
+
+        // Pulsar also reports another role's transaction as not found.
         Err(Refusal::new(ErrorCode::TransactionNotFound, format!("transaction {id} belongs to another role")))
     }
 
@@ -73,12 +76,14 @@ impl Service {
 
     /// Lets the coordinator reach the topics of other brokers.
     pub(super) fn resolve_transactions_on_owners(self: &Arc<Self>) {
+        // Weak, because the service owns the broker that stores the resolver.
         let service = Arc::downgrade(self);
         self.topics.broker.coordinator().set_resolver(move |id, stored| {
             let service = service.upgrade();
             async move {
                 let Some(service) = service else { return false };
                 let topics: Vec<_> = stored.iter().filter_map(|name| TopicName::from_stored(name)).collect();
+
                 let resolved = service.values_from_owners(&topics, Step::ResolveTransaction(id)).await;
                 if let Err(refusal) = &resolved {
                     tracing::debug!(
@@ -87,11 +92,14 @@ impl Service {
                         "cannot resolve a transaction on all its topics"
                     );
                 }
+
+                // A topic whose name could not be parsed has not confirmed the outcome.
                 resolved.is_ok() && topics.len() == stored.len()
             }
         });
     }
 
+    /// Applies the outcome of the transaction `id` to the topic `name`, if the topic exists.
     pub(super) async fn resolve_transaction(&self, name: &TopicName, id: u64) -> Result<(), Refusal> {
         let Some(topic) = self.topics.stored(name).await? else { return Ok(()) };
         Ok(topic.resolve_transaction(id).await?)
@@ -100,28 +108,28 @@ impl Service {
     /// Returns the [`Participation`] of `name`, which is `null` if the topic is not stored.
     pub(super) async fn participation(&self, name: &TopicName) -> Result<Value, Refusal> {
         let Some(topic) = self.topics.stored(name).await? else { return Ok(Value::Null) };
-        let (ledger, status) = (topic.ledger(), topic.transactions());
-        let start = |after: &Position| ledger.valid_from(after.next()).to_string();
+        let ledger = topic.ledger();
+        let status = topic.transactions();
+
         let mut holders = BTreeMap::new();
         for info in topic.subscriptions() {
-            let held =
-                self.subscription(&topic, &info.name).await?.map(|found| found.holders()).unwrap_or_default();
-            let last =
-                |(id, end): (u64, Option<Position>)| (id, end.map(|end| ledger.before(end).to_string()));
-            holders.insert(info.name, held.into_iter().map(last).collect());
+            let subscription = self.subscription(&topic, &info.name).await?;
+            let holds = subscription.map(|subscription| subscription.holders()).unwrap_or_default();
+
+            // The end of a cumulative hold is exclusive, but the route reports the last held position.
+            let last_held = |end: Position| ledger.before(end).to_string();
+            holders.insert(info.name, holds.into_iter().map(|(id, end)| (id, end.map(last_held))).collect());
         }
-        Ok(serde_json::json!(Participation {
-            max_read_position: status
-                .open
-                .values()
-                .copied()
-                .min()
-                .unwrap_or(ledger.last_confirmed())
-                .to_string(),
+
+        let stable = status.open.values().copied().min();
+        let first_message = |after: &Position| ledger.valid_from(after.next()).to_string();
+        let participation = Participation {
+            max_read_position: stable.unwrap_or(ledger.last_confirmed()).to_string(),
             last_position: ledger.before(ledger.last_confirmed().next()).to_string(),
-            writers: status.open.iter().map(|(id, after)| (*id, start(after))).collect(),
+            writers: status.open.iter().map(|(id, after)| (*id, first_message(after))).collect(),
             retained_aborted: status.retained_aborted,
             holders,
-        }))
+        };
+        Ok(serde_json::json!(participation))
     }
 }

@@ -12,6 +12,8 @@ pub(super) fn add_subscription(mut snapshot: TopicSnapshot, topic: &Topic) -> To
     if status.is_enabled {
         let first = topic.ledger().valid_from(status.horizon.unwrap_or(Position::EARLIEST));
         let backlog = topic.ledger().entries_between(first, Position::LATEST);
+
+        // A real subscription with this name takes precedence.
         let subscription = || Box::new(SubscriptionSnapshot::unopened(topic, first, backlog));
         snapshot.subscriptions.entry(COMPACTION_SUBSCRIPTION.to_owned()).or_insert_with(subscription);
     }

@@ -16,11 +16,14 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .put(Access::NamespaceAdmin, start);
 }
 
-/// Starts a run on each partition that has none.
+/// Starts a run on each partition. Fails if a partition is already running, but still starts the others.
 async fn start(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result<StatusCode, Failure> {
-    let (service, name) = (&admin.service, path.name()?);
+    let service = &admin.service;
+    let name = path.name()?;
     require_persistent(&admin, &name).await?;
-    if service.on_owners(&service.topics.parts(&name), Step::Compact).await?.contains(&false) {
+
+    let started: Vec<bool> = service.on_owners(&service.topics.parts(&name), Step::Compact).await?;
+    if started.contains(&false) {
         return Err(Failure::new(StatusCode::CONFLICT, format!("a compaction of {name} is already running")));
     }
     Ok(StatusCode::NO_CONTENT)
@@ -33,5 +36,7 @@ async fn status(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Resu
         let reason = format!("{name} is partitioned; name a partition, such as {}", name.partition(0));
         return Err(Failure::new(StatusCode::NOT_FOUND, reason));
     }
-    Ok(Json(admin.service.on_owners(&[name], Step::CompactionStatus).await?.pop().unwrap_or_default()))
+
+    let mut statuses: Vec<Value> = admin.service.on_owners(&[name], Step::CompactionStatus).await?;
+    Ok(Json(statuses.pop().unwrap_or_default()))
 }

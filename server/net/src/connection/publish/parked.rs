@@ -1,4 +1,4 @@
-//! Parks a producer's `SEND`s, in order, while a transaction of theirs joins the topic.
+//! Parks a producer's `SEND`s, in order, while a transaction joins the producer's topic.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,13 +19,15 @@ struct ParkedSend {
     send: command::Send,
     entry: Vec<u8>,
     transaction: Option<u64>,
+    /// The amount that this `SEND` adds to the connection's unanswered requests.
     weight: usize,
 }
 
+/// The requests of one producer that wait for joins.
 #[derive(Default)]
 pub(in crate::connection) struct Parked {
     sends: VecDeque<ParkedSend>,
-    /// The result of each transaction's join, or `None` while that is in progress.
+    /// The result of each transaction's join, or `None` while the join is in progress.
     joins: BTreeMap<u64, Option<Result<(), Refusal>>>,
     /// The client's request to close the producer, which waits for the `SEND`s.
     pub(in crate::connection) close_request: Option<u64>,
@@ -40,14 +42,16 @@ impl Parked {
 /// Writes the transaction ID of `send` into `entry`, where the Go client leaves it out.
 #[cold]
 pub(super) fn with_transaction<'a>(send: &command::Send, entry: Cow<'a, [u8]>) -> Cow<'a, [u8]> {
-    let id = (Some(send.txn_least_bits()), Some(send.txn_most_bits()));
-    let changed = Entry::parse(&entry).ok().and_then(|mut parsed| {
-        let metadata = &mut parsed.metadata;
-        let is_missing = (metadata.txn_least_bits, metadata.txn_most_bits) != id;
-        (metadata.txn_least_bits, metadata.txn_most_bits) = id;
-        is_missing.then(|| parsed.encode().ok())?
-    });
-    changed.map_or(entry, Cow::Owned)
+    let Ok(mut parsed) = Entry::parse(&entry) else { return entry };
+    let least_bits = Some(send.txn_least_bits());
+    let most_bits = Some(send.txn_most_bits());
+    if parsed.metadata.txn_least_bits == least_bits && parsed.metadata.txn_most_bits == most_bits {
+        return entry;
+    }
+
+    parsed.metadata.txn_least_bits = least_bits;
+    parsed.metadata.txn_most_bits = most_bits;
+    parsed.encode().map_or(entry, Cow::Owned)
 }
 
 impl Connection {
@@ -56,25 +60,33 @@ impl Connection {
     /// Returns `pending` if the message can be published. Otherwise parks or rejects it.
     pub(super) fn start_transactional_run(
         &mut self,
-        (send, entry, transaction): (&command::Send, &[u8], Option<u64>),
+        send: &command::Send,
+        entry: &[u8],
+        transaction: Option<u64>,
         pending: Pending,
         run: &mut PublishRun<'_>,
     ) -> Option<Pending> {
         let slot = self.producers.get_mut(&send.producer_id)?;
         let ProducerState::Open(created) = &slot.state else { return None };
+
+        // No message may overtake a parked message, even if it has no transaction.
         if slot.parked.as_ref().is_none_or(|parked| parked.sends.is_empty()) {
             let Some(id) = transaction else { return Some(pending) };
             let joined = slot.parked.as_ref().and_then(|parked| parked.joins.get(&id)?.as_ref());
+
             let refusal = match joined {
                 _ if !created.is_persistent => Some(NOT_PERSISTENT.to_owned()),
                 Some(Err(refusal)) => Some(refusal.message.clone()),
-                // The first message of each transaction checks the client's role.
+                // The first message of each transaction is parked, because the join checks the client's role.
                 _ if joined.is_none() && slot.authorized_transaction != Some(id) => None,
                 _ => {
                     if let Some(guard) = created.producer.enter_transaction(id) {
-                        (run.transaction, slot.authorized_transaction) = (Some((id, guard)), Some(id));
+                        run.transaction = Some((id, guard));
+                        slot.authorized_transaction = Some(id);
                         return Some(pending);
                     }
+
+                    // After a successful join, only the transaction's end explains the missing guard.
                     joined.map(|_| format!("transaction {id} has ended"))
                 }
             };
@@ -83,6 +95,7 @@ impl Connection {
                 return None;
             }
         }
+
         let parked = slot.parked.get_or_insert_default();
         parked.sends.push_back(ParkedSend {
             send: *send,
@@ -91,10 +104,15 @@ impl Connection {
             weight: pending.weight,
         });
         self.unanswered += pending.weight;
+
+        // The first parked message of each transaction starts its join.
         let id = transaction.filter(|id| !parked.joins.contains_key(id))?;
         parked.joins.insert(id, None);
-        let (service, principal) = (Arc::clone(&self.service), self.credentials.principal.clone());
-        let (topic, listener) = (created.topic.clone(), Arc::clone(&slot.listener));
+
+        let service = Arc::clone(&self.service);
+        let principal = self.credentials.principal.clone();
+        let topic = created.topic.clone();
+        let listener = Arc::clone(&slot.listener);
         detach(async move {
             let joined = async {
                 service.authorize_transaction(&principal, id).await?;
@@ -105,7 +123,7 @@ impl Connection {
         None
     }
 
-    /// Records the result of a join, and handles the parked `SEND`s that no longer wait for one.
+    /// Records the result of a join, and handles the parked `SEND`s that no longer wait for any join.
     pub(in crate::connection) fn on_joined(
         &mut self,
         producer_id: u64,
@@ -116,27 +134,39 @@ impl Connection {
             // The client reconnects, and sends the messages again.
             return self.close_producer(producer_id, None);
         }
+
         let Some(parked) = self.parked(producer_id) else { return };
         parked.joins.insert(id, Some(result));
+
         let is_ready = |send: &ParkedSend| {
             send.transaction.is_none_or(|id| parked.joins.get(&id).is_some_and(Option::is_some))
         };
-        let waiting = parked.sends.split_off(parked.sends.iter().take_while(|send| is_ready(send)).count());
-        let (ready, mut run) = (std::mem::take(&mut parked.sends), PublishRun::default());
+        let ready_count = parked.sends.iter().take_while(|send| is_ready(send)).count();
+
+        // The queue must be empty while the ready messages are handled, or they would be parked again.
+        let waiting = parked.sends.split_off(ready_count);
+        let ready = std::mem::take(&mut parked.sends);
+
+        let mut run = PublishRun::default();
         for ParkedSend { send, entry, weight, .. } in &ready {
             self.unanswered -= weight;
             // This fails only for an unknown producer.
             let _handled = self.on_send(send, entry, &mut run);
         }
         self.publish(&mut run);
+
         let Some(slot) = self.producers.get_mut(&producer_id) else { return };
+        let Some(parked) = &mut slot.parked else { return };
         let needed: BTreeSet<_> = waiting.iter().filter_map(|send| send.transaction).collect();
-        let finished = slot.parked.take_if(|parked| {
-            parked.joins.retain(|id, _| needed.contains(id));
-            parked.sends = waiting;
-            parked.sends.is_empty()
-        });
-        if let Some(request_id) = finished.and_then(|parked| parked.close_request) {
+        parked.joins.retain(|id, _| needed.contains(id));
+        parked.sends = waiting;
+        if !parked.sends.is_empty() {
+            return;
+        }
+
+        let close_request = parked.close_request;
+        slot.parked = None;
+        if let Some(request_id) = close_request {
             self.close_producer(producer_id, Some(request_id));
         }
     }
