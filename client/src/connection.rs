@@ -8,11 +8,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 
-use bytes::{Buf, Bytes, BytesMut};
-use folio_wire::message;
-use folio_wire::protocol::{
-    Command, FRAME_PADDING, Frame, FrameError, MAX_MESSAGE_BYTES, PROTOCOL_VERSION, command,
-};
+use bytes::{Bytes, BytesMut};
+use folio_wire::protocol::{Command, FRAME_PADDING, FrameError, MAX_MESSAGE_BYTES, command};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 
@@ -20,6 +17,7 @@ use crate::address::Address;
 use crate::error::Error;
 use crate::stream::Stream;
 
+const CLIENT_VERSION: &str = concat!("folio-client-", env!("CARGO_PKG_VERSION"));
 /// The bounds of the read size, which doubles whenever a read returns at least half of it.
 const MIN_READ_BYTES: usize = 4 << 10;
 const MAX_READ_BYTES: usize = 256 << 10;
@@ -121,18 +119,14 @@ impl Connection {
             last_request_id: 0,
             max_message_bytes: MAX_MESSAGE_BYTES,
         };
-        let connect = |_| {
-            Command::Connect(message!(command::Connect {
-                client_version: concat!("folio-client-", env!("CARGO_PKG_VERSION")).to_owned(),
-                protocol_version: Some(PROTOCOL_VERSION),
-                proxy_to_broker_url: proxy_to.map(Address::to_string),
-                auth_method: options.token.as_ref().map(|_| "token".to_owned()),
-                auth_data: options.token.as_ref().map(|token| token.0.as_bytes().to_vec()),
-            }))
-        };
+
+        let credentials = options.token.as_ref().map(|token| ("token", token.0.as_bytes().to_vec()));
+        let mut connect = command::Connect::new(CLIENT_VERSION, credentials);
+        connect.proxy_to_broker_url = proxy_to.map(Address::to_string);
+
         let accept =
             |reply, _| if let Command::Connected(connected) = reply { Some(connected) } else { None };
-        let connected = connection.request("the handshake", connect, accept).await?;
+        let connected = connection.request("the handshake", |_| Command::Connect(connect), accept).await?;
         if let Some(Ok(max @ 1..)) = connected.max_message_size.map(usize::try_from) {
             connection.max_message_bytes = max;
         }
@@ -231,18 +225,12 @@ impl Connection {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
+
+        let max_bytes = MIN_FRAME_LIMIT.max(self.max_message_bytes + FRAME_PADDING);
         loop {
-            let split =
-                Frame::split(&self.input, MIN_FRAME_LIMIT.max(self.max_message_bytes + FRAME_PADDING));
-            let Some((frame, rest)) = split.map_err(|error| self.malformed(&error))? else { return Ok(None) };
-            let (decoded, payload_bytes) = (frame.decode(), frame.payload.len());
-            let head_bytes = self.input.len() - rest.len() - payload_bytes;
-            self.input.advance(head_bytes);
-            let payload =
-                if payload_bytes == 0 { Bytes::new() } else { self.input.split_to(payload_bytes).freeze() };
-            match decoded {
-                Ok(Command::Ping(empty)) => self.queue(&Command::Pong(empty), &[]),
-                Ok(command) => return Ok(Some((command, payload))),
+            match Command::take_frame(&mut self.input, max_bytes) {
+                Ok(Some((Command::Ping(empty), _))) => self.queue(&Command::Pong(empty), &[]),
+                Ok(frame) => return Ok(frame),
                 Err(FrameError::Unsupported { .. }) => {}
                 Err(error) => return Err(self.malformed(&error)),
             }

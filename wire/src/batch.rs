@@ -121,6 +121,22 @@ impl<'a> BatchMessage<'a> {
         Self { payload, ..Self::default() }
     }
 
+    /// Returns the only message of an entry without batch framing.
+    ///
+    /// This lets a reader handle the messages of all entries as one type.
+    pub fn unbatched(metadata: &crate::Metadata<'a>, payload: &'a [u8]) -> Self {
+        Self {
+            properties: metadata.properties,
+            partition_key: metadata.partition_key,
+            partition_key_is_base64: metadata.partition_key_is_base64,
+            ordering_key: metadata.ordering_key,
+            event_time_ms: metadata.event_time_ms,
+            sequence_id: Some(metadata.sequence_id),
+            null_value: metadata.null_value,
+            ..Self::new(payload)
+        }
+    }
+
     /// Parses per-message metadata. Returns the message, with an empty payload, and the payload's length.
     fn parse(bytes: &'a [u8]) -> Result<(Self, u32), EntryError> {
         let read = Fields(bytes);

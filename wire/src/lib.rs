@@ -45,6 +45,7 @@
 )]
 
 mod batch;
+mod chunk;
 #[cfg(feature = "compression")]
 mod compression;
 mod entry;
@@ -57,6 +58,7 @@ pub mod protocol;
 mod replica;
 
 pub use batch::{Batch, BatchMessage};
+pub use chunk::{ChunkBuffer, ChunkOutcome};
 #[cfg(feature = "compression")]
 pub use compression::{DecompressError, decompress};
 pub use entry::Entry;

@@ -23,6 +23,7 @@
 //! # Ok::<(), folio_wire::protocol::FrameError>(())
 //! ```
 
+mod client;
 mod credentials;
 mod fast;
 mod frame;

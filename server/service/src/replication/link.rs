@@ -5,13 +5,11 @@ use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use folio_broker::Position;
 use folio_sync::Mutex;
 use folio_wire::message;
-use folio_wire::protocol::{
-    Command, FRAME_PADDING, Frame, FrameError, MAX_MESSAGE_BYTES, PROTOCOL_VERSION, command,
-};
+use folio_wire::protocol::{Command, FRAME_PADDING, FrameError, MAX_MESSAGE_BYTES, command};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -73,16 +71,14 @@ pub(super) fn frame(command: &Command) -> Vec<u8> {
 
 /// Returns the next command. If the future is dropped, the bytes that it has read remain in `buffer`.
 async fn read(input: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> Result<Command, String> {
-    let invalid = |error: FrameError| format!("the response is not in Pulsar's binary protocol: {error}");
     loop {
-        if let Some((frame, rest)) = Frame::split(buffer, MAX_RESPONSE_BYTES).map_err(invalid)? {
-            let (command, size) = (frame.decode(), buffer.len() - rest.len());
-            buffer.advance(size);
-            match command {
-                Err(FrameError::Unsupported { .. }) => continue,
-                command => return command.map_err(invalid),
-            }
+        match Command::take_frame(buffer, MAX_RESPONSE_BYTES) {
+            Ok(Some((command, _))) => return Ok(command),
+            Ok(None) => {}
+            Err(FrameError::Unsupported { .. }) => continue,
+            Err(error) => return Err(format!("the response is not in Pulsar's binary protocol: {error}")),
         }
+
         buffer.reserve(4 << 10);
         if input.read_buf(buffer).await.map_err(|error| error.to_string())? == 0 {
             return Err("the destination closed the connection".to_owned());
@@ -118,14 +114,10 @@ impl Link {
     ) -> Result<Arc<Self>, String> {
         // Read for each connection: the destination closes one whose token has expired.
         let login = cluster.login().unwrap_or_else(|| Login::of_server(&settings.security))?;
-        let (mut socket, mut buffer) =
-            (open_socket(settings, cluster, address, &login).await?, BytesMut::new());
-        let connect = Command::Connect(message!(command::Connect {
-            client_version: CLIENT_VERSION.to_owned(),
-            protocol_version: Some(PROTOCOL_VERSION),
-            auth_method: login.proof.as_ref().map(|(method, _)| (*method).to_owned()),
-            auth_data: login.proof.map(|(_, data)| data),
-        }));
+        let mut socket = open_socket(settings, cluster, address, &login).await?;
+        let mut buffer = BytesMut::new();
+
+        let connect = Command::Connect(command::Connect::new(CLIENT_VERSION, login.proof));
         write(&mut socket, &frame(&connect)).await?;
         let connected = match read(&mut socket, &mut buffer).await? {
             Command::Connected(connected) => connected,
@@ -136,6 +128,7 @@ impl Link {
             let version: String = connected.server_version.chars().take(100).collect();
             return Err(format!("the destination is {version:?}, and Folio replicates only to Folio"));
         }
+
         let max_message_bytes = connected.max_message_size.and_then(|bytes| usize::try_from(bytes).ok());
         let (output, queued) = mpsc::channel(MAX_QUEUED_WRITES);
         let link = Arc::new(Self {

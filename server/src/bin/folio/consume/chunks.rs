@@ -1,9 +1,7 @@
 //! Joins the chunks of large messages.
 
-use std::cmp::Ordering;
-
 use folio_client::MessageId;
-use folio_wire::Metadata;
+use folio_wire::{ChunkBuffer, ChunkOutcome, Metadata};
 
 use super::decode::MAX_PAYLOAD_BYTES;
 use crate::output::tell;
@@ -14,8 +12,7 @@ const MAX_INCOMPLETE: usize = 100;
 /// The chunks of one message so far.
 pub(super) struct Joined {
     uuid: String,
-    next_chunk: u32,
-    pub(super) payload: Vec<u8>,
+    pub(super) buffer: ChunkBuffer,
     /// The entries before the last chunk, including duplicates.
     pub(super) ids: Vec<MessageId>,
 }
@@ -42,37 +39,30 @@ impl Chunks {
             None => self.start(uuid),
         };
         let joined = &mut self.0[at];
-        if index == 0 {
-            // A producer that starts again may split the message differently.
-            joined.payload.clear();
-            joined.next_chunk = 0;
-        }
+
         let is_last = index + 1 == count;
-        match index.cmp(&joined.next_chunk) {
-            Ordering::Equal if joined.payload.len() + chunk.len() > MAX_PAYLOAD_BYTES as usize => {
+        match joined.buffer.add(index, chunk, MAX_PAYLOAD_BYTES as usize) {
+            ChunkOutcome::TooLarge => {
                 return Err(format!("has chunks of more than {MAX_PAYLOAD_BYTES} bytes in total"));
             }
-            Ordering::Equal => {
-                joined.payload.extend_from_slice(chunk);
-                joined.next_chunk += 1;
-            }
             // The subscription started within the message, or a chunk has expired.
-            Ordering::Greater if is_last => {
+            ChunkOutcome::AfterGap if is_last => {
                 skip(&self.0.remove(at));
                 return Ok(None);
             }
-            // A duplicate, or a chunk after a missing one.
-            Ordering::Less | Ordering::Greater => {}
+            _ => {}
         }
         if !is_last {
             joined.ids.push(id);
             return Ok(None);
         }
+
         let joined = self.0.remove(at);
         match metadata.chunked_bytes {
-            Some(stated) if stated as usize != joined.payload.len() => {
-                Err(format!("is corrupt: its chunks have {} bytes instead of {stated}", joined.payload.len()))
-            }
+            Some(stated) if stated as usize != joined.buffer.bytes() => Err(format!(
+                "is corrupt: its chunks have {} bytes instead of {stated}",
+                joined.buffer.bytes()
+            )),
             _ => Ok(Some(joined)),
         }
     }
@@ -82,12 +72,13 @@ impl Chunks {
         if self.0.len() == MAX_INCOMPLETE {
             skip(&self.0.remove(0));
         }
-        self.0.push(Joined { uuid: uuid.to_owned(), next_chunk: 0, payload: Vec::new(), ids: Vec::new() });
+        self.0.push(Joined { uuid: uuid.to_owned(), buffer: ChunkBuffer::default(), ids: Vec::new() });
         self.0.len() - 1
     }
 }
 
-fn skip(Joined { uuid, next_chunk, .. }: &Joined) {
+fn skip(Joined { uuid, buffer, .. }: &Joined) {
+    let next_chunk = buffer.next_index();
     tell(format_args!(
         "warning: left the chunked message {uuid:?} unacknowledged: chunk {next_chunk} is missing"
     ));

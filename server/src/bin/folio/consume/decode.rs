@@ -60,9 +60,9 @@ impl Decoder {
             output.acknowledgement.entries.push(delivery.id);
             return Ok(());
         }
-        let (payload, earlier_chunks) = if metadata.chunks.is_some_and(|chunks| chunks > 1) {
+        let (payload, earlier_chunks) = if metadata.is_chunk() {
             let Some(joined) = self.chunks.add(delivery.id, &metadata, payload)? else { return Ok(()) };
-            (Cow::Owned(joined.payload), joined.ids)
+            (Cow::Owned(joined.buffer.into_payload()), joined.ids)
         } else {
             (Cow::Borrowed(payload), Vec::new())
         };

@@ -46,21 +46,12 @@ pub(super) fn messages<'a>(
     metadata: &Metadata<'a>,
     payload: &'a [u8],
 ) -> impl Iterator<Item = (Option<u32>, BatchMessage<'a>)> + use<'a> {
-    let single = metadata.messages_in_batch.is_none().then(|| (None, unbatched(metadata, payload)));
+    let single =
+        metadata.messages_in_batch.is_none().then(|| (None, BatchMessage::unbatched(metadata, payload)));
     let batch = metadata.messages_in_batch.map(|size| Batch::new(size, payload));
     let batched = (0..).zip(batch.into_iter().flatten().flatten());
     let unacked = batched.filter(|(index, body)| !body.compacted_out && !delivery.is_acknowledged(*index));
     single.into_iter().chain(unacked.map(|(index, body)| (Some(index), body)))
-}
-
-/// Returns the only message of an entry without batch framing.
-fn unbatched<'a>(metadata: &Metadata<'a>, payload: &'a [u8]) -> BatchMessage<'a> {
-    let mut body = BatchMessage::new(payload);
-    body.properties = metadata.properties;
-    (body.partition_key, body.partition_key_is_base64) =
-        (metadata.partition_key, metadata.partition_key_is_base64);
-    (body.event_time_ms, body.null_value) = (metadata.event_time_ms, metadata.null_value);
-    body
 }
 
 /// One message, with the entry that it came in.
