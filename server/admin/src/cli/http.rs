@@ -3,12 +3,9 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use folio_service::transport::Stream;
-use http_body_util::{BodyExt, Full, Limited};
+use folio_service::security::http::{Cause, ConnectError, Connection, is_https, read_body};
 use hyper::{HeaderMap, Request, StatusCode, Uri, header};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
@@ -19,8 +16,6 @@ const MAX_REDIRECTS: usize = 20;
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 /// The most characters to show of an error that is not JSON, such as a proxy's page.
 const MAX_REASON_CHARS: usize = 500;
-
-type Cause = Box<dyn Error + Send + Sync>;
 
 pub(super) struct Response {
     status: StatusCode,
@@ -45,10 +40,6 @@ impl Response {
             None => String::from_utf8_lossy(&self.body).chars().take(MAX_REASON_CHARS).collect(),
         }
     }
-}
-
-fn is_https(url: &Uri) -> bool {
-    url.scheme_str() == Some("https")
 }
 
 /// Parses an absolute HTTP URL. The error does not quote it, because it may contain a password.
@@ -102,24 +93,29 @@ impl Client {
         media: &str,
         body: String,
     ) -> Result<Response, Failure> {
-        let (body, limit) = (Bytes::from(body), self.profile.timeout);
+        let body = Bytes::from(body);
+        let limit = self.profile.timeout;
+
         let follow = async {
-            let (mut url, mut stream) = self.connect_to_any(path).await?;
+            let mut connection = self.connect_to_any(path).await?;
+            let mut url = connection.url().clone();
             for redirects in 1..=MAX_REDIRECTS {
-                let exchange = self.exchange(stream, method, &url, media, body.clone());
+                let exchange = self.exchange(connection, method, media, body.clone());
                 let response = exchange.await.map_err(|cause| describe("no response from", &url, &*cause))?;
                 if !matches!(response.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT)
                 {
                     return Ok(response);
                 }
+
                 url = redirect(&url, &response)?;
                 if redirects == MAX_REDIRECTS {
                     break;
                 }
-                stream = self.connect(&url).await?;
+                connection = self.connect(&url).await?;
             }
             Err(format!("the request was redirected {MAX_REDIRECTS} times, last to {url}"))
         };
+
         let response = self.runtime.block_on(async { timeout(limit, follow).await });
         let response = response
             .map_err(|_| format!("no response within {} s; see --request-timeout", limit.as_secs()))??;
@@ -130,47 +126,38 @@ impl Client {
         }
     }
 
-    /// Connects to the first server that accepts, and returns the URL of `path` on it.
-    async fn connect_to_any(&self, path: &str) -> Result<(Uri, Stream), String> {
+    /// Connects to the first server that accepts, for a request to `path`.
+    async fn connect_to_any(&self, path: &str) -> Result<Connection, String> {
         let mut causes = Vec::new();
         for base in &self.profile.urls {
             let url = format!("{base}{path}")
                 .parse::<Uri>()
                 .map_err(|error| format!("invalid request: {error}"))?;
             match self.connect(&url).await {
-                Ok(stream) => return Ok((url, stream)),
+                Ok(connection) => return Ok(connection),
                 Err(cause) => causes.push(cause),
             }
         }
         Err(causes.join("; "))
     }
 
-    async fn connect(&self, url: &Uri) -> Result<Stream, String> {
-        let (host, port) = (url.host().unwrap_or_default(), if is_https(url) { 443 } else { 80 });
-        let tls = is_https(url).then(|| self.profile.tls()).transpose()?;
-        let socket =
-            TcpStream::connect((host.trim_matches(['[', ']']), url.port_u16().unwrap_or(port))).await;
-        let socket = socket.map_err(|error| describe("cannot connect to", url, &error))?;
-        match tls {
-            Some(tls) => {
-                tls.connect(host, socket).await.map_err(|error| describe("TLS failed with", url, &error))
-            }
-            None => Ok(Box::new(socket)),
-        }
+    async fn connect(&self, url: &Uri) -> Result<Connection, String> {
+        let tls = if is_https(url) { Some(self.profile.tls()?) } else { None };
+        Connection::open(url, tls.as_ref(), None).await.map_err(|error| match error {
+            ConnectError::Socket(cause) => describe("cannot connect to", url, &cause),
+            ConnectError::Tls(cause) => describe("TLS failed with", url, &cause),
+        })
     }
 
     async fn exchange(
         &self,
-        stream: Stream,
+        mut connection: Connection,
         method: &str,
-        url: &Uri,
         media: &str,
         body: Bytes,
     ) -> Result<Response, Cause> {
         let mut request = Request::builder()
             .method(method)
-            .uri(url.path_and_query().map_or("/", |path| path.as_str()))
-            .header(header::HOST, url.authority().map_or("", |authority| authority.as_str()))
             .header(header::USER_AGENT, concat!("folio/", env!("CARGO_PKG_VERSION")));
         if matches!(method, "PUT" | "POST") {
             request = request.header(header::CONTENT_TYPE, media).header(header::CONTENT_LENGTH, body.len());
@@ -178,15 +165,10 @@ impl Client {
         if let Some(value) = self.profile.authorization() {
             request = request.header(header::AUTHORIZATION, value);
         }
-        let request = request.body(Full::new(body))?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let response = async move {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
-            Ok(Response { status: head.status, headers: head.headers, body })
-        };
-        // The connection ends when `sender` is dropped, and its error also fails the response.
-        tokio::join!(response, connection).0
+
+        let (head, body) = connection.send(request, body).await?.into_parts();
+        let body = read_body(body, MAX_RESPONSE_BYTES).await?;
+        Ok(Response { status: head.status, headers: head.headers, body })
     }
 }
 

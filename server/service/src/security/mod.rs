@@ -1,5 +1,6 @@
 //! Authenticates clients, and decides what they may do.
 
+pub mod http;
 mod login;
 mod openid;
 mod passwords;

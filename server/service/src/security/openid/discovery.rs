@@ -1,29 +1,23 @@
 //! Fetches the keys of an issuer, as OIDC Discovery describes.
 
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::security::http::{Cause, Connection, read_body};
 use crate::security::settings::OpenIdSettings;
 use crate::security::tls::ClientTls;
-use crate::transport::Stream;
 
 const MAX_DOCUMENT_BYTES: usize = 1 << 20;
-
-type Cause = Box<dyn Error + Send + Sync>;
 
 /// A key that an issuer signs tokens with.
 pub(super) struct Key {
@@ -132,26 +126,19 @@ impl Discovery {
     async fn download(&self, url: &Uri) -> Result<Bytes, Cause> {
         let origin = Origin::of(url).filter(|origin| self.origins.contains(origin));
         let origin = origin.ok_or("no URL in `openIDAllowedTokenIssuers` has this scheme, host and port")?;
-        let socket =
-            timeout(self.connect_timeout, TcpStream::connect((&*origin.host, origin.port))).await??;
-        let stream: Stream = match &self.tls {
-            Some(tls) if origin.has_tls => tls.connect(&origin.host, socket).await?,
-            _ => Box::new(socket),
-        };
-        let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
-            .header(header::HOST, url.authority().map_or("", |authority| authority.as_str()))
+        let tls = if origin.has_tls { self.tls.as_ref() } else { None };
+        let mut connection = Connection::open(url, tls, Some(self.connect_timeout)).await?;
+
+        let request = Request::builder()
             .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, concat!("Folio/", env!("CARGO_PKG_VERSION")))
-            .body(Empty::<Bytes>::new())?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let body = async move {
-            let response = sender.send_request(request).await?;
+            .header(header::USER_AGENT, concat!("Folio/", env!("CARGO_PKG_VERSION")));
+        let exchange = async {
+            let response = connection.send(request, Bytes::new()).await?;
             if response.status() != StatusCode::OK {
                 return Err(format!("the status is {}", response.status()).into());
             }
-            Ok::<_, Cause>(Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await?.to_bytes())
+            read_body(response.into_body(), MAX_DOCUMENT_BYTES).await
         };
-        // The connection ends when `sender` is dropped, and its error also fails the response.
-        timeout(self.read_timeout, async { tokio::join!(body, connection).0 }).await?
+        timeout(self.read_timeout, exchange).await?
     }
 }

@@ -1,27 +1,21 @@
 //! Sends a call to the admin port of another broker.
 
 use std::error::Error;
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use folio_wire::protocol::command::ErrorCode;
 use http::request::Builder;
-use http::uri::Authority;
 use http::{Method, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::links::{Link, Reservation};
+use super::links::Reservation;
 use super::{Call, Outcome, Peers};
 use crate::cluster::Urls;
 use crate::security::Login;
+use crate::security::http::{Cause, ConnectError, Connection, is_https, read_body};
 use crate::service::steps::Step;
-use crate::transport::Stream;
 
 /// The path that receives the calls of other brokers.
 pub const PEER_ROUTE: &str = "/folio/v1/peer";
@@ -32,8 +26,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REPLY_BYTES: usize = 256 << 20;
 
-type Cause = Box<dyn Error + Send + Sync>;
-
 /// Returns the HTTPS URL if TLS is preferred or is the only choice, and otherwise the HTTP URL.
 fn choose_url(urls: &Urls, prefers_tls: bool) -> Option<&str> {
     let (plain, tls) = (urls.http.as_deref(), urls.https.as_deref());
@@ -42,8 +34,8 @@ fn choose_url(urls: &Urls, prefers_tls: bool) -> Option<&str> {
 
 /// Returns `true` for a failure that repeating the call would not help, such as an untrusted certificate.
 fn is_tls_error(cause: &Cause) -> bool {
-    let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-    inner.is_some_and(<dyn Error + Send + Sync>::is::<rustls::Error>)
+    let Some(ConnectError::Tls(error)) = cause.downcast_ref() else { return false };
+    error.get_ref().is_some_and(<dyn Error + Send + Sync>::is::<rustls::Error>)
 }
 
 /// Converts a response that has no outcomes.
@@ -101,52 +93,46 @@ impl Peers {
         let prefers_tls = security.requires_peer_tls
             || security.peer_trust.is_some()
             || self.topics.settings.http.plain.is_none();
-        let url = choose_url(urls, prefers_tls);
-        let url: Uri = url.ok_or("it has no admin port")?.parse()?;
-        let authority = url.authority().ok_or("its URL has no host")?;
+        let base: Uri = choose_url(urls, prefers_tls).ok_or("it has no admin port")?.parse()?;
+        let authority = base.authority().ok_or("its URL has no host")?;
+        let scheme = base.scheme_str().unwrap_or("http");
+        let url: Uri = format!("{scheme}://{authority}{PEER_ROUTE}").parse()?;
+
         // Each commit makes such a call, so a connection for each would use up the local ports.
         let is_frequent = matches!(call, Call::Steps { step: Step::ResolveTransaction(_), .. });
         let turn = if is_frequent { Some(self.links.turn(&url).await) } else { None };
         let mut link = match turn.as_ref().and_then(Reservation::take_idle) {
             Some(link) => link,
-            None => self.connect(&url, authority).await?,
+            None => self.connect(&url).await?,
         };
         let mut send = async |request: Builder, body: Vec<u8>| -> Result<_, Cause> {
-            let request = request.uri(PEER_ROUTE).header(header::HOST, authority.as_str());
-            link.sender.ready().await?;
-            let (head, body) =
-                link.sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?.into_parts();
-            Ok((head.status, Limited::new(body, MAX_REPLY_BYTES).collect().await?.to_bytes()))
+            let response = link.send(request, body.into()).await?;
+            let status = response.status();
+            Ok((status, read_body(response.into_body(), MAX_REPLY_BYTES).await?))
         };
+
         let (status, challenge) = send(Request::builder(), Vec::new()).await?;
         if status != StatusCode::OK {
             return Ok((status, challenge));
         }
-        let (challenge, body) = (serde_json::from_slice(&challenge)?, serde_json::to_vec(call)?);
+
+        let challenge = serde_json::from_slice(&challenge)?;
+        let body = serde_json::to_vec(call)?;
         let signature = self.signatures.sign(self.topics.metadata(), challenge, &body).await;
         let signature = signature.map_err(|refusal| refusal.message)?;
         let request = Request::builder().method(Method::POST).header(header::AUTHORIZATION, signature);
         let response = send(request, body).await?;
+
         if let Some(turn) = turn {
             turn.finish(link);
         }
         Ok(response)
     }
 
-    async fn connect(&self, url: &Uri, authority: &Authority) -> Result<Link, Cause> {
+    async fn connect(&self, url: &Uri) -> Result<Connection, Cause> {
         let security = &self.topics.settings.security;
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(authority.as_str())).await??;
-        socket.set_nodelay(true)?;
-        let stream: Stream = if url.scheme_str() == Some("https") {
-            Login::for_peers(security)?.tls(security, None)?.connect(authority.host(), socket).await?
-        } else {
-            Box::new(socket)
-        };
-        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let mut task = JoinSet::new();
-        // An error of the connection also fails its requests.
-        task.spawn(async { drop(connection.await) });
-        Ok(Link { sender, _task: task })
+        let tls = if is_https(url) { Some(Login::for_peers(security)?.tls(security, None)?) } else { None };
+        Ok(Connection::open(url, tls.as_ref(), Some(CONNECT_TIMEOUT)).await?)
     }
 }
 

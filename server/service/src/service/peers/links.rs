@@ -4,37 +4,29 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use folio_sync::Mutex;
 use http::Uri;
-use http_body_util::Full;
-use hyper::client::conn::http1::SendRequest;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+use crate::security::http::Connection;
 
 /// Leaves most connections of a broker's admin port to its clients and to other calls.
 const MAX_LINKS_PER_BROKER: usize = 8;
 /// Less than the time after which a broker closes an idle connection.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 
-/// A connection to another broker. Dropping it closes the connection.
-pub(super) struct Link {
-    pub(super) sender: SendRequest<Full<Bytes>>,
-    pub(super) _task: JoinSet<()>,
-}
-
 struct Pool {
     turns: Arc<Semaphore>,
     /// Each with the time of its last use.
-    idle: Mutex<Vec<(Link, Instant)>>,
+    idle: Mutex<Vec<(Connection, Instant)>>,
 }
 
 impl Pool {
     /// Closes the connections that have been idle for too long. Returns `true` if any remains.
     fn prune(&self) -> bool {
         let mut idle = self.idle.lock();
-        idle.retain(|(link, since)| since.elapsed() < MAX_IDLE_TIME && !link.sender.is_closed());
+        idle.retain(|(link, since)| since.elapsed() < MAX_IDLE_TIME && !link.is_closed());
         !idle.is_empty()
     }
 }
@@ -63,13 +55,13 @@ impl Links {
 }
 
 impl Reservation {
-    pub(super) fn take_idle(&self) -> Option<Link> {
+    pub(super) fn take_idle(&self) -> Option<Connection> {
         self.pool.prune();
         self.pool.idle.lock().pop().map(|(link, _)| link)
     }
 
     /// Leaves `link`, whose last response is complete, to the next call.
-    pub(super) fn finish(self, link: Link) {
+    pub(super) fn finish(self, link: Connection) {
         self.pool.idle.lock().push((link, Instant::now()));
     }
 }
