@@ -7,18 +7,29 @@
 //! |---|---|
 //! | [`session`] | Drives the WebSocket, and limits what it buffers |
 //! | [`producer`], [`consumer`] | Translate between JSON messages and commands |
-//! | [`publisher`] | Routes and resends messages. The REST producer and dead letters use it too. |
+//! | [`rest`] | Publishes the messages of one HTTP request |
+//! | [`publisher`] | Routes and resends the messages of both kinds of producer, and dead letters |
 //! | [`client`] | Keeps producers and consumers connected to the owners of their topics |
-//! | [`link`] | One connection of the binary protocol |
+//! | [`dial`], [`link`] | Open and drive one connection of the binary protocol |
+//!
+//! The entry points, [`OpenSession`] and [`RestProducer`], return boxed futures. An `async fn` is compiled in the
+//! crate that polls it, which would move the sessions' code into the caller's crate.
 
 mod client;
+mod closure;
 mod consumer;
+mod consumer_options;
+mod dial;
 mod draft;
 mod encoding;
+mod fields;
 mod link;
-mod options;
+mod outbox;
 mod producer;
+mod producer_options;
 mod publisher;
+mod query;
+mod rest;
 mod session;
 
 use std::pin::Pin;
@@ -33,18 +44,20 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::accept::Entrance;
 
-pub use self::consumer::Consumer;
-pub use self::draft::{Draft, Fields};
-pub use self::options::{ConsumerOptions, ProducerOptions, Query};
-pub use self::producer::Producer;
-pub use self::publisher::{Outcome, Publisher, Routing};
-pub use self::session::{Endpoint, serve};
+pub use self::consumer_options::ConsumerOptions;
+pub use self::draft::{Draft, Extras};
+pub use self::fields::Fields;
+pub use self::producer_options::{ProducerOptions, Routing};
+pub use self::publisher::{Outcome, Stored};
+pub use self::query::Query;
+pub use self::rest::RestProducer;
+pub use self::session::OpenSession;
 
 /// The state that all sessions share.
 pub struct Gateway {
     service: Arc<Service>,
     entrance: Entrance,
-    /// The bytes that the sessions with stalled clients hold.
+    /// The total size of the buffers of all sessions whose clients are stalled.
     stalled_bytes: Total,
 }
 
@@ -54,7 +67,7 @@ impl Gateway {
     }
 }
 
-/// What a client has sent in its `Authorization` header. It has no `Debug`, because it is secret.
+/// The contents of a client's `Authorization` header. It has no `Debug`, because it is secret.
 pub enum Credentials {
     Token(Vec<u8>),
     /// `USER:PASSWORD`
@@ -66,7 +79,7 @@ pub struct Caller {
     pub gateway: Arc<Gateway>,
     pub client: Arc<Client>,
     pub principal: Principal,
-    /// Presented to other brokers.
+    /// The credentials that the session presents to other brokers.
     pub credentials: Option<Credentials>,
 }
 
@@ -81,7 +94,7 @@ impl Caller {
 struct Timer(Option<Pin<Box<Sleep>>>);
 
 impl Timer {
-    /// Returns `true` if `deadline` has passed. Otherwise the task is woken no later than that.
+    /// Returns `true` if `deadline` has passed. Otherwise the task is woken no later than `deadline`.
     fn has_passed(&mut self, deadline: Instant, context: &mut Context<'_>) -> bool {
         let timer = self.0.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         if timer.deadline() != deadline {

@@ -4,9 +4,7 @@ mod avro;
 mod exact;
 mod schema;
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 
 use axum::Json;
 use axum::body::{Body, Bytes, HttpBody};
@@ -14,7 +12,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use folio_net::websocket::{Draft, Fields, Outcome, ProducerOptions, Publisher, Routing};
+use folio_net::websocket::{Draft, Fields, Outcome, ProducerOptions, RestProducer, Routing};
 use folio_service::limits;
 use folio_service::names::TopicName;
 use folio_service::service::Service;
@@ -148,78 +146,37 @@ async fn publish(
     let max_bytes = service.limits.max_message_bytes;
     let encoding =
         tokio::task::spawn_blocking(move || Ok::<_, Failure>((encode(&body, &codec, max_bytes)?, codec)));
-    let (drafts, codec) =
+    let (mut drafts, codec) =
         encoding.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))??;
 
     let mut options = ProducerOptions::new(Routing::RoundRobin);
     options.name = request.producer_name.filter(|name| !name.is_empty());
     // Concurrent requests with one name take turns.
     options.waits_for_name = options.name.is_some();
-    (options.may_create, options.schema) = (!topic.is_persistent, codec.schema);
+    options.may_create = !topic.is_persistent;
+    options.schema = codec.schema;
     let is_named = options.name.is_some();
-    let mut publisher = Publisher::new(caller, topic, options).await.map_err(refused)?;
-    // A new schema is registered here, by the rules for any producer.
-    publisher.open(1).await.map_err(refused)?;
-    let version = codec.version.or_else(|| folio_service::schema::parse_version(publisher.schema_version()));
-    let drafts = drafts.into_iter().map(|mut draft| {
+    let producer = RestProducer::open(caller, topic, options).await.map_err(refused)?;
+
+    let version = codec.version.or_else(|| folio_service::schema::parse_version(producer.schema_version()));
+    for draft in &mut drafts {
         // Pulsar's request class writes 0 for "unset". Without a name, it cannot identify a repeated message.
         draft.sequence_id = draft.sequence_id.filter(|id| is_named || *id > 0);
         draft.extras.schema_version = version.map(|number| number.to_be_bytes().to_vec());
-        draft
-    });
-    let results = send_all(&mut publisher, drafts).await;
-    publisher.close().await;
+    }
+
+    let results: Vec<_> = producer.publish(drafts).await.into_iter().map(describe).collect();
     Ok(Json(
         json!({ "messagePublishResults": results, "schemaVersion": version.map_or(NO_VERSION, u64::cast_signed) }),
     ))
 }
 
-/// Returns a result for each of `drafts`.
-async fn send_all(
-    publisher: &mut Publisher<()>,
-    mut drafts: impl ExactSizeIterator<Item = Draft>,
-) -> Vec<Value> {
-    let (count, mut results) = (drafts.len(), Vec::new());
-    let failure = poll_fn(|context| {
-        loop {
-            while publisher.has_capacity()
-                && let Some(draft) = drafts.next()
-            {
-                publisher.send(draft, (), 0);
-            }
-            let (polled, before) = (publisher.poll(context), results.len());
-            results.extend(
-                std::iter::from_fn(|| publisher.take_outcome()).map(|((), outcome)| describe(outcome)),
-            );
-            match polled {
-                Err(closure) => return Poll::Ready(closure.reason),
-                Ok(()) if results.len() == count => return Poll::Ready(String::new()),
-                // Messages that have timed out in flight hold the capacity for as long as the broker is stuck.
-                Ok(()) if publisher.is_empty() && !publisher.has_capacity() => {
-                    return Poll::Ready(
-                        "the message was not sent, because earlier ones have timed out".to_owned(),
-                    );
-                }
-                Ok(()) if results.len() == before => return Poll::Pending,
-                Ok(()) => {}
-            }
-        }
-    });
-    let failure = failure.await;
-    results.resize(count, failed(&failure));
-    results
-}
-
-fn failed(reason: &str) -> Value {
-    json!({ "errorCode": NOT_STORED, "errorMsg": reason, "schemaVersion": 0 })
-}
-
 fn describe(outcome: Outcome) -> Value {
-    outcome.map_or_else(
-        |refusal| failed(&refusal.message),
-        |stored| {
+    match outcome {
+        Ok(stored) => {
             let id = format!("{}:{}:{}", stored.ledger, stored.entry, stored.partition.unwrap_or(-1));
             json!({ "messageId": id, "errorCode": 0, "schemaVersion": 0 })
-        },
-    )
+        }
+        Err(refusal) => json!({ "errorCode": NOT_STORED, "errorMsg": refusal.message, "schemaVersion": 0 }),
+    }
 }

@@ -1,14 +1,13 @@
 //! The routes that upgrade a connection to a WebSocket session.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{self, FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use folio_net::websocket::{
-    self, Caller, Consumer, ConsumerOptions, Endpoint, Producer, ProducerOptions, Query,
-};
+use folio_net::websocket::{Caller, ConsumerOptions, OpenSession, ProducerOptions, Query};
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::service::Service;
@@ -22,11 +21,15 @@ use super::{Access, Admin, Failure, Placement, Routes, TopicPath, guard};
 
 /// The maximum number of topics of one consumer, apart from their partitions.
 const MAX_TOPICS: usize = 1_000;
+/// The maximum number of unknown parameters that are reported, and the maximum length of a reported name.
+const MAX_IGNORED_NAMES: usize = 16;
+const MAX_IGNORED_NAME_BYTES: usize = 48;
 
 pub(super) fn add_routes(routes: &mut Routes) {
     let path = |kind: &str, rest: &str| format!("/ws/v2/{kind}/{{domain}}/{{tenant}}/{{namespace}}/{rest}");
     routes.at(&path("producer", "{*topic}")).on(Placement::AnyBroker).get(Access::Produce, producer);
     routes.at(&path("reader", "{*topic}")).on(Placement::AnyBroker).get(Access::Consume, reader);
+
     // The session's connection checks the subscription, and the topics in a query.
     routes.at(&path("consumer", "{topic}/{name}")).on(Placement::AnyBroker).get(Access::Consume, consumer);
     routes
@@ -40,34 +43,38 @@ pub(super) fn is_endpoint(request: &Parts) -> bool {
 }
 
 /// Refuses a web page whose origin is not listed. Browsers let any page open a WebSocket, and state its origin.
-///
-/// Some libraries state the server's own address. So does a page that has pointed its host name at the server,
-/// but it cannot hide the headers of its browser.
 pub(super) fn check_origin(service: &Service, headers: &HeaderMap) -> Result<(), Failure> {
+    if !headers.contains_key(header::ORIGIN) {
+        return Ok(());
+    }
+
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let (origin, listed) = (text(header::ORIGIN).to_ascii_lowercase(), &service.settings.websocket_origins);
+    let origin = text(header::ORIGIN).to_ascii_lowercase();
+    let allowed_origins = &service.settings.websocket_origins;
+    if allowed_origins.contains(&origin) || allowed_origins.contains("*") {
+        return Ok(());
+    }
+
+    // Some libraries state the server's own address. So does a page that has pointed its host name at the
+    // server, but a page cannot hide the headers of its browser.
+    let is_own_address =
+        origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(text(header::HOST)));
     let is_browser = text(header::USER_AGENT).starts_with("Mozilla/")
         || [header::ACCEPT_LANGUAGE, header::ACCEPT_ENCODING].iter().all(|name| headers.contains_key(name))
         || headers.contains_key("sec-fetch-site");
-    let is_own =
-        origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(text(header::HOST)));
-    if !headers.contains_key(header::ORIGIN)
-        || listed.contains(&origin)
-        || listed.contains("*")
-        || is_own && !is_browser
-    {
+    if is_own_address && !is_browser {
         return Ok(());
     }
-    Err(Failure::new(
-        StatusCode::FORBIDDEN,
-        "the request's origin is not listed in `webSocketAllowedOrigins`",
-    ))
+
+    let reason = "the request's origin is not listed in `webSocketAllowedOrigins`";
+    Err(Failure::new(StatusCode::FORBIDDEN, reason))
 }
 
 /// Treats the query's `token` as a bearer token, because a web page cannot set the headers of a WebSocket.
 pub(super) fn move_token_to_header(request: &mut Parts) {
     let query = parse_query(request);
-    let Some(token) = query.text("token").filter(|token| !token.is_empty()) else { return };
+    let Some(token) = query.non_empty("token") else { return };
+
     let value = HeaderValue::try_from(format!("Bearer {}", token.strip_prefix("Bearer ").unwrap_or(token)));
     // An invalid token must not leave the client with the anonymous role.
     let value = value.unwrap_or(HeaderValue::from_static("Bearer invalid"));
@@ -109,21 +116,26 @@ impl FromRequestParts<Admin> for Handshake {
     async fn from_request_parts(request: &mut Parts, admin: &Admin) -> Result<Self, Response> {
         let Identified(caller) =
             Identified::from_request_parts(request, admin).await.map_err(IntoResponse::into_response)?;
-        let has = |name, word: &str| {
+
+        let header_lists = |name, word: &str| {
             let values = request.headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
             values.flat_map(|text| text.split(',')).any(|item| item.trim().eq_ignore_ascii_case(word))
         };
-        let is_upgrade = has(header::CONNECTION, "upgrade")
-            && has(header::UPGRADE, "websocket")
-            && has(header::SEC_WEBSOCKET_VERSION, "13");
-        let key = request.headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_upgrade);
-        let accept_key = key.map(|key| derive_accept_key(key.as_bytes()));
-        let (Some(accept_key), Some(upgrade)) = (accept_key, request.extensions.remove()) else {
-            let headers = [(header::UPGRADE, "websocket"), (header::SEC_WEBSOCKET_VERSION, "13")];
-            let reason = "this route needs a WebSocket handshake of version 13";
-            return Err((headers, Failure::new(StatusCode::UPGRADE_REQUIRED, reason)).into_response());
-        };
-        Ok(Self { caller, query: parse_query(request), accept_key, upgrade })
+        let is_upgrade = header_lists(header::CONNECTION, "upgrade")
+            && header_lists(header::UPGRADE, "websocket")
+            && header_lists(header::SEC_WEBSOCKET_VERSION, "13");
+
+        if is_upgrade
+            && let Some(key) = request.headers.get(header::SEC_WEBSOCKET_KEY)
+            && let Some(upgrade) = request.extensions.remove()
+        {
+            let accept_key = derive_accept_key(key.as_bytes());
+            return Ok(Self { caller, query: parse_query(request), accept_key, upgrade });
+        }
+
+        let headers = [(header::UPGRADE, "websocket"), (header::SEC_WEBSOCKET_VERSION, "13")];
+        let reason = "this route needs a WebSocket handshake of version 13";
+        Err((headers, Failure::new(StatusCode::UPGRADE_REQUIRED, reason)).into_response())
     }
 }
 
@@ -133,10 +145,11 @@ impl FromRequestParts<Admin> for Handshake {
 fn ignored_parameters(query: &Query) -> Option<String> {
     // Anything but a short word may be a secret that lacks its name.
     let is_word = |name: &&str| {
-        (1..=48).contains(&name.len())
+        (1..=MAX_IGNORED_NAME_BYTES).contains(&name.len())
             && name.chars().all(|char| char.is_ascii_alphabetic() || "_-".contains(char))
     };
-    let names: Vec<_> = query.unread().filter(|name| *name != "token").filter(is_word).take(16).collect();
+    let names: Vec<_> =
+        query.unread().filter(|name| *name != "token").filter(is_word).take(MAX_IGNORED_NAMES).collect();
     if names.is_empty() {
         return None;
     }
@@ -147,24 +160,27 @@ fn ignored_parameters(query: &Query) -> Option<String> {
 }
 
 impl Handshake {
-    /// Returns the response that starts the session of `endpoint`.
-    fn accept(self, endpoint: impl Endpoint) -> Response {
-        let Self { caller, accept_key, upgrade, query } = self;
+    /// Returns the response that upgrades the connection, and runs `session` on it afterwards.
+    fn accept(self, session: OpenSession) -> Response {
+        let Self { accept_key, upgrade, query, .. } = self;
         let ignored = ignored_parameters(&query).map(|names| [("folio-ignored-parameters", names)]);
+
+        // The upgrade completes only after the response has been sent, so the handler cannot wait for it.
         tokio::spawn(async move {
-            if let Ok(Ok(parts)) = upgrade.await.map(hyper::upgrade::Upgraded::downcast::<TokioIo<Stream>>) {
-                websocket::serve(parts.io.into_inner(), parts.read_buf, endpoint, caller).await;
-            }
+            let Ok(upgraded) = upgrade.await else { return };
+            let Ok(parts) = upgraded.downcast::<TokioIo<Stream>>() else { return };
+            session.serve(parts.io.into_inner(), parts.read_buf).await;
         });
+
         let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, "websocket")];
         (StatusCode::SWITCHING_PROTOCOLS, headers, ignored, [(header::SEC_WEBSOCKET_ACCEPT, accept_key)])
             .into_response()
     }
 
-    async fn consume(self, options: Result<ConsumerOptions, String>) -> Result<Response, Failure> {
-        let consumer =
-            Consumer::open(Arc::clone(&self.caller), options.map_err(invalid)?).await.map_err(refused)?;
-        Ok(self.accept(consumer))
+    /// Opens a consumer or reader, and accepts the handshake if that succeeds.
+    async fn accept_consumer(self, options: ConsumerOptions) -> Result<Response, Failure> {
+        let session = OpenSession::consumer(Arc::clone(&self.caller), options).await.map_err(refused)?;
+        Ok(self.accept(session))
     }
 }
 
@@ -189,9 +205,9 @@ struct Subscription {
 
 async fn producer(handshake: Handshake, Path(path): Path<TopicPath>) -> Result<Response, Failure> {
     let options = ProducerOptions::parse(&handshake.query).map_err(invalid)?;
-    let producer =
-        Producer::open(Arc::clone(&handshake.caller), path.name()?, options).await.map_err(refused)?;
-    Ok(handshake.accept(producer))
+    let session =
+        OpenSession::producer(Arc::clone(&handshake.caller), path.name()?, options).await.map_err(refused)?;
+    Ok(handshake.accept(session))
 }
 
 async fn consumer(
@@ -199,8 +215,9 @@ async fn consumer(
     Path(path): Path<TopicPath>,
     Path(Subscription { name }): Path<Subscription>,
 ) -> Result<Response, Failure> {
-    let options = ConsumerOptions::of_consumer(&handshake.query, vec![path.name()?], name);
-    handshake.consume(options).await
+    let options =
+        ConsumerOptions::of_consumer(&handshake.query, vec![path.name()?], name).map_err(invalid)?;
+    handshake.accept_consumer(options).await
 }
 
 async fn multi_topic_consumer(
@@ -211,16 +228,22 @@ async fn multi_topic_consumer(
     if listed.is_some() == handshake.query.text("topicsPattern").is_some() {
         return Err(invalid("the query must have either `topics` or `topicsPattern`"));
     }
-    let names = listed.into_iter().flat_map(|text| text.split(','));
-    let topics: Result<Vec<_>, _> = names.map(|name| TopicName::parse(name.trim())).collect();
-    let mut topics = topics.map_err(|refusal| invalid(refusal.message))?;
-    let mut seen = std::collections::BTreeSet::new();
-    topics.retain(|topic| seen.insert(topic.clone()));
+
+    // The order is preserved, because the first topic names the default dead-letter topic.
+    let mut topics = Vec::new();
+    let mut seen = BTreeSet::new();
+    for listed_name in listed.into_iter().flat_map(|text| text.split(',')) {
+        let topic = TopicName::parse(listed_name.trim()).map_err(|refusal| invalid(refusal.message))?;
+        if seen.insert(topic.clone()) {
+            topics.push(topic);
+        }
+    }
     if topics.len() > MAX_TOPICS {
         return Err(invalid(format!("`topics` must list at most {MAX_TOPICS} topics")));
     }
-    let options = ConsumerOptions::of_consumer(&handshake.query, topics, name);
-    handshake.consume(options).await
+
+    let options = ConsumerOptions::of_consumer(&handshake.query, topics, name).map_err(invalid)?;
+    handshake.accept_consumer(options).await
 }
 
 async fn reader(
@@ -229,6 +252,6 @@ async fn reader(
     Path(path): Path<TopicPath>,
 ) -> Result<Response, Failure> {
     let name = format!("reader-{}", service.member.producer_name(service.unique_id()));
-    let options = ConsumerOptions::of_reader(&handshake.query, path.name()?, name);
-    handshake.consume(options).await
+    let options = ConsumerOptions::of_reader(&handshake.query, path.name()?, name).map_err(invalid)?;
+    handshake.accept_consumer(options).await
 }

@@ -5,13 +5,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use folio_broker::Position;
 use folio_wire::protocol::command::KeyValue;
 use prost::Message as _;
 
+/// The protobuf key of a message ID's ledger, with which every encoded ID starts.
+const LEDGER_KEY: u8 = 8;
 /// The end of the year 9999, after which RFC 3339 has no form.
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
-/// Like Java's decoder, it does not insist on padding.
+/// A Base64 decoder that, like Java's, does not require padding.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -39,32 +42,54 @@ pub(super) struct MessageId {
     pub(super) batch_size: i32,
     /// The CRC-32C of the topic's name, in a session of several topics. Pulsar's clients skip the field.
     #[prost(fixed32, optional, tag = 1000)]
-    pub(super) topic: Option<u32>,
+    pub(super) topic_hash: Option<u32>,
 }
 
 impl MessageId {
+    /// Returns the ID of the whole entry at `position`.
+    pub(super) fn of_entry(position: Position) -> Self {
+        Self { ledger: position.ledger, entry: position.entry, ..Self::default() }
+    }
+
+    /// Parses the Base64 form that sessions send to their clients.
     pub(super) fn parse(text: &str) -> Option<Self> {
         // A query's `+` is decoded as a space.
-        let bytes = decode_base64(&text.replace(' ', "+")).ok().filter(|bytes| bytes.starts_with(&[8]))?;
+        let bytes = decode_base64(&text.replace(' ', "+")).ok()?;
+
+        // prost does not enforce required fields, so it would decode even empty input as the ID 0:0.
+        if bytes.first() != Some(&LEDGER_KEY) {
+            return None;
+        }
         Self::decode(&*bytes).ok()
     }
 
     /// Parses `ledger:entry[:partition[:batch]]`, as the REST producer and the console show it.
     pub(super) fn parse_printed(text: &str) -> Option<Self> {
         let numbers: Vec<i64> = text.split(':').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let (&[ledger, entry], rest @ ([] | [_] | [_, _])) = numbers.split_first_chunk()? else {
+        if !(2..=4).contains(&numbers.len()) {
             return None;
-        };
-        let [partition, batch_index] =
-            [0, 1].map(|at| rest.get(at).and_then(|number| (*number).try_into().ok()));
-        Some(Self { ledger, entry, partition, batch_index, ..Self::default() })
+        }
+
+        let optional = |index: usize| i32::try_from(*numbers.get(index)?).ok();
+        Some(Self {
+            ledger: numbers[0],
+            entry: numbers[1],
+            partition: optional(2),
+            batch_index: optional(3),
+            ..Self::default()
+        })
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn to_base64(self) -> String {
         STANDARD.encode(self.encode_to_vec())
     }
 
-    pub(super) fn index(&self) -> Option<u32> {
+    pub(super) fn position(&self) -> Position {
+        Position { ledger: self.ledger, entry: self.entry }
+    }
+
+    /// Returns the batch index, unless it is absent or negative. Both mean that the entry is not a batch.
+    pub(super) fn index_in_batch(&self) -> Option<u32> {
         self.batch_index?.try_into().ok()
     }
 }
@@ -80,7 +105,7 @@ pub(super) struct EncryptionKey {
     pub(super) metadata: Vec<KeyValue>,
 }
 
-/// The names of the compression codecs, by their number.
+/// The name of each compression codec, with its number in an entry's metadata.
 pub(super) const CODECS: [(&str, i32); 5] =
     [("NONE", 0), ("LZ4", 1), ("ZLIB", 2), ("ZSTD", 3), ("SNAPPY", 4)];
 
@@ -99,12 +124,20 @@ pub(super) fn parse_time(text: &str) -> Option<u64> {
     if let Ok(ms) = text.parse() {
         return Some(ms);
     }
+
+    // humantime parses only UTC, so the offset is applied separately.
     let (local, offset) = text.split_at(text.rfind(['Z', '+', '-'])?);
-    let (hours, minutes) = if offset == "Z" { ("0", "0") } else { offset[1..].split_once(':')? };
-    let minutes = i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
-    let time = humantime::parse_rfc3339(&format!("{local}Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    let shift = if offset.starts_with('-') { minutes } else { -minutes } * 60_000;
-    u64::try_from(time.as_millis()).ok()?.checked_add_signed(shift)
+    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    let local_ms = u64::try_from(local.as_millis()).ok()?;
+    if offset == "Z" {
+        return Some(local_ms);
+    }
+
+    let (hours, minutes) = offset[1..].split_once(':')?;
+    let hours = u64::from(hours.parse::<u8>().ok()?);
+    let minutes = u64::from(minutes.parse::<u8>().ok()?);
+    let offset_ms = (hours * 60 + minutes) * 60_000;
+    if offset.starts_with('-') { local_ms.checked_add(offset_ms) } else { local_ms.checked_sub(offset_ms) }
 }
 
 #[cfg(test)]
@@ -114,7 +147,7 @@ mod tests {
     #[test]
     fn message_ids_have_the_bytes_that_pulsar_sends() {
         let id = MessageId { ledger: 5, partition: Some(1), ..MessageId::default() };
-        assert_eq!((id.text().as_str(), MessageId::parse("CAUQABgBMAA")), ("CAUQABgBMAA=", Some(id)));
+        assert_eq!((id.to_base64().as_str(), MessageId::parse("CAUQABgBMAA")), ("CAUQABgBMAA=", Some(id)));
         assert_eq!(["", "!!", "aGk="].map(MessageId::parse), [None; 3]);
     }
 

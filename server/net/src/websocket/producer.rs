@@ -7,13 +7,18 @@ use std::task::{Context, Poll};
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::util::lenient;
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
 
 use super::client::OPEN_TIMEOUT;
+use super::closure::Closure;
+use super::draft::Compression;
 use super::encoding::{CODECS, EncryptionKey, MessageId, decode_base64};
-use super::session::{Closure, Endpoint, Outbox};
-use super::{Caller, Draft, Fields, ProducerOptions, Publisher};
+use super::outbox::Outbox;
+use super::publisher::Publisher;
+use super::session::Endpoint;
+use super::{Caller, Draft, Fields, Outcome, ProducerOptions, Stored};
 
 const MALFORMED_JSON: &str = "send-error:3";
 const MALFORMED_PAYLOAD: &str = "send-error:7";
@@ -21,14 +26,31 @@ const NOT_STORED: &str = "send-error:8";
 /// The size of unread results at which the client's messages are no longer read.
 const MAX_RESULT_BYTES: usize = 1 << 20;
 
-/// What the result of a message needs.
-struct Tag {
+/// The parts of a reply that are known before the message's outcome.
+struct ReplyTag {
     context: Option<String>,
-    /// The `result` if the message fails.
-    error: &'static str,
+    /// The reply's `result` if the message fails.
+    failure_result: &'static str,
 }
 
-/// What is left to read of a message that has a field of the wrong type.
+impl ReplyTag {
+    fn memory_bytes(&self) -> usize {
+        self.context.as_ref().map_or(0, String::len)
+    }
+
+    fn into_reply(self, outcome: Outcome) -> Reply {
+        let reply = Reply { context: self.context, ..Reply::default() };
+        match outcome {
+            Ok(Stored { ledger, entry, partition }) => {
+                let id = MessageId { ledger, entry, partition, ..MessageId::default() };
+                Reply { result: "ok", message_id: Some(id.to_base64()), ..reply }
+            }
+            Err(refusal) => Reply { result: self.failure_result, error_msg: Some(refusal.message), ..reply },
+        }
+    }
+}
+
+/// Reads the `context` of a message whose other fields cannot be parsed.
 #[derive(serde::Deserialize)]
 struct OnlyContext {
     context: Option<String>,
@@ -49,14 +71,14 @@ struct Reply {
     schema_version: u8,
 }
 
-pub struct Producer {
-    publisher: Publisher<Tag>,
+pub(super) struct Producer {
+    publisher: Publisher<ReplyTag>,
     encryption_keys: Vec<EncryptionKey>,
 }
 
 impl Producer {
     /// Opens a producer on each partition of `topic`.
-    pub async fn open(
+    pub(super) async fn open(
         caller: Arc<Caller>,
         topic: TopicName,
         options: ProducerOptions,
@@ -67,49 +89,57 @@ impl Producer {
         Ok(Self { publisher, encryption_keys })
     }
 
+    /// Decodes the fields of a message. The error says which field is invalid.
     fn draft(&self, mut fields: Fields) -> Result<Draft, String> {
         let decode = |name: &str, text: &str| {
             decode_base64(text).map_err(|error| format!("`{name}` must be encoded as Base64: {error}"))
         };
+
         let payload = decode("payload", &fields.payload.take().ok_or("`payload` is missing")?)?;
         if self.encryption_keys.is_empty() {
             return fields.into_draft(payload);
         }
+
         // The client has compressed and encrypted the payload, and describes how.
         let parameter =
             fields.encryption_param.take().map(|text| decode("encryptionParam", &text)).transpose()?;
-        let codec = fields.compression_type.take().map(|name| {
-            let known = CODECS.iter().find(|(known, _)| *known == name);
-            known.map(|(_, codec)| *codec).ok_or("`compressionType` must be NONE, LZ4, ZLIB, ZSTD or SNAPPY")
-        });
-        let compression = match (codec.transpose()?, fields.uncompressed_message_size) {
-            (Some(codec), Some(bytes)) => Some((codec, bytes)),
-            (None | Some(0), None) => None,
-            _ => return Err("`compressionType` and `uncompressedMessageSize` need each other".to_owned()),
-        };
+        let compression = take_compression(&mut fields)?;
+
         let mut draft = Draft { compression, ..fields.into_draft(payload)? };
         draft.extras.encryption_keys.clone_from(&self.encryption_keys);
         draft.extras.encryption_parameter = parameter;
         Ok(draft)
     }
 
-    fn reply(&mut self, outbox: &mut Outbox) -> bool {
+    /// Fails a message without publishing it. Its reply still follows the replies to earlier messages.
+    fn reject(&mut self, context: Option<String>, failure_result: &'static str, cause: String) {
+        let tag = ReplyTag { context, failure_result };
+        let tag_bytes = tag.memory_bytes();
+        self.publisher.reject(Refusal::permanent(cause), tag, tag_bytes);
+    }
+
+    /// Queues a reply for each available outcome. Returns `true` if there was any.
+    fn queue_replies(&mut self, outbox: &mut Outbox) -> bool {
         let mut has_replied = false;
-        while let Some((Tag { context, error }, outcome)) = self.publisher.take_outcome() {
+        while let Some((tag, outcome)) = self.publisher.take_outcome() {
+            outbox.push(&tag.into_reply(outcome));
             has_replied = true;
-            outbox.push(&match outcome {
-                Ok(stored) => {
-                    let (ledger, entry, partition) = (stored.ledger, stored.entry, stored.partition);
-                    let message_id =
-                        Some(MessageId { ledger, entry, partition, ..MessageId::default() }.text());
-                    Reply { result: "ok", message_id, context, ..Reply::default() }
-                }
-                Err(refusal) => {
-                    Reply { result: error, error_msg: Some(refusal.message), context, ..Reply::default() }
-                }
-            });
         }
         has_replied
+    }
+}
+
+/// Removes the codec from `fields`, and returns it with the uncompressed size.
+fn take_compression(fields: &mut Fields) -> Result<Option<Compression>, &'static str> {
+    let codec = fields.compression_type.take().map(|name| {
+        let known = CODECS.iter().find(|(known, _)| *known == name);
+        known.map(|(_, codec)| *codec).ok_or("`compressionType` must be NONE, LZ4, ZLIB, ZSTD or SNAPPY")
+    });
+
+    match (codec.transpose()?, fields.uncompressed_message_size) {
+        (Some(codec), Some(uncompressed_bytes)) => Ok(Some(Compression { codec, uncompressed_bytes })),
+        (None | Some(0), None) => Ok(None),
+        _ => Err("`compressionType` and `uncompressedMessageSize` need each other"),
     }
 }
 
@@ -119,22 +149,24 @@ impl Endpoint for Producer {
     }
 
     fn on_text(&mut self, text: &str, _: &mut Outbox) -> Result<(), Closure> {
-        let (context, draft) = match lenient::from_slice::<Fields>(text.as_bytes()) {
-            Ok(mut fields) => {
-                (fields.context.take(), self.draft(fields).map_err(|cause| (MALFORMED_PAYLOAD, cause)))
-            }
+        let mut fields = match lenient::from_slice::<Fields>(text.as_bytes()) {
+            Ok(fields) => fields,
             Err(cause) => {
-                let context =
-                    lenient::from_slice::<OnlyContext>(text.as_bytes()).ok().and_then(|only| only.context);
-                (context, Err((MALFORMED_JSON, cause)))
+                // The context lets the client match the failure with its message.
+                let salvaged = lenient::from_slice::<OnlyContext>(text.as_bytes()).ok();
+                self.reject(salvaged.and_then(|message| message.context), MALFORMED_JSON, cause);
+                return Ok(());
             }
         };
-        let bytes = context.as_ref().map_or(0, String::len);
-        match draft {
-            Ok(draft) => self.publisher.send(draft, Tag { context, error: NOT_STORED }, bytes),
-            Err((error, cause)) => {
-                self.publisher.reject(Refusal::permanent(cause), Tag { context, error }, bytes);
+
+        let context = fields.context.take();
+        match self.draft(fields) {
+            Ok(draft) => {
+                let tag = ReplyTag { context, failure_result: NOT_STORED };
+                let tag_bytes = tag.memory_bytes();
+                self.publisher.send(draft, tag, tag_bytes);
             }
+            Err(cause) => self.reject(context, MALFORMED_PAYLOAD, cause),
         }
         Ok(())
     }
@@ -142,23 +174,30 @@ impl Endpoint for Producer {
     fn poll(&mut self, context: &mut Context<'_>, outbox: &mut Outbox) -> Result<bool, Closure> {
         let had_capacity = self.publisher.has_capacity();
         let polled = self.publisher.poll(context);
+
         // The receipts that have arrived before a failure are still reported.
-        let has_replied = self.reply(outbox);
-        polled.map(|()| has_replied || self.publisher.has_capacity() != had_capacity)
+        let has_replied = self.queue_replies(outbox);
+        polled?;
+
+        // The session does not poll its input without capacity, so it needs a turn when capacity returns.
+        Ok(has_replied || self.publisher.has_capacity() != had_capacity)
     }
 
-    fn held_bytes(&self) -> usize {
-        self.publisher.held_bytes()
+    fn buffered_bytes(&self) -> usize {
+        self.publisher.buffered_bytes()
     }
 
     /// Publishes the messages that have been accepted, because a client need not wait for their results.
-    async fn close(&mut self) {
-        let published = poll_fn(|context| {
-            let has_failed = self.publisher.poll(context).is_err();
-            while self.publisher.take_outcome().is_some() {}
-            if has_failed || self.publisher.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        });
-        let _published = timeout(OPEN_TIMEOUT, published).await;
-        self.publisher.close().await;
+    fn close(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let published = poll_fn(|context| {
+                let has_failed = self.publisher.poll(context).is_err();
+                while self.publisher.take_outcome().is_some() {}
+                if has_failed || self.publisher.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+            });
+            let _published = timeout(OPEN_TIMEOUT, published).await;
+
+            self.publisher.close().await;
+        })
     }
 }

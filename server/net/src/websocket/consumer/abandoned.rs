@@ -5,12 +5,11 @@
 //! abandoned once the session has read up to there without finding another chunk.
 //!
 //! In a Shared or `Key_Shared` subscription, the other chunks may be waiting for another consumer. The session first
-//! has its own redelivered, and acknowledges them only if they return.
+//! has its own chunks redelivered, and acknowledges them only if they return to it.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use folio_broker::Position;
 use folio_service::service::steps::Step;
 use folio_service::service::transactions::Participation;
 use futures_util::FutureExt;
@@ -18,50 +17,46 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Consumer;
-use super::acks::Receipt;
-use crate::websocket::encoding::MessageId;
+use super::ids::{EntryKey, Receipt};
 
 /// A request for the last positions of topics.
 pub(super) struct Probe {
     /// The messages whose newest chunk arrived before this time had timed out when the request was made.
     cutoff: Instant,
-    /// Returns each source with its last position. The next tick asks again for those that are missing.
-    ends: BoxFuture<'static, Vec<(usize, Position)>>,
-}
-
-fn receipt(source: usize, mut chunks: Vec<Position>) -> Option<Receipt> {
-    let Position { ledger, entry } = chunks.pop()?;
-    Some(Receipt { source, id: MessageId { ledger, entry, ..MessageId::default() }, chunks })
+    /// Resolves to the last entry of each source. A source whose request fails is probed again on a later tick.
+    ends: BoxFuture<'static, Vec<EntryKey>>,
 }
 
 impl Consumer {
     /// Clears the abandoned messages, and starts a probe for those that have timed out. Called on each tick.
     pub(super) fn check_incomplete(&mut self) {
-        let Some(cutoff) = self.options.chunk_timeout.and_then(|time| Instant::now().checked_sub(time))
-        else {
-            return;
-        };
+        let Some(timeout) = self.options.chunk_timeout else { return };
+        let Some(cutoff) = Instant::now().checked_sub(timeout) else { return };
 
-        let mut due = Vec::new();
+        let mut timed_out = Vec::new();
         for source in 0..self.sources.len() {
             self.clear_abandoned(source);
+
             let topic = self.client.topic(source);
             if topic.is_persistent && self.sources[source].chunks.has_timed_out(cutoff) {
-                due.push((source, topic.clone()));
+                timed_out.push((source, topic.clone()));
             }
         }
-        if due.is_empty() || self.probe.is_some() {
+        if timed_out.is_empty() || self.probe.is_some() {
             return;
         }
 
         let caller = Arc::clone(&self.client.caller);
         let ends = async move {
             let mut ends = Vec::new();
-            for (source, topic) in due {
+            for (source, topic) in timed_out {
                 // Unlike the last message ID, this position includes the entries that transactions withhold.
-                let found = caller.service().on_owners::<Participation>(&[topic], Step::Participation).await;
-                if let Some(end) = found.ok().and_then(|found| found.first()?.last_position.parse().ok()) {
-                    ends.push((source, end));
+                let reports =
+                    caller.service().on_owners::<Participation>(&[topic], Step::Participation).await;
+                if let Some(end) =
+                    reports.ok().and_then(|reports| reports.first()?.last_position.parse().ok())
+                {
+                    ends.push(EntryKey { source, position: end });
                 }
             }
             ends
@@ -75,25 +70,26 @@ impl Consumer {
         let cutoff = probe.cutoff;
         self.probe = None;
 
-        for (source, end) in ends {
+        for EntryKey { source, position: end } in ends {
             self.sources[source].chunks.set_log_end(cutoff, end);
             self.clear_abandoned(source);
         }
     }
 
+    /// Acknowledges the chunks of a source's abandoned messages, or first gives them back to the broker.
     fn clear_abandoned(&mut self, source: usize) {
         if !self.options.is_ordered()
-            && let Some(receipt) = receipt(source, self.sources[source].chunks.give_back())
+            && let Some(receipt) = Receipt::of_chunks(source, self.sources[source].chunks.give_back())
         {
             self.redeliver(vec![receipt]);
         }
 
         for chunks in self.sources[source].chunks.take_abandoned() {
-            let Some(receipt) = receipt(source, chunks) else { continue };
+            let Some(receipt) = Receipt::of_chunks(source, chunks) else { continue };
             tracing::warn!(
                 topic = %self.client.topic(source),
                 subscription = self.options.request.subscription,
-                position = %receipt.entry().1,
+                position = %receipt.id.position(),
                 "acknowledging the chunks of an incomplete message"
             );
             self.acknowledge(&receipt);

@@ -1,5 +1,6 @@
-//! Acknowledges messages, and asks for their redelivery after a negative acknowledgement or a timeout.
+//! Acknowledges messages, and requests their redelivery after a negative acknowledgement or a timeout.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::Context;
 
 use folio_broker::Position;
@@ -7,41 +8,14 @@ use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 use tokio::time::Instant;
 
-use super::sources::wire_id;
+use super::ids::{Receipt, SourceTag, wire_id};
 use super::{Consumer, MAX_UNACKED};
 use crate::connection::position::MAX_BATCH_MESSAGES;
+use crate::websocket::consumer_options::Pacing;
 use crate::websocket::encoding::MessageId;
-use crate::websocket::options::Pacing;
 
-/// The source, the entry and the batch index of a message.
-pub(super) type Key = (usize, Position, Option<u32>);
-
-/// What is needed to acknowledge a message.
-pub(super) struct Receipt {
-    pub(super) source: usize,
-    pub(super) id: MessageId,
-    /// The entries before the last chunk, which `id` names.
-    pub(super) chunks: Vec<Position>,
-}
-
-impl Receipt {
-    fn position(&self) -> Position {
-        Position { ledger: self.id.ledger, entry: self.id.entry }
-    }
-
-    /// Returns the source and the position.
-    pub(super) fn entry(&self) -> (usize, Position) {
-        (self.source, self.position())
-    }
-
-    pub(super) fn key(&self) -> Key {
-        (self.source, self.position(), self.id.index())
-    }
-
-    fn entries(&self) -> impl Iterator<Item = Position> {
-        self.chunks.iter().copied().chain([self.position()])
-    }
-}
+/// The maximum number of entries in one request for redelivery.
+const MAX_IDS_PER_REQUEST: usize = 1_000;
 
 /// A delivery that the client has not answered.
 pub(super) struct Unacked {
@@ -49,134 +23,186 @@ pub(super) struct Unacked {
     delivered_at: Instant,
 }
 
+/// A negatively acknowledged message.
+pub(super) struct Nacked {
+    pub(super) receipt: Receipt,
+    redeliver_at: Instant,
+}
+
+/// Returns the ack set that acknowledges only `index` of a batch. A set bit means unacknowledged.
+fn ack_set_of(index: u32, batch_size: u32) -> Vec<u64> {
+    let mut words = Vec::new();
+    for first_index in (0..batch_size).step_by(64) {
+        let bits = (batch_size - first_index).min(64);
+        words.push(u64::MAX >> (64 - bits));
+    }
+
+    words[index as usize / 64] &= !(1 << (index % 64));
+    words
+}
+
 impl Consumer {
-    /// Remembers a delivery, unless its ID says all that an acknowledgement needs and nothing waits for one.
+    /// Tracks a delivery if the session will need more than the ID that the client sends back.
     pub(super) fn record_delivery(&mut self, receipt: Receipt) {
-        let is_needed = match self.options.pacing {
+        let must_track = match self.options.pacing {
             Pacing::Acks => true,
             Pacing::Pull => {
-                let may_die = self.options.dead_letters.is_some() && receipt.id.index().is_some();
-                self.options.ack_timeout.is_some() || !receipt.chunks.is_empty() || may_die
+                // The messages of a batch share one redelivery count. Without tracking, a message that the client
+                // is still processing could become a dead letter because of its neighbours.
+                let may_dead_letter = self.options.dead_letter_policy.is_some() && receipt.is_batched();
+                self.options.ack_timeout.is_some() || !receipt.earlier_chunks.is_empty() || may_dead_letter
             }
             Pacing::Replies => false,
         };
 
-        // Such a subscription resumes at its first unacknowledged message. Tracking that must not pause a client
-        // that never acknowledges, so beyond a limit only the first position is remembered.
-        let must_resume = self.options.pacing == Pacing::Pull
-            && self.options.is_ordered()
-            && self.sources[receipt.source].is_resumed_by_session();
-        if is_needed || must_resume && self.unacked.len() < self.options.queue_size as usize {
-            self.unacked.insert(receipt.key(), Unacked { receipt, delivered_at: Instant::now() });
-        } else if must_resume {
-            let first = self.sources[receipt.source].first_untracked.get_or_insert(receipt.position());
-            *first = receipt.position().min(*first);
+        // An ordered, non-durable subscription resumes at its first unacknowledged message. Tracking for that must
+        // not pause a client that never acknowledges, so beyond a limit only the first position is recorded.
+        let resume = &mut self.sources[receipt.source].resume;
+        let affects_resume =
+            self.options.pacing == Pacing::Pull && self.options.is_ordered() && resume.start().is_some();
+        let is_below_limit = self.unacked.len() < self.options.queue_size as usize;
+
+        if must_track || (affects_resume && is_below_limit) {
+            self.unacked.insert(receipt.message_key(), Unacked { receipt, delivered_at: Instant::now() });
+        } else if affects_resume {
+            resume.note_untracked(receipt.id.position());
         }
     }
 
-    /// Forgets the delivery of the message that the client has named. It may be from an earlier session.
-    pub(super) fn take_receipt(&mut self, text: Option<&str>) -> Result<Receipt, String> {
-        let id = text.and_then(MessageId::parse).ok_or("`messageId` must be the ID of a message")?;
-        let partition = id.partition.filter(|partition| *partition >= 0);
-        let source = self.by_id.get(&(id.topic, partition)).copied();
-        let source = source.ok_or("`messageId` is not of a topic or partition that this consumer reads")?;
-        let named = Receipt { source, id, chunks: Vec::new() };
-        if let Some(unacked) = self.unacked.remove(&named.key()) {
+    /// Stops tracking the message that the client has named, and returns its receipt.
+    pub(super) fn take_receipt(&mut self, message_id: Option<&str>) -> Result<Receipt, &'static str> {
+        let id = message_id.and_then(MessageId::parse).ok_or("`messageId` must be the ID of a message")?;
+        let Some(&source) = self.sources_by_tag.get(&SourceTag::of_id(&id)) else {
+            return Err("`messageId` is not of a topic or partition that this consumer reads");
+        };
+
+        let named = Receipt { source, id, earlier_chunks: Vec::new() };
+        if let Some(unacked) = self.unacked.remove(&named.message_key()) {
             return Ok(unacked.receipt);
         }
+
+        // The delivery was untracked, or made by an earlier session. The client's own numbers then size and index
+        // the ack set, so they must be checked.
         let size = u32::try_from(id.batch_size).unwrap_or(0);
-        if id.index().is_some_and(|index| index >= size || size > MAX_BATCH_MESSAGES) {
-            return Err("`messageId` has a batch index that is not below its batch size".to_owned());
+        if id.index_in_batch().is_some_and(|index| index >= size || size > MAX_BATCH_MESSAGES) {
+            return Err("`messageId` has a batch index that is not below its batch size");
         }
         Ok(named)
     }
 
-    /// Acknowledges a message. While its source is reconnecting, it is redelivered instead.
+    /// Acknowledges a message. Does nothing while its source is reconnecting, so the message is then redelivered.
     pub(super) fn acknowledge(&mut self, receipt: &Receipt) {
-        if !self.client.topic(receipt.source).is_persistent || !self.client.is_open(receipt.source) {
+        if !self.accepts_acks(receipt.source) {
             return;
         }
         self.batches.note_ack(receipt);
-        let mut message_ids: Vec<_> = receipt.entries().map(wire_id).collect();
-        if let (Some(index), Ok(size @ 2..), [id]) =
-            (receipt.id.index(), u32::try_from(receipt.id.batch_size), &mut message_ids[..])
+
+        let mut message_ids: Vec<_> = receipt.positions().map(wire_id).collect();
+        if let Some(index) = receipt.id.index_in_batch()
+            && let Ok(batch_size @ 2..) = u32::try_from(receipt.id.batch_size)
+            && let [id] = &mut message_ids[..]
         {
-            // The broker combines the ack sets of a batch.
-            id.ack_set =
-                (0..size.div_ceil(64)).map(|word| u64::MAX >> (64 - (size - word * 64).min(64))).collect();
-            id.ack_set[index as usize / 64] &= !(1 << (index % 64));
+            // The broker combines the ack sets of a batch, so earlier acknowledgements need not be repeated.
+            id.ack_set = ack_set_of(index, batch_size);
             id.batch_size = Some(receipt.id.batch_size);
         }
+
         let ack = message!(command::Ack { consumer_id: receipt.source as u64, message_ids });
         self.client.send(receipt.source, &Command::Ack(ack), &[]);
     }
 
-    pub(super) fn schedule_redelivery(&mut self, receipt: Receipt) {
-        self.nacked.push_back((Instant::now() + self.options.nack_delay, receipt));
+    /// Returns `true` if the broker of `source` can act on an acknowledgement or a request for redelivery.
+    fn accepts_acks(&self, source: usize) -> bool {
+        self.client.topic(source).is_persistent && self.client.is_open(source)
     }
 
-    /// Redelivers the negatively acknowledged messages whose delay is over, and the oldest if there are too many.
+    pub(super) fn schedule_redelivery(&mut self, receipt: Receipt) {
+        self.nacked.push_back(Nacked { receipt, redeliver_at: Instant::now() + self.options.nack_delay });
+    }
+
+    /// Requests the redelivery of the negatively acknowledged messages whose delay is over.
     pub(super) fn redeliver_due(&mut self, context: &mut Context<'_>) {
-        let mut due = Vec::new();
-        while let Some((time, _)) = self.nacked.front()
-            && (self.nacked.len() > MAX_UNACKED || self.nack_timer.has_passed(*time, context))
+        // Redelivering the oldest messages early bounds the queue's memory.
+        let mut count = self.nacked.len().saturating_sub(MAX_UNACKED);
+        while let Some(nacked) = self.nacked.get(count)
+            && self.nack_timer.has_passed(nacked.redeliver_at, context)
         {
-            due.extend(self.nacked.pop_front().map(|(_, receipt)| receipt));
+            count += 1;
         }
+
+        // This call is needed even if nothing is due, because it also retries the deferred requests.
+        let due = self.nacked.drain(..count).map(|nacked| nacked.receipt).collect();
         self.redeliver(due);
     }
 
+    /// Requests the redelivery of the messages that have been unacknowledged for the acknowledgement timeout.
     pub(super) fn redeliver_timed_out(&mut self) {
         let Some(limit) = self.options.ack_timeout else { return };
         let now = Instant::now();
+
         let timed_out = self.unacked.iter().filter(|(_, unacked)| now >= unacked.delivered_at + limit);
         let keys: Vec<_> = timed_out.map(|(key, _)| *key).collect();
-        let receipts: Vec<_> =
-            keys.iter().filter_map(|key| Some(self.unacked.remove(key)?.receipt)).collect();
+
+        let receipts =
+            keys.iter().filter_map(|key| self.unacked.remove(key)).map(|unacked| unacked.receipt).collect();
         self.redeliver(receipts);
     }
 
+    /// Asks the brokers to redeliver the entries of `receipts`.
     pub(super) fn redeliver(&mut self, receipts: Vec<Receipt>) {
         let receipts = self.take_requestable(receipts);
+
         // An entry is redelivered as a whole, so the other messages of a batch need no request of their own.
-        if receipts.iter().any(|receipt| receipt.id.index().is_some()) {
-            let entries: std::collections::BTreeSet<_> = receipts.iter().map(Receipt::entry).collect();
-            self.nacked.retain(|(_, receipt)| !entries.contains(&receipt.entry()));
+        if receipts.iter().any(Receipt::is_batched) {
+            let entries: BTreeSet<_> = receipts.iter().map(Receipt::entry_key).collect();
+            self.nacked.retain(|nacked| !entries.contains(&nacked.receipt.entry_key()));
         }
-        let mut entries: Vec<_> = receipts
-            .iter()
-            .flat_map(|receipt| receipt.entries().map(|entry| (receipt.source, entry)))
-            .collect();
-        entries.sort_unstable();
-        entries.dedup();
-        for entries in entries.chunk_by(|first, second| first.0 == second.0) {
-            let (source, first) = entries[0];
-            let mut request = message!(command::Redeliver { consumer_id: source as u64 });
-            if !self.client.topic(source).is_persistent || !self.client.is_open(source) {
+
+        let mut by_source: BTreeMap<usize, Vec<Position>> = BTreeMap::new();
+        for receipt in &receipts {
+            by_source.entry(receipt.source).or_default().extend(receipt.positions());
+        }
+
+        for (source, mut positions) in by_source {
+            if !self.accepts_acks(source) {
                 continue;
             }
-            let requested = &mut self.sources[source].requested;
-            *requested = Some(requested.map_or(first, |earlier| earlier.min(first)));
+            positions.sort_unstable();
+            positions.dedup();
+            self.sources[source].resume.note_requested(positions[0]);
+
             if self.options.is_ordered() {
-                // To keep the order, the broker starts again at the first unacknowledged entry.
-                self.sources[source].epoch += 1;
-                request.consumer_epoch = Some(self.sources[source].epoch);
-                self.discard(source);
-                self.nacked.retain(|(_, receipt)| receipt.source != source);
-                self.client.send(source, &Command::Redeliver(request), &[]);
-                continue;
+                self.redeliver_all(source);
+            } else {
+                self.redeliver_entries(source, &positions);
             }
-            for entries in entries.chunks(1_000) {
-                request.message_ids = entries.iter().map(|(_, entry)| wire_id(*entry)).collect();
-                self.client.send(source, &Command::Redeliver(request.clone()), &[]);
-            }
+        }
+    }
+
+    /// Makes the broker start again at the first unacknowledged entry, which preserves the order.
+    fn redeliver_all(&mut self, source: usize) {
+        // The new epoch distinguishes the redelivered entries from entries that are already in flight.
+        self.sources[source].epoch += 1;
+        self.discard_entries(source);
+        self.nacked.retain(|nacked| nacked.receipt.source != source);
+
+        let consumer_epoch = Some(self.sources[source].epoch);
+        let request = message!(command::Redeliver { consumer_id: source as u64, consumer_epoch });
+        self.client.send(source, &Command::Redeliver(request), &[]);
+    }
+
+    fn redeliver_entries(&mut self, source: usize, positions: &[Position]) {
+        for positions in positions.chunks(MAX_IDS_PER_REQUEST) {
+            let message_ids = positions.iter().copied().map(wire_id).collect();
+            let request = message!(command::Redeliver { consumer_id: source as u64, message_ids });
+            self.client.send(source, &Command::Redeliver(request), &[]);
         }
     }
 
     /// Returns the first entry of `source` that is known to be delivered and unacknowledged.
     pub(super) fn first_unacked(&self, source: usize) -> Option<Position> {
-        let nacked = self.nacked.iter().map(|(_, receipt)| receipt);
+        let nacked = self.nacked.iter().map(|nacked| &nacked.receipt);
         let receipts = self.unacked.values().map(|unacked| &unacked.receipt).chain(nacked);
-        receipts.filter(|receipt| receipt.source == source).flat_map(Receipt::entries).min()
+        receipts.filter(|receipt| receipt.source == source).flat_map(Receipt::positions).min()
     }
 }

@@ -1,75 +1,92 @@
 //! Redelivers single messages of a batch in a Shared or `Key_Shared` subscription.
 //!
-//! A broker redelivers whole entries, each with the acknowledgements that it had when it sent that copy. So a request
-//! waits until no copy is left to deliver, and a new copy omits what the client has acknowledged or still holds.
+//! A broker redelivers whole entries, and each copy reflects only the acknowledgements that preceded it. The session
+//! therefore requests a new copy only after it has delivered the previous copy. From the new copy, it omits the
+//! messages that the client has acknowledged since, or is still processing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use folio_broker::Position;
-
 use super::Consumer;
-use super::acks::Receipt;
+use super::ids::{EntryKey, Receipt};
+use super::inbox::Received;
 
-/// The number of remembered batches. A forgotten one can only be delivered more often than necessary.
+/// The maximum number of tracked batches. Forgetting a batch can cause duplicates, but loses no message.
 const MAX_REQUESTED: usize = 1_000;
 
 #[derive(Default)]
 pub(super) struct Batches {
-    /// The batches whose redelivery was requested, by source, with the indexes acknowledged since then.
-    requested: BTreeMap<(usize, Position), BTreeSet<u32>>,
+    /// For each batch whose redelivery was requested, the indexes that have been acknowledged since.
+    requested: BTreeMap<EntryKey, BTreeSet<u32>>,
     /// The messages that are due for redelivery while a copy of their batch is still being delivered.
-    pub(super) deferred: Vec<Receipt>,
+    deferred: Vec<Receipt>,
 }
 
 impl Batches {
+    /// Records an acknowledgement that a requested copy of the message's batch may not reflect.
     pub(super) fn note_ack(&mut self, receipt: &Receipt) {
-        if let Some(acknowledged) = self.requested.get_mut(&receipt.entry()) {
-            acknowledged.extend(receipt.id.index());
+        if let Some(acknowledged) = self.requested.get_mut(&receipt.entry_key())
+            && let Some(index) = receipt.id.index_in_batch()
+        {
+            acknowledged.insert(index);
         }
+    }
+
+    fn note_request(&mut self, batch: EntryKey) {
+        if self.requested.len() >= MAX_REQUESTED {
+            self.requested.pop_first();
+        }
+        self.requested.entry(batch).or_default();
     }
 
     /// Forgets a source that has reconnected, because its subscription may have been moved back.
     pub(super) fn forget(&mut self, source: usize) {
-        self.requested.retain(|(own, _), _| *own != source);
+        self.requested.retain(|batch, _| batch.source != source);
         self.deferred.retain(|receipt| receipt.source != source);
     }
 }
 
 impl Consumer {
-    /// Returns those of `due` and of the deferred messages whose redelivery can be requested now.
+    /// Returns the due and the deferred messages whose redelivery can be requested now, and defers the others.
     pub(super) fn take_requestable(&mut self, mut due: Vec<Receipt>) -> Vec<Receipt> {
         due.append(&mut self.batches.deferred);
-        if self.options.is_ordered() || due.iter().all(|receipt| receipt.id.index().is_none()) {
+
+        // An ordered subscription discards its queued entries with each request, so no older copy remains.
+        if self.options.is_ordered() || !due.iter().any(Receipt::is_batched) {
             return due;
         }
-        let queued = self.inbox.iter().map(|received| (received.source, received.position()));
-        let queued: BTreeSet<_> = queued.chain(self.current.as_ref().map(super::Unpacker::entry)).collect();
-        let ready: Vec<_>;
-        (self.batches.deferred, ready) = due
-            .into_iter()
-            .partition(|receipt| receipt.id.index().is_some() && queued.contains(&receipt.entry()));
-        for receipt in ready.iter().filter(|receipt| receipt.id.index().is_some()) {
-            if self.batches.requested.len() >= MAX_REQUESTED {
-                self.batches.requested.pop_first();
-            }
-            self.batches.requested.entry(receipt.entry()).or_default();
+
+        let mut queued: BTreeSet<_> = self.inbox.iter().map(Received::key).collect();
+        if let Some(current) = &self.current {
+            queued.insert(current.key());
         }
-        ready
+
+        let mut requestable = Vec::new();
+        for receipt in due {
+            if !receipt.is_batched() {
+                requestable.push(receipt);
+            } else if queued.contains(&receipt.entry_key()) {
+                self.batches.deferred.push(receipt);
+            } else {
+                self.batches.note_request(receipt.entry_key());
+                requestable.push(receipt);
+            }
+        }
+        requestable
     }
 
     /// Cancels the pending redeliveries of `entry`, because a copy of it is about to be delivered.
-    pub(super) fn on_copy(&mut self, entry: (usize, Position)) {
+    pub(super) fn cancel_redeliveries(&mut self, entry: EntryKey) {
         if self.batches.requested.contains_key(&entry) {
-            self.nacked.retain(|(_, receipt)| receipt.entry() != entry);
-            self.batches.deferred.retain(|receipt| receipt.entry() != entry);
+            self.nacked.retain(|nacked| nacked.receipt.entry_key() != entry);
+            self.batches.deferred.retain(|receipt| receipt.entry_key() != entry);
         }
     }
 
-    /// Returns `true` if a message has arrived again only because another one of its batch was asked for.
-    pub(super) fn is_surplus(&self, receipt: &Receipt) -> bool {
-        let requested = self.batches.requested.get(&receipt.entry()).zip(receipt.id.index());
-        requested.is_some_and(|(acknowledged, index)| {
-            acknowledged.contains(&index) || self.unacked.contains_key(&receipt.key())
-        })
+    /// Returns `true` if a message has arrived again only because another message of its batch was requested.
+    pub(super) fn is_unwanted_copy(&self, receipt: &Receipt) -> bool {
+        let Some(acknowledged) = self.batches.requested.get(&receipt.entry_key()) else { return false };
+        let Some(index) = receipt.id.index_in_batch() else { return false };
+
+        acknowledged.contains(&index) || self.unacked.contains_key(&receipt.message_key())
     }
 }
