@@ -2,17 +2,20 @@
 //!
 //! The owner of each partition [scans](scan) it. The broker that received the request merges their pages.
 
+mod filter;
+mod merge;
 mod message;
 mod scan;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::BTreeMap;
 
 use folio_broker::Position;
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
 
-pub use self::message::{Filter, Message, Payload};
+pub use self::filter::Filter;
+use self::merge::merge;
+pub use self::message::{Message, Payload};
 pub(super) use self::scan::Scans;
 use super::Service;
 use super::steps::Step;
@@ -23,12 +26,29 @@ use crate::refusal::Refusal;
 pub const MAX_PARTITIONS: usize = 64;
 /// The number of messages at which a search stops. Its partitions share it.
 const MAX_SCANNED_MESSAGES: u64 = 100_000;
-/// The same for the bytes that a search reads, decompresses and decodes.
+/// The number of bytes read, decompressed and decoded at which a search stops. Its partitions share it.
 const MAX_SCANNED_BYTES: u64 = 32 << 20;
 
-/// The boundary before the message that has this ledger ID, entry ID and batch index.
+/// The boundary just before a message. Brokers exchange it as an array of its three numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place(pub i64, pub i64, pub u32);
+#[serde(from = "(i64, i64, u32)", into = "(i64, i64, u32)")]
+pub struct Place {
+    pub ledger: i64,
+    pub entry: i64,
+    pub batch_index: u32,
+}
+
+impl From<(i64, i64, u32)> for Place {
+    fn from((ledger, entry, batch_index): (i64, i64, u32)) -> Self {
+        Self { ledger, entry, batch_index }
+    }
+}
+
+impl From<Place> for (i64, i64, u32) {
+    fn from(place: Place) -> Self {
+        (place.ledger, place.entry, place.batch_index)
+    }
+}
 
 impl Default for Place {
     fn default() -> Self {
@@ -40,18 +60,22 @@ impl Place {
     const FIRST: Self = Self::before(Position::EARLIEST);
 
     const fn before(position: Position) -> Self {
-        Self(position.ledger, position.entry, 0)
+        Self::within(position, 0)
+    }
+
+    const fn within(position: Position, batch_index: u32) -> Self {
+        Self { ledger: position.ledger, entry: position.entry, batch_index }
     }
 
     fn position(self) -> Position {
-        Position { ledger: self.0, entry: self.1 }
+        Position { ledger: self.ledger, entry: self.entry }
     }
 }
 
 /// A place for each partition. A topic without partitions has the index 0.
 pub type Places = BTreeMap<u32, Place>;
 
-/// Where a search starts, and its direction. A partition without a place has one before its first message.
+/// Where a search starts, and its direction. A missing place stands for the start of its partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Start {
@@ -68,11 +92,12 @@ pub enum Start {
 }
 
 impl Start {
-    pub(crate) fn is_backward(&self) -> bool {
+    pub fn is_backward(&self) -> bool {
         matches!(self, Self::Before(_) | Self::Since(_))
     }
 }
 
+/// The parameters of a search, which each partition's owner receives.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Search {
     pub start: Start,
@@ -92,12 +117,15 @@ pub struct Search {
 struct Page {
     /// In the direction of the search.
     messages: Vec<Message>,
+    /// The number of messages that were compared with the filter.
     scanned: u64,
     /// Where the scan has stopped.
     stop: Place,
     /// The publish time of the last entry that was visited.
     reached_ms: Option<u64>,
+    /// Whether no message is left in the direction of the search.
     is_complete: bool,
+    /// Whether the partition has the search's subscription.
     has_subscription: bool,
     /// The place after the last message, when the scan began.
     end: Place,
@@ -116,76 +144,75 @@ pub struct Found {
     pub end: Places,
 }
 
-fn index_of(name: &TopicName) -> u32 {
+fn partition_index(name: &TopicName) -> u32 {
     name.parent().map_or(0, |(_, index)| index)
 }
 
-/// Merges pages by publish time, as far as all have been scanned. The messages of each partition keep their order.
-fn merge(pages: BTreeMap<u32, Page>, limit: usize, is_backward: bool) -> Found {
-    let (mut found, mut rest, mut is_complete) = (Found::default(), Places::new(), true);
-    let (mut queues, mut frontiers) = (BTreeMap::new(), BTreeMap::new());
-    for (index, page) in pages {
-        (found.scanned, is_complete) = (found.scanned + page.scanned, is_complete && page.is_complete);
-        found.end.insert(index, page.end);
-        rest.insert(index, page.stop);
-        frontiers.extend(page.reached_ms.filter(|_| !page.is_complete).map(|time_ms| (index, time_ms)));
-        queues.insert(index, VecDeque::from(page.messages));
-    }
-    // After its messages, an incomplete partition has the rank of the time that it has reached.
-    let rank = |index: u32, queue: &VecDeque<Message>| {
-        let time_ms =
-            queue.front().map(|message| message.publish_time_ms).or(frontiers.get(&index).copied())?;
-        Some(Reverse((if is_backward { !time_ms } else { time_ms }, queue.is_empty(), index)))
-    };
-    let mut heads: BinaryHeap<_> = queues.iter().filter_map(|(index, queue)| rank(*index, queue)).collect();
-    while found.messages.len() < limit
-        && let Some(Reverse((_, _, index))) = heads.pop()
-        && let Some(queue) = queues.get_mut(&index)
-        && let Some(message) = queue.pop_front()
-    {
-        found.messages.push((index, message));
-        heads.extend(rank(index, queue));
-    }
-    for (index, mut queue) in queues {
-        if let Some(Message { place: Place(ledger, entry, batch_index), .. }) = queue.pop_front() {
-            rest.insert(index, Place(ledger, entry, batch_index + u32::from(is_backward)));
-            is_complete = false;
-        }
-    }
-    Found { rest: (!is_complete).then_some(rest), ..found }
-}
-
 impl Service {
-    /// Searches `parts`, which are a persistent topic or at most [`MAX_PARTITIONS`] partitions of one.
-    pub async fn browse(&self, parts: &[TopicName], search: Search) -> Result<Found, Refusal> {
-        let scan = async |parts: &[TopicName], search: Search, divisor: usize| {
-            let step = Step::Browse { search: Box::new(search), divisor: divisor as u64 };
-            let pages: Vec<Page> = self.on_owners(parts, step).await?;
-            Ok::<BTreeMap<_, _>, Refusal>(parts.iter().map(index_of).zip(pages).collect())
-        };
-        let mut pages = scan(parts, search.clone(), parts.len()).await?;
-        if let Some(name) =
-            search.subscription.as_ref().filter(|_| !pages.values().any(|page| page.has_subscription))
+    /// Searches `partitions`, which are one persistent topic or at most [`MAX_PARTITIONS`] of its partitions.
+    pub async fn browse(&self, partitions: &[TopicName], search: Search) -> Result<Found, Refusal> {
+        let mut pages = self.scan_on_owners(partitions, search.clone(), partitions.len()).await?;
+
+        if let Some(name) = &search.subscription
+            && !pages.values().any(|page| page.has_subscription)
         {
-            return Err(Refusal::new(
-                ErrorCode::SubscriptionNotFound,
-                format!("the topic has no subscription {name:?}"),
-            ));
+            let reason = format!("the topic has no subscription {name:?}");
+            return Err(Refusal::new(ErrorCode::SubscriptionNotFound, reason));
         }
-        // The partitions that have used up their share of the limits get those of the others.
-        let exhausted =
-            pages.iter().filter(|(_, page)| !page.is_complete && page.messages.len() < search.limit);
-        let resume: Places = exhausted.map(|(index, page)| (*index, page.stop)).collect();
-        if (1..parts.len()).contains(&resume.len()) {
-            let names: Vec<_> =
-                parts.iter().filter(|name| resume.contains_key(&index_of(name))).cloned().collect();
-            let divisor = (parts.len() * names.len()).div_ceil(parts.len() - names.len());
-            for (index, mut later) in scan(&names, Search { resume, ..search.clone() }, divisor).await? {
-                let Page { mut messages, scanned, end, .. } = pages.remove(&index).unwrap_or_default();
-                messages.append(&mut later.messages);
-                pages.insert(index, Page { messages, scanned: scanned + later.scanned, end, ..later });
+
+        self.continue_exhausted_scans(partitions, &search, &mut pages).await?;
+        Ok(merge(pages, search.limit, search.start.is_backward()))
+    }
+
+    /// Gives the shares of the other partitions to the partitions that have used up their share of the limits.
+    ///
+    /// Otherwise a topic with one busy partition would be searched with only a fraction of the limits.
+    async fn continue_exhausted_scans(
+        &self,
+        partitions: &[TopicName],
+        search: &Search,
+        pages: &mut BTreeMap<u32, Page>,
+    ) -> Result<(), Refusal> {
+        let mut exhausted = Vec::new();
+        let mut resume = Places::new();
+        for name in partitions {
+            let index = partition_index(name);
+            if let Some(page) = pages.get(&index)
+                && !page.is_complete
+                && page.messages.len() < search.limit
+            {
+                exhausted.push(name.clone());
+                resume.insert(index, page.stop);
             }
         }
-        Ok(merge(pages, search.limit, search.start.is_backward()))
+
+        let spare_shares = partitions.len() - exhausted.len();
+        if exhausted.is_empty() || spare_shares == 0 {
+            return Ok(());
+        }
+
+        // Each scan gets `spare_shares / exhausted.len()` shares, out of `partitions.len()` in all.
+        let divisor = (partitions.len() * exhausted.len()).div_ceil(spare_shares);
+        let continued = self.scan_on_owners(&exhausted, Search { resume, ..search.clone() }, divisor).await?;
+
+        for (index, mut later) in continued {
+            // The first scan's `end` stays, or a live tail would skip the messages published between the scans.
+            let Page { mut messages, scanned, end, .. } = pages.remove(&index).unwrap_or_default();
+            messages.append(&mut later.messages);
+            pages.insert(index, Page { messages, scanned: scanned + later.scanned, end, ..later });
+        }
+        Ok(())
+    }
+
+    /// Scans each partition with the limits divided by `divisor`. Returns the pages by partition index.
+    async fn scan_on_owners(
+        &self,
+        partitions: &[TopicName],
+        search: Search,
+        divisor: usize,
+    ) -> Result<BTreeMap<u32, Page>, Refusal> {
+        let step = Step::Browse { search: Box::new(search), divisor: divisor as u64 };
+        let pages: Vec<Page> = self.on_owners(partitions, step).await?;
+        Ok(partitions.iter().map(partition_index).zip(pages).collect())
     }
 }

@@ -5,21 +5,111 @@
 use folio_service::names::COMPACTION_SUBSCRIPTION;
 use maud::{Markup, html};
 
-use super::format::{number, subscription_path};
-use super::layout::{Subject, Tab};
+use super::format::number;
+use super::paths::subscription_path;
+use super::subject::{Subject, Tab};
 
-fn button(dialog: &str, label: &str, target: &str, path: &str) -> Markup {
-    html! { button type="button" data-dialog=(dialog) data-target=(target) data-path=(path) { (label) } }
+/// The texts of a dialog.
+struct Dialog {
+    /// The element's ID, which also names the script's action.
+    id: &'static str,
+    /// The start of the heading, to which the script adds the target.
+    title: &'static str,
+    submit_label: &'static str,
+    /// Says what the action destroys, if anything.
+    warning: Option<&'static str>,
+}
+
+const PUBLISH: Dialog = Dialog { id: "publish", title: "Publish to", submit_label: "Publish", warning: None };
+
+const SKIP: Dialog = Dialog {
+    id: "skip",
+    title: "Skip messages of",
+    submit_label: "Skip",
+    warning: Some(
+        "The oldest unacknowledged messages are acknowledged, and this subscription will not receive them.",
+    ),
+};
+
+const RESET: Dialog = Dialog {
+    id: "reset",
+    title: "Reset",
+    submit_label: "Reset",
+    warning: Some(
+        "Everything before the new position is acknowledged, and everything from it on is delivered again. \
+         Consumers reconnect.",
+    ),
+};
+
+const DELETE_SUBSCRIPTION: Dialog = Dialog {
+    id: "delete-subscription",
+    title: "Delete the subscription",
+    submit_label: "Delete",
+    warning: Some(
+        "Its position is lost, and messages that only it retains may be deleted. This cannot be undone.",
+    ),
+};
+
+const DELETE_COMPACTED: Dialog = Dialog {
+    id: "delete-compacted",
+    title: "Delete the compacted values of",
+    submit_label: "Delete",
+    warning: Some(
+        "The last value of each key is lost, unless the log still retains it. This cannot be undone.",
+    ),
+};
+
+const DELETE_TOPIC: Dialog = Dialog {
+    id: "delete-topic",
+    title: "Delete the topic",
+    submit_label: "Delete",
+    warning: Some(
+        "All its messages, subscriptions, schemas and policies are deleted. This cannot be undone.",
+    ),
+};
+
+impl Dialog {
+    /// Returns the button that opens the dialog for `target`, which has `path` in the admin API.
+    fn button(&self, target: &str, path: &str) -> Markup {
+        html! {
+            button type="button" data-dialog=(self.id) data-target=(target) data-path=(path) {
+                (self.submit_label) "…"
+            }
+        }
+    }
+
+    fn with_fields(&self, fields: &Markup) -> Markup {
+        let is_destructive = self.warning.is_some();
+
+        html! {
+            dialog id=(self.id) aria-labelledby={ (self.id) "-title" } {
+                form {
+                    h2 id={ (self.id) "-title" } { (self.title) " " bdi.target {} }
+                    @if let Some(warning) = self.warning { p { (warning) } }
+                    (fields)
+                    p.bad.error role="alert" {}
+
+                    div.buttons {
+                        // With the focus here, a stray Enter cancels a destructive action.
+                        button.cancel type="button" autofocus[is_destructive] { "Cancel" }
+                        button.danger[is_destructive] type="submit" { (self.submit_label) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 pub(super) fn topic_buttons(subject: &Subject, tab: Tab) -> Markup {
-    let (name, path) = (subject.name.to_string(), &subject.path);
-    let partitions = if subject.partitions > 0 { "/partitions" } else { "" };
+    let name = subject.name.to_string();
+    let path = &subject.path;
+    let partitions = if subject.is_partitioned() { "/partitions" } else { "" };
+
     html! {
-        (button("publish", "Publish…", &name, &format!("/topics/{path}")))
+        (PUBLISH.button(&name, &format!("/topics/{path}")))
         // A partition is deleted with its topic.
         @if tab == Tab::Summary && subject.parent.is_none() {
-            (button("delete-topic", "Delete…", &name, &format!("/admin/v2/{path}{partitions}")))
+            (DELETE_TOPIC.button(&name, &format!("/admin/v2/{path}{partitions}")))
         }
     }
 }
@@ -27,102 +117,100 @@ pub(super) fn topic_buttons(subject: &Subject, tab: Tab) -> Markup {
 pub(super) fn subscription_buttons(subject: &Subject, name: &str) -> Markup {
     let path = format!("/admin/v2/{}/{}", subject.path, subscription_path(name));
     if name == COMPACTION_SUBSCRIPTION {
-        return button("delete-compacted", "Delete…", &subject.name.to_string(), &path);
+        return DELETE_COMPACTED.button(&subject.name.to_string(), &path);
     }
+
     html! {
         @if subject.name.is_persistent {
             a href=(subject.link(&format!("/{}/messages", subscription_path(name)))) { "Browse backlog" }
-            (button("skip", "Skip…", name, &path))
-            (button("reset", "Reset…", name, &path))
+            (SKIP.button(name, &path))
+            (RESET.button(name, &path))
         }
-        (button("delete-subscription", "Delete…", name, &path))
+        (DELETE_SUBSCRIPTION.button(name, &path))
     }
 }
 
-/// Returns a dialog whose heading is `title` followed by the target. `warning` says what the action destroys.
-fn dialog(id: &str, (title, verb): (&str, &str), warning: Option<&str>, fields: &Markup) -> Markup {
-    html! {
-        dialog id=(id) aria-labelledby={ (id) "-title" } {
-            form {
-                h2 id={ (id) "-title" } { (title) " " bdi.target {} }
-                @if let Some(warning) = warning { p { (warning) } }
-                (fields)
-                p.bad.error role="alert" {}
-                div.buttons {
-                    button.cancel type="button" autofocus[warning.is_some()] { "Cancel" }
-                    button.danger[warning.is_some()] type="submit" { (verb) }
-                }
-            }
-        }
-    }
-}
-
-fn choice(value: &str, label: &str, is_checked: bool, input: &Markup) -> Markup {
-    html! {
-        div.choice { label { input type="radio" name="choice" value=(value) checked[is_checked]; " " (label) } (input) }
-    }
-}
-
+/// Returns the dialogs of the buttons on `tab`. All subscriptions share one dialog for each action.
 pub(super) fn dialogs(subject: &Subject, tab: Tab) -> Markup {
-    let (none, is_single) = (html! {}, subject.partitions == 0);
-    let publish = html! {
+    let scope = scope_notice(subject);
+
+    html! {
+        (PUBLISH.with_fields(&publish_fields()))
+        @if tab == Tab::Summary {
+            (SKIP.with_fields(&html! { (scope) (skip_fields(subject)) }))
+            (RESET.with_fields(&html! { (scope) (reset_fields(subject)) }))
+            (DELETE_SUBSCRIPTION.with_fields(&html! { (scope) (force_checkbox("it has consumers")) }))
+            (DELETE_COMPACTED.with_fields(&scope))
+            (DELETE_TOPIC.with_fields(&force_checkbox("it has clients or is replicated")))
+        }
+    }
+}
+
+/// Says which partitions an action affects.
+fn scope_notice(subject: &Subject) -> Markup {
+    html! {
+        @if subject.parent.is_some() {
+            p { "This applies only to " bdi { (subject.name.local) } ", not to the other partitions." }
+        } @else if subject.is_partitioned() {
+            p { "This applies to all " (number(subject.partitions)) " partitions." }
+        }
+    }
+}
+
+fn publish_fields() -> Markup {
+    html! {
         label { "Key" input name="key"; }
         label { "Properties, one name=value on each line" textarea name="properties" rows="2" {} }
-        label { "Payload, as JSON if the topic has a JSON or an Avro schema" textarea name="payload" rows="6" {} }
-    };
-    let skip = html! {
-        @if is_single {
+        label {
+            "Payload, as JSON if the topic has a JSON or an Avro schema"
+            textarea name="payload" rows="6" {}
+        }
+    }
+}
+
+fn skip_fields(subject: &Subject) -> Markup {
+    html! {
+        // Partitions have no common order in which to count entries.
+        @if !subject.is_partitioned() {
             (choice("count", "This many entries", true, &html! {
                 input type="number" name="count" min="1" value="1" aria-label="Number of entries";
             }))
         }
-        (choice("all", "The whole backlog", !is_single, &none))
-    };
-    let scope = html! {
-        @if subject.parent.is_some() {
-            p { "This applies only to " bdi { (subject.name.local) } ", not to the other partitions." }
-        } @else if !is_single {
-            p { "This applies to all " (number(subject.partitions)) " partitions." }
-        }
-    };
-    let scoped = |fields: &Markup| html! { (scope) (fields) };
+        (choice("all", "The whole backlog", subject.is_partitioned(), &html! {}))
+    }
+}
+
+fn reset_fields(subject: &Subject) -> Markup {
     let partition = subject.name.parent().map_or(-1, |(_, index)| i64::from(index));
-    let reset = html! {
-        (choice("oldest", "The oldest retained message", true, &none))
+
+    html! {
+        (choice("oldest", "The oldest retained message", true, &html! {}))
         (choice("time", "A publish time in UTC", false, &html! {
             input type="datetime-local" name="time" step="1" aria-label="Publish time";
         }))
-        @if is_single {
+
+        @if !subject.is_partitioned() {
             (choice("id", "A message ID", false, &html! {
                 input name="id" placeholder="3:17" aria-label="Message ID";
+                // The script refuses an ID from another partition.
                 input type="hidden" name="partition" value=(partition);
             }))
         }
-    };
-    let force = |clients: &str| {
-        html! {
-            div.choice { label { input type="checkbox" name="force"; " Force, even if " (clients) } }
-        }
-    };
+    }
+}
+
+/// Returns a radio button, followed by the `input` that its choice needs.
+fn choice(value: &str, label: &str, is_checked: bool, input: &Markup) -> Markup {
     html! {
-        (dialog("publish", ("Publish to", "Publish"), None, &publish))
-        @if tab == Tab::Summary {
-            (dialog("skip", ("Skip messages of", "Skip"), Some(
-                "The oldest unacknowledged messages are acknowledged, and this subscription will not receive them."
-            ), &scoped(&skip)))
-            (dialog("reset", ("Reset", "Reset"), Some(
-                "Everything before the new position is acknowledged, and everything from it on is delivered again. \
-                 Consumers reconnect."
-            ), &scoped(&reset)))
-            (dialog("delete-subscription", ("Delete the subscription", "Delete"), Some(
-                "Its position is lost, and messages that only it retains may be deleted. This cannot be undone."
-            ), &scoped(&force("it has consumers"))))
-            (dialog("delete-compacted", ("Delete the compacted values of", "Delete"), Some(
-                "The last value of each key is lost, unless the log still retains it. This cannot be undone."
-            ), &scope))
-            (dialog("delete-topic", ("Delete the topic", "Delete"), Some(
-                "All its messages, subscriptions, schemas and policies are deleted. This cannot be undone."
-            ), &force("it has clients or is replicated")))
+        div.choice {
+            label { input type="radio" name="choice" value=(value) checked[is_checked]; " " (label) }
+            (input)
         }
+    }
+}
+
+fn force_checkbox(obstacle: &str) -> Markup {
+    html! {
+        div.choice { label { input type="checkbox" name="force"; " Force, even if " (obstacle) } }
     }
 }

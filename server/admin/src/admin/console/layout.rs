@@ -1,4 +1,4 @@
-//! What all pages share: the document, its security headers, and the heading of a topic's pages.
+//! What all pages share: the document, its security headers, and small components.
 
 use std::sync::LazyLock;
 
@@ -10,17 +10,19 @@ use folio_service::names::TopicName;
 use folio_service::stats::{RATE_PERIOD, Stall};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::actions;
-use super::format::{number, topic_path};
-use crate::admin::topics::existing;
-use crate::admin::{Admin, Failure};
+use super::format::{rate, size};
+use super::paths::topic_path;
+use crate::admin::Failure;
 
 const STYLE: &str = include_str!("console.css");
 const SCRIPT: &str = include_str!("console.js");
 
 /// Allows only the page's own style sheet and script, its empty icon, and requests to its own origin.
-static POLICY: LazyLock<String> = LazyLock::new(|| {
-    let [style, script] = [STYLE, SCRIPT].map(|text| STANDARD.encode(digest(&SHA256, text.as_bytes())));
+static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
+    let hash = |text: &str| STANDARD.encode(digest(&SHA256, text.as_bytes()));
+    let style = hash(STYLE);
+    let script = hash(SCRIPT);
+
     format!(
         "default-src 'none'; style-src 'sha256-{style}'; script-src 'sha256-{script}'; connect-src 'self'; \
          img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
@@ -31,7 +33,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
 pub(super) fn headers() -> [(&'static str, &'static str); 4] {
     [
         ("content-type", "text/html; charset=utf-8"),
-        ("content-security-policy", &POLICY),
+        ("content-security-policy", &CONTENT_SECURITY_POLICY),
         ("cache-control", "no-store"),
         ("referrer-policy", "no-referrer"),
     ]
@@ -52,7 +54,10 @@ pub(super) fn document(title: &str, subtitle: &Markup, main: &Markup) -> Markup 
             }
             body {
                 header { a.brand href="/" { "Folio" } span.muted { (subtitle) } }
-                div #notices { p #stale .card.bad role="alert" hidden {} p #done .card.good role="status" hidden {} }
+                div #notices {
+                    p #stale .card.bad role="alert" hidden {}
+                    p #done .card.good role="status" hidden {}
+                }
                 main { (main) }
                 footer {
                     "Rates are averages over " (RATE_PERIOD.as_secs()) " seconds. "
@@ -64,6 +69,7 @@ pub(super) fn document(title: &str, subtitle: &Markup, main: &Markup) -> Markup 
     }
 }
 
+/// Shows an error. The script finds the reason of a failed request by this element's ID.
 pub(super) fn problem(reason: &str) -> Markup {
     html! { p #problem .card.bad role="alert" { bdi { (reason) } } }
 }
@@ -72,19 +78,43 @@ pub(super) fn problem(reason: &str) -> Markup {
 pub(super) fn failure(failure: Failure) -> Response {
     let (status, reason) = failure.into_parts();
     let main = html! { (problem(&reason)) p { a href="/" { "Back to the overview" } } };
-    (
-        status,
-        headers(),
-        document(status.canonical_reason().unwrap_or_default(), &html! {}, &main).into_string(),
-    )
-        .into_response()
+    let page = document(status.canonical_reason().unwrap_or_default(), &html! {}, &main);
+
+    (status, headers(), page.into_string()).into_response()
 }
 
-/// Shows figures, each with a title and a detail.
-pub(super) fn tiles(tiles: impl IntoIterator<Item = (&'static str, String, String)>) -> Markup {
+/// A prominent figure at the top of a page.
+pub(super) struct Tile {
+    title: &'static str,
+    value: String,
+    detail: String,
+}
+
+impl Tile {
+    pub(super) fn new(title: &'static str, value: String) -> Self {
+        Self { title, value, detail: String::new() }
+    }
+
+    /// Returns a tile of messages per second, with bytes per second as its detail.
+    pub(super) fn traffic(title: &'static str, message_rate: f64, byte_rate: f64) -> Self {
+        Self { title, value: format!("{}/s", rate(message_rate)), detail: format!("{}/s", size(byte_rate)) }
+    }
+
+    pub(super) fn with_detail(self, detail: String) -> Self {
+        Self { detail, ..self }
+    }
+}
+
+pub(super) fn tiles(tiles: &[Tile]) -> Markup {
     html! {
         dl.tiles {
-            @for (title, value, detail) in tiles { div { dt { (title) } dd.value { (value) } dd.muted { (detail) } } }
+            @for tile in tiles {
+                div {
+                    dt { (tile.title) }
+                    dd.value { (tile.value) }
+                    dd.muted { (tile.detail) }
+                }
+            }
         }
     }
 }
@@ -94,7 +124,7 @@ pub(super) fn stall(message: &str) -> Markup {
 }
 
 pub(super) fn stalls(stalls: &[Stall]) -> Markup {
-    html! { @for each in stalls { (stall(&each.message)) } }
+    html! { @for reason in stalls { (stall(&reason.message)) } }
 }
 
 /// Shows `label` as a link to the page of a topic, if a browser can request that.
@@ -104,68 +134,5 @@ pub(super) fn topic_link(name: &TopicName, label: &str) -> Markup {
             Some(path) => a href={ "/console/" (path) } { bdi { (label) } },
             None => bdi { (label) },
         }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tab {
-    Summary,
-    Messages,
-    Policies,
-    Schemas,
-}
-
-/// The topic that a page is about.
-pub(super) struct Subject {
-    pub(super) name: TopicName,
-    /// 0 if it is not partitioned.
-    pub(super) partitions: u32,
-    /// The partitioned topic, if this is one of its partitions.
-    pub(super) parent: Option<TopicName>,
-    /// The [`topic_path`].
-    pub(super) path: String,
-    cluster: String,
-}
-
-impl Subject {
-    pub(super) async fn find(admin: &Admin, name: TopicName) -> Result<Self, Failure> {
-        let partitions = existing(admin, &name).await?;
-        let path = topic_path(&name).ok_or_else(|| Failure::not_found(&name))?;
-        let parent =
-            name.parent().filter(|_| admin.service.topics.is_partition(&name)).map(|(parent, _)| parent);
-        Ok(Self { name, partitions, parent, path, cluster: admin.service.settings.cluster.clone() })
-    }
-
-    /// Returns the path of one of its pages. `rest` is empty or starts with a slash.
-    pub(super) fn link(&self, rest: &str) -> String {
-        format!("/console/{}{rest}", self.path)
-    }
-
-    pub(super) fn page(&self, tab: Tab, content: &Markup) -> Markup {
-        let tabs = [
-            (Tab::Summary, "Summary", ""),
-            (Tab::Messages, "Messages", "/messages"),
-            (Tab::Policies, "Policies", "/policies"),
-            (Tab::Schemas, "Schemas", "/schemas"),
-        ];
-        let name = self.name.to_string();
-        let main = html! {
-            div.bar {
-                h1 { bdi { (name[..name.len() - self.name.local.len()]) wbr; (self.name.local) } }
-                @if self.partitions > 0 { span.tag { (number(self.partitions)) " partitions" } }
-                @if let Some(parent) = &self.parent {
-                    span.muted { "partition of " (topic_link(parent, &parent.local)) }
-                }
-                div.buttons { (actions::topic_buttons(self, tab)) }
-            }
-            nav.tabs {
-                @for (each, title, rest) in tabs {
-                    a href=(self.link(rest)) aria-current=[(each == tab).then_some("page")] { (title) }
-                }
-            }
-            (content)
-            (actions::dialogs(self, tab))
-        };
-        document(&name, &html! { "cluster " bdi { (self.cluster) } }, &main)
     }
 }

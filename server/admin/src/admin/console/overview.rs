@@ -2,6 +2,7 @@
 
 mod chart;
 mod groups;
+mod selection;
 mod table;
 
 use std::collections::BTreeMap;
@@ -12,48 +13,41 @@ use folio_service::stats::{Membership, ServerSnapshot, TopicSnapshot, Traffic, f
 use maud::{Markup, html};
 
 use self::groups::Group;
-pub(super) use self::groups::Selection;
-use super::format::{number, rate, size};
-use super::layout::{document, tiles};
+pub(super) use self::selection::Selection;
+use super::format::{number, size};
+use super::layout::{Tile, document, tiles};
 
 const MAX_ERRORS: usize = 10;
 
+/// Shows the totals of all topics, and the server's errors.
 fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
-    let total = |value: fn(&TopicSnapshot) -> u64| server.topics.iter().map(value).sum::<u64>();
-    let (mut inbound, mut outbound) = (Traffic::default(), Traffic::default());
+    let mut inbound = Traffic::default();
+    let mut outbound = Traffic::default();
     for topic in &server.topics {
         inbound += topic.inbound;
         outbound += topic.outbound;
     }
-    let stored = total(|topic| if topic.name.is_persistent { topic.storage_bytes } else { 0 });
-    let subscriptions = number(total(|topic| topic.subscriptions.len() as u64));
+
+    let total = |value: fn(&TopicSnapshot) -> u64| server.topics.iter().map(value).sum::<u64>();
+    let open_topics = groups.iter().filter(|group| group.is_open()).count();
+    let backlog_bytes = total(|topic| topic.backlog_bytes);
+    let stored_bytes = total(|topic| if topic.name.is_persistent { topic.storage_bytes } else { 0 });
+    let consumers = total(|topic| topic.consumers() as u64);
+    let subscriptions = total(|topic| topic.subscriptions.len() as u64);
+
     let figures = [
-        (
-            "Topics",
-            number(groups.len()),
-            format!("{} open", number(groups.iter().filter(|group| group.is_open()).count())),
-        ),
-        (
-            "Messages in",
-            format!("{}/s", rate(inbound.message_rate)),
-            format!("{}/s", size(inbound.byte_rate)),
-        ),
-        (
-            "Messages out",
-            format!("{}/s", rate(outbound.message_rate)),
-            format!("{}/s", size(outbound.byte_rate)),
-        ),
-        ("Backlog", number(total(TopicSnapshot::backlog)), size(float(total(|topic| topic.backlog_bytes)))),
-        ("Storage", size(float(stored)), String::new()),
-        ("Producers", number(total(|topic| topic.producers.len() as u64)), String::new()),
-        (
-            "Consumers",
-            number(total(|topic| topic.consumers() as u64)),
-            format!("subscriptions: {subscriptions}"),
-        ),
+        Tile::new("Topics", number(groups.len())).with_detail(format!("{} open", number(open_topics))),
+        Tile::traffic("Messages in", inbound.message_rate, inbound.byte_rate),
+        Tile::traffic("Messages out", outbound.message_rate, outbound.byte_rate),
+        Tile::new("Backlog", number(total(TopicSnapshot::backlog))).with_detail(size(float(backlog_bytes))),
+        Tile::new("Storage", size(float(stored_bytes))),
+        Tile::new("Producers", number(total(|topic| topic.producers.len() as u64))),
+        Tile::new("Consumers", number(consumers))
+            .with_detail(format!("subscriptions: {}", number(subscriptions))),
     ];
+
     html! {
-        (tiles(figures))
+        (tiles(&figures))
         @for error in server.errors.iter().take(MAX_ERRORS) { p.card.bad role="alert" { bdi { (error) } } }
     }
 }
@@ -72,29 +66,33 @@ fn membership(server: &ServerSnapshot) -> Markup {
     }
 }
 
+/// Shows the replication to one cluster. `remotes` has its state in each replicated topic.
+fn cluster_row(cluster: &str, remotes: &[&RemoteStatus]) -> Markup {
+    let total = |value: fn(&RemoteStatus) -> u64| remotes.iter().copied().map(value).sum::<u64>();
+    let disconnected: Vec<_> =
+        remotes.iter().filter(|remote| remote.state != RemoteState::Connected).collect();
+    let first_error = disconnected.iter().find_map(|remote| remote.last_error.as_ref());
+
+    html! {
+        tr {
+            th scope="row" { bdi { (cluster) } }
+            td.good[disconnected.is_empty()].bad[!disconnected.is_empty()] {
+                (number(remotes.len() - disconnected.len())) " of " (number(remotes.len()))
+            }
+            td { (number(total(|remote| remote.entries_per_second))) }
+            td { (number(total(|remote| remote.backlog))) }
+            td { (size(float(total(|remote| remote.backlog_bytes)))) }
+            td.text.bad { @if let Some(error) = first_error { bdi { (error) } } }
+        }
+    }
+}
+
 fn replication(server: &ServerSnapshot) -> Markup {
     let mut clusters: BTreeMap<&str, Vec<&RemoteStatus>> = BTreeMap::new();
     for remote in server.topics.iter().flat_map(|topic| &topic.remotes) {
         clusters.entry(&remote.name).or_default().push(remote);
     }
-    let row = |cluster: &str, remotes: &[&RemoteStatus]| {
-        let total = |value: fn(&RemoteStatus) -> u64| remotes.iter().copied().map(value).sum::<u64>();
-        let down: Vec<_> = remotes.iter().filter(|remote| remote.state != RemoteState::Connected).collect();
-        html! {
-            tr {
-                th scope="row" { bdi { (cluster) } }
-                td.good[down.is_empty()].bad[!down.is_empty()] {
-                    (number(remotes.len() - down.len())) " of " (number(remotes.len()))
-                }
-                td { (number(total(|remote| remote.entries_per_second))) }
-                td { (number(total(|remote| remote.backlog))) }
-                td { (size(float(total(|remote| remote.backlog_bytes)))) }
-                td.text.bad {
-                    @if let Some(error) = down.iter().find_map(|remote| remote.last_error.as_ref()) { bdi { (error) } }
-                }
-            }
-        }
-    };
+
     html! {
         @if !clusters.is_empty() {
             h2 { "Replication" }
@@ -105,7 +103,7 @@ fn replication(server: &ServerSnapshot) -> Markup {
                     }
                     th.text { "Error" }
                 } }
-                tbody { @for (cluster, remotes) in &clusters { (row(cluster, remotes)) } }
+                tbody { @for (cluster, remotes) in &clusters { (cluster_row(cluster, remotes)) } }
             } }
         }
     }
@@ -113,10 +111,12 @@ fn replication(server: &ServerSnapshot) -> Markup {
 
 pub(super) fn page(service: &Service, server: &ServerSnapshot, selection: &Selection) -> Markup {
     service.stats.history.correct(server);
-    let groups = groups::of(server, &service.topics);
+    let groups = groups::group_topics(server, &service.topics);
+
     let main = html! {
         div #live {
-            // Each part keeps its place, so that a refresh does not replace the form below them.
+            // The script matches elements by their index. Even an empty section therefore has a `div`, so that a
+            // refresh does not replace the form below it.
             div { (membership(server)) }
             div { (summary(server, &groups)) }
             (chart::charts(&service.stats.history.samples()))
@@ -124,6 +124,7 @@ pub(super) fn page(service: &Service, server: &ServerSnapshot, selection: &Selec
             (table::topics(groups, selection, server.membership.is_some()))
         }
     };
+
     let subtitle = html! { "cluster " bdi { (server.cluster) } " · version " (env!("CARGO_PKG_VERSION")) };
     document(&server.cluster, &subtitle, &main)
 }

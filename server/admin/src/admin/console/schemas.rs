@@ -1,12 +1,15 @@
 //! The versions of a topic's schema, and the definition of one of them.
 
+use std::sync::Arc;
+
 use axum::http::StatusCode;
 use folio_service::schema::Version;
 use maud::{Markup, html};
 
-use super::format::{indent, is_json, time};
-use super::layout::{Subject, Tab};
-use super::render;
+use super::format::time;
+use super::json::{indent, is_json};
+use super::render_blocking;
+use super::subject::{Subject, Tab};
 use crate::admin::{Admin, Failure};
 
 #[derive(Default, serde::Deserialize)]
@@ -17,7 +20,9 @@ pub(super) struct Selection {
 }
 
 fn definition(version: &Version) -> Result<Markup, Failure> {
-    let (text, lossy) = (version.definition.text()?, String::from_utf8_lossy);
+    let text = version.definition.text()?;
+    let lossy = String::from_utf8_lossy;
+
     Ok(html! {
         h2 { "Version " (version.number) }
         section #definition .card {
@@ -26,6 +31,7 @@ fn definition(version: &Version) -> Result<Markup, Failure> {
                     span.pair { bdi.muted { (lossy(name)) } "=" bdi { (lossy(value)) } } " "
                 } }
             }
+
             @if text.is_empty() {
                 p.muted.note { "This type has no definition." }
             } @else {
@@ -35,31 +41,40 @@ fn definition(version: &Version) -> Result<Markup, Failure> {
     })
 }
 
+fn version_table(versions: &[Arc<Version>]) -> Markup {
+    html! {
+        div.card { table #versions .list {
+            thead { tr { @for title in ["Version", "Type", "Registered"] { th.text { (title) } } } }
+            tbody {
+                @for version in versions.iter().rev() {
+                    @let link = format!("?version={}#definition", version.number);
+                    tr {
+                        th scope="row" { a href=(link) { "Version " (version.number) } }
+                        td.text { (version.definition.kind) }
+                        td.text { (time(version.timestamp)) }
+                    }
+                }
+            }
+        } }
+    }
+}
+
 pub(super) async fn page(admin: &Admin, subject: Subject, selection: Selection) -> Result<Markup, Failure> {
     let versions = admin.service.schemas.of(&subject.name).all().await?;
-    render(move || {
-        let selected = versions.iter().rfind(|version| selection.version.is_none_or(|number| number == version.number));
-        if let (Some(number), None) = (selection.version, selected) {
-            return Err(Failure::new(StatusCode::NOT_FOUND, format!("{} has no schema version {number}", subject.name)));
-        }
-        let content = html! {
-            @if let Some(selected) = selected {
-                div.card { table #versions .list {
-                    thead { tr { @for title in ["Version", "Type", "Registered"] { th.text { (title) } } } }
-                    tbody { @for version in versions.iter().rev() {
-                        tr {
-                            th scope="row" {
-                                a href={ "?version=" (version.number) "#definition" } { "Version " (version.number) }
-                            }
-                            td.text { (version.definition.kind) }
-                            td.text { (time(version.timestamp)) }
-                        }
-                    } }
-                } }
-                (definition(selected)?)
-            } @else {
-                p.card.muted { "The topic has no schema." }
-            }
+
+    render_blocking(move || {
+        let selected = match selection.version {
+            Some(number) => versions.iter().rfind(|version| version.number == number),
+            None => versions.last(),
+        };
+
+        let content = if let Some(selected) = selected {
+            html! { (version_table(&versions)) (definition(selected)?) }
+        } else if let Some(number) = selection.version {
+            let reason = format!("{} has no schema version {number}", subject.name);
+            return Err(Failure::new(StatusCode::NOT_FOUND, reason));
+        } else {
+            html! { p.card.muted { "The topic has no schema." } }
         };
         Ok(subject.page(Tab::Schemas, &content))
     })

@@ -11,8 +11,9 @@ use serde_json::Value;
 
 use super::actions::subscription_buttons;
 use super::format::{number, rate, size, time};
-use super::layout::{Subject, Tab, stall, tiles, topic_link};
-use super::render;
+use super::layout::{Tile, stall, tiles, topic_link};
+use super::render_blocking;
+use super::subject::{Subject, Tab};
 use crate::admin::monitoring::stats_report;
 use crate::admin::{Admin, Failure};
 
@@ -23,11 +24,12 @@ fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
 }
 
-fn real(object: &Value, field: &str) -> f64 {
+/// Returns a rate or a size. A missing or negative value counts as 0.
+fn amount(object: &Value, field: &str) -> f64 {
     object[field].as_f64().unwrap_or(0.0).max(0.0)
 }
 
-fn count(object: &Value, field: &str) -> String {
+fn format_count(object: &Value, field: &str) -> String {
     number(object[field].as_u64().unwrap_or(0))
 }
 
@@ -39,36 +41,36 @@ fn entries<'a>(object: &'a Value, field: &str) -> Vec<(&'a String, &'a Value)> {
     object[field].as_object().into_iter().flatten().collect()
 }
 
+/// Formats the sum of the backlogs of a topic's subscriptions.
 fn backlog(topic: &Value) -> String {
-    number(
-        entries(topic, "subscriptions")
-            .iter()
-            .filter_map(|(_, each)| each["msgBacklog"].as_u64())
-            .sum::<u64>(),
-    )
+    let subscriptions = entries(topic, "subscriptions");
+    let total: u64 = subscriptions.iter().filter_map(|(_, state)| state["msgBacklog"].as_u64()).sum();
+    number(total)
 }
 
-fn reasons(object: &Value, field: &str) -> Markup {
+fn stall_reasons(object: &Value, field: &str) -> Markup {
     html! { @for reason in items(object, field) { (stall(text(reason, "message"))) } }
 }
 
-fn omitted(total: usize) -> Markup {
+fn omitted_notice(total: usize) -> Markup {
     html! { @if total > MAX_LISTED { p.muted.note { (number(total - MAX_LISTED)) " more are not shown." } } }
 }
 
-/// Shows a table whose first `texts` columns are aligned as text, and the others as numbers.
-fn table<T>(titles: &[&str], texts: usize, rows: &[T], cells: impl Fn(&T) -> Markup) -> Markup {
+/// Shows a table whose first `text_columns` are aligned as text, and the others as numbers.
+fn table<T>(titles: &[&str], text_columns: usize, rows: &[T], cells: impl Fn(&T) -> Markup) -> Markup {
     html! {
         div.scroll { table.list {
-            thead { tr { @for (index, title) in titles.iter().enumerate() { th.text[index < texts] { (title) } } } }
+            thead { tr {
+                @for (index, title) in titles.iter().enumerate() { th.text[index < text_columns] { (title) } }
+            } }
             tbody { @for row in rows.iter().take(MAX_LISTED) { tr { (cells(row)) } } }
         } }
-        (omitted(rows.len()))
+        (omitted_notice(rows.len()))
     }
 }
 
 /// Shows the cells that producers and consumers have in common.
-fn client(client: &Value, name: &str, tag: Option<&str>) -> Markup {
+fn client_cells(client: &Value, name: &str, tag: Option<&str>) -> Markup {
     html! {
         th scope="row" {
             @if name.is_empty() { "unnamed" } @else { bdi { (name) } }
@@ -80,21 +82,25 @@ fn client(client: &Value, name: &str, tag: Option<&str>) -> Markup {
     }
 }
 
-fn subscription(subject: &Subject, name: &str, state: &Value) -> Markup {
-    let (kind, consumers) = (text(state, "type"), items(state, "consumers"));
+fn subscription_card(subject: &Subject, name: &str, state: &Value) -> Markup {
+    let kind = text(state, "type");
+    let consumers = items(state, "consumers");
     let is_shared = ["Shared", "Key_Shared"].contains(&kind);
+
     let titles = ["Consumer", "Address", "Client", "Connected", "Out/s", "Unacknowledged", "Permits"];
     let cells = |consumer: &Value| {
         let name = text(consumer, "consumerName");
-        let is_standby = subject.partitions == 0
+        // Each partition has its own active consumer, so a partitioned topic marks none as standby.
+        let is_standby = !subject.is_partitioned()
             && state["activeConsumerName"].as_str().is_some_and(|active| active != name);
         html! {
-            (client(consumer, name, is_standby.then_some("standby")))
-            td { (rate(real(consumer, "msgRateOut"))) }
-            td { @if is_shared { (count(consumer, "unackedMessages")) } }
-            td { (count(consumer, "availablePermits")) }
+            (client_cells(consumer, name, is_standby.then_some("standby")))
+            td { (rate(amount(consumer, "msgRateOut"))) }
+            td { @if is_shared { (format_count(consumer, "unackedMessages")) } }
+            td { (format_count(consumer, "availablePermits")) }
         }
     };
+
     html! {
         section.card.subscription {
             div.bar {
@@ -104,15 +110,17 @@ fn subscription(subject: &Subject, name: &str, state: &Value) -> Markup {
                 @if state["durable"] == false { span.tag { "non-durable" } }
                 div.buttons { (subscription_buttons(subject, name)) }
             }
+
             p.muted.note {
-                "Backlog " b { (count(state, "msgBacklog")) } " (" (size(real(state, "backlogSize"))) ")"
-                " · out " b { (rate(real(state, "msgRateOut"))) "/s" }
-                " · redelivered " b { (rate(real(state, "msgRateRedeliver"))) "/s" }
-                @if is_shared { " · unacknowledged " b { (count(state, "unackedMessages")) } }
-                " · delayed " b { (count(state, "msgDelayed")) }
-                " · expired " b { (count(state, "totalMsgExpired")) }
+                "Backlog " b { (format_count(state, "msgBacklog")) } " (" (size(amount(state, "backlogSize"))) ")"
+                " · out " b { (rate(amount(state, "msgRateOut"))) "/s" }
+                " · redelivered " b { (rate(amount(state, "msgRateRedeliver"))) "/s" }
+                @if is_shared { " · unacknowledged " b { (format_count(state, "unackedMessages")) } }
+                " · delayed " b { (format_count(state, "msgDelayed")) }
+                " · expired " b { (format_count(state, "totalMsgExpired")) }
             }
-            (reasons(state, "stallReasons"))
+
+            (stall_reasons(state, "stallReasons"))
             @if !consumers.is_empty() { (table(&titles, 4, consumers, cells)) }
         }
     }
@@ -122,17 +130,18 @@ fn producers(topic: &Value) -> Markup {
     let cells = |producer: &Value| {
         let mode = Some(text(producer, "accessMode")).filter(|mode| *mode != "Shared");
         html! {
-            (client(producer, text(producer, "producerName"), mode))
-            td { (rate(real(producer, "msgRateIn"))) }
-            td { (size(real(producer, "msgThroughputIn"))) }
+            (client_cells(producer, text(producer, "producerName"), mode))
+            td { (rate(amount(producer, "msgRateIn"))) }
+            td { (size(amount(producer, "msgThroughputIn"))) }
         }
     };
-    let (producers, titles) =
-        (items(topic, "publishers"), ["Producer", "Address", "Client", "Connected", "In/s", "Bytes/s"]);
+    let producers = items(topic, "publishers");
+    let titles = ["Producer", "Address", "Client", "Connected", "In/s", "Bytes/s"];
+
     html! {
         h2 { "Producers" }
         section #producers .card {
-            (reasons(topic, "publishStallReasons"))
+            (stall_reasons(topic, "publishStallReasons"))
             @if producers.is_empty() {
                 p.muted.note { "No producer is connected." }
             } @else {
@@ -146,12 +155,13 @@ fn replication(topic: &Value) -> Markup {
     let remotes = entries(topic, "replication");
     let cells = |(cluster, remote): &(&String, &Value)| {
         html! {
-            th scope="row" { bdi { (cluster) } (reasons(remote, "stallReasons")) }
+            th scope="row" { bdi { (cluster) } (stall_reasons(remote, "stallReasons")) }
             @if remote["connected"] == true { td.good { "connected" } } @else { td.bad { "disconnected" } }
-            td { (rate(real(remote, "msgRateOut"))) }
-            td { (count(remote, "replicationBacklog")) }
+            td { (rate(amount(remote, "msgRateOut"))) }
+            td { (format_count(remote, "replicationBacklog")) }
         }
     };
+
     html! {
         @if !remotes.is_empty() {
             h2 { "Replication" }
@@ -166,13 +176,14 @@ fn partitions(subject: &Subject, reports: &[Value]) -> Markup {
     let cells = |(index, report): &(u32, &Value)| {
         html! {
             th scope="row" { (topic_link(&subject.name.partition(*index), &format!("partition {index}"))) }
-            td { (rate(real(report, "msgRateIn"))) }
-            td { (rate(real(report, "msgRateOut"))) }
+            td { (rate(amount(report, "msgRateIn"))) }
+            td { (rate(amount(report, "msgRateOut"))) }
             td { (backlog(report)) }
-            td { (size(real(report, "storageSize"))) }
+            td { (size(amount(report, "storageSize"))) }
         }
     };
     let rows: Vec<_> = (0..subject.partitions).zip(reports).collect();
+
     html! {
         @if !rows.is_empty() {
             h2 { "Partitions" }
@@ -183,38 +194,59 @@ fn partitions(subject: &Subject, reports: &[Value]) -> Markup {
     }
 }
 
-fn summary(subject: &Subject, reports: &[Value]) -> Markup {
-    let sum = (subject.partitions > 0).then(|| sum_partitions(reports));
-    let topic = sum.as_ref().unwrap_or_else(|| &reports[0]);
-    let traffic = |title, messages, bytes| {
-        (title, format!("{}/s", rate(real(topic, messages))), format!("{}/s", size(real(topic, bytes))))
+fn last_message_tile(topic: &Value) -> Tile {
+    let title = "Last message";
+    let Some(time_ms @ 1..) = topic["lastPublishTimeStamp"].as_u64() else {
+        return Tile::new(title, "unknown".to_owned());
     };
-    let last = topic["lastPublishTimeStamp"].as_u64().filter(|ms| *ms > 0).map(time).unwrap_or_default();
-    let (date, clock) = last.split_once('T').unwrap_or(("", "unknown"));
-    let stored = [
-        ("Backlog", backlog(topic), size(real(topic, "backlogSize"))),
-        ("Storage", size(real(topic, "storageSize")), String::new()),
-        ("Last message", clock.split('.').next().unwrap_or(clock).to_owned(), date.to_owned()),
+
+    let timestamp = time(time_ms);
+    let mut fields = timestamp.split(['T', '.']).map(str::to_owned);
+    let date = fields.next().unwrap_or_default();
+    let time_of_day = fields.next().unwrap_or_default();
+    Tile::new(title, time_of_day).with_detail(date)
+}
+
+fn figures(subject: &Subject, topic: &Value) -> Vec<Tile> {
+    let mut figures = vec![
+        Tile::traffic("Messages in", amount(topic, "msgRateIn"), amount(topic, "msgThroughputIn")),
+        Tile::traffic("Messages out", amount(topic, "msgRateOut"), amount(topic, "msgThroughputOut")),
     ];
-    let rates = [
-        traffic("Messages in", "msgRateIn", "msgThroughputIn"),
-        traffic("Messages out", "msgRateOut", "msgThroughputOut"),
-    ];
+
+    if subject.name.is_persistent {
+        figures.push(Tile::new("Backlog", backlog(topic)).with_detail(size(amount(topic, "backlogSize"))));
+        figures.push(Tile::new("Storage", size(amount(topic, "storageSize"))));
+        figures.push(last_message_tile(topic));
+    }
+    figures
+}
+
+/// Shows the statistics of a topic. `reports` has one report for each partition, or one for the whole topic.
+fn summary(subject: &Subject, reports: &[Value]) -> Markup {
+    let sum = subject.is_partitioned().then(|| sum_partitions(reports));
+    let topic = sum.as_ref().unwrap_or_else(|| &reports[0]);
+
+    // If the list has to be cut, the stalled subscriptions come first.
     let mut subscriptions = entries(topic, "subscriptions");
     if subscriptions.len() > MAX_LISTED {
         subscriptions.sort_by_key(|(_, state)| items(state, "stallReasons").is_empty());
     }
+
     html! {
         div #live {
-            (tiles(rates.into_iter().chain(stored.into_iter().filter(|_| subject.name.is_persistent))))
+            (tiles(&figures(subject, topic)))
+
             h2 { "Subscriptions" }
             div {
-                @for (name, state) in subscriptions.iter().take(MAX_LISTED) { (subscription(subject, name, state)) }
+                @for (name, state) in subscriptions.iter().take(MAX_LISTED) {
+                    (subscription_card(subject, name, state))
+                }
                 @if subscriptions.is_empty() {
                     p.card.muted { "There are none. Without a subscription, only a retention policy keeps messages." }
                 }
-                (omitted(subscriptions.len()))
+                (omitted_notice(subscriptions.len()))
             }
+
             (producers(topic))
             (replication(topic))
             (partitions(subject, reports))
@@ -226,5 +258,6 @@ pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal)
     let parts = admin.service.topics.parts(&subject.name);
     let step = Step::Report(stats_report(admin, principal, &subject.name, JsonOptions::default()));
     let reports = admin.service.values_from_owners(&parts, step).await?;
-    render(move || Ok(subject.page(Tab::Summary, &summary(&subject, &reports)))).await
+
+    render_blocking(move || Ok(subject.page(Tab::Summary, &summary(&subject, &reports)))).await
 }

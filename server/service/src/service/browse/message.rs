@@ -1,14 +1,10 @@
 //! Selects single messages, and describes them within fixed limits.
 
-use std::borrow::Cow;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use folio_wire::{BatchMessage, Metadata};
-use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
 use super::Place;
+use super::filter::{Filter, Matcher};
 use crate::refusal::Refusal;
 use crate::schema::Decoder;
 
@@ -17,30 +13,16 @@ const MAX_FIELD_BYTES: usize = 256;
 const MAX_PROPERTIES: usize = 20;
 /// The length at which decoding stops, so that a filter sees no more of a decoded payload.
 const MAX_DECODED_BYTES: usize = 1 << 20;
+/// The length of a byte in hexadecimal, with its separator.
+const HEX_CHARS_PER_BYTE: usize = 3;
+/// Starts the colour codes of terminals.
 const ESCAPE: char = '\u{1b}';
-
-/// What a message must have. An empty field selects all.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Filter {
-    /// The whole key or ordering key.
-    pub key: String,
-    /// `name`, or `name=value`.
-    pub property: String,
-    /// A part of the payload, ignoring case.
-    pub text: String,
-}
-
-impl Filter {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.key.is_empty() && self.property.is_empty() && self.text.is_empty()
-    }
-}
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Payload {
     Null,
-    /// A note says why it cannot be read.
+    /// One of the message's notes says why the payload cannot be read.
     Unreadable,
     Text(String),
     /// JSON that the schema has produced.
@@ -48,7 +30,7 @@ pub enum Payload {
     Hex(String),
 }
 
-/// A message as it is shown.
+/// A message as the console shows it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Message {
     pub place: Place,
@@ -62,7 +44,7 @@ pub struct Message {
     pub properties: Vec<(String, String)>,
     pub bytes: usize,
     pub payload: Payload,
-    /// Whether `payload` lacks its end.
+    /// Whether `payload` was truncated.
     pub is_cut: bool,
     /// Short remarks, such as the compression or the state of a transaction.
     pub notes: Vec<String>,
@@ -70,23 +52,24 @@ pub struct Message {
     pub subscriptions: Vec<(String, bool)>,
 }
 
-/// Returns the start of `text` that has at most `max_bytes` and ends with a whole character.
-fn start(text: &str, max_bytes: usize) -> &str {
-    &text[..(0..=max_bytes.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]
+/// Returns the longest prefix of `text` that has at most `max_bytes`.
+fn truncate(text: &str, max_bytes: usize) -> &str {
+    let end = (0..=max_bytes.min(text.len())).rfind(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or(0)]
 }
 
 /// Returns the start of `bytes` as text, with `\xNN` for each byte that is not UTF-8.
-pub(super) fn field(bytes: &[u8]) -> String {
+pub(super) fn display_field(bytes: &[u8]) -> String {
+    // The extra bytes complete a character that crosses the limit, which would otherwise appear invalid.
+    let prefix = &bytes[..bytes.len().min(MAX_FIELD_BYTES + 4)];
+
     let mut text = String::new();
-    for chunk in bytes[..bytes.len().min(MAX_FIELD_BYTES + 4)].utf8_chunks() {
+    for chunk in prefix.utf8_chunks() {
         text.push_str(chunk.valid());
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
-    if text.len() > MAX_FIELD_BYTES { format!("{}…", start(&text, MAX_FIELD_BYTES)) } else { text }
-}
 
-pub(super) fn is_chunk(metadata: &Metadata<'_>) -> bool {
-    metadata.chunks.is_some_and(|chunks| chunks > 1)
+    if text.len() > MAX_FIELD_BYTES { format!("{}…", truncate(&text, MAX_FIELD_BYTES)) } else { text }
 }
 
 /// One message of an entry.
@@ -100,188 +83,131 @@ pub(super) struct Candidate<'a> {
     pub(super) decoder: Option<&'a Decoder<'a>>,
 }
 
-/// Returns a pattern for `text` that also matches it in JSON with another layout.
-fn pattern(text: &str) -> String {
-    let (mut pattern, mut previous, mut has_gap) = (String::new(), None, false);
-    let is_mark = |char: char| "{}[],:".contains(char);
-    for char in text.trim().chars() {
-        if char.is_whitespace() {
-            has_gap = true;
-            continue;
-        }
-        let is_after_gap = std::mem::take(&mut has_gap);
-        match previous.replace(char) {
-            Some(previous) if is_mark(previous) || is_mark(char) => pattern.push_str(r"\s*"),
-            _ if is_after_gap => pattern.push_str(r"\s+"),
-            _ => {}
-        }
-        pattern.push_str(&regex::escape(&char.to_string()));
-    }
-    pattern
-}
-
-/// Returns the character whose JSON escape starts `text`, and the length of that escape.
-fn escaped_char(text: &[u8]) -> Option<(char, usize)> {
-    let unit = |start: usize| {
-        let digits = text.get(start..start + 6)?.strip_prefix(b"\\u")?;
-        u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
-    };
-
-    let char = match text.strip_prefix(b"\\")?.first()? {
-        b'u' => {
-            let char = char::decode_utf16([0, 6].into_iter().map_while(unit)).next()?.ok()?;
-            return Some((char, 6 * char.len_utf16()));
-        }
-        byte @ (b'"' | b'\\' | b'/') => char::from(*byte),
-        b'b' => '\u{8}',
-        b'f' => '\u{c}',
-        b'n' => '\n',
-        b'r' => '\r',
-        b't' => '\t',
-        _ => return None,
-    };
-    Some((char, 2))
-}
-
-/// Returns `true` if `pattern` matches `content` as it is, or with its JSON escapes replaced.
-fn is_found(pattern: &Regex, content: &[u8]) -> bool {
-    pattern.is_match(content) || content.contains(&b'\\') && pattern.is_match(&unescape(content))
-}
-
-/// Replaces the JSON escapes in `content`, which need not be JSON.
-fn unescape(content: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(content.len());
-    let mut rest = content;
-    while let Some(start) = rest.iter().position(|byte| *byte == b'\\') {
-        let (char, length) = escaped_char(&rest[start..]).unwrap_or(('\\', 1));
-        plain.extend_from_slice(&rest[..start]);
-        plain.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes());
-        rest = &rest[start + length..];
-    }
-    plain.extend_from_slice(rest);
-    plain
-}
-
-/// Returns `true` if `value` is what the user has typed, with or without the spaces around that.
-fn is_typed(value: &[u8], typed: &str) -> bool {
-    let is_shown_form = || typed.contains("\\x") && field(value) == typed.trim();
-    value == typed.as_bytes() || value == typed.trim().as_bytes() || is_shown_form()
-}
-
-/// Returns `payload` if it is text, which may have terminal colours. A chunk may split a character at each end.
+/// Returns `payload` as text, unless it is not UTF-8 or has control characters other than whitespace and [`ESCAPE`].
 fn as_text(payload: &[u8], is_chunk: bool) -> Option<&str> {
-    let start = payload.iter().take(3).take_while(|byte| is_chunk && **byte & 0xc0 == 0x80).count();
-    let text = match str::from_utf8(&payload[start..]) {
-        Err(error) if is_chunk && error.error_len().is_none() => {
-            str::from_utf8(&payload[start..][..error.valid_up_to()])
+    let payload = if is_chunk { trim_split_characters(payload) } else { payload };
+    let text = str::from_utf8(payload).ok()?;
+
+    let is_binary = |char: char| char.is_control() && !char.is_whitespace() && char != ESCAPE;
+    if text.contains(is_binary) { None } else { Some(text) }
+}
+
+/// Removes the partial UTF-8 character that a chunk may have at each end.
+fn trim_split_characters(chunk: &[u8]) -> &[u8] {
+    let continuation_bytes = chunk.iter().take(3).take_while(|byte| **byte & 0xc0 == 0x80).count();
+    let chunk = &chunk[continuation_bytes..];
+
+    match str::from_utf8(chunk) {
+        // An error without a length means that the input ends within a character.
+        Err(error) if error.error_len().is_none() => &chunk[..error.valid_up_to()],
+        _ => chunk,
+    }
+}
+
+impl Candidate<'_> {
+    /// Returns the message without its payload. `notes` are its first notes.
+    fn describe(&self, mut notes: Vec<String>) -> Message {
+        let Self { metadata, body, .. } = self;
+
+        let omitted_properties = body.properties.iter().skip(MAX_PROPERTIES).count();
+        if omitted_properties > 0 {
+            notes.push(format!("{omitted_properties} more properties"));
         }
-        result => result,
-    };
-    text.ok().filter(|text| {
-        !text.contains(|char: char| char.is_control() && !char.is_whitespace() && char != ESCAPE)
-    })
+        if body.partition_key_is_base64 {
+            notes.push("key in Base64".to_owned());
+        }
+
+        let properties = body.properties.iter().take(MAX_PROPERTIES);
+        Message {
+            place: self.place,
+            is_batched: self.is_batched,
+            publish_time_ms: metadata.publish_time_ms,
+            event_time_ms: body.event_time_ms.filter(|time| *time > 0),
+            deliver_at_ms: metadata.deliver_at_ms.and_then(|time| time.try_into().ok()),
+            producer: display_field(metadata.producer_name.as_bytes()),
+            key: body.partition_key.map(display_field),
+            ordering_key: body.ordering_key.map(display_field),
+            properties: properties.map(|(name, value)| (display_field(name), display_field(value))).collect(),
+            bytes: body.payload.len(),
+            payload: Payload::Unreadable,
+            is_cut: false,
+            notes,
+            subscriptions: Vec::new(),
+        }
+    }
 }
 
 pub(super) struct Selector {
-    filter: Filter,
-    text: Option<Regex>,
+    matcher: Matcher,
     max_text_bytes: usize,
 }
 
 impl Selector {
     pub(super) fn new(filter: Filter, max_text_bytes: usize) -> Result<Self, Refusal> {
-        // The console shows some escapes and replaces others, so text that is copied from it can have both forms.
-        let unescaped = String::from_utf8_lossy(&unescape(filter.text.as_bytes())).into_owned();
-        let mut forms = vec![pattern(&filter.text), pattern(&unescaped)];
-        forms.retain(|form| !form.is_empty());
-        forms.dedup();
-
-        let pattern = Some(forms.join("|")).filter(|pattern| !pattern.is_empty());
-        let text = pattern.map(|pattern| RegexBuilder::new(&pattern).case_insensitive(true).build());
-        Ok(Self { text: text.transpose().map_err(Refusal::permanent)?, filter, max_text_bytes })
+        Ok(Self { matcher: Matcher::new(filter)?, max_text_bytes })
     }
 
-    fn has_fields(&self, body: &BatchMessage<'_>) -> bool {
-        let Filter { key, property, .. } = &self.filter;
-        let is_wanted = |(name, value): (&[u8], &[u8])| {
-            let is_pair = |(at, _)| is_typed(name, &property[..at]) && is_typed(value, &property[at + 1..]);
-            is_typed(name, property) || property.match_indices('=').any(is_pair)
-        };
-        let has_key = || {
-            let encoded = body.partition_key.filter(|_| body.partition_key_is_base64);
-            let decoded = encoded.and_then(|encoded| STANDARD.decode(encoded).ok());
-            [body.partition_key, decoded.as_deref(), body.ordering_key]
-                .into_iter()
-                .flatten()
-                .any(|own| is_typed(own, key))
-        };
-        (key.is_empty() || has_key()) && (property.is_empty() || body.properties.iter().any(is_wanted))
+    /// Describes `candidate` if the filter selects it. Adds the length of the decoded payload to `scanned_bytes`.
+    pub(super) fn select(&self, candidate: &Candidate<'_>, scanned_bytes: &mut u64) -> Option<Message> {
+        // These checks come first, because they need no decoding.
+        let body = &candidate.body;
+        if !self.matcher.matches_key(body) || !self.matcher.matches_property(body) {
+            return None;
+        }
+        if self.matcher.searches_payloads() && !candidate.is_readable {
+            return None;
+        }
+
+        let mut notes = Vec::new();
+        let mut decoded_json = None;
+        if let Some(decoder) = candidate.decoder
+            && candidate.is_readable
+            && !body.null_value
+        {
+            // A search for text must also see the part of the payload that is not shown.
+            let max_bytes =
+                if self.matcher.searches_payloads() { MAX_DECODED_BYTES } else { self.max_text_bytes };
+            let mut json = String::new();
+            let result = decoder.write(body.payload, &mut json, max_bytes);
+            *scanned_bytes += json.len() as u64;
+
+            match result {
+                Ok(()) => decoded_json = Some(json),
+                Err(cause) => notes.push(format!("does not match its schema: {cause}")),
+            }
+        }
+
+        let content = decoded_json.as_ref().map_or(body.payload, String::as_bytes);
+        if !self.matcher.matches_payload(content) {
+            return None;
+        }
+
+        let mut message = candidate.describe(notes);
+        self.set_payload(&mut message, candidate, decoded_json.as_deref());
+        Some(message)
     }
 
-    /// Describes `candidate` if the filter selects it. Adds the length of what it has decoded to `work`.
-    pub(super) fn select(&self, candidate: &Candidate<'_>, work: &mut u64) -> Option<Message> {
-        let Candidate { place, metadata, body, is_readable, is_batched, decoder } = candidate;
-        if !self.has_fields(body) {
-            return None;
+    /// Gives `message` the start of the payload of `candidate`. `json` is that payload as its schema decodes it.
+    fn set_payload(&self, message: &mut Message, candidate: &Candidate<'_>, json: Option<&str>) {
+        let payload = candidate.body.payload;
+        let text = json.or_else(|| as_text(payload, candidate.metadata.is_chunk()));
+        if text.is_some_and(|text| text.contains(ESCAPE)) {
+            message.notes.push("␛ stands for ESC".to_owned());
         }
-        let (mut notes, mut json) = (Vec::new(), String::new());
-        let max = if self.text.is_some() { MAX_DECODED_BYTES } else { self.max_text_bytes };
-        let decoder = decoder.filter(|_| *is_readable && !body.null_value);
-        let result = decoder.map(|decoder| decoder.write(body.payload, &mut json, max));
-        *work += json.len() as u64;
-        if let Some(Err(cause)) = &result {
-            notes.push(format!("does not match its schema: {cause}"));
+
+        if !candidate.is_readable {
+            message.payload = Payload::Unreadable;
+        } else if candidate.body.null_value {
+            message.payload = Payload::Null;
+        } else if let Some(text) = text {
+            let shown = truncate(text, self.max_text_bytes).replace(ESCAPE, "␛");
+            message.payload = if json.is_some() { Payload::Decoded(shown) } else { Payload::Text(shown) };
+            message.is_cut = text.len() > self.max_text_bytes;
+        } else {
+            let max_bytes = self.max_text_bytes / HEX_CHARS_PER_BYTE;
+            let digits: Vec<_> = payload.iter().take(max_bytes).map(|byte| format!("{byte:02x}")).collect();
+            message.payload = Payload::Hex(digits.join(" "));
+            message.is_cut = payload.len() > max_bytes;
         }
-        let is_decoded = result == Some(Ok(()));
-        let content = if is_decoded { json.as_bytes() } else { body.payload };
-        if self.text.as_ref().is_some_and(|text| !is_readable || !is_found(text, content)) {
-            return None;
-        }
-        let text = if is_decoded { Some(json.as_str()) } else { as_text(content, is_chunk(metadata)) };
-        let (payload, is_cut) = match text {
-            _ if !is_readable => (Payload::Unreadable, false),
-            _ if body.null_value => (Payload::Null, false),
-            Some(text) => {
-                let shown = start(text, self.max_text_bytes).replace(ESCAPE, "␛");
-                (
-                    if is_decoded { Payload::Decoded(shown) } else { Payload::Text(shown) },
-                    text.len() > self.max_text_bytes,
-                )
-            }
-            _ => {
-                let shown = content.iter().take(self.max_text_bytes / 3).map(|byte| format!("{byte:02x}"));
-                (Payload::Hex(shown.collect::<Vec<_>>().join(" ")), content.len() > self.max_text_bytes / 3)
-            }
-        };
-        let mut properties = body.properties.iter();
-        let shown = properties
-            .by_ref()
-            .take(MAX_PROPERTIES)
-            .map(|(name, value)| (field(name), field(value)))
-            .collect();
-        let remarks = [
-            Some(properties.count())
-                .filter(|count| *count > 0)
-                .map(|count| format!("{count} more properties").into()),
-            body.partition_key_is_base64.then_some(Cow::from("key in Base64")),
-            text.is_some_and(|text| text.contains(ESCAPE)).then_some(Cow::from("␛ stands for ESC")),
-        ];
-        notes.extend(remarks.into_iter().flatten().map(String::from));
-        Some(Message {
-            place: *place,
-            is_batched: *is_batched,
-            publish_time_ms: metadata.publish_time_ms,
-            event_time_ms: body.event_time_ms.filter(|time| *time > 0),
-            deliver_at_ms: metadata.deliver_at_ms.and_then(|time| time.try_into().ok()),
-            producer: field(metadata.producer_name.as_bytes()),
-            key: body.partition_key.map(field),
-            ordering_key: body.ordering_key.map(field),
-            properties: shown,
-            bytes: body.payload.len(),
-            payload,
-            is_cut,
-            notes,
-            subscriptions: Vec::new(),
-        })
     }
 }

@@ -11,6 +11,13 @@ use crate::admin::console::format::rate;
 /// The height of a chart in its own units. Each sample is one unit wide.
 const HEIGHT: f64 = 100.0;
 
+/// One series of a chart.
+struct Line {
+    css_class: &'static str,
+    label: &'static str,
+    values: Vec<f64>,
+}
+
 /// Returns the smallest of 1, 2, 5, 10, 20 and so on that is at least `max`.
 fn scale(max: f64) -> f64 {
     let power = 10_f64.powf(max.max(1.0).log10().floor());
@@ -21,24 +28,35 @@ fn scale(max: f64) -> f64 {
 fn points(values: &[f64], top: f64) -> String {
     // One point alone would not be drawn.
     let values = if let [only] = *values { &[only; 2][..] } else { values };
-    (SAMPLES - values.len()..).zip(values).fold(String::new(), |mut points, (x, value)| {
-        let _infallible = write!(points, "{x},{:.1} ", HEIGHT * (1.0 - value / top));
-        points
-    })
+    let first_x = SAMPLES - values.len();
+
+    let mut points = String::new();
+    for (x, value) in (first_x..).zip(values) {
+        // In SVG, the y axis points down.
+        let y = HEIGHT * (1.0 - value / top);
+        let _infallible = write!(points, "{x},{y:.1} ");
+    }
+    points
 }
 
-/// Draws lines, each with its CSS class and its label.
-fn chart(title: &str, lines: &[(&str, &str, Vec<f64>)]) -> Markup {
-    let top = scale(lines.iter().flat_map(|(_, _, values)| values).copied().fold(0.0, f64::max));
-    let (width, minutes) = (SAMPLES - 1, SPAN.as_secs() / 60);
+/// Draws `lines` on a common scale.
+fn chart(title: &str, lines: &[Line]) -> Markup {
+    let top = scale(lines.iter().flat_map(|line| &line.values).copied().fold(0.0, f64::max));
+    let width = SAMPLES - 1;
+    let minutes = SPAN.as_secs() / 60;
+
     html! {
         figure.card {
-            figcaption { (title) @for (class, label, _) in lines { span class={ "legend " (class) } { (label) } } }
+            figcaption {
+                (title)
+                @for line in lines { span class={ "legend " (line.css_class) } { (line.label) } }
+            }
+
             span.axis { (rate(top)) }
             svg role="img" aria-label={ (title) " during the last " (minutes) " minutes" }
                 viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" {
                 path.grid d={ "M0 0H" (width) "M0 " (HEIGHT / 2.0) "H" (width) "M0 " (HEIGHT) "H" (width) } {}
-                @for (class, _, values) in lines { polyline class=(class) points=(points(values, top)) {} }
+                @for line in lines { polyline class=(line.css_class) points=(points(&line.values, top)) {} }
             }
             div.axis { span { (minutes) " minutes ago" } span { "now" } }
         }
@@ -47,9 +65,16 @@ fn chart(title: &str, lines: &[(&str, &str, Vec<f64>)]) -> Markup {
 
 pub(super) fn charts(samples: &[Sample]) -> Markup {
     let values = |value: fn(&Sample) -> f64| samples.iter().map(value).collect();
-    let rates =
-        [("in", "in", values(|sample| sample.rate_in)), ("out", "out", values(|sample| sample.rate_out))];
-    let backlog = [("backlog", "durable subscriptions", values(|sample| float(sample.backlog)))];
+    let rates = [
+        Line { css_class: "in", label: "in", values: values(|sample| sample.rate_in) },
+        Line { css_class: "out", label: "out", values: values(|sample| sample.rate_out) },
+    ];
+    let backlog = [Line {
+        css_class: "backlog",
+        label: "durable subscriptions",
+        values: values(|sample| float(sample.backlog)),
+    }];
+
     html! { div.charts { (chart("Messages per second", &rates)) (chart("Backlog", &backlog)) } }
 }
 

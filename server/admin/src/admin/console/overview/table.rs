@@ -8,7 +8,8 @@ use folio_broker::ledger::LedgerState;
 use folio_service::stats::{Stall, SubscriptionSnapshot, TopicSnapshot, float, type_name};
 use maud::{Markup, html};
 
-use super::groups::{Group, Order, Selected, Selection, is_stalled};
+use super::groups::{Group, is_stalled};
+use super::selection::{Order, Selected, Selection};
 use crate::admin::console::format::{number, rate, size};
 use crate::admin::console::layout::{stall, stalls, topic_link};
 
@@ -17,50 +18,64 @@ const MAX_LISTED: usize = 10;
 /// Replaces [`MAX_LISTED`] if only one topic is selected.
 const MAX_LISTED_ALONE: usize = 200;
 
-fn omitted(total: usize, shown: usize, what: &str) -> Markup {
-    html! { @if total > shown { tr.more { th.muted colspan="8" { (what) " not shown: " (number(total - shown)) } } } }
-}
-
-fn index(partition: &TopicSnapshot) -> u32 {
-    partition.name.parent().map_or(0, |(_, index)| index)
-}
-
-/// Shows the reasons of the first of `parts` that has any, and how many others have some.
-fn stall_row<'a>(group: &Group<'a>, of: impl Fn(&'a TopicSnapshot) -> Option<&'a Vec<Stall>>) -> Markup {
-    let mut stalled =
-        group.parts.iter().filter_map(|part| Some((part, of(part).filter(|all| !all.is_empty())?)));
+fn omitted_row(total: usize, shown: usize, title: &str) -> Markup {
     html! {
-        @if let Some((part, reasons)) = stalled.next() {
-            tr.diagnosis { td.text colspan="8" {
-                @if group.partitioned.is_none() {
-                    (stalls(reasons))
-                } @else {
-                    @let others = match stalled.count() { 0 => String::new(), count => format!(" (and {count} more)") };
-                    @for reason in reasons {
-                        (stall(&format!("Partition {}{others}: {}", index(part), reason.message)))
-                    }
-                }
-            } }
+        @if total > shown {
+            tr.more { th.muted colspan="8" { (title) " not shown: " (number(total - shown)) } }
         }
     }
 }
 
+fn partition_index(partition: &TopicSnapshot) -> u32 {
+    partition.name.parent().map_or(0, |(_, index)| index)
+}
+
+/// Shows the stalls that `stalls_of` selects. Of several stalled partitions, it shows the first and counts the rest.
+fn stall_row<'a>(
+    group: &Group<'a>,
+    stalls_of: impl Fn(&'a TopicSnapshot) -> Option<&'a Vec<Stall>>,
+) -> Markup {
+    let mut stalled = group.parts.iter().filter_map(|part| {
+        let reasons = stalls_of(part)?;
+        if reasons.is_empty() { None } else { Some((part, reasons)) }
+    });
+    let Some((first, reasons)) = stalled.next() else { return html! {} };
+
+    let others = match stalled.count() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+
+    html! {
+        tr.diagnosis { td.text colspan="8" {
+            @if group.partitioned.is_none() {
+                (stalls(reasons))
+            } @else {
+                @for reason in reasons {
+                    (stall(&format!("Partition {}{others}: {}", partition_index(first), reason.message)))
+                }
+            }
+        } }
+    }
+}
+
 /// Shows a subscription, given as its state on each partition.
-fn subscription_row(name: &str, each: &[&SubscriptionSnapshot]) -> Markup {
-    let total = |value: fn(&SubscriptionSnapshot) -> u64| each.iter().copied().map(value).sum::<u64>();
+fn subscription_row(name: &str, states: &[&SubscriptionSnapshot]) -> Markup {
+    let total = |value: fn(&SubscriptionSnapshot) -> u64| states.iter().copied().map(value).sum::<u64>();
+
     html! {
         tr.subscription {
             th scope="row" {
                 bdi { (name) }
-                span.tag { (each.iter().find_map(|part| part.kind).map_or("subscription", type_name)) }
-                @if each.iter().any(|part| !part.is_durable) { span.tag { "non-durable" } }
+                span.tag { (states.iter().find_map(|state| state.kind).map_or("subscription", type_name)) }
+                @if states.iter().any(|state| !state.is_durable) { span.tag { "non-durable" } }
             }
             td {}
-            td { (rate(each.iter().map(|part| part.traffic.message_rate).sum())) }
-            td { (number(total(|part| part.backlog))) }
-            td { (size(float(total(|part| part.backlog_bytes)))) }
+            td { (rate(states.iter().map(|state| state.traffic.message_rate).sum())) }
+            td { (number(total(|state| state.backlog))) }
+            td { (size(float(total(|state| state.backlog_bytes)))) }
             td {} td {}
-            td { (number(total(|part| part.consumers.len() as u64))) }
+            td { (number(total(|state| state.consumers.len() as u64))) }
         }
     }
 }
@@ -86,7 +101,7 @@ fn consumer_rows(subscription: &SubscriptionSnapshot, max: usize) -> Markup {
                 }
             }
         }
-        (omitted(subscription.consumers.len(), max, "Consumers"))
+        (omitted_row(subscription.consumers.len(), max, "Consumers"))
     }
 }
 
@@ -95,20 +110,21 @@ fn remote_rows(group: &Group<'_>) -> Markup {
     for remote in group.parts.iter().flat_map(|part| &part.remotes) {
         clusters.entry(&remote.name).or_default().push(remote);
     }
+
     html! {
-        @for (cluster, each) in clusters {
-            @let down = each.iter().map(|remote| remote.state).find(|state| *state != RemoteState::Connected);
+        @for (cluster, states) in clusters {
+            @let problem = states.iter().map(|remote| remote.state).find(|state| *state != RemoteState::Connected);
             tr.subscription {
                 th scope="row" {
                     span.muted { "to cluster " } bdi { (cluster) }
-                    span.tag.good[down.is_none()].bad[down.is_some()] {
-                        (format!("{:?}", down.unwrap_or(RemoteState::Connected)).to_lowercase())
+                    span.tag.good[problem.is_none()].bad[problem.is_some()] {
+                        (format!("{:?}", problem.unwrap_or(RemoteState::Connected)).to_lowercase())
                     }
                 }
                 td {}
-                td { (number(each.iter().map(|remote| remote.entries_per_second).sum::<u64>())) }
-                td { (number(each.iter().map(|remote| remote.backlog).sum::<u64>())) }
-                td { (size(float(each.iter().map(|remote| remote.backlog_bytes).sum()))) }
+                td { (number(states.iter().map(|remote| remote.entries_per_second).sum::<u64>())) }
+                td { (number(states.iter().map(|remote| remote.backlog).sum::<u64>())) }
+                td { (size(float(states.iter().map(|remote| remote.backlog_bytes).sum()))) }
                 td colspan="3" {}
             }
             (stall_row(group, |part| part.replication_stalls.get(cluster)))
@@ -116,7 +132,7 @@ fn remote_rows(group: &Group<'_>) -> Markup {
     }
 }
 
-fn state(topic: &TopicSnapshot) -> Markup {
+fn state_tag(topic: &TopicSnapshot) -> Markup {
     html! {
         @match topic.ledger.map(|ledger| ledger.state) {
             None => span.tag { "not open" },
@@ -127,10 +143,12 @@ fn state(topic: &TopicSnapshot) -> Markup {
     }
 }
 
-fn totals(parts: &[&TopicSnapshot]) -> Markup {
+fn total_cells(parts: &[&TopicSnapshot]) -> Markup {
     let total = |value: fn(&TopicSnapshot) -> u64| parts.iter().copied().map(value).sum::<u64>();
+    // The sum of no numbers is -0.0, which would be shown with its sign.
     let total_rate =
         |value: fn(&TopicSnapshot) -> f64| rate(parts.iter().copied().map(value).sum::<f64>().abs());
+
     html! {
         td { (total_rate(|topic| topic.inbound.message_rate)) }
         td { (total_rate(|topic| topic.outbound.message_rate)) }
@@ -144,71 +162,83 @@ fn totals(parts: &[&TopicSnapshot]) -> Markup {
     }
 }
 
-fn topic_rows(group: &Group<'_>, max: usize) -> Markup {
+/// Shows up to `max` subscriptions of a topic, each with its stalls and consumers.
+fn subscription_rows(group: &Group<'_>, max: usize) -> Markup {
     let mut by_name = BTreeMap::<_, Vec<&SubscriptionSnapshot>>::new();
     for (name, subscription) in group.parts.iter().flat_map(|part| &part.subscriptions) {
         by_name.entry(name).or_default().push(subscription);
     }
+
+    // The list may be cut, so the subscriptions that need attention come first.
     let mut subscriptions: Vec<_> = by_name.into_iter().collect();
-    subscriptions.sort_by_cached_key(|(_, each)| {
-        Reverse((
-            each.iter().any(|part| !part.stalls.is_empty()),
-            each.iter().map(|part| part.backlog).sum::<u64>(),
-        ))
+    subscriptions.sort_by_cached_key(|(_, states)| {
+        let has_stalls = states.iter().any(|state| !state.stalls.is_empty());
+        let backlog: u64 = states.iter().map(|state| state.backlog).sum();
+        Reverse((has_stalls, backlog))
     });
+
+    html! {
+        @for (name, states) in subscriptions.iter().take(max) {
+            (subscription_row(name, states))
+            (stall_row(group, |part| Some(&part.subscriptions.get(*name)?.stalls)))
+            @if group.partitioned.is_none() { (consumer_rows(states[0], max)) }
+        }
+        (omitted_row(subscriptions.len(), max, "Subscriptions"))
+    }
+}
+
+fn partition_rows(partitions: &[&TopicSnapshot], max: usize) -> Markup {
+    html! {
+        @for partition in partitions.iter().take(max) {
+            tr.partition {
+                th scope="row" {
+                    (topic_link(&partition.name, &format!("partition {}", partition_index(partition))))
+                    (state_tag(partition))
+                    @if is_stalled(partition) { span.tag.warn { "held up" } }
+                }
+                (total_cells(&[partition]))
+            }
+        }
+        (omitted_row(partitions.len(), max, "Partitions"))
+    }
+}
+
+fn topic_rows(group: &Group<'_>, max: usize) -> Markup {
     html! {
         tbody {
             tr.topic {
                 th scope="row" {
-                    @match &group.partitioned {
-                        Some((name, count)) => {
-                            (topic_link(name, &group.name)) span.tag { (number(count)) " partitions" }
-                        },
-                        None => { (topic_link(&group.parts[0].name, &group.name)) (state(group.parts[0])) },
+                    @if let Some(topic) = &group.partitioned {
+                        (topic_link(&topic.name, &group.name))
+                        span.tag { (number(topic.partitions)) " partitions" }
+                    } @else {
+                        (topic_link(&group.parts[0].name, &group.name))
+                        (state_tag(group.parts[0]))
                     }
                 }
-                (totals(&group.parts))
+                (total_cells(&group.parts))
             }
+
             (stall_row(group, |part| Some(&part.publish_stalls)))
             (remote_rows(group))
-            @for (name, each) in subscriptions.iter().take(max) {
-                (subscription_row(name, each))
-                (stall_row(group, |part| Some(&part.subscriptions.get(*name)?.stalls)))
-                @if group.partitioned.is_none() { (consumer_rows(each[0], max)) }
-            }
-            (omitted(subscriptions.len(), max, "Subscriptions"))
-            @if group.partitioned.is_some() {
-                @for part in group.parts.iter().take(max) {
-                    tr.partition {
-                        th scope="row" {
-                            (topic_link(&part.name, &format!("partition {}", index(part))))
-                            (state(part))
-                            @if is_stalled(part) { span.tag.warn { "held up" } }
-                        }
-                        (totals(&[part]))
-                    }
-                }
-                (omitted(group.parts.len(), max, "Partitions"))
-            }
+            (subscription_rows(group, max))
+            @if group.partitioned.is_some() { (partition_rows(&group.parts, max)) }
         }
     }
 }
 
-pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: bool) -> Markup {
-    let (is_empty, stalled) = (all.is_empty(), all.iter().filter(|group| group.is_stalled()).count());
-    let Selected { groups, page, pages } = selection.apply(all);
-    let max = if groups.len() == 1 && pages == 1 { MAX_LISTED_ALONE } else { MAX_LISTED };
-    let link = |sort, page| Selection { sort, page, ..selection.clone() }.link();
-    let unfiltered = |stalled| Selection { stalled, sort: selection.sort, ..Selection::default() }.link();
-    let heading = |title: &str, order: Order| {
-        let direction = if order == Order::Name { "ascending" } else { "descending" };
-        html! { th aria-sort=[(order == selection.sort).then_some(direction)] { a href=(link(order, 1)) { (title) } } }
-    };
+/// Shows the heading of the topics, with the links and the form that filter them.
+fn filter_bar(selection: &Selection, stalled_count: usize) -> Markup {
+    let link = |stalled| Selection { stalled, sort: selection.sort, ..Selection::default() }.link();
+    let is_filtered = !selection.filter.is_empty() || selection.stalled;
+
     html! {
         div #topics .bar {
             h2 { "Topics" }
-            span { @if stalled > 0 { a.warn href=(unfiltered(true)) { (number(stalled)) " held up" } } }
-            span { @if !selection.filter.is_empty() || selection.stalled { a href=(unfiltered(false)) { "Show all" } } }
+            // The spans exist even when empty, so that a refresh finds the form at the same index.
+            span { @if stalled_count > 0 { a.warn href=(link(true)) { (number(stalled_count)) " held up" } } }
+            span { @if is_filtered { a href=(link(false)) { "Show all" } } }
+
             form {
                 input type="search" name="filter" value=(selection.filter)
                     placeholder="Topic name" aria-label="Topic name";
@@ -216,6 +246,41 @@ pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: 
                 " " button { "Filter" }
             }
         }
+    }
+}
+
+fn column_headings(selection: &Selection) -> Markup {
+    let sortable = |title: &str, sort: Order| {
+        let direction = if sort == Order::Name { "ascending" } else { "descending" };
+        let link = Selection { sort, page: 1, ..selection.clone() }.link();
+        html! { th aria-sort=[(sort == selection.sort).then_some(direction)] { a href=(link) { (title) } } }
+    };
+
+    html! {
+        tr {
+            (sortable("Topic, subscriptions and consumers", Order::Name))
+            (sortable("In/s", Order::In))
+            (sortable("Out/s", Order::Out))
+            (sortable("Backlog", Order::Backlog))
+            th { "Backlog size" }
+            (sortable("Storage", Order::Storage))
+            th { "Producers" }
+            th { "Consumers" }
+        }
+    }
+}
+
+pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: bool) -> Markup {
+    let is_empty = all.is_empty();
+    let stalled_count = all.iter().filter(|group| group.is_stalled()).count();
+
+    let Selected { groups, page, pages } = selection.apply(all);
+    let max = if groups.len() == 1 && pages == 1 { MAX_LISTED_ALONE } else { MAX_LISTED };
+    let page_link = |page| Selection { page, ..selection.clone() }.link();
+
+    html! {
+        (filter_bar(selection, stalled_count))
+
         @if is_empty && is_in_cluster {
             p.card.muted { "No topic is open on this broker." }
         } @else if is_empty {
@@ -226,19 +291,16 @@ pub(super) fn topics(all: Vec<Group<'_>>, selection: &Selection, is_in_cluster: 
             p.card.muted { "No topic name contains “" bdi { (selection.filter) } "”." }
         } @else {
             div.card { table.topics {
-                thead { tr {
-                    (heading("Topic, subscriptions and consumers", Order::Name))
-                    (heading("In/s", Order::In)) (heading("Out/s", Order::Out)) (heading("Backlog", Order::Backlog))
-                    th { "Backlog size" } (heading("Storage", Order::Storage)) th { "Producers" } th { "Consumers" }
-                } }
+                thead { (column_headings(selection)) }
                 @for group in &groups { (topic_rows(group, max)) }
             } }
         }
+
         @if pages > 1 {
             nav {
-                @if page > 1 { a rel="prev" href=(link(selection.sort, page - 1)) { "Previous" } }
+                @if page > 1 { a rel="prev" href=(page_link(page - 1)) { "Previous" } }
                 span.muted { "Page " (number(page)) " of " (number(pages)) }
-                @if page < pages { a rel="next" href=(link(selection.sort, page + 1)) { "Next" } }
+                @if page < pages { a rel="next" href=(page_link(page + 1)) { "Next" } }
             }
         }
     }
