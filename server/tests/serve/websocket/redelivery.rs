@@ -172,3 +172,25 @@ fn a_non_durable_shared_consumer_gets_a_delayed_message_after_an_unload() {
     // On a slow machine, the delay may have ended before the unload.
     while first != "A" && consumer.take() != "A" {}
 }
+
+#[test]
+fn messages_rejected_in_reverse_order_survive_an_unload_without_a_durable_subscription() {
+    let server = server();
+    let options =
+        "subscriptionMode=NonDurable&pullMode=true&receiverQueueSize=2&negativeAckRedeliveryDelay=200";
+    let mut consumer = open(&server, &format!("{CONSUMER}?{options}"));
+    crate::replication::publish(&server, "orders", "abcd");
+    consumer.send(&json!({ "type": "permit", "permitMessages": 2 }));
+    let messages = [consumer.receive(), consumer.receive()];
+
+    // The delay of "b" ends during that of "a". No event shows this, because the broker has no permits left.
+    for message in messages.iter().rev() {
+        reject(&mut consumer, message);
+        std::thread::sleep(std::time::Duration::from_millis(150));
+    }
+    change(&server, "PUT", &format!("{TOPIC}/unload"), "");
+    await_backlog(&server, 4);
+
+    consumer.send(&json!({ "type": "permit", "permitMessages": 10 }));
+    assert_eq!([consumer.take(), consumer.take()], ["a", "b"]);
+}

@@ -169,10 +169,9 @@ impl Consumer {
             }
             positions.sort_unstable();
             positions.dedup();
-            self.sources[source].resume.note_requested(positions[0]);
 
             if self.options.is_ordered() {
-                self.redeliver_all(source);
+                self.redeliver_all(source, positions[0]);
             } else {
                 self.redeliver_entries(source, &positions);
             }
@@ -180,7 +179,10 @@ impl Consumer {
     }
 
     /// Makes the broker start again at the first unacknowledged entry, which preserves the order.
-    fn redeliver_all(&mut self, source: usize) {
+    fn redeliver_all(&mut self, source: usize, first_requested: Position) {
+        // If the source reconnects before the redelivery, it must resume before everything that is dropped here.
+        self.rewind(source, Some(first_requested));
+
         // The new epoch distinguishes the redelivered entries from entries that are already in flight.
         self.sources[source].epoch += 1;
         self.discard_entries(source);

@@ -21,8 +21,6 @@ pub(super) struct Resume {
     start: Option<Position>,
     /// The position after the newest entry that has arrived.
     received_to: Option<Position>,
-    /// The first entry whose redelivery was requested, until it arrives again.
-    first_requested: Option<Position>,
     /// The first entry that may be unacknowledged although the session does not track its delivery.
     first_untracked: Option<Position>,
 }
@@ -57,14 +55,6 @@ impl Resume {
         if is_ordered && self.start.is_some() {
             self.start = following;
         }
-
-        if self.first_requested == Some(position) {
-            self.first_requested = None;
-        }
-    }
-
-    pub(super) fn note_requested(&mut self, position: Position) {
-        self.first_requested = Some(self.first_requested.map_or(position, |first| first.min(position)));
     }
 
     pub(super) fn note_untracked(&mut self, position: Position) {
@@ -111,18 +101,21 @@ impl Consumer {
     }
 
     /// Makes an ordered, non-durable subscription resume at the first entry that may be unacknowledged.
-    pub(super) fn rewind(&mut self, index: usize) {
+    ///
+    /// Must be called before the source's queued entries or negative acknowledgements are dropped. `requested` is an
+    /// entry whose redelivery is being requested, and that is therefore no longer tracked.
+    pub(super) fn rewind(&mut self, index: usize, requested: Option<Position>) {
         let Some(start) = self.sources[index].resume.start else { return };
         let delivered = self.first_unacked(index);
-        let current = self.current.as_ref().map(Unpacker::key).filter(|entry| entry.source == index);
+        let current = self.current.as_ref().filter(|current| current.key().source == index);
         let queued = self.inbox.iter().find(|received| received.source == index);
 
         let source = &mut self.sources[index];
         let candidates = [
             delivered,
-            current.map(|entry| entry.position),
+            current.map(Unpacker::first_position),
             queued.map(Received::position),
-            source.resume.first_requested.take(),
+            requested,
             source.resume.first_untracked.take(),
             source.chunks.first_position(),
         ];

@@ -45,6 +45,11 @@ impl Unpacker {
         self.received.key()
     }
 
+    /// Returns the position of the entry, or of the first chunk that was joined with it.
+    pub(super) fn first_position(&self) -> Position {
+        self.earlier_chunks.iter().copied().fold(self.received.position(), Position::min)
+    }
+
     pub(super) fn redelivery_count(&self) -> u32 {
         self.received.command.redelivery_count()
     }
