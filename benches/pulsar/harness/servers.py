@@ -2,7 +2,6 @@
 
 import os
 import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -11,10 +10,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import FRUGAL, ROOT, Options, RunError, Tuning, last_lines
+from harness import FRUGAL, ROOT, Options, RunError, Tuning
+from harness.launcher import Process, ServerError, free_ports, is_listening
 from harness.usage import cpu_seconds
 
-START_LIMIT_SECONDS = 180
 # A server has settled when it uses less than SETTLED_LOAD of a core, or after SETTLE_LIMIT_SECONDS.
 SETTLED_LOAD = 0.1
 SETTLE_LIMIT_SECONDS = 5
@@ -60,7 +59,7 @@ class Server:
 
 @contextmanager
 def child(command: Sequence[str | Path], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Runs a process with its output in `log`, and kills it at the end: nothing that it holds is needed."""
+    """Runs a load generator with its output in `log`, and kills it at the end: nothing that it holds is needed."""
     with log.open("wb") as output:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
     try:
@@ -70,22 +69,17 @@ def child(command: Sequence[str | Path], log: Path) -> Iterator[subprocess.Popen
         process.wait()
 
 
-def free_ports() -> tuple[int, int]:
-    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
-        return first.getsockname()[1], second.getsockname()[1]
-
-
-def is_listening(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
 @contextmanager
 def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) -> Iterator[Server]:
     """Starts the server `name` on a new data directory, and waits for its first acknowledged publish."""
     port, http = free_ports()
-    url, log = f"pulsar://127.0.0.1:{port}", logs / "server.log"
+    url = f"pulsar://127.0.0.1:{port}"
+    process = Process(logs / "server.log")
     publish = [str(options.folio.resolve()), "produce", "first-publish", "--url", url, "--message", "first"]
+
+    def accepts_a_publish() -> bool:
+        return is_listening(port) and subprocess.run(publish, check=False, capture_output=True).returncode == 0
+
     with tempfile.TemporaryDirectory(prefix=f"folio-compare-{name}-", dir=options.data) as data:
         flags = ["--data", f"{data}/data", "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{http}"]
         command: list[str | Path]
@@ -102,16 +96,15 @@ def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) ->
         else:
             program = options.baseline if name == "baseline" and options.baseline else options.folio
             command = [program.resolve(), "serve", *flags]
+
         # Write back what earlier runs left in the page cache.
         os.sync()
         began = time.monotonic()
-        with child(command, log) as process:
-            while not is_listening(port) or subprocess.run(publish, check=False, capture_output=True).returncode:
-                waited = time.monotonic() - began
-                if process.poll() is not None:
-                    raise RunError(f"the server exited with code {process.returncode}:\n{last_lines(log)}")
-                if waited > START_LIMIT_SECONDS:
-                    raise RunError(f"no publish was acknowledged in {START_LIMIT_SECONDS} s:\n{last_lines(log)}")
-                # The pause adds at most 1% or 0.5 ms to the measured time.
-                time.sleep(max(0.0005, waited / 100))
+        try:
+            process.launch(command)
+            process.wait_until_ready(accepts_a_publish)
             yield Server(name, process.pid, url, f"http://127.0.0.1:{http}", time.monotonic() - began)
+        except ServerError as error:
+            raise RunError(str(error)) from error
+        finally:
+            process.kill()

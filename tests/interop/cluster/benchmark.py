@@ -1,6 +1,6 @@
 """Compares a broker's throughput with a plain PUT loop, and counts its PUTs. docs/performance/README.md has the method.
 
-Exits with code 1 if a run fails its verification, or if a gate is missed in a run of at least the default length.
+Exits with code 1 if a run fails its verification, or if a target is missed in a run of at least the default length.
 """
 
 import argparse
@@ -18,13 +18,13 @@ from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
 
-from support.brokers import run_cluster
-from support.proxy import run_proxy
-from support.servers import Servers
+from support.cluster.brokers import run_cluster
+from support.cluster.proxy import run_proxy
+from support.cluster.servers import Servers
 
 MESSAGE_BYTES = 1024
 ROUNDS, SECONDS = 3, 10
-GATE, GOAL = 0.5, 0.8
+TARGET, GOAL = 0.5, 0.8
 DELAYS = (0.0, 0.1)
 THROUGHPUT_TOPICS = (1, 64)
 # These have about as many bytes in flight as the baseline's 16 uploads of 8 MiB.
@@ -69,7 +69,7 @@ def spread(values: list[float], digits: int) -> str:
 
 
 def measure_throughput(servers: Servers, options: argparse.Namespace, delay: float) -> bool:
-    """Prints the throughput with `delay` seconds added to each request. Returns whether the gate is met."""
+    """Prints the throughput with `delay` seconds added to each request. Returns whether the target is met."""
     # The baseline is the case with 0 topics.
     cases = [0, *THROUGHPUT_TOPICS]
     megabytes: dict[int, list[float]] = defaultdict(list)
@@ -90,11 +90,11 @@ def measure_throughput(servers: Servers, options: argparse.Namespace, delay: flo
     for topics in THROUGHPUT_TOPICS:
         ratios = [folio / baseline for folio, baseline in zip(megabytes[topics], megabytes[0])]
         medians.append(statistics.median(ratios))
-        verdict = "goal met" if medians[-1] >= GOAL else "gate met" if medians[-1] >= GATE else "gate MISSED"
+        verdict = "goal met" if medians[-1] >= GOAL else "target met" if medians[-1] >= TARGET else "target MISSED"
         print(f"  {f'Folio, topics: {topics}':<20}{spread(megabytes[topics], 1):<28}", end="")
-        print(f"ratio {spread(ratios, 2)}: {verdict} (gate {GATE}, goal {GOAL})")
+        print(f"ratio {spread(ratios, 2)}: {verdict} (target {TARGET}, goal {GOAL})")
     print(f"  This script and its proxy used {(time.process_time() - cpu) / (time.monotonic() - began):.0%} of a core.")
-    return min(medians) >= GATE
+    return min(medians) >= TARGET
 
 
 def measure_puts(servers: Servers, options: argparse.Namespace) -> bool:
@@ -114,7 +114,7 @@ def measure_puts(servers: Servers, options: argparse.Namespace) -> bool:
         print(f"  {topics:6}{metrics['published']:12,.0f}{rates[-1]:9.1f}{proxy.count('PUT'):10}", end="")
         print(f"{metrics['publish p50'] / 1e3:17.0f}{metrics['publish p99'] / 1e3:8.0f}")
     level = sustained and max(rates) <= MAX_PUT_GROWTH * rates[0]
-    print(f"  The rate is sustained, and PUTs per second do not grow: gate {'met' if level else 'MISSED'}")
+    print(f"  The rate is sustained, and PUTs per second do not grow: target {'met' if level else 'MISSED'}")
     return level
 
 
@@ -141,7 +141,7 @@ def main() -> int:
     if options.only != "throughput":
         met.append(measure_puts(servers, options))
     if options.rounds < ROUNDS or options.seconds < SECONDS:
-        print("\nThis run is too short to judge the gates.")
+        print("\nThis run is too short to judge the targets.")
         return 0
     return 0 if all(met) else 1
 

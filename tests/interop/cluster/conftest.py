@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from support.servers import Servers
+from support.cluster.servers import Servers
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

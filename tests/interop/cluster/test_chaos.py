@@ -11,11 +11,11 @@ from functools import partial
 
 import pytest
 
-from support.brokers import Broker, Cluster, run_cluster
-from support.load import PRODUCER, Load, Topic
-from support.servers import ETCD_MEMBERS, Servers
-from support.traffic import Stream, create_producer
-from support.waiting import wait_for
+from support.cluster.brokers import Broker, Cluster, run_cluster
+from support.cluster.load import PRODUCER, Load, Topic
+from support.cluster.servers import ETCD_MEMBERS, Servers
+from support.cluster.traffic import Stream, create_producer
+from support.cluster.waiting import wait_for
 
 TOPICS = [
     Topic("plain-a"),

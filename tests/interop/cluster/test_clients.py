@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from support.brokers import Cluster, run_cluster
-from support.servers import ROOT, Servers
-from support.waiting import PATIENCE_SECONDS
+from support.cluster.brokers import Cluster, run_cluster
+from support.cluster.servers import ROOT, Servers
+from support.cluster.waiting import PATIENCE_SECONDS
 
 SUITES = {
     "java": ["mvn", "-B", "-q", "test", "-Dtest=FailoverTest"],

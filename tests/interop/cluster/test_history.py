@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.history import CORRUPT, Message, Position, Record, check_delivered, check_stored, decode, encode
+from support.cluster.history import CORRUPT, Message, Position, Record, check_delivered, check_stored, decode, encode
 
 # Two producers take turns.
 STORED = [Record(Message("ab"[index % 2], index // 2), (7, index)) for index in range(10)]

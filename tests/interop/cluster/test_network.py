@@ -7,12 +7,12 @@ from collections.abc import Iterator
 import pulsar
 import pytest
 
-from support.brokers import Broker, Cluster, run_cluster
-from support.load import Load, Topic
-from support.network import dropping, separate_hosts, throttle
-from support.servers import Servers
-from support.traffic import Stream, create_producer, publish
-from support.waiting import PATIENCE_SECONDS, wait_for
+from support.cluster.brokers import Broker, Cluster, run_cluster
+from support.cluster.load import Load, Topic
+from support.cluster.network import dropping, separate_hosts, throttle
+from support.cluster.servers import Servers
+from support.cluster.traffic import Stream, create_producer, publish
+from support.cluster.waiting import PATIENCE_SECONDS, wait_for
 
 FIRST_PORT = int(os.environ.get("FOLIO_SERVERS_PORT", "0"))
 PORTS = {"the bucket": str(FIRST_PORT + 6), "etcd": f"{FIRST_PORT}-{FIRST_PORT + 2}", "anything": "1-65535"}

@@ -5,9 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from support.brokers import run_cluster
-from support.servers import ETCD_MEMBERS, Servers
-from support.traffic import Stream, create_producer, publish
+from support.cluster.brokers import run_cluster
+from support.cluster.servers import ETCD_MEMBERS, Servers
+from support.cluster.traffic import Stream, create_producer, publish
 
 MIB = 1 << 20
 PRODUCERS = 16
@@ -34,7 +34,7 @@ def test_memory_is_bounded_and_service_resumes(
             f"flood-{index}": create_producer(client, stream.name, f"flood-{index}", 2 * MAX_PENDING)
             for index, client in enumerate(clients)
         }
-        idle = {broker: broker.peak_memory() for broker in cluster.brokers}
+        idle = {broker: broker.memory("VmHWM") for broker in cluster.brokers}
 
         def fill_queues(limit: int) -> None:
             for name, producer in producers.items():
@@ -51,7 +51,7 @@ def test_memory_is_bounded_and_service_resumes(
         assert stream.next_receipt(stopped) is None, "a message was acknowledged during the outage"
         queued = stream.in_flight() * MESSAGE_BYTES
         assert queued > 1.5 * MAX_GROWTH
-        growth = max(broker.peak_memory() - before for broker, before in idle.items())
+        growth = max(broker.memory("VmHWM") - before for broker, before in idle.items())
         print(f"\n{queued // MIB} MiB were queued, and a broker's peak memory grew by up to {growth // MIB} MiB.")
         assert growth < MAX_GROWTH
 
@@ -60,7 +60,7 @@ def test_memory_is_bounded_and_service_resumes(
         stream.drain()
         resumed = stream.next_receipt(stopped)
         assert resumed is not None
-        growth = max(broker.peak_memory() - before for broker, before in idle.items())
+        growth = max(broker.memory("VmHWM") - before for broker, before in idle.items())
         print(f"Receipts resumed {resumed - restarted:.1f} s after the restart.", end=" ")
         print(f"Until all had arrived, peak memory grew by up to {growth // MIB} MiB.")
         assert growth < MAX_GROWTH

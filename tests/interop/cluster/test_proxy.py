@@ -7,7 +7,7 @@ import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
-from support.proxy import run_proxy
+from support.cluster.proxy import run_proxy
 
 DELAY = 0.05
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from support.brokers import Cluster, request, run_cluster
-from support.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
-from support.servers import Servers
-from support.traffic import Stream, consume, publish
-from support.waiting import wait_for
+from support.cluster.brokers import Cluster, request, run_cluster
+from support.cluster.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
+from support.cluster.servers import Servers
+from support.cluster.traffic import Stream, consume, publish
+from support.cluster.waiting import wait_for
 
 RECOVER = "storageRecoverWithMissingObjects=true"
 

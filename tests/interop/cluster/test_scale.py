@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pulsar
 import pytest
 
-from support.brokers import Broker, Cluster, request, run_cluster
-from support.collection import subscribe
-from support.proxy import run_proxy
-from support.servers import Servers
-from support.traffic import Stream, create_producer, publish
-from support.waiting import PATIENCE_SECONDS, wait_for
+from support.cluster.brokers import Broker, Cluster, request, run_cluster
+from support.cluster.collection import subscribe
+from support.cluster.proxy import run_proxy
+from support.cluster.servers import Servers
+from support.cluster.traffic import Stream, create_producer, publish
+from support.cluster.waiting import PATIENCE_SECONDS, wait_for
 
 DEDUPLICATION = "brokerDeduplicationEnabled=true"
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from support.brokers import Cluster, run_cluster
-from support.collection import SETTINGS, subscribe, wait_until_smaller
-from support.servers import Servers
-from support.traffic import Stream, consume, publish
+from support.cluster.brokers import Cluster, run_cluster
+from support.cluster.collection import SETTINGS, subscribe, wait_until_smaller
+from support.cluster.servers import Servers
+from support.cluster.traffic import Stream, consume, publish
 
 MESSAGE_BYTES = 8 * 1024
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from support.brokers import Broker, free_ports, request, run_cluster
-from support.network import Host
-from support.servers import ROOT, Servers
-from support.waiting import wait_for
+from support.cluster.brokers import Broker, free_ports, request, run_cluster
+from support.cluster.network import Host
+from support.cluster.servers import ROOT, Servers
+from support.cluster.waiting import wait_for
 
 KILLS = int(os.environ.get("FOLIO_KILLS", "50"))
 COMMITS_BETWEEN_KILLS = 30

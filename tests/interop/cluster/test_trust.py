@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from support.brokers import Cluster
-from support.network import Host
-from support.servers import Servers
+from support.cluster.brokers import Cluster
+from support.cluster.network import Host
+from support.cluster.servers import Servers
 
 
 class Teapot(BaseHTTPRequestHandler):

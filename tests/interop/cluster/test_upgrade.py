@@ -3,11 +3,11 @@
 import os
 import time
 
-from support.brokers import Broker, run_cluster
-from support.collection import COLLECT_SECONDS, wait_until_smaller
-from support.load import Load, Topic
-from support.servers import Servers
-from support.waiting import wait_for
+from support.cluster.brokers import Broker, run_cluster
+from support.cluster.collection import COLLECT_SECONDS, wait_until_smaller
+from support.cluster.load import Load, Topic
+from support.cluster.servers import Servers
+from support.cluster.waiting import wait_for
 
 SETTINGS = ("brokerDeduplicationEnabled=true", f"storageCollectIntervalSeconds={COLLECT_SECONDS}")
 # Long enough for a broker to seal the writer of one that was killed.

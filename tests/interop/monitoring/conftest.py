@@ -5,13 +5,13 @@ import pulsar
 import pytest
 from selenium.webdriver.chrome.webdriver import WebDriver
 
-import browsing
-from support import Server, serving
+from support import browsing
+from support.monitoring import Server, serving
 
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Server]:
-    with serving(tmp_path / "data") as server:
+    with serving(tmp_path / "server") as server:
         yield server
 
 

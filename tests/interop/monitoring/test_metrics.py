@@ -7,7 +7,7 @@ import pulsar
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from support import SUBSCRIPTION, TOPIC, Server, serving, wait_until
+from support.monitoring import SUBSCRIPTION, TOPIC, Server, serving, wait_until
 
 
 def scrape(server: Server) -> list[Sample]:

@@ -6,8 +6,8 @@ import pulsar
 from selenium.webdriver.chrome.webdriver import WebDriver
 from selenium.webdriver.common.by import By
 
-from browsing import check_page, fill, follow, texts
-from support import Server, serving, wait_until
+from support.browsing import check_page, fill, follow, texts
+from support.monitoring import Server, serving, wait_until
 
 
 def test_empty_server(browser: WebDriver, server: Server) -> None:

@@ -13,8 +13,8 @@ import pytest
 from selenium.common.exceptions import JavascriptException
 from selenium.webdriver.chrome.webdriver import WebDriver
 
-from browsing import check_page, click, confirm, follow, texts
-from support import CONSUMER, SUBSCRIPTION, TOPIC, Server, serving, wait_until
+from support.browsing import check_page, click, confirm, follow, texts
+from support.monitoring import CONSUMER, SUBSCRIPTION, TOPIC, Server, serving, wait_until
 
 ORDERS = "/admin/v2/persistent/public/default/orders"
 PAYLOAD = "\n</code></pre><img src=x onerror=alert(3)>" + "x" * 500

@@ -9,8 +9,8 @@ import pytest
 from pulsar.schema import AvroSchema, Integer, JsonSchema, Record, String
 from selenium.webdriver.chrome.webdriver import WebDriver
 
-from browsing import check_page, click, confirm, fill, follow, texts
-from support import Server, wait_until
+from support.browsing import check_page, click, confirm, fill, follow, texts
+from support.monitoring import Server, wait_until
 
 ORDERS = "/admin/v2/persistent/public/default/orders"
 

@@ -154,8 +154,11 @@ def test_an_existing_partitioned_topic_follows_the_documented_steps(migration: M
     producer.send(b"before")
     migration.new_admin.create_partitions(topic, 2)
     assert migration.old_admin.request("POST", path, json.dumps(CLUSTERS)).status == 200
-    for partition in (f"{topic}-partition-0", f"{topic}-partition-1"):
-        wait_until(lambda: replication(migration.old_admin, partition, "folio").get("connected"), "it is connected")
+    partitions = (f"{topic}-partition-0", f"{topic}-partition-1")
+    wait_until(
+        lambda: all(replication(migration.old_admin, each, "folio").get("connected") for each in partitions),
+        "both partitions are connected",
+    )
     send(producer, numbered(10))
     assert sorted(payloads(receive(subscribe(migration), 10))) == numbered(10)
 

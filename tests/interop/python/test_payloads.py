@@ -134,7 +134,9 @@ def test_consumer_without_the_key_sees_ciphertext(
     [message] = receive(without_key, 1)
     context = message.encryption_context()
     assert b"secret text" not in message.data()
-    assert context is not None and [key.key for key in context.keys()] == ["k"]
+    assert context is not None
+    [key] = context.keys()
+    assert key.key == "k"
 
 
 def test_string_schema(client: pulsar.Client, topic: str) -> None:

@@ -71,7 +71,7 @@ class SecuredServer(Server):
         }
         return [flag for key, value in settings.items() for flag in ("--set", f"{key}={value}")]
 
-    def _is_healthy(self) -> bool:
+    def is_ready(self) -> bool:
         try:
             return all(self.request("GET", path).status == 200 for path in ("brokers/health", NAMESPACE))
         except (OSError, http.client.HTTPException):

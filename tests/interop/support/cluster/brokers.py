@@ -3,7 +3,6 @@
 import http.client
 import json
 import os
-import re
 import signal
 import socket
 import subprocess
@@ -14,9 +13,10 @@ from urllib.parse import urlsplit
 
 import pulsar
 
-from support.network import Host
-from support.servers import Servers
-from support.waiting import PATIENCE_SECONDS, wait_for
+from support.cluster.network import Host
+from support.cluster.servers import Servers
+from support.cluster.waiting import PATIENCE_SECONDS, wait_for
+from support.server import Process
 
 # Below the ephemeral range, so that no outgoing connection takes the port of a broker that is restarting.
 PORTS = range(23100, 24000)
@@ -50,83 +50,44 @@ def free_ports() -> Iterator[int]:
             yield port
 
 
-class Broker:
+class Broker(Process):
     """A `folio serve` process. Every start uses the same ports."""
 
     def __init__(self, name: str, arguments: list[str], ports: Iterator[int], directory: Path, host: Host) -> None:
-        self.name, self.host, self.binary = name, host, os.environ["FOLIO_BIN"]
-        self.address, self.id = f"{host.address}:{next(ports)}", f"{host.address}:{next(ports)}"
-        self.url, self.http_url = f"pulsar://{self.address}", f"http://{self.id}"
-        self.log = directory / f"{name}.log"
+        super().__init__(directory / f"{name}.log")
+        self.name = name
+        self.host = host
+        self.binary = os.environ["FOLIO_BIN"]
+        self.address = f"{host.address}:{next(ports)}"
+        self.id = f"{host.address}:{next(ports)}"
+        self.url = f"pulsar://{self.address}"
+        self.http_url = f"http://{self.id}"
+
         self._arguments = ["serve", *arguments, "--listen", self.address, "--http", self.id]
         if host.enter:
             # Nothing outside the test's own namespaces can reach it.
             self._arguments.append("--allow-unauthenticated")
-        self._process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def is_started(self) -> bool:
-        return self._process is not None
-
-    @property
-    def pid(self) -> int:
-        assert self._process is not None
-        return self._process.pid
 
     def spawn(self, *settings: str) -> None:
         """Starts the process with additional `KEY=VALUE` settings."""
-        assert self._process is None
         command = [*self.host.enter, self.binary, *self._arguments, *(f"--set={setting}" for setting in settings)]
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.log.parent
-            )
+        self.launch(command, cwd=self.log.parent)
 
     def start(self, *settings: str) -> None:
         """Starts the process and waits until it is healthy."""
         self.spawn(*settings)
-        wait_for(self.is_healthy, f"{self.name} to become healthy")
+        self.wait_until_ready(self.is_healthy)
 
     def is_healthy(self) -> bool:
         self.assert_running()
         return request("GET", f"{self.http_url}/admin/v2/brokers/health", timeout=10)[0] == 200
 
-    def assert_running(self) -> None:
-        assert self._process is not None
-        code = self._process.poll()
-        assert code is None, f"{self.name} exited with code {code}:\n{self.log_text()[-2000:]}"
-
-    def send(self, how: signal.Signals) -> None:
-        self.assert_running()
-        os.kill(self.pid, how)
-
-    def wait(self) -> int:
-        """Waits for the process to end and returns its exit code."""
-        assert self._process is not None
-        code = self._process.wait(PATIENCE_SECONDS)
-        self._process = None
-        return code
-
     def stop(self) -> None:
         """Stops the broker gracefully."""
         self.send(signal.SIGTERM)
         code = self.wait()
-        assert code == 0, f"{self.name} stopped with code {code}:\n{self.log_text()[-2000:]}"
-
-    def kill(self) -> None:
-        """Sends SIGKILL, if the broker is started."""
-        if self._process is not None:
-            self._process.kill()
-            self.wait()
-
-    def log_text(self) -> str:
-        return self.log.read_text(errors="replace") if self.log.exists() else ""
-
-    def peak_memory(self) -> int:
-        """Returns the peak resident memory since the start, in bytes."""
-        match = re.search(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text())
-        assert match
-        return int(match[1]) * 1024
+        if code != 0:
+            raise self.error(f"stopped with code {code}")
 
 
 class Cluster:
@@ -147,7 +108,7 @@ class Cluster:
         for broker in self.brokers:
             broker.spawn(*settings)
         for broker in self.brokers:
-            wait_for(broker.is_healthy, f"{broker.name} to become healthy")
+            broker.wait_until_ready(broker.is_healthy)
 
     def run_tool(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs `folio repair` or `folio release` on the cluster."""

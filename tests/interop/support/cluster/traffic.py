@@ -1,4 +1,4 @@
-"""Sends and receives numbered messages with the stock client, and records them for `support.history`."""
+"""Sends and receives numbered messages with the stock client, and records them for `history.py`."""
 
 import threading
 import time
@@ -6,8 +6,8 @@ from collections import Counter
 
 import pulsar
 
-from support.history import Message, Position, Record, check_stored, decode, encode
-from support.waiting import PATIENCE_SECONDS, wait_for
+from support.cluster.history import Message, Position, Record, check_stored, decode, encode
+from support.cluster.waiting import PATIENCE_SECONDS, wait_for
 
 
 def create_producer(

@@ -2,9 +2,9 @@
 
 import time
 
-from support.brokers import Cluster
-from support.traffic import Stream
-from support.waiting import wait_for
+from support.cluster.brokers import Cluster
+from support.cluster.traffic import Stream
+from support.cluster.waiting import wait_for
 
 COLLECT_SECONDS = 1
 # Retain only what a subscription needs, roll ledgers over early, and collect often.

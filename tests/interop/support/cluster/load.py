@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import pulsar
 
-from support.brokers import Cluster
-from support.history import Record, check_delivered
-from support.traffic import Stream, create_producer, to_record
-from support.waiting import wait_for
+from support.cluster.brokers import Cluster
+from support.cluster.history import Record, check_delivered
+from support.cluster.traffic import Stream, create_producer, to_record
+from support.cluster.waiting import wait_for
 
 PRODUCER = "main"
 # Messages per second to each topic or partition.

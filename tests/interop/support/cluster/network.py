@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from support.waiting import wait_for
+from support.cluster.waiting import wait_for
 
 
 @dataclass(frozen=True)

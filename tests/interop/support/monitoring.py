@@ -3,15 +3,14 @@
 import http.client
 import json
 import os
-import socket
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 import pulsar
+
+from support import server as launcher
 
 # Names that would be markup in a page, or would end a label or a line in the metrics.
 TOPIC = "persistent://public/default/<img src=x onerror=alert(1)>\"'&amp;\\ é漢"
@@ -19,10 +18,10 @@ SUBSCRIPTION = '</bdi><script>alert(2)</script>"} 1\nforged_metric{a="\\n'
 CONSUMER = "<style>*{display:none}</style>\u202e"
 
 
-@dataclass(frozen=True)
-class Server:
-    url: str
-    http_address: str
+class Server(launcher.Server):
+    def is_ready(self) -> bool:
+        # The health check would need a token in the tests that enable authentication.
+        return launcher.is_listening(self.http_port)
 
     def request(self, method: str, path: str, body: object = None) -> str:
         with closing(http.client.HTTPConnection(self.http_address, timeout=60)) as connection:
@@ -48,21 +47,13 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 @contextmanager
-def serving(data: Path, *settings: str) -> Iterator[Server]:
+def serving(directory: Path, *settings: str) -> Iterator[Server]:
     """Runs a server on free loopback ports, and kills it at the end, without a clean shutdown."""
-    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
-        port, http_port = first.getsockname()[1], second.getsockname()[1]
-    flags = ["--data", str(data), "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{http_port}"]
-    process = subprocess.Popen([os.environ["FOLIO_BIN"], "serve", *flags, *(f"--set={each}" for each in settings)])
-
-    def is_listening() -> bool:
-        assert process.poll() is None, "the server has exited"
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", http_port)) == 0
-
+    server = Server([os.environ["FOLIO_BIN"], "serve", *(f"--set={each}" for each in settings)], directory)
     try:
-        wait_until(is_listening)
-        yield Server(f"pulsar://127.0.0.1:{port}", f"127.0.0.1:{http_port}")
+        server.ensure_running()
+        yield server
     finally:
-        process.kill()
-        process.wait()
+        server.kill()
+        # pytest shows this output if the test has failed.
+        print(server.log_text())

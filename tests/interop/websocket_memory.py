@@ -4,7 +4,6 @@ usage: python websocket_memory.py FOLIO_BINARY
 """
 
 import contextlib
-import re
 import signal
 import sys
 import tempfile
@@ -31,8 +30,7 @@ def serve(directory: Path) -> Iterator[tuple[Admin, Callable[[], float]]]:
     server.ensure_running()
 
     def resident() -> float:
-        status = Path(f"/proc/{server.pid}/status").read_text()
-        return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) / 1024
+        return server.memory("RssAnon") / (1 << 20)
 
     try:
         yield Admin(server.http_url), resident

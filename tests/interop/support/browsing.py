@@ -8,7 +8,7 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.chrome.webdriver import WebDriver
 from selenium.webdriver.common.by import By
 
-from support import wait_until
+from support.monitoring import wait_until
 
 WIDE, NARROW = 1280, 360
 
