@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Checks that tests catch the deliberate faults in ci/mutants. See docs/internals/verification.md.
-# usage: ci/mutants.sh [--check | --changed REVISION | PREFIX...]
+# usage: ci/mutants.sh --check | [--shard I/N] [--changed REVISION | PREFIX...]
 source "$(dirname "${BASH_SOURCE[0]}")/lib"
 target_folder dev
-cargo build --quiet -p folio-mutate
+# Unlike `-p`, this reuses most dependencies from the build of the tests.
+cargo build --quiet --workspace --bin folio-mutate
 
 export MUTANTS_DIR=${MUTANTS_DIR:-$FOLIO_TARGET-mutants}
 # Some mutants are caught only by the later seeds of a simulation.

@@ -17,12 +17,13 @@ use workspace::{Workspace, stdout_of};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-const USAGE: &str = "usage: ci/mutants.sh [--check | --changed REVISION | PREFIX...]
+const USAGE: &str = "usage: ci/mutants.sh --check | [--shard I/N] [--changed REVISION | PREFIX...]
 
   (no argument)       run all mutants
   --check             only check that every mutant applies
   --changed REVISION  run the mutants whose source file, test file or table entry differs from REVISION
   PREFIX...           run the mutants whose name (cache/page_) or file (cache/src/page) starts with PREFIX
+  --shard I/N         divide the selected mutants into N shards, and run shard I, counted from 1
 
 MUTANTS_JOBS sets the number of parallel builds (default 2), MUTANTS_SECONDS a test's timeout (default 300).";
 
@@ -72,6 +73,10 @@ fn execute(arguments: &[&str]) -> Result<()> {
 fn select(workspace: &Workspace, mutants: &mut Vec<Mutant>, arguments: &[&str]) -> Result<()> {
     match arguments {
         [] => {}
+        ["--shard", shard, selection @ ..] => {
+            select(workspace, mutants, selection)?;
+            *mutants = take_shard(std::mem::take(mutants), shard)?;
+        }
         ["--changed", revision] => {
             let changed = stdout_of("git", &["diff", "--name-only", "--end-of-options", revision, "--"])?;
             let added = stdout_of("git", &["ls-files", "--others", "--exclude-standard"])?;
@@ -98,6 +103,21 @@ fn select(workspace: &Workspace, mutants: &mut Vec<Mutant>, arguments: &[&str]) 
     Ok(())
 }
 
+/// Returns every Nth item, starting with the Ith, for the shard `I/N`.
+///
+/// Neighbouring mutants tend to take a similar time, so interleaving balances the shards.
+fn take_shard<T>(items: Vec<T>, shard: &str) -> Result<Vec<T>> {
+    let invalid = || format!("the shard must be I/N with I between 1 and N, not `{shard}`");
+    let (number, count) = shard.split_once('/').ok_or_else(invalid)?;
+    let number: usize = number.parse().map_err(|_| invalid())?;
+    let count: usize = count.parse().map_err(|_| invalid())?;
+    if !(1..=count).contains(&number) {
+        return Err(invalid().into());
+    }
+
+    Ok(items.into_iter().skip(number - 1).step_by(count).collect())
+}
+
 fn setting(variable: &str, default: u32) -> Result<u32> {
     let Ok(text) = std::env::var(variable) else { return Ok(default) };
     Ok(text
@@ -108,4 +128,22 @@ fn setting(variable: &str, default: u32) -> Result<u32> {
 
 fn fail_on(failures: &[String]) -> Result<()> {
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\nmutants: FAILED: ").into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::take_shard;
+
+    #[test]
+    fn each_item_is_in_exactly_one_shard() {
+        let shards = ["1/3", "2/3", "3/3"].map(|shard| take_shard(vec![1, 2, 3, 4], shard).unwrap());
+        assert_eq!(shards, [vec![1, 4], vec![2], vec![3]]);
+    }
+
+    #[test]
+    fn invalid_shard_is_refused() {
+        for shard in ["", "1", "0/2", "3/2", "1/0", "one/2"] {
+            assert!(take_shard(vec![1], shard).is_err(), "{shard}");
+        }
+    }
 }

@@ -19,8 +19,9 @@
 //!
 //! A seed fixes the server's settings and the random choices. What those select from can depend on timing,
 //! such as the messages that a consumer has received, so a failure prints the operations that ran.
-//! `FOLIO_SEED` runs one seed, `FOLIO_SEEDS` sets their number, and `FOLIO_BIN` names another binary.
-//! To narrow a failure down, list operations to leave out in `FOLIO_OMIT`, separated by commas.
+//! `FOLIO_SEED` runs one seed. Otherwise, `FOLIO_SEEDS` sets their number and `FOLIO_FIRST_SEED` the first.
+//! `FOLIO_BIN` names another binary. To narrow a failure down, list operations to leave out in `FOLIO_OMIT`,
+//! separated by commas.
 
 mod admission;
 mod browse;
@@ -180,9 +181,10 @@ fn a_cluster_matches_the_model() {
 fn run_seeds(is_cluster: bool) {
     let operations =
         [OPERATIONS, if is_cluster { CLUSTER_OPERATIONS } else { DIRECTORY_OPERATIONS }].concat();
+    let first = env_number::<u64>("FOLIO_FIRST_SEED").unwrap_or(0);
     let seeds = match env_number::<u64>("FOLIO_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..count("FOLIO_SEEDS", 4, 20),
+        None => first..first + count("FOLIO_SEEDS", 4, 20),
     };
     let (mut counts, mut failed) = (Counts::new(), Vec::new());
     for seed in seeds.clone() {
