@@ -1,4 +1,4 @@
-//! Overflow into rayon's global pool.
+//! Overflow into rayon's global pool. This is a separate binary, because the whole process shares that pool.
 #![cfg(all(feature = "rayon", not(any(loom, shuttle))))]
 #![allow(
     clippy::disallowed_types,

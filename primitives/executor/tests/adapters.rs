@@ -1,4 +1,6 @@
 //! Work stealing, fairness and shutdown on rayon and tokio.
+//!
+//! This is a separate binary, because it configures rayon's global pool.
 #![cfg(all(any(feature = "rayon", feature = "tokio"), not(any(loom, shuttle))))]
 #![allow(
     clippy::disallowed_types,

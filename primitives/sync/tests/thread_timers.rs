@@ -1,4 +1,6 @@
 //! `ThreadTimers`, which run jobs on a dedicated thread.
+//!
+//! This is a separate binary, because it lists the threads of the process.
 // Not run under ThreadSanitizer, which cannot see the synchronization in `std` channels or in the last drop
 // of a `std` `Arc`. These tests rely on both. The timers themselves are safe code with a single lock.
 #![cfg(not(any(loom, shuttle, tsan)))]
