@@ -25,10 +25,11 @@ use folio_broker::{
 use folio_ledger::{Policy, Position};
 use folio_sync::time::Clock;
 use folio_sync::{Arc, Mutex};
+use folio_test_support::Random;
 use folio_wire::Entry;
 
 use support::node::{TestNode, ask, producer, retain_all, send};
-use support::seeds::{Counts, Random, run_seeds};
+use support::seeds::{Counts, run_seeds};
 
 const SEEDS: u64 = 120;
 const STEPS: u32 = 500;
@@ -185,12 +186,12 @@ impl Simulation {
             45..55 => (0..self.random.below(4)).for_each(|_| self.send()),
             55..59 if self.consumers.len() < 4 => self.join(),
             59..61 => {
-                if let Some(consumer) = self.random.one_of(&self.consumers) {
+                if let Some(consumer) = self.random.index(&self.consumers) {
                     self.leave(consumer);
                 }
             }
             61..90 => {
-                if let Some(consumer) = self.random.one_of(&self.consumers) {
+                if let Some(consumer) = self.random.index(&self.consumers) {
                     self.step_consumer(consumer);
                 }
             }
@@ -223,7 +224,7 @@ impl Simulation {
 
     fn join(&mut self) {
         let mut options = ConsumerOptions::named(format!("{}", self.joined % 6));
-        options.priority = i32::try_from(self.random.below(2)).unwrap();
+        options.priority = self.random.below(2_i32);
         let recorder = Recorder::default();
         recorder.0.lock().1 = self.random.below(4) == 0;
         let handle = self.subscription.consumer(options, recorder.clone()).unwrap();
@@ -256,14 +257,14 @@ impl Simulation {
         let number = self.consumers[consumer].number;
         let mut unacked: Vec<_> =
             self.holders.iter().filter(|(_, holder)| **holder == number).map(|(n, _)| *n).collect();
-        let first = self.random.one_of(&unacked).unwrap_or(0);
+        let first = self.random.index(&unacked).unwrap_or(0);
         unacked.rotate_left(first);
-        unacked.truncate(1 + usize::try_from(self.random.below(3)).unwrap());
+        unacked.truncate(1 + self.random.below(3_usize));
         unacked
     }
 
     fn step_consumer(&mut self, at: usize) {
-        let permits = u32::try_from(self.random.below(5)).unwrap();
+        let permits = self.random.below(5_u32);
         let consumer = &mut self.consumers[at];
         if consumer.stalls > 0 {
             consumer.stalls -= 1;
@@ -298,7 +299,7 @@ impl Simulation {
                 self.count("consumer stalls");
             }
             27 => {
-                let other = self.random.one_of(&self.consumers).unwrap();
+                let other = self.random.index(&self.consumers).unwrap();
                 self.acknowledge(other, at);
                 self.count("acks by another consumer");
             }
@@ -344,7 +345,7 @@ impl Simulation {
     /// Seeks to a message that has been delivered, which closes the consumers.
     fn seek(&mut self) {
         let numbers: Vec<_> = self.positions.keys().copied().collect();
-        let Some(number) = self.random.one_of(&numbers).map(|at| numbers[at]) else { return };
+        let Some(number) = self.random.index(&numbers).map(|at| numbers[at]) else { return };
         let seek = ask(|done| self.subscription.seek(self.positions[&number], done));
         self.consumers.clear();
         self.node.run();

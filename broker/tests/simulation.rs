@@ -24,12 +24,13 @@ use folio_broker::{
 };
 use folio_ledger::storage::StoreError;
 use folio_ledger::{Done, Policy, Position, Wait};
+use folio_test_support::Random;
 
 use support::node::{
     Completion, ConsumerEvent, ProducerEvent, RecordingConsumer, RecordingListener, TestNode, entry, publish,
     request_producer, retain_all,
 };
-use support::seeds::{Counts, Random, run_seeds};
+use support::seeds::{Counts, run_seeds};
 
 const SEEDS: u64 = 150;
 const STEPS: u32 = 600;
@@ -218,7 +219,7 @@ impl Simulation {
                 client.publish(more);
             }
             70..72 => {
-                let client = usize::try_from(self.random.below(3)).unwrap();
+                let client = self.random.below(3_usize);
                 self.clients[client].process_events(&self.topic, &mut self.counts);
                 self.clients[client].crash();
                 self.count("producer crashes");
@@ -240,7 +241,7 @@ impl Simulation {
             76..79 => self.node.storage.hold_appends(false),
             79..81 if self.consumers.len() < 3 => self.join(),
             81..82 if !self.consumers.is_empty() => {
-                let consumer = usize::try_from(self.random.below(self.consumers.len() as u64)).unwrap();
+                let consumer = self.random.below(self.consumers.len());
                 drop(self.consumers.remove(consumer));
                 self.count("consumer departures");
             }
@@ -276,7 +277,7 @@ impl Simulation {
     /// Seeks to a random stored message, which closes the consumers.
     fn seek(&mut self) {
         let stored: Vec<_> = self.clients.iter().flat_map(|client| client.stored.values().copied()).collect();
-        let at = usize::try_from(self.random.below(1 + stored.len() as u64)).unwrap();
+        let at = self.random.below(1 + stored.len());
         let to = stored.get(at).copied().unwrap_or(Position::EARLIEST);
         self.subscription.seek(to, Done::new(|_| ()));
         // Acknowledged messages may now be redelivered.
@@ -286,7 +287,7 @@ impl Simulation {
 
     fn join(&mut self) {
         let mut options = ConsumerOptions::named(format!("{}", self.joined % 5));
-        options.priority = i32::try_from(self.random.below(2)).unwrap();
+        options.priority = self.random.below(2_i32);
         self.joined += 1;
         let recorder = RecordingConsumer::default();
         let handle = match self.subscription.consumer(options, recorder.clone()) {
@@ -313,8 +314,8 @@ impl Simulation {
     /// Makes a random consumer grant permits, acknowledge, request redelivery or complete a write.
     fn step_consumer(&mut self) {
         let (at, what) = (self.random.below(self.consumers.len() as u64), self.random.below(20));
-        let permits = u32::try_from(self.random.below(5)).unwrap();
-        let max_acks = usize::try_from(self.random.below(4)).unwrap();
+        let permits = self.random.below(5_u32);
+        let max_acks = self.random.below(4_usize);
         let consumer = &mut self.consumers[usize::try_from(at).unwrap()];
         match what {
             0..8 => {

@@ -9,6 +9,7 @@ use folio_broker::{
 };
 use folio_ledger::Position;
 use folio_sync::Arc;
+use folio_test_support::Random;
 
 use crate::support::{Inbox, KEY_SHARED, TestSubscription, TopicFixture, inject_panic, key_of, parse};
 
@@ -91,14 +92,9 @@ fn each_message_goes_to_the_consumer_of_its_key() {
 /// Each message is also delivered once, to the owner of its key and in order.
 #[test]
 fn permits_are_never_exceeded_under_random_schedules() {
-    for seed in 1..40_u64 {
-        let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut below = |bound: u64| {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            random % bound
-        };
+    for seed in 0..39_u64 {
+        let mut random = Random::new(seed);
+        let mut below = |bound: u64| random.below(bound);
         let fixture = TopicFixture::new();
         let consumers = 1 + usize::try_from(below(4)).unwrap();
         let options = key_shared_options(

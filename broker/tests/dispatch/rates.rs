@@ -5,10 +5,10 @@ use std::time::Duration;
 use folio_broker::ledger::detach;
 use folio_broker::{DispatchRate, SubscriptionType, TopicPolicies};
 use folio_sync::time::Clock;
+use folio_test_support::Random;
 
 use crate::support::KEY_SHARED;
 use crate::support::node::{RecordingConsumer, TestNode, batch, entry, join, publish, retain_all, send};
-use crate::support::seeds::Random;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(50);
@@ -182,8 +182,7 @@ fn random_traffic_is_delivered_in_order_and_within_the_rate() {
         let (topic, mut producer) = node.topic_with(0);
         let rate = 10 + random.below(90);
         set(&node, per_topic(rate, 0));
-        let mut subscribe =
-            |name| node.subscribe_to(&topic, name, KINDS[usize::try_from(random.below(4)).unwrap()]);
+        let mut subscribe = |name| node.subscribe_to(&topic, name, KINDS[random.below(4_usize)]);
         let consumers = ["a", "b", "c"].map(|name| join(&subscribe(name), "one", 10_000));
         let (mut received, mut published) = ([const { Vec::new() }; 3], 0);
         for step in 0..1_400 {

@@ -10,6 +10,7 @@ use folio_broker::{
 };
 use folio_ledger::{Done, Position};
 use folio_sync::{Arc, Mutex};
+use folio_test_support::Random;
 use folio_wire::Entry;
 
 use crate::support::node::{
@@ -302,19 +303,15 @@ fn many_batch_index_acks_wake_the_dispatcher_once() {
 
 /// The state shared by consumers that perform random operations inside their deliveries.
 struct Chaos {
-    random: Mutex<u64>,
+    random: Mutex<Random>,
     subscription: Mutex<Option<Subscription>>,
     handles: Mutex<Vec<Arc<ConsumerHandle>>>,
 }
 
 impl Chaos {
-    /// Returns an xorshift64 random number below `bound`.
+    /// Returns a random number below `bound`.
     fn below(&self, bound: u64) -> u64 {
-        let mut random = self.random.lock();
-        *random ^= *random << 13;
-        *random ^= *random >> 7;
-        *random ^= *random << 17;
-        *random % bound
+        self.random.lock().below(bound)
     }
 
     fn any_handle(&self) -> Option<Arc<ConsumerHandle>> {
@@ -377,7 +374,7 @@ fn random_operations_inside_deliveries_lose_no_message() {
         let subscription =
             setup(&node, if seed.is_multiple_of(3) { SubscriptionType::Shared } else { by_key() }, 200);
         let chaos = Arc::new(Chaos {
-            random: Mutex::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+            random: Mutex::new(Random::new(seed - 1)),
             subscription: Mutex::new(Some(subscription.clone())),
             handles: Mutex::default(),
         });

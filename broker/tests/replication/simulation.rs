@@ -5,12 +5,13 @@ use std::time::Duration;
 use folio_broker::{Message, Producer, RemoteError, RemoteOptions, RemoteState, RemoteStatus, Topic};
 use folio_ledger::storage::StoreError;
 use folio_ledger::{Done, Policy, Position};
+use folio_test_support::Random;
 use folio_wire::Entry;
 
 use crate::helpers::{SECOND, change, counted, live_payloads, log, run, status, to_eu};
 use crate::network::Network;
 use crate::support::node::{TestNode, producer, retain_all, send};
-use crate::support::seeds::{Counts, Random, run_seeds};
+use crate::support::seeds::{Counts, run_seeds};
 
 const STEPS: usize = 1_500;
 
@@ -39,7 +40,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let (mut random, mut topic_options, mut options) = (Random::new(seed), retain_all(), to_eu());
-        let mut pick = |values: &[usize]| values[random.one_of(values).unwrap()];
+        let mut pick = |values: &[usize]| values[random.index(values).unwrap()];
         let ledger = &mut topic_options.ledger;
         (ledger.max_entries_per_ledger, ledger.min_roll_age) = (pick(&[20, 10_000]) as u64, Duration::ZERO);
         ledger.completion = [Policy::Inline, Policy::Affine][pick(&[0, 1])];
@@ -87,7 +88,7 @@ impl World {
 
     /// Picks the newest link, or sometimes an older one.
     fn link(&mut self) -> Option<usize> {
-        let age = [0, 0, 0, 0, 1, 2][usize::try_from(self.random.below(6)).unwrap()];
+        let age = [0, 0, 0, 0, 1, 2][self.random.below(6_usize)];
         self.links().checked_sub(1 + age)
     }
 
@@ -102,7 +103,7 @@ impl World {
             720..780 => run(&[&self.eu]),
             780..900 => self.respond(),
             900..950 => {
-                let time = [SECOND / 10, SECOND, 5 * SECOND][usize::try_from(self.random.below(3)).unwrap()];
+                let time = [SECOND / 10, SECOND, 5 * SECOND][self.random.below(3_usize)];
                 self.may_retry = true;
                 self.us.timers.advance(time);
                 self.eu.timers.advance(time);
@@ -194,7 +195,7 @@ impl World {
             }
             9 => {
                 self.count("failed appends");
-                self.eu.storage.fail_appends(self.random.below(2).try_into().unwrap(), [StoreError::Full]);
+                self.eu.storage.fail_appends(self.random.below(2), [StoreError::Full]);
             }
             10 => {
                 self.count("failed sends");

@@ -21,8 +21,7 @@ use folio_broker::{
     SubscriptionType, Topic, TopicOptions, WriteStatus,
 };
 use folio_ledger::storage::{
-    Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
-    StoreError,
+    Append, Appended, Done, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits, StoreError,
 };
 use folio_ledger::{
     CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, Position, ReadError, Unanswered,
@@ -32,6 +31,7 @@ use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::Instant as Moment;
 use folio_sync::timers::{ThreadTimers, Timers};
 use folio_sync::{Arc, Executor, Mutex, SerialExecutor, arc_dyn};
+use folio_test_support::forward_log_storage;
 
 /// Spins until `condition` holds. Panics after 60 seconds.
 #[track_caller]
@@ -406,13 +406,7 @@ pub(crate) fn injected_read_error() -> ReadError {
 }
 
 impl LogStorage for FaultyStorage {
-    fn capabilities(&self) -> Capabilities {
-        self.0.memory.capabilities()
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.0.memory.create(group, ledger, epoch, done);
-    }
+    forward_log_storage!(self.0.memory => capabilities, create, last_confirmed, close, recover, delete, list);
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let mut appends = self.0.appends.lock();
@@ -439,26 +433,6 @@ impl LogStorage for FaultyStorage {
         if *self.0.panics_after_reads.lock() {
             inject_panic();
         }
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.0.memory.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.0.memory.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.0.memory.recover(ledger, epoch, done);
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.0.memory.delete(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.0.memory.list(group, done);
     }
 }
 

@@ -7,26 +7,6 @@ use folio_test_support::{count, env_number};
 /// The number of occurrences of each kind of event.
 pub(crate) type Counts = BTreeMap<&'static str, u64>;
 
-/// An xorshift64 random number generator.
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self((seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15))
-    }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-
-    pub(crate) fn one_of<T>(&mut self, all: &[T]) -> Option<usize> {
-        (!all.is_empty()).then(|| usize::try_from(self.below(all.len() as u64)).unwrap())
-    }
-}
-
 /// Runs the seed in `FOLIO_SEED`, or else the first `FOLIO_SEEDS` seeds.
 ///
 /// A long run has `long` seeds and must see each of `kinds` 50 times. A quick run must see each once.

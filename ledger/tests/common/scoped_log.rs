@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use folio_ledger::storage::{
-    Append, Appended, Capabilities, Done, FenceScope, LedgerInfo, LogStorage, MemoryStorage, ReadLimits,
-};
+use folio_ledger::storage::{Capabilities, Done, FenceScope, LedgerInfo, LogStorage, MemoryStorage};
 use folio_ledger::{ask, wait};
 use folio_sync::Mutex;
+use folio_test_support::forward_log_storage;
 
 /// By default, this is a plain [`MemoryStorage`].
 #[derive(Default)]
@@ -26,6 +24,8 @@ impl ScopedLog {
 }
 
 impl LogStorage for ScopedLog {
+    forward_log_storage!(self.log => append, read, last_confirmed, close, recover, delete);
+
     fn capabilities(&self) -> Capabilities {
         let mut capabilities = self.log.capabilities();
         let Some(bytes) = self.window else { return capabilities };
@@ -39,30 +39,6 @@ impl LogStorage for ScopedLog {
         }
         self.groups.lock().entry(ledger).or_insert_with(|| group.to_owned());
         self.log.create(&ledger.to_string(), ledger, epoch, done);
-    }
-
-    fn append(&self, append: Append, done: Done<Appended>) {
-        self.log.append(append, done);
-    }
-
-    fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        self.log.read(ledger, first, limits, done);
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.log.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.log.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.log.recover(ledger, epoch, done);
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.log.delete(ledger, epoch, done);
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {

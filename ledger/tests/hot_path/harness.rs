@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use folio_ledger::storage::{
-    Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
-    StoreError,
+    Append, Appended, Done, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits, StoreError,
 };
 use folio_ledger::{
     AppendError, AppendSink, CacheManager, CacheOptions, Entry, FactoryParts, Handover, LedgerFactory,
@@ -18,6 +17,7 @@ use folio_ledger::{
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::Instant as Moment;
 use folio_sync::{Arc, Executor, Mutex, SerialExecutor, arc_dyn};
+use folio_test_support::forward_log_storage;
 
 /// The ID of the first ledger in every test.
 pub(crate) const ID: i64 = 0;
@@ -257,9 +257,7 @@ fn call_sync<T: Send + 'static>(start: impl FnOnce(Done<T>)) -> Result<T, StoreE
 }
 
 impl LogStorage for MockStore {
-    fn capabilities(&self) -> Capabilities {
-        self.0.memory.capabilities()
-    }
+    forward_log_storage!(self.0.memory => capabilities, last_confirmed, recover, list);
 
     fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
         if let Err(error) = self.record(StoreCall::Create(ledger)) {
@@ -304,17 +302,9 @@ impl LogStorage for MockStore {
         }
     }
 
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.0.memory.last_confirmed(ledger, done);
-    }
-
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
         self.0.calls.lock().push(StoreCall::Close(ledger));
         self.0.memory.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.0.memory.recover(ledger, epoch, done);
     }
 
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
@@ -323,10 +313,6 @@ impl LogStorage for MockStore {
         }
         self.0.ledgers.lock().remove(&ledger);
         self.0.memory.delete(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.0.memory.list(group, done);
     }
 }
 

@@ -1,13 +1,12 @@
 //! Panics in sinks, listeners, callbacks and destructors do not affect other completions.
 
 use bytes::Bytes;
-use folio_ledger::storage::{
-    Append, Appended, Capabilities, Done, Durability, LedgerInfo, LogStorage, MemoryStorage, ReadLimits,
-};
+use folio_ledger::storage::{Append, Appended, Done, Durability, LogStorage, MemoryStorage};
 use folio_ledger::{AppendError, AppendSink, Callbacks, ManagedLedger, Position, Wait};
 use folio_sync::test_util::{ManualClock, ManualExecutor};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex};
+use folio_test_support::forward_log_storage;
 
 use crate::harness::{
     Bomb, Harness, WorkerGuard, cache_manager, confirmed, entries, injected_error, inline, open,
@@ -129,13 +128,7 @@ struct DiscardingStore {
 }
 
 impl LogStorage for DiscardingStore {
-    fn capabilities(&self) -> Capabilities {
-        self.ledgers.capabilities()
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.ledgers.create(group, ledger, epoch, done);
-    }
+    forward_log_storage!(self.ledgers => capabilities, create, read, last_confirmed, close, recover, delete, list);
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let last = append.first + i64::try_from(append.entries.len()).unwrap() - 1;
@@ -144,30 +137,6 @@ impl LogStorage for DiscardingStore {
         } else {
             Err(injected_error())
         });
-    }
-
-    fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        self.ledgers.read(ledger, first, limits, done);
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.ledgers.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.ledgers.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.ledgers.recover(ledger, epoch, done);
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.ledgers.delete(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.ledgers.list(group, done);
     }
 }
 

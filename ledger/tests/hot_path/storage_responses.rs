@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use folio_ledger::storage::{
-    Append, Appended, Capabilities, Done, Durability, FenceScope, LedgerInfo, LogStorage, MemoryStorage,
-    ReadLimits, StoreError,
+    Append, Appended, Capabilities, Done, Durability, FenceScope, LogStorage, MemoryStorage, StoreError,
 };
 use folio_ledger::{AppendError, LedgerOptions, LedgerState, ManagedLedger, Position, Wait};
 use folio_sync::test_util::{ManualClock, ManualExecutor};
 use folio_sync::{Arc, Mutex, RejectReason};
+use folio_test_support::forward_log_storage;
 
 use crate::harness::{
     Behavior, CallCounter, Harness, ID, ReadReply, RecordingSink, StoreCall, WorkerGuard, appended, at,
@@ -243,41 +243,15 @@ struct ManualStore {
 type PendingAppend = (StoreCall, Done<Appended>);
 
 impl LogStorage for ManualStore {
+    forward_log_storage!(self.ledgers => create, read, last_confirmed, close, recover, delete, list);
+
     fn capabilities(&self) -> Capabilities {
         Capabilities::new(Durability::Memory, FenceScope::Group, 1_000, 1_000)
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.ledgers.create(group, ledger, epoch, done);
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let first = Position { ledger: append.ledger, entry: append.first };
         self.held.lock().push((StoreCall::Append(first, append.entries.len()), done));
-    }
-
-    fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        self.ledgers.read(ledger, first, limits, done);
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.ledgers.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.ledgers.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.ledgers.recover(ledger, epoch, done);
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.ledgers.delete(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.ledgers.list(group, done);
     }
 }
 

@@ -31,10 +31,9 @@ mod count {
     use folio_sync::Arc;
     use folio_sync::test_util::alloc::{Counting, Counts};
     use folio_sync::time::Instant;
+    use folio_test_support::Random;
 
-    use super::common::{
-        Random, assert_cache_empty, assert_drains, at, options, rejection, run_threads, wait_until,
-    };
+    use super::common::{assert_cache_empty, assert_drains, at, options, rejection, run_threads, wait_until};
 
     #[global_allocator]
     static ALLOCATOR: Counting = Counting::system();
@@ -204,7 +203,7 @@ mod count {
             wait_until("the readers alternate", || entered.load(Ordering::Acquire) > 2);
             let mut random = Random::new(1);
             for _ in 0..ROUNDS {
-                let entry = random.entry(63);
+                let entry = random.below(63);
                 if inserter.insert((1, entry), item(&alive), 0, at(1)).is_ok() {
                     accepted.fetch_add(1, Ordering::Relaxed);
                 }
@@ -245,9 +244,9 @@ mod count {
                     busy.store(false, Ordering::Relaxed);
                 }
                 1 => {
-                    let mut random = Random::new(thread);
+                    let mut random = Random::new(thread as u64);
                     while busy.load(Ordering::Relaxed) {
-                        let first = random.entry(50_000);
+                        let first = random.below(50_000_i64);
                         let batch = (first..first + 100).map(|entry| ((1, entry), Item::new(entry), 0));
                         assert!(cache.inserter().insert_batch(batch, at(1)).len() <= 100);
                         cache.remove_range((1, first)..(1, first + 100));
@@ -255,7 +254,7 @@ mod count {
                     }
                 }
                 _ => {
-                    let mut random = Random::new(thread);
+                    let mut random = Random::new(thread as u64);
                     while busy.load(Ordering::Relaxed) {
                         let end = (tail.load(Ordering::Relaxed) + 1_000).cast_signed();
                         let mut seen = 0;
@@ -266,7 +265,7 @@ mod count {
                         if random.below(2) == 0 {
                             cache.for_each_in_range((2, end - 1_500)..(2, end), visit);
                         } else {
-                            let first = random.entry(50_000);
+                            let first = random.below(50_000_i64);
                             cache.for_each_in_range((1, first)..(1, first + 150), visit);
                         }
                         read.fetch_add(seen, Ordering::Relaxed);

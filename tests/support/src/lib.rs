@@ -2,11 +2,14 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_types, reason = "test helpers are not model-checked")]
 
+mod forward;
+mod random;
 mod size;
 mod temp_dir;
 
 use std::time::Duration;
 
+pub use random::Random;
 pub use size::{count, env_number, quick_or_long};
 pub use temp_dir::TempDir;
 

@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::task::Poll;
 
 use folio_broker::client::{Consumer, Received};
+use folio_test_support::Random;
 
 use super::{TOPIC, broker_with, text};
 use crate::helpers::SECOND;
 use crate::support::node::TestNode;
-use crate::support::seeds::{Counts, Random, run_seeds};
+use crate::support::seeds::{Counts, run_seeds};
 
 type Table = BTreeMap<String, String>;
 
@@ -97,7 +98,7 @@ fn run(seed: u64) -> Counts {
             9..15 => {
                 followers[which].connect(&node, which == 0);
                 (0..random.below(4)).for_each(|_| _ = followers[which].receive(&node));
-                followers[which].acknowledge(random.below(4).try_into().unwrap());
+                followers[which].acknowledge(random.below(4));
                 "receive"
             }
             15 => {

@@ -64,28 +64,6 @@ pub(crate) fn repeat_until(what: &str, mut run: impl FnMut(), seen: impl Fn() ->
     }
 }
 
-/// A seeded xorshift generator, so that runs are reproducible.
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: usize) -> Self {
-        Self((seed as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15))
-    }
-
-    /// Returns a number below `bound`.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) % bound
-    }
-
-    /// Returns an entry ID below `bound`.
-    pub(crate) fn entry(&mut self, bound: i64) -> i64 {
-        self.below(bound.cast_unsigned()).cast_signed()
-    }
-}
-
 /// A shared handle that counts the live copies of each value in a test.
 #[derive(Clone)]
 pub(crate) struct ValueTracker(Arc<Counts>);

@@ -3,8 +3,9 @@
 use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::common::{FAR_FUTURE, Fixture, Random, Value, at, options, rejection, repeat_until, run_threads};
+use crate::common::{FAR_FUTURE, Fixture, Value, at, options, rejection, repeat_until, run_threads};
 use folio_range_cache::{EvictError, Position, Reason};
+use folio_test_support::Random;
 
 /// Counts the running writers, so that other threads stop when all have finished or panicked.
 struct Writers {
@@ -106,10 +107,10 @@ fn concurrent_inserts_reads_removals_and_eviction_lose_no_entry() {
     let (writers, newest) = (Writers::new(1), AtomicI64::new(0));
     let (read, removed_count) = (AtomicU64::new(0), AtomicU64::new(0));
     run_threads(7, |thread| {
-        let mut random = Random::new(thread);
+        let mut random = Random::new(thread as u64);
         // Relaxed: the position is only a hint.
         let mut random_start =
-            |len: i64| random.entry(newest.load(Ordering::Relaxed).max(1)).min(INSERTS - len);
+            |len: i64| random.below(newest.load(Ordering::Relaxed).max(1)).min(INSERTS - len);
         match thread {
             0 => writers.work(|| {
                 let mut inserter = fixture.cache.inserter();
@@ -183,10 +184,10 @@ fn tail_writer_is_unaffected_by_two_catch_up_writers() {
                 }
             });
         }
-        let mut random = Random::new(thread);
+        let mut random = Random::new(thread as u64);
         for _ in (0..RUNS).take_while(|_| writers.are_running()) {
-            let first = random.entry(IDS);
-            let run = first..(first + 1 + random.entry(100)).min(IDS);
+            let first = random.below(IDS);
+            let run = first..(first + 1 + random.below(100)).min(IDS);
             let mut inserter = fixture.cache.inserter();
             let values = run.clone().map(|entry| ((1, entry), fixture.value((1, entry), 1), 0));
             let refused = if random.below(2) == 0 {
@@ -225,13 +226,13 @@ fn racing_removals_of_every_kind_remove_each_entry_once() {
     let writers = Writers::new(2);
     let [accepted, removed_count] = [const { AtomicU64::new(0) }; 2];
     run_threads(7, |thread| {
-        let mut random = Random::new(thread);
+        let mut random = Random::new(thread as u64);
         if thread < 2 {
             return writers.work(|| {
                 for round in 0..ROUNDS {
                     let mut inserter = fixture.cache.inserter();
-                    let ledger = 1 + random.entry(3);
-                    let first = random.entry(500);
+                    let ledger = 1 + random.below(3);
+                    let first = random.below(500_i64);
                     let batch = (first..first + 100).map(|entry| {
                         let expected = u32::from(random.below(4) == 0);
                         ((ledger, entry), fixture.value((ledger, entry), 3), expected)
@@ -246,8 +247,8 @@ fn racing_removals_of_every_kind_remove_each_entry_once() {
             });
         }
         while writers.are_running() {
-            let ledger = 1 + random.entry(3);
-            let first = random.entry(600);
+            let ledger = 1 + random.below(3);
+            let first = random.below(600);
             let entries = match thread {
                 2 => fixture.cache.remove_range((ledger, first)..(ledger, first + 100)).entries,
                 3 => fixture.cache.remove_ledger(ledger).entries,
@@ -280,13 +281,13 @@ fn writers_racing_for_the_same_positions_lose_no_entry() {
     let fixture = Fixture::with(options(0, false), 3 * 300 * 80);
     let [accepted, removed_count] = [const { AtomicU64::new(0) }; 2];
     run_threads(3, |thread| {
-        let mut random = Random::new(thread);
+        let mut random = Random::new(thread as u64);
         for _ in 0..ROUNDS {
-            let first = random.entry(64);
+            let first = random.below(64_i64);
             let batch = (first..first + 80).map(|entry| ((1, entry), fixture.value((1, entry), 2), 0));
             let refused = fixture.cache.inserter().insert_batch(batch, at(1)).len();
             accepted.fetch_add(80 - refused as u64, Ordering::Relaxed);
-            let range = (1, first)..(1, first + random.entry(90));
+            let range = (1, first)..(1, first + random.below(90));
             removed_count.fetch_add(fixture.cache.remove_range(range).entries, Ordering::Relaxed);
         }
     });
@@ -315,9 +316,9 @@ fn lookup_racing_slot_reuse_returns_the_right_value_or_misses() {
                     }
                 });
             }
-            let mut random = Random::new(thread);
+            let mut random = Random::new(thread as u64);
             while writers.are_running() {
-                let position = (1, random.entry(3));
+                let position = (1, random.below(3));
                 match fixture.cache.get(position) {
                     Some(value) => {
                         assert_eq!(value.position, position);

@@ -3,8 +3,9 @@
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::common::{Fixture, Random, at, options, rejection, removed, repeat_until, run_threads};
+use crate::common::{Fixture, at, options, rejection, removed, repeat_until, run_threads};
 use folio_range_cache::Reason;
+use folio_test_support::Random;
 
 /// Creates a fixture that requeues expected entries up to five times.
 fn fixture() -> Fixture {
@@ -183,9 +184,9 @@ fn count_stays_valid_while_deliveries_race_inserts_and_removals() {
         let fixture = Fixture::with(options(5, false), 3 * ROUNDS);
         fixture.tracker.enable_yields();
         run_threads(4, |thread| {
-            let mut random = Random::new(thread);
+            let mut random = Random::new(thread as u64);
             for _ in 0..ROUNDS {
-                let position = (1, random.entry(4));
+                let position = (1, random.below(4));
                 match thread {
                     2 => _ = fixture.cache.remove_range(position..=position),
                     3 if fixture.cache.mark_read(position) => _ = marked.fetch_add(1, Ordering::Relaxed),

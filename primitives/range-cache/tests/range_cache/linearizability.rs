@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant as StdInstant;
 
-use crate::common::{Fixture, Random, TIMEOUT, Value, at, options, rejection, run_threads};
+use crate::common::{Fixture, TIMEOUT, Value, at, options, rejection, run_threads};
 use crate::history_checker::{Clock, Fault, Operation, Outcome, check, entry_ids, overlapping};
 use folio_range_cache::{EvictError, Inserter, Reason};
 use folio_sync::Mutex;
+use folio_test_support::Random;
 
 /// Two entry IDs in each of two pages.
 const ENTRY_IDS: [i64; 4] = [0, 1, 64, 65];
@@ -53,7 +54,7 @@ impl Worker<'_> {
     }
 
     fn step(&mut self) {
-        let entry_id = self.random.entry(2) << 6 | self.random.entry(2);
+        let entry_id = self.random.below(2) << 6 | self.random.below(2);
         let position = (1, entry_id);
         let cache = &self.fixture.cache;
         let Mix { insert, get, remove, range, clear, .. } = self.mix;
@@ -111,7 +112,7 @@ fn history(mix: Mix, seed: usize, operations: usize) -> Vec<Operation> {
     }
     let (clock, all) = (Clock::new(), Mutex::new(Vec::new()));
     run_threads(THREADS, |thread| {
-        let (random, inserter) = (Random::new(seed * THREADS + thread), fixture.cache.inserter());
+        let (random, inserter) = (Random::new((seed * THREADS + thread) as u64), fixture.cache.inserter());
         let mut worker =
             Worker { fixture: &fixture, clock: &clock, mix, random, inserter, recorded: Vec::new() };
         (0..operations).for_each(|_| worker.step());

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use folio_range_cache::{Position, RangeCache, Reason};
 use folio_sync::test_util::pause::{Stop, When};
+use folio_test_support::Random;
 
-use crate::common::{Fixture, Random, at, rejection, run_threads};
+use crate::common::{Fixture, at, rejection, run_threads};
 
 /// A cache, and the IDs of the values that it must hold.
 struct Checked {
@@ -20,7 +21,7 @@ impl Checked {
     fn run(&mut self, operations: u32, depth: u32) {
         let cache = self.fixture.cache.clone();
         for _ in 0..operations {
-            let (ledger, entry) = (self.random.entry(2), 56 + self.random.entry(16));
+            let (ledger, entry) = (self.random.below(2), 56 + self.random.below(16));
             let position = (ledger, entry);
             match self.random.below(12) {
                 0 => assert_eq!(cache.remove(position), self.model.remove(&position).is_some()),
@@ -63,7 +64,7 @@ impl Checked {
             (model.keys().next().copied(), model.keys().last().copied())
         );
         assert_eq!(cache.contains(from), model.contains_key(&from));
-        let max = usize::try_from(self.random.below(20)).unwrap();
+        let max = self.random.below(20_usize);
         let run: Vec<_> =
             (from.1..).map_while(|entry| model.get(&(from.0, entry)).copied()).take(max).collect();
         assert_eq!(cache.contiguous(from, max).iter().map(|value| value.id).collect::<Vec<_>>(), run);

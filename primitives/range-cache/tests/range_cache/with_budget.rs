@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use folio_range_cache::{Position, RangeCache, Reason};
 use folio_sync::test_util::pause::{Stop, When};
+use folio_test_support::Random;
 
-use crate::common::{Random, Value, ValueTracker, assert_cache_empty, at, rejection, run_threads};
+use crate::common::{Value, ValueTracker, assert_cache_empty, at, rejection, run_threads};
 
 fn bytes(len: u64) -> Vec<u8> {
     vec![0; usize::try_from(len).unwrap()]
@@ -25,7 +26,7 @@ fn appended_log_retains_its_newest_entries_and_fills_the_budget() {
             .enumerate()
     {
         let (cache, tracker, mut random) =
-            (RangeCache::with_budget(budget), ValueTracker::new(3_000), Random::new(seed));
+            (RangeCache::with_budget(budget), ValueTracker::new(3_000), Random::new(seed as u64));
         let (mut tail, mut log, mut total) = (cache.inserter(), VecDeque::new(), 0);
         for number in 0..3_000 {
             let (position, weight) = ((number / 1_100, number % 1_100 - 70), 1 + random.below(max_weight));
@@ -166,7 +167,7 @@ fn concurrent_inserters_are_never_rejected_and_stay_near_the_budget() {
     let (cache, tracker) = (RangeCache::<Value>::with_budget(BUDGET), ValueTracker::new(20_000));
     tracker.enable_yields();
     run_threads(4, |thread| {
-        let (ledger, mut random) = (i64::try_from(thread).unwrap(), Random::new(thread));
+        let (ledger, mut random) = (i64::try_from(thread).unwrap(), Random::new(thread as u64));
         let mut tail = cache.inserter();
         for entry in 0..2_000 {
             tail.put((ledger, entry), tracker.value((ledger, entry), 1 + random.below(100))).unwrap();

@@ -6,31 +6,12 @@ use std::hash::{BuildHasher, BuildHasherDefault};
 
 use bytes::Bytes;
 use folio_ledger::Position;
+use folio_test_support::Random;
 use folio_wire::{Entry, Metadata};
 
 use super::*;
 use crate::options::{KeyShared, PayloadFormat};
 use crate::util::hash::murmur3_32;
-
-/// An xorshift64 random number generator.
-struct Random(u64);
-
-impl Random {
-    fn new(seed: u64) -> Self {
-        Self((seed + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15))
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-
-    fn consumer(&mut self, bound: u64) -> ConsumerIndex {
-        ConsumerIndex::try_from(self.below(bound)).expect("the bound should fit in an index")
-    }
-}
 
 fn at(entry: u64) -> Position {
     Position { ledger: 3, entry: entry.cast_signed() }
@@ -47,7 +28,7 @@ fn dispatch_queue_matches_an_ordered_model() {
         let (mut random, mut queue, mut model) =
             (Random::new(seed), DispatchQueue::default(), BTreeMap::new());
         for _ in 0..300 {
-            let entry = random.below(60);
+            let entry = random.below(60_u64);
             match random.below(6) {
                 0..3 if !model.contains_key(&entry) => {
                     let payload = (random.below(3) > 0).then(|| Bytes::from_static(b"here"));
@@ -90,10 +71,10 @@ fn pending_acks_match_a_model() {
         let mut model: BTreeMap<Position, (ConsumerIndex, EntryInfo)> = BTreeMap::new();
         for step in 0..2_000 {
             // Positions are mostly close together and unordered. Some are far ahead or in the next ledger.
-            let offset = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][usize::try_from(random.below(8)).unwrap()];
+            let offset = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][random.below(8_usize)];
             let entry = (step / 10 + random.below(100) + offset).cast_signed();
             let ledger = 3 + (step / 100 + random.below(20) / 19).cast_signed();
-            let (position, consumer) = (Position { ledger, entry }, random.consumer(4));
+            let (position, consumer) = (Position { ledger, entry }, random.below::<ConsumerIndex>(4));
             match random.below(16) {
                 0..8 if !model.contains_key(&position) => {
                     pending.add(position, consumer, entry_info(5));
@@ -101,7 +82,7 @@ fn pending_acks_match_a_model() {
                 }
                 8..13 => assert_eq!(pending.remove(position), model.remove(&position)),
                 13 | 14 => {
-                    let remaining = u32::try_from(random.below(6)).unwrap();
+                    let remaining = random.below(6_u32);
                     let acked = model.get_mut(&position).map(|(consumer, info)| {
                         let acked = info.messages.saturating_sub(remaining);
                         info.messages -= acked;
@@ -172,7 +153,7 @@ fn join_or_leave_moves_no_hash_between_other_consumers() {
             } else {
                 selector.expect_lookups(1_000);
             }
-            let consumer = random.consumer(max);
+            let consumer = random.below::<ConsumerIndex>(max);
             let joins = attached.insert(consumer);
             if joins {
                 // Many consumers share a name.
@@ -386,7 +367,7 @@ fn split_ranges_match_a_list_that_is_searched_for_its_largest_range() {
         // The end and the owner of each range, in ascending order.
         let mut model = Vec::<(usize, ConsumerIndex)>::new();
         for _ in 0..200 {
-            let consumer = random.consumer(24);
+            let consumer = random.below::<ConsumerIndex>(24);
             if let Some(index) = model.iter().position(|(_, owner)| *owner == consumer) {
                 selector.remove(consumer);
                 model.remove(index);

@@ -5,10 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::task::Waker;
 
-use bytes::Bytes;
-use folio_broker::ledger::storage::{
-    Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
-};
+use folio_broker::ledger::storage::{Append, Appended, Done, LogStorage, MemoryMetadata, MemoryStorage};
 use folio_broker::wait;
 use folio_service::config::Settings;
 use folio_service::limits::Limits;
@@ -16,7 +13,7 @@ use folio_service::security::Security;
 use folio_service::service::Service;
 use folio_service::transport::Client;
 use folio_sync::Mutex;
-use folio_test_support::wait_until;
+use folio_test_support::{forward_log_storage, wait_until};
 use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, command};
 use folio_wire::{Entry, Metadata, message};
 
@@ -33,13 +30,7 @@ struct SlowLog {
 }
 
 impl LogStorage for SlowLog {
-    fn capabilities(&self) -> Capabilities {
-        self.log.capabilities()
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.log.create(group, ledger, epoch, done);
-    }
+    forward_log_storage!(self.log => capabilities, create, read, last_confirmed, close, recover, delete, list);
 
     fn append(&self, append: Append, done: Done<Appended>) {
         let mut held = self.held.lock();
@@ -47,30 +38,6 @@ impl LogStorage for SlowLog {
             Some(held) => held.push((append, done)),
             None => self.log.append(append, done),
         }
-    }
-
-    fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        self.log.read(ledger, first, limits, done);
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.log.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.log.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.log.recover(ledger, epoch, done);
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.log.delete(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.log.list(group, done);
     }
 }
 

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use folio_broker::ledger::storage::{
-    Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits,
-    StoreError,
+    Append, Appended, Done, LogStorage, MemoryMetadata, MemoryStorage, ReadLimits, StoreError,
 };
 use folio_broker::ledger::{ask, detach};
 use folio_broker::{
@@ -13,7 +12,7 @@ use folio_broker::{
     SubscriptionType, WriteStatus, wait,
 };
 use folio_sync::Mutex;
-use folio_test_support::wait_until;
+use folio_test_support::{forward_log_storage, wait_until};
 
 use super::*;
 
@@ -60,13 +59,7 @@ impl Store {
 }
 
 impl LogStorage for Store {
-    fn capabilities(&self) -> Capabilities {
-        self.0.capabilities()
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.0.create(group, ledger, epoch, done);
-    }
+    forward_log_storage!(self.0 => capabilities, create, last_confirmed, close, recover, delete, list);
 
     fn append(&self, append: Append, done: Done<Appended>) {
         self.run(done, |inner, done| inner.append(append, done));
@@ -74,26 +67,6 @@ impl LogStorage for Store {
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         self.run(done, move |inner, done| inner.read(ledger, first, limits, done));
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.0.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.0.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.0.recover(ledger, epoch, done);
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.0.delete(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.0.list(group, done);
     }
 }
 
