@@ -7,15 +7,14 @@ mod repair;
 mod secured;
 mod settings;
 
-use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
-use folio_test_support::{TempDir, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use folio_test_support::TempDir;
 
 use crate::client::{Client, ID, subscribe};
+use crate::process::Process;
 
 const ANY_PORT: &str = "127.0.0.1:0";
 
@@ -34,66 +33,24 @@ fn refusal(command: &mut Command) -> String {
     error
 }
 
-/// A `folio` process, which is killed if the test fails.
-struct Process(Child);
-
-impl Process {
-    fn start(data: &TempDir, listen: &str, http: &str) -> Self {
-        Self::spawn(
-            folio(data.path(), "serve --data").arg(data.path()).args(["--listen", listen, "--http", http]),
-        )
-    }
-
-    fn spawn(command: &mut Command) -> Self {
-        Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
-    }
-
-    /// Waits until the server is ready, and returns the URLs that it printed.
-    fn urls(&mut self) -> Vec<String> {
-        let lines = BufReader::new(self.0.stdout.take().unwrap()).lines().take(4);
-        let text = lines.map(|line| line.unwrap() + " ").collect::<String>();
-        assert!(text.starts_with("Folio is ready"), "{:?}", self.finish());
-        text.split(' ').filter(|word| word.contains("://")).map(str::to_owned).collect()
-    }
-
-    /// Stops the server, and returns its standard error.
-    fn stop(mut self) -> String {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
-        let (code, error) = self.finish();
-        assert_eq!(code, Some(0), "{error}");
-        error
-    }
-
-    /// Waits for the process to exit, and returns its exit code and standard error.
-    fn finish(&mut self) -> (Option<i32>, String) {
-        wait_until("the process exits", || self.0.try_wait().unwrap().is_some());
-        let mut error = String::new();
-        self.0.stderr.take().unwrap().read_to_string(&mut error).unwrap();
-        (self.0.wait().unwrap().code(), error)
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
-    }
+fn start(data: &TempDir, listen: &str, http: &str) -> Process {
+    Process::spawn(
+        folio(data.path(), "serve --data").arg(data.path()).args(["--listen", listen, "--http", http]),
+    )
 }
 
 #[test]
 fn it_prints_how_to_connect_and_exits_with_0_on_sigterm() {
     let data = TempDir::new("serve-binary");
-    let mut process = Process::start(&data, ANY_PORT, ANY_PORT);
-    let lines = BufReader::new(process.0.stdout.take().unwrap()).lines();
-    let lines: Vec<_> = lines.take(4).map(Result::unwrap).collect();
+    let mut process = start(&data, ANY_PORT, ANY_PORT);
+    let lines: Vec<_> = process.lines().take(4).collect();
     assert!(lines[0].starts_with("Folio is ready"), "{lines:?}");
     assert!(lines[2].contains("http://127.0.0.1:"), "{lines:?}");
     assert!(lines[3].ends_with(data.path().to_str().unwrap()), "{lines:?}");
     let mut client = Client::connect(lines[1].split_once("pulsar://").unwrap().1.parse().unwrap());
 
-    kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
-    client.assert_closed();
-    drop(client);
-    assert_eq!(process.finish(), (Some(0), String::new()));
+    let log = process.stop_with(move || client.assert_closed());
+    assert_eq!(log, "");
 }
 
 #[test]
@@ -101,7 +58,7 @@ fn a_port_in_use_is_reported_with_its_flag() {
     let (data, listener) = (TempDir::new("serve-port"), TcpListener::bind(ANY_PORT).unwrap());
     let taken = listener.local_addr().unwrap().to_string();
     for (listen, http, flag) in [(&*taken, ANY_PORT, "--listen"), (ANY_PORT, &*taken, "--http")] {
-        let (code, error) = Process::start(&data, listen, http).finish();
+        let (code, error) = start(&data, listen, http).finish();
         assert_eq!(code, Some(2));
         assert!(error.contains(&format!("cannot listen on {taken}")) && error.contains(flag), "{error}");
     }

@@ -9,6 +9,8 @@ use folio_wire::protocol::command::{self, ErrorCode, InitialPosition};
 use folio_wire::protocol::{Command, Frame, PROTOCOL_VERSION};
 use folio_wire::{Entry, Metadata, message};
 
+use crate::http::Request;
+
 /// The ID of the producer and of the consumer that the helpers create.
 pub(crate) const ID: u64 = 1;
 /// More than a server sends under its highest `maxMessageSize`.
@@ -108,7 +110,7 @@ impl Client {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) {
-        let rewritten = crate::requests::protocol::removal::rewrite(&self.0, bytes);
+        let rewritten = crate::protocol::removal::rewrite(&self.0, bytes);
         self.0.write_all(rewritten.as_deref().unwrap_or(bytes)).unwrap();
     }
 
@@ -222,13 +224,9 @@ pub(crate) fn http_at(
     headers: &str,
     body: &str,
 ) -> (u16, String) {
-    let mut client = Client::open(address);
-    let head = format!("{method} /admin/v2/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
-    client.write(format!("{head}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
-    let mut response = String::new();
-    client.0.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    let response =
+        Request::new(method, &format!("/admin/v2/{path}")).headers(headers).body(body).send(address);
+    (response.status, response.text())
 }
 
 pub(crate) fn http_with(

@@ -1,6 +1,5 @@
 //! The effect of settings, and the admin routes for the server and its settings.
 
-use std::io::Read;
 use std::time::Duration;
 
 use folio::{Server, ServerBuilder};
@@ -12,6 +11,7 @@ use folio_wire::protocol::command::SubscriptionType;
 use serde_json::{Value, json};
 
 use crate::client::{Client, assert_not_allowed, change, http, producer, server, subscribe};
+use crate::http::Request;
 
 const ITEMS: &str = "managedLedgerAddEntryHandoverMaxBatchItems";
 const BYTES: &str = "managedLedgerAddEntryHandoverMaxBatchBytesSize";
@@ -161,19 +161,14 @@ fn the_health_check_fails_without_the_store() {
 
 #[test]
 fn the_status_follows_the_status_file() {
-    let status = |server: &Server| {
-        let (mut client, mut response) = (Client::open(server.http_address()), String::new());
-        client.write(b"GET /status.html HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        client.0.read_to_string(&mut response).unwrap();
-        response.split(' ').nth(1).unwrap().to_owned()
-    };
-    assert_eq!(status(&server()), "200");
+    let status = |server: &Server| Request::get("/status.html").send(server.http_address()).status;
+    assert_eq!(status(&server()), 200);
     let directory = TempDir::new("serve-status");
     let file = directory.path().join("in-service");
     let server = builder(&[("statusFilePath", file.to_str().unwrap())]).in_memory().unwrap();
-    assert_eq!(status(&server), "404");
+    assert_eq!(status(&server), 404);
     std::fs::write(file, "").unwrap();
-    assert_eq!(status(&server), "200");
+    assert_eq!(status(&server), 200);
 }
 
 #[test]

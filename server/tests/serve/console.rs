@@ -5,7 +5,6 @@ mod cluster;
 mod messages;
 mod values;
 
-use std::io::Read;
 use std::net::SocketAddr;
 
 use folio::Server;
@@ -13,16 +12,12 @@ use folio_broker::wait;
 use folio_test_support::TempDir;
 
 use crate::client::{Client, change, http, server};
+use crate::http::{Request, Response};
 use crate::schemas::register;
 
 const ORDERS: &str = "/console/persistent/public/default/orders";
 
-pub(crate) struct Response {
-    pub(crate) status: u16,
-    head: String,
-    pub(crate) body: String,
-}
-
+/// Queries for the HTML of a console page.
 impl Response {
     /// Returns the text between each `start` and the next `end`.
     pub(crate) fn all(&self, start: &str, end: &str) -> Vec<String> {
@@ -51,14 +46,11 @@ impl Response {
     }
 }
 
-/// Sends a request without a body. Each of `headers` must end with CRLF. HTTP/1.0 has no chunks to decode.
+/// Sends a request without a body. Each of `headers` must end with CRLF.
 pub(crate) fn send(address: SocketAddr, method: &str, path: &str, headers: &str) -> Response {
-    let (mut client, mut response) = (Client::open(address), String::new());
-    let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
-    client.write(format!("{method} {path} HTTP/1.0\r\n{host}{headers}\r\n").as_bytes());
-    client.0.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    Response { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
+    let response = Request::new(method, path).headers(headers).send(address);
+    assert!(str::from_utf8(&response.bytes).is_ok(), "{path} is not UTF-8");
+    response
 }
 
 #[track_caller]

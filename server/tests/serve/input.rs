@@ -1,7 +1,5 @@
 //! Requests as scripts, editors and newer clients write them.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::UNIX_EPOCH;
 
 use folio::Server;
@@ -11,6 +9,7 @@ use folio_wire::{Entry, Metadata};
 use serde_json::{Value, json};
 
 use crate::client::{Client, ID, change, http, send_entry, server, subscribe};
+use crate::http::{Request, Response};
 
 const NAMESPACE: &str = "namespaces/public/default";
 const TOPIC: &str = "persistent/public/default/orders";
@@ -31,13 +30,8 @@ fn assert_refused(server: &Server, (method, path, body): (&str, &str, &str), sta
 }
 
 /// Sends a PUT request whose body need not be UTF-8, and returns the response.
-fn put_bytes(server: &Server, path: &str, body: &[u8]) -> String {
-    let mut stream = TcpStream::connect(server.http_address()).unwrap();
-    let head = format!("PUT /admin/v2/{path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+fn put_bytes(server: &Server, path: &str, body: &[u8]) -> Response {
+    Request::new("PUT", &format!("/admin/v2/{path}")).body(body).send(server.http_address())
 }
 
 #[test]
@@ -49,11 +43,11 @@ fn bodies_are_read_however_they_were_saved() {
     let others = [text, &marked].map(|text| [utf16(text, u16::to_le_bytes), utf16(text, u16::to_be_bytes)]);
     for (index, body) in others.into_iter().flatten().chain([marked.clone().into_bytes()]).enumerate() {
         let path = format!("{TOPIC}{index}/partitions");
-        assert!(put_bytes(&server, &path, &body).contains(" 204 "), "{index}");
+        assert_eq!(put_bytes(&server, &path, &body).status, 204, "{index}");
         assert_eq!(get(&server, &path)["properties"], json!({ "clé": "😀" }));
     }
     for body in [&b"\"caf\xe9\""[..], b"\xff\xfe3", b"\xff\xfe\0\xd8", b"3\0\0\0"] {
-        assert!(put_bytes(&server, &format!("{TOPIC}/partitions"), body).contains("UTF-8 or UTF-16"));
+        assert!(put_bytes(&server, &format!("{TOPIC}/partitions"), body).body.contains("UTF-8 or UTF-16"));
     }
     change(&server, "PUT", "namespaces/public/blank", "\u{feff}\r\n");
 }

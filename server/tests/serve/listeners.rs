@@ -1,7 +1,5 @@
 //! Tests `advertisedListeners`.
 
-use std::io::Read;
-
 use folio::Server;
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
@@ -9,6 +7,7 @@ use serde_json::Value;
 
 use crate::client::{Client, server};
 use crate::cluster::Brokers;
+use crate::http::Request;
 
 fn lookup(server: &Server, topic: &str, listener: &str) -> command::LookupResponse {
     let request =
@@ -21,12 +20,8 @@ fn lookup(server: &Server, topic: &str, listener: &str) -> command::LookupRespon
 
 /// Returns the body of an HTTP lookup. `target` is the topic's last part and the query.
 fn http_lookup(server: &Server, target: &str, headers: &str) -> Value {
-    let (mut client, mut response) = (Client::open(server.http_address()), String::new());
-    let head =
-        format!("GET /lookup/v2/topic/persistent/public/default/{target} HTTP/1.1\r\nHost: localhost\r\n");
-    client.write(format!("{head}{headers}Connection: close\r\n\r\n").as_bytes());
-    client.0.read_to_string(&mut response).unwrap();
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let path = format!("/lookup/v2/topic/persistent/public/default/{target}");
+    Request::get(&path).headers(headers).send(server.http_address()).json()
 }
 
 #[test]

@@ -1,6 +1,4 @@
-//! Malformed, unsupported and cancelled requests, and the fields of all requests.
-
-pub(crate) mod protocol;
+//! Malformed, unsupported and cancelled requests.
 
 use folio_wire::message;
 use folio_wire::protocol::Command;

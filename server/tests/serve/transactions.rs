@@ -12,6 +12,7 @@ use folio_wire::{Entry, Metadata, message};
 use serde_json::{Value, json};
 
 use crate::client::{Client, ID, entry, frame, http, producer, send, server};
+use crate::http::Request;
 use crate::security::{connect_as, http_as, secured};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -122,18 +123,15 @@ impl Client {
 
 /// Sends a request to `/admin/v3/transactions/{path}`.
 fn admin(server: &Server, method: &str, path: &str) -> (u16, Value) {
-    let (status, body) = raw_http(server, method, &format!("/admin/v3/transactions/{path}"));
-    (status, serde_json::from_str(body.split_once("\r\n\r\n").unwrap().1).unwrap_or_default())
+    let response =
+        Request::new(method, &format!("/admin/v3/transactions/{path}")).send(server.http_address());
+    (response.status, serde_json::from_slice(&response.bytes).unwrap_or_default())
 }
 
 /// Returns the status and the whole response.
 pub(crate) fn raw_http(server: &Server, method: &str, path: &str) -> (u16, String) {
-    let mut client = Client::open(server.http_address());
-    client.write(
-        format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes(),
-    );
-    let response = std::io::read_to_string(client.0).unwrap();
-    (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
+    let response = Request::new(method, path).send(server.http_address());
+    (response.status, response.head + &response.body)
 }
 
 #[test]

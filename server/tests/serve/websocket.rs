@@ -8,7 +8,7 @@ mod redelivery;
 mod rest;
 mod security;
 
-use std::io::{Read, Write};
+use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
 
 use base64::Engine as _;
@@ -20,6 +20,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Error, HandshakeError, Message, WebSocket};
 
 use crate::client::{Client, http};
+use crate::http::Request;
 
 const PRODUCER: &str = "v2/producer/persistent/public/default/orders";
 const CONSUMER: &str = "v2/consumer/persistent/public/default/orders/sub";
@@ -120,14 +121,9 @@ pub(crate) fn payload(message: &Value) -> String {
 
 /// Sends a request to `/topics/{path}`, and returns the status and the body. Each header must end with CRLF.
 pub(crate) fn post(address: SocketAddr, path: &str, headers: &str, body: &Value) -> (u16, Value) {
-    let (mut client, body, mut response) = (Client::open(address), body.to_string(), String::new());
-    let head = format!("POST /topics/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
-    client.write(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
-    client.0.read_to_string(&mut response).unwrap();
-    (
-        response[9..12].parse().unwrap(),
-        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap(),
-    )
+    let path = format!("/topics/{path}");
+    let response = Request::new("POST", &path).headers(headers).body(&body.to_string()).send(address);
+    (response.status, response.json())
 }
 
 fn open(server: &Server, path: &str) -> Session {

@@ -1,7 +1,6 @@
 //! `--pulsar-image`. `ci/install` tests the image itself.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::process::Command;
 
 use folio_test_support::TempDir;
@@ -15,7 +14,7 @@ fn serve(folder: &TempDir) -> Command {
 /// Starts and stops a server, and returns its standard output and standard error.
 fn output(command: &mut Command) -> (String, String) {
     let mut process = Process::spawn(command);
-    let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut lines = process.lines();
     let first = lines.next().unwrap_or_else(|| panic!("{:?}", process.finish()));
     let log = process.stop();
     (lines.fold(first, |text, line| text + "\n" + &line), log)

@@ -12,7 +12,7 @@ use folio_broker::ledger::{ask, inspect};
 use folio_broker::{Broker, wait};
 use folio_test_support::{HANG_TIMEOUT, TempDir};
 
-use super::{ANY_PORT, Process, folio, refusal};
+use super::{ANY_PORT, folio, refusal, start};
 use crate::client::http;
 
 const TOPICS: usize = 20;
@@ -66,7 +66,7 @@ fn kill_after(data: &TempDir, writes: usize) -> bool {
         header
     };
     let (mut last, mut deadline) = (header(), Instant::now() + HANG_TIMEOUT);
-    let _killed_on_drop = Process::start(data, ANY_PORT, ANY_PORT);
+    let _killed_on_drop = start(data, ANY_PORT, ANY_PORT);
     for _ in 0..writes {
         while header() == last {
             if Instant::now() > deadline {

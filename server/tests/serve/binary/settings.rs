@@ -1,13 +1,12 @@
 //! The sources of the settings of `folio serve`.
 
-use std::io::Read;
 use std::process::Command;
 
 use folio_test_support::TempDir;
 use serde_json::Value;
 
 use super::{Process, folio, refusal};
-use crate::client::Client;
+use crate::http::Request;
 
 /// Returns `folio serve` with a file like Pulsar's stock one.
 fn serve(folder: &TempDir, arguments: &str) -> Command {
@@ -16,11 +15,8 @@ fn serve(folder: &TempDir, arguments: &str) -> Command {
 }
 
 fn runtime_configuration(url: &str) -> Value {
-    let mut client = Client::open(url.strip_prefix("http://").unwrap().parse().unwrap());
-    client.write(b"GET /admin/v2/brokers/configuration/runtime HTTP/1.0\r\n\r\n");
-    let mut response = String::new();
-    client.0.read_to_string(&mut response).unwrap();
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let address = url.strip_prefix("http://").unwrap().parse().unwrap();
+    Request::get("/admin/v2/brokers/configuration/runtime").send(address).json()
 }
 
 #[test]

@@ -9,7 +9,6 @@ mod properties;
 mod security;
 mod spanning;
 
-use std::io::Read;
 use std::net::SocketAddr;
 
 use folio::Server;
@@ -17,36 +16,21 @@ use folio_test_support::wait_until;
 use serde_json::Value;
 
 use super::Brokers;
-use crate::client::Client;
+use crate::http::{Request, Response};
 
 const TOPICS: &str = "persistent/public/default";
 /// Enough for each of three brokers to own one, except with a negligible probability.
 const PARTITIONS: usize = 48;
 
-struct Response {
-    status: u16,
-    location: Option<String>,
-    body: String,
-}
-
 /// Sends one request. Each of `headers` must end with CRLF.
 fn send(address: SocketAddr, method: &str, path: &str, headers: &str, body: &str) -> Response {
-    let (mut client, mut response) = (Client::open(address), Vec::new());
-    // With HTTP/1.0, no response is chunked.
-    let head =
-        format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n{headers}Content-Length: {}", body.len());
-    client.write(format!("{head}\r\n\r\n{body}").as_bytes());
-    client.0.read_to_end(&mut response).unwrap();
-    let response = String::from_utf8_lossy(&response);
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    let location = head.lines().find_map(|line| line.strip_prefix("location: ")).map(str::to_owned);
-    Response { status: head[9..12].parse().unwrap(), location, body: body.to_owned() }
+    Request::new(method, path).header("Host", &address.to_string()).headers(headers).body(body).send(address)
 }
 
 /// Sends a request to `/admin/v2/{path}`, and follows one redirect.
 fn request_with(server: &Server, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
     let mut response = send(server.http_address(), method, &format!("/admin/v2/{path}"), headers, body);
-    if let Some(location) = response.location.take() {
+    if let Some(location) = response.header("Location").map(str::to_owned) {
         let target = location.strip_prefix("http://").unwrap();
         let (address, path) = target.split_at(target.find('/').unwrap());
         response = send(address.parse().unwrap(), method, path, headers, body);

@@ -1,7 +1,7 @@
 //! Lookups, and topics that move between brokers.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::Write;
 
 use folio::{Server, ServerBuilder};
 use folio_broker::{ErrorKind, wait};
@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::{Brokers, lookup, try_request};
 use crate::client::{Client, ID, frame, producer, send, subscribe};
+use crate::http::Request;
 
 const NON_PERSISTENT: &str = "non-persistent://public/default/topic";
 
@@ -57,12 +58,9 @@ fn hold_message(brokers: &Brokers, index: usize, topic: &str) -> Client {
 }
 
 fn http_lookup(server: &Server, topic: &str) -> Value {
-    let mut client = Client::open(server.http_address());
-    let path = format!("/lookup/v2/topic/persistent/public/default/{topic}");
-    client.write(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes());
-    let mut response = String::new();
-    client.0.read_to_string(&mut response).unwrap();
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    Request::get(&format!("/lookup/v2/topic/persistent/public/default/{topic}"))
+        .send(server.http_address())
+        .json()
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use super::state::Id;
 use super::world::World;
-use crate::console::{Response, send};
+use crate::console::send;
+use crate::http::Response;
 
 pub(super) fn browse(world: &mut World) -> Option<()> {
     let (name, is_backward) = (world.pick_log(|_, _| true)?, world.random.one_in(2));
@@ -10,7 +11,7 @@ pub(super) fn browse(world: &mut World) -> Option<()> {
     world.note(format_args!("browse {name}{first}"));
     let load = |query: &str| {
         let page = send(
-            world.server.http_address,
+            world.server.http_address(),
             "GET",
             &format!("/console/persistent/{name}/messages{query}"),
             "",

@@ -12,10 +12,11 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
 use super::link::Link;
-use super::process::{Process, folio};
+use super::process::{folio, serve};
 use super::state::namespace_of;
 use super::world::World;
 use super::{catalog, lifecycle};
+use crate::process::Process;
 
 fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set; run this test with `ci/cluster model`"))
@@ -73,12 +74,12 @@ impl World {
     /// Returns the address of the broker that serves `topic`, or `None` if the lookup is refused for good.
     pub(super) fn find_owner(&self, topic: &str) -> Option<SocketAddr> {
         if self.peer().is_none() {
-            return Some(self.server.address);
+            return Some(self.server.address());
         }
         let (lookup, mut url) =
             (Command::Lookup(message!(command::Lookup { topic: topic.to_owned() })), None);
         wait_until("the lookup is answered", || {
-            let response = Link::connect(self.server.address).request(&lookup);
+            let response = Link::connect(self.server.address()).request(&lookup);
             let Command::LookupResponse(found) = response else { panic!("{response:?}") };
             url.clone_from(&found.broker_url);
             found.error != Some(ErrorCode::ServiceNotReady.into())
@@ -110,8 +111,8 @@ fn transfer(world: &mut World, log: &str, destination: SocketAddr) {
 pub(super) fn start_peer(world: &mut World) {
     let log = world.path("log");
     let Some(cluster) = &mut world.cluster else { return };
-    let peer = cluster.peer.insert(Process::start(None, &world.settings, &log).unwrap());
-    let brokers = [world.server.http_address, peer.http_address];
+    let peer = cluster.peer.insert(serve(None, &world.settings, &log).unwrap());
+    let brokers = [world.server.http_address(), peer.http_address()];
     world.await_members();
     for log in world.model.logs.keys().cloned().collect::<Vec<_>>() {
         let destination = brokers[world.random.below(2)];
@@ -123,9 +124,9 @@ pub(super) fn move_bundle(world: &mut World) -> Option<()> {
     // A partition is stored only once it has been used.
     let log = world.pick_log(|model, log| !model.logs[log].entries.is_empty())?;
     let peer = world.peer()?;
-    let to = if world.owner(&log) == peer.address { &world.server } else { peer };
-    let address = to.address;
-    transfer(world, &log, to.http_address);
+    let to = if world.owner(&log) == peer.address() { &world.server } else { peer };
+    let address = to.address();
+    transfer(world, &log, to.http_address());
     world.await_closed_clients(&log);
     world.model.close(&log, true);
     assert_eq!(world.owner(&log), address);
@@ -138,7 +139,7 @@ pub(super) fn fail_over(world: &mut World) -> Option<()> {
     if world.random.one_in(2) {
         std::mem::swap(peer, &mut world.server);
     }
-    let (address, is_clean) = (peer.address, world.random.one_in(3));
+    let (address, is_clean) = (peer.address(), world.random.one_in(3));
     let logs: BTreeSet<_> =
         world.model.logs.keys().filter(|log| world.owner(log) == address).cloned().collect();
     world.note(format_args!("{} the broker of {logs:?}", if is_clean { "stop" } else { "kill" }));
@@ -146,7 +147,7 @@ pub(super) fn fail_over(world: &mut World) -> Option<()> {
     let consumers: Vec<_> = world.consumers.extract_if(.., |consumer| logs.contains(&consumer.log)).collect();
     let producers: Vec<_> = logs.iter().filter_map(|log| world.producers.remove(log)).collect();
     if is_clean {
-        peer.stop(|| drop((consumers, producers)));
+        peer.stop_with(|| drop((consumers, producers)));
     } else {
         peer.kill();
     }

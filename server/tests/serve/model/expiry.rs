@@ -58,7 +58,7 @@ fn follow_pattern(world: &World, namespace: &str) -> [Link; 2] {
     let subscribe = crate::watchers::subscribe(&format!("{namespace}/idle"), "pattern");
 
     [Command::WatchTopics(watch), subscribe].map(|request| {
-        let mut link = Link::connect(world.server.address);
+        let mut link = Link::connect(world.server.address());
         let response = link.request(&request);
         assert!(matches!(response, Command::WatchTopicsSuccess(_) | Command::Success(_)), "{response:?}");
         link

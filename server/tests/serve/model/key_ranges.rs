@@ -40,7 +40,7 @@ fn read_range(world: &World, log: &str, first: Id, hashes: command::HashRange) -
 /// Checks that each retained entry goes to exactly one of the readers, in order.
 pub(super) fn read(world: &mut World) -> Option<()> {
     let name = world.pick_log(|model, log| model.logs[log].retained_from < model.logs[log].entries.len())?;
-    let split = i32::try_from(world.random.below(65_535)).unwrap();
+    let split = world.random.below(65_535_i32);
     world.note(format_args!("read {name} in two ranges of keys, split after {split}"));
 
     let log = &world.model.logs[&name];

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::process::{Process, folio};
+use super::process::{folio, serve};
 use super::world::World;
 use super::{catalog, cluster, replication};
 
@@ -18,9 +18,9 @@ pub(super) fn shut_down(world: &mut World, is_clean: bool) {
     let clients = (std::mem::take(&mut world.producers), std::mem::take(&mut world.consumers));
     let peer = world.cluster.as_mut().and_then(|cluster| cluster.peer.take());
     if is_clean {
-        world.server.stop(|| drop(clients));
+        world.server.stop_with(|| drop(clients));
         if let Some(mut peer) = peer {
-            peer.stop(|| ());
+            peer.stop();
         }
     } else {
         drop(peer);
@@ -31,7 +31,7 @@ pub(super) fn shut_down(world: &mut World, is_clean: bool) {
 
 pub(super) fn start(world: &mut World) {
     let data = world.cluster.is_none().then(|| world.path("data"));
-    let started = Process::start(data.as_deref(), &world.settings, &world.path("log"));
+    let started = serve(data.as_deref(), &world.settings, &world.path("log"));
     world.server = started.expect("the server did not start");
     cluster::start_peer(world);
 }
@@ -96,10 +96,7 @@ pub(super) fn damage_record(world: &mut World) -> Option<()> {
         }
     }
     fs::write(copy.join(METADATA), metadata).unwrap();
-    assert!(
-        Process::start(Some(&copy), &world.settings, &log).is_none(),
-        "the server ignored a damaged record"
-    );
+    assert!(serve(Some(&copy), &world.settings, &log).is_none(), "the server ignored a damaged record");
     assert!(fs::read_to_string(&log).unwrap().contains("folio repair"), "{:?}", fs::read_to_string(&log));
     fs::remove_file(log).unwrap();
     start(world);

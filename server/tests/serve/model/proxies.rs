@@ -18,7 +18,7 @@ pub(super) fn list_topics(world: &mut World) -> Option<()> {
     world.note(format_args!("list {namespace} through a proxy"));
 
     let token = |role| sign(&json!({ "sub": role }), KEY);
-    let mut client = Client::open(world.server.address);
+    let mut client = Client::open(world.server.address());
     let connected = client.request(&Command::Connect(message!(command::Connect {
         protocol_version: Some(PROTOCOL_VERSION),
         auth_method: Some("token".to_owned()),

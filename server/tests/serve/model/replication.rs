@@ -7,8 +7,9 @@ use folio_wire::protocol::Command;
 use serde_json::json;
 
 use super::link::{self, Link};
-use super::process::Process;
+use super::process::serve;
 use super::world::World;
+use crate::process::Process;
 use crate::replication::forwarder::Forwarder;
 
 const SETTINGS: [&str; 3] =
@@ -34,8 +35,8 @@ impl Remote {
     fn start(&mut self) -> &Process {
         self.server.get_or_insert_with(|| {
             let (data, log) = (self.directory.join("remote"), self.directory.join("log"));
-            let server = Process::start(Some(&data), &SETTINGS.map(str::to_owned), &log).unwrap();
-            self.forwarder.state().target = Some(server.address);
+            let server = serve(Some(&data), &SETTINGS.map(str::to_owned), &log).unwrap();
+            self.forwarder.state().target = Some(server.address());
             server
         })
     }
@@ -56,7 +57,7 @@ pub(super) fn stop_remote(world: &mut World) -> Option<()> {
     world.remote.forwarder.state().target = None;
     if world.random.one_in(2) {
         world.note("stop the remote cluster");
-        server.stop(|| ());
+        server.stop();
     } else {
         world.note("kill the remote cluster");
     }
@@ -76,7 +77,7 @@ pub(super) fn check_remote(world: &mut World) -> Option<()> {
         world.expect(200, "POST", "clusters/remote", &body.to_string());
     }
     for (name, log) in world.model.logs.iter().filter(|(_, log)| !log.replicated.is_empty()) {
-        let mut reader = Link::connect(world.remote.start().address);
+        let mut reader = Link::connect(world.remote.start().address());
         let request = link::reader(name, "inspector", None);
         wait_until(&format!("the remote cluster has {name}"), || reader.try_request(&request).is_ok());
         reader.send(&link::flow(100_000));

@@ -73,12 +73,12 @@ fn last_message_id(world: &World, log: &str) -> Id {
 fn end(world: &mut World, id: u64, commits: bool) {
     world.note(format_args!("{} transaction {id}", if commits { "commit" } else { "abort" }));
     if world.random.one_in(4) {
-        let mut client = Client::connect(world.server.address);
+        let mut client = Client::connect(world.server.address());
         client.write(&end_frame(id, commits));
-        std::thread::sleep(std::time::Duration::from_micros(world.random.below(3_000) as u64));
+        std::thread::sleep(std::time::Duration::from_micros(world.random.below(3_000_u64)));
         cluster::fail_over(world).or_else(|| lifecycle::crash(world));
     }
-    let mut client = Client::connect(world.server.address);
+    let mut client = Client::connect(world.server.address());
     wait_until("the transaction has ended", || match client.end(id, commits) {
         Err(ErrorCode::CoordinatorNotFound) => false,
         result => result.map(|()| true).unwrap(),
@@ -89,7 +89,7 @@ fn end(world: &mut World, id: u64, commits: bool) {
 pub(super) fn transact(world: &mut World) -> Option<()> {
     let pick = |world: &mut World| world.pick_log(|model, log| !model.logs[log].is_terminated);
     let logs = [pick(world)?, pick(world)?];
-    let ids = [(); 2].map(|()| Client::connect(world.server.address).begin());
+    let ids = [(); 2].map(|()| Client::connect(world.server.address()).begin());
     let (outcomes, held) = ([(); 2].map(|()| !world.random.one_in(3)), hold(world, ids[0], ids[1]));
 
     let mut sent: Vec<Sent> = Vec::new();

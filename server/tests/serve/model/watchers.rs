@@ -19,7 +19,7 @@ fn modelled(world: &World, namespace: &str) -> BTreeSet<String> {
 pub(super) fn watch(world: &mut World) -> Option<()> {
     let namespace = world.random.pick(&world.model.namespaces)?.clone();
     world.note(format_args!("watch {namespace}"));
-    let mut client = Client::connect(world.server.address);
+    let mut client = Client::connect(world.server.address());
     let request = message!(command::WatchTopics { namespace: namespace.clone(), pattern: ".*".to_owned() });
     let response = client.request(&Command::WatchTopics(request));
     let Command::WatchTopicsSuccess(success) = response else { panic!("{response:?}") };

@@ -62,7 +62,7 @@ pub(super) fn consume(world: &mut World) -> Option<()> {
     let (log, name) = world.pick_durable().filter(|(log, name)| !world.has_consumers(log, name))?;
     world.note(format_args!("consume {name} of {log} over WebSocket"));
     let mut session =
-        Session::open(world.server.http_address, &format!("v2/consumer/persistent/{log}/{name}"));
+        Session::open(world.server.http_address(), &format!("v2/consumer/persistent/{log}/{name}"));
     let (step, stored) = (world.step, world.model.log(&log));
     let required: Vec<_> = stored.subscriptions[&name].required().collect();
     let mut owed = whole_messages(stored, |index| required.contains(&index));
@@ -100,7 +100,7 @@ pub(super) fn read(world: &mut World) -> Option<()> {
     let log = world.pick_log(|model, log| !model.logs[log].entries.is_empty())?;
     world.note(format_args!("read {log} over WebSocket"));
     let path = format!("v2/reader/persistent/{log}?messageId=earliest&receiverQueueSize=2");
-    let mut session = Session::open(world.server.http_address, &path);
+    let mut session = Session::open(world.server.http_address(), &path);
     let stored = world.model.logs[&log].clone();
     let (mut last, unload_at) = (None, world.random.below(6));
     for (count, next) in
@@ -132,7 +132,7 @@ pub(super) fn publish(world: &mut World) -> Option<()> {
     let model = &world.model;
     let topics = model.namespaces.iter().map(|namespace| format!("{namespace}/web"));
     let topic = world.random.pick(topics.filter(|topic| !model.drops(topic) && !model.replicates(topic)))?;
-    let (path, address) = (format!("persistent/{topic}"), world.server.http_address);
+    let (path, address) = (format!("persistent/{topic}"), world.server.http_address());
     world.change("PUT", &format!("{path}/partitions"), "2");
     let mut consumer = Session::open(address, &format!("v2/consumer/{path}/sub?subscriptionType=Shared"));
     let mut producer =

@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use folio_test_support::Random;
 use folio_test_support::wait_until;
 use folio_wire::protocol::command::{ErrorCode, InitialPosition, SubscriptionType};
 
 use super::state::Id;
-use super::world::{Random, World};
+use super::world::World;
 use super::{publishing, transactions};
 use crate::acks::peer::{Dialect, Peer, Received, SUBSCRIPTION};
 use crate::client::Client;

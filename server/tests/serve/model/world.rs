@@ -4,43 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 
-use folio_test_support::{TempDir, wait_until};
+use folio_test_support::{Random, TempDir, wait_until};
 use serde_json::Value;
 
 use super::cluster::Cluster;
 use super::compaction::UNLISTED;
 use super::consumer::Consumer;
 use super::link::Link;
-use super::process::Process;
+use super::process::serve;
 use super::replication::Remote;
 use super::state::{Model, is_within};
 use crate::client::http_at;
-
-/// The `SplitMix64` generator.
-pub(super) struct Random(u64);
-
-impl Random {
-    pub(super) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ mixed >> 31) % bound as u64).unwrap()
-    }
-
-    /// Returns an independent generator, for another thread.
-    pub(super) fn fork(&mut self) -> Self {
-        Self(self.below(usize::MAX) as u64)
-    }
-
-    pub(super) fn one_in(&mut self, count: usize) -> bool {
-        self.below(count) == 0
-    }
-
-    pub(super) fn pick<T>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
-        let mut items = Vec::from_iter(items);
-        (!items.is_empty()).then(|| items.swap_remove(self.below(items.len())))
-    }
-}
+use crate::process::Process;
 
 /// Small ledgers make trimming frequent, and short timers keep the test fast. Permissions need authorization.
 const SETTINGS: &[&str] = &[
@@ -82,7 +57,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64, is_cluster: bool) -> Self {
-        let (mut random, directory) = (Random(seed << 32), TempDir::new("serve-model"));
+        let (mut random, directory) = (Random::split_mix(seed << 32), TempDir::new("serve-model"));
         let model = Model { retains_by_default: random.one_in(3), ..Model::default() };
         let retention = if model.retains_by_default { -1 } else { 0 };
         let mut settings = vec![
@@ -100,7 +75,7 @@ impl World {
         let cluster = is_cluster.then(|| Cluster::new(seed));
         settings.extend(cluster.iter().flat_map(Cluster::settings));
         let (data, log) = (directory.path().join("data"), directory.path().join("log"));
-        let server = Process::start((!is_cluster).then_some(&data), &settings, &log);
+        let server = serve((!is_cluster).then_some(&data), &settings, &log);
         Self {
             server: server.unwrap_or_else(|| panic!("{:?}", std::fs::read_to_string(log))),
             cluster,
@@ -128,7 +103,7 @@ impl World {
         self.model.apply_policies();
         self.step += 1;
         // Reseeding keeps a choice that depends on timing from changing those of later steps.
-        self.random = Random(self.seed << 32 | self.step);
+        self.random = Random::split_mix(self.seed << 32 | self.step);
     }
 
     /// Adds a line to the history.
@@ -145,8 +120,8 @@ impl World {
     /// Sends an admin request, and follows a redirect to the other broker.
     pub(super) fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let peer = self.cluster.as_ref().and_then(|cluster| cluster.peer.as_ref());
-        match (http_at(self.server.http_address, method, path, "", body), peer) {
-            ((307, _), Some(peer)) => http_at(peer.http_address, method, path, "", body),
+        match (http_at(self.server.http_address(), method, path, "", body), peer) {
+            ((307, _), Some(peer)) => http_at(peer.http_address(), method, path, "", body),
             (response, _) => response,
         }
     }

@@ -1,6 +1,5 @@
 //! Tests the routes that cover all topics: the metrics and the console's overview.
 
-use std::io::Read;
 use std::time::Duration;
 
 use folio::Server;
@@ -9,14 +8,12 @@ use serde_json::json;
 
 use super::{acknowledge, assert_has, bytes, eventually, leave, publish, receive, stats};
 use crate::client::{Client, change, http, server};
+use crate::http::Request;
 
-/// Returns the head and the body of the response. HTTP/1.0 has no chunks to decode.
+/// Returns the head and the body of the response.
 fn fetch(server: &Server, path: &str) -> (String, String) {
-    let (mut client, mut response) = (Client::open(server.http_address()), String::new());
-    client.write(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes());
-    client.0.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.to_owned(), body.to_owned())
+    let response = Request::get(path).send(server.http_address());
+    (response.head.clone(), response.text())
 }
 
 /// Returns the value of the only sample of `name` whose labels contain `labels`.

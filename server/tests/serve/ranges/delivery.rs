@@ -1,6 +1,5 @@
 //! The rates, and the settings of delivery and replication.
 
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Instant;
@@ -15,6 +14,7 @@ use super::{
     Case, End, MILLISECOND, SECOND, TOPIC, assert_after, has_input, now_ms, publish, publish_with, run, topic,
 };
 use crate::client::{Client, ID, frame, producer, send, subscribe};
+use crate::process::Process;
 use crate::replication::{replicate, start};
 
 pub(super) const CASES: &[Case] = &[
@@ -158,23 +158,14 @@ fn unacked(end: &End) {
 /// Reads many cached entries one at a time, which must not overflow the stack. The setting is process-wide.
 fn completion_depth(end: &End) {
     let directory = tempfile::tempdir().unwrap();
-    let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_folio"))
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_folio"));
+    command
         .args("serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --set dispatcherMaxReadBatchSize=1".split(' '))
         .args(["--set", &format!("{}={}", end.name, end.value), "--data"])
-        .arg(directory.path())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+        .arg(directory.path());
 
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let address = lines.find_map(|line| line.split_once("pulsar://")?.1.split(' ').next()?.parse().ok());
-    let streamed =
-        std::panic::catch_unwind(|| assert_streams(address.unwrap(), quick_or_long(3_000, 20_000)));
-
-    child.kill().unwrap();
-    child.wait().unwrap();
-    streamed.unwrap();
+    let server = Process::serve(&mut command, Stdio::null()).unwrap();
+    assert_streams(server.address(), quick_or_long(3_000, 20_000));
 }
 
 fn failover_delay(end: &End) {

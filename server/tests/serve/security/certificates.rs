@@ -17,6 +17,7 @@ use serde_json::json;
 use super::{builder, connect_with, http_as, secured, token, try_connect, wait_for_entries};
 use crate::client::{ID, frame, http, subscribe};
 use crate::cluster::Brokers;
+use crate::http::Request;
 use crate::replication::publish;
 
 const PROVIDERS: (&str, &str) =
@@ -100,7 +101,7 @@ impl Authority {
     /// Returns the status of a request that needs a superuser, or `None` if TLS fails.
     fn status(&self, server: &Server, identity: Identity<'_>, headers: &str) -> Option<u16> {
         let (mut stream, mut start) = (self.open(server.https_address().unwrap(), identity), [0; 12]);
-        stream.write_all(format!("GET /admin/v2/tenants HTTP/1.0\r\n{headers}\r\n").as_bytes()).ok()?;
+        stream.write_all(&Request::get("/admin/v2/tenants").http_1_0().headers(headers).encode()).ok()?;
         stream.read_exact(&mut start).ok()?;
         Some(str::from_utf8(&start[9..]).unwrap().parse().unwrap())
     }

@@ -11,6 +11,7 @@ use super::handshake::auth_response;
 use super::passwords::{USERS, with_users};
 use super::{KEY, builder, connect_as, connect_with, grant, http_as, secured, sign, token, try_connect};
 use crate::client::{Client, ID, frame, producer, subscribe};
+use crate::http::Request;
 
 const TOPIC: &str = "persistent/public/default/t";
 const TRUSTING: (&str, &str) = ("authenticateOriginalAuthData", "false");
@@ -54,18 +55,14 @@ fn assert_denied(client: &mut Client, request: &Command, role: &str) {
 
 /// Returns the status of a `request` such as `GET /metrics`, with one header for each of the `forwarded` roles.
 fn status(server: &Server, request: &str, sender: &str, forwarded: &[&str]) -> u16 {
-    let body = r#"{"messages":[]}"#;
-    let mut lines = vec![
-        format!("{request} HTTP/1.0"),
-        format!("Authorization: Bearer {}", token(sender)),
-        format!("Content-Length: {}", body.len()),
-    ];
-    lines.extend(forwarded.iter().map(|role| format!("X-Original-Principal: {role}")));
+    let (method, path) = request.split_once(' ').unwrap();
+    let mut request =
+        Request::new(method, path).http_1_0().header("Authorization", &format!("Bearer {}", token(sender)));
+    for role in forwarded {
+        request = request.header("X-Original-Principal", role);
+    }
 
-    let mut client = Client::open(server.http_address());
-    client.write(format!("{}\r\n\r\n{body}", lines.join("\r\n")).as_bytes());
-    let response = std::io::read_to_string(client.0).unwrap();
-    response.split(' ').nth(1).unwrap().parse().unwrap()
+    request.body(r#"{"messages":[]}"#).send(server.http_address()).status
 }
 
 #[test]

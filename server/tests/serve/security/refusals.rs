@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::{secured, token};
-use crate::client::Client;
+use crate::http::Request;
 
 #[test]
 fn a_program_with_a_token_may_send_a_browsers_headers_to_any_host_name() {
@@ -11,14 +11,11 @@ fn a_program_with_a_token_may_send_a_browsers_headers_to_any_host_name() {
     let server = secured(&settings).in_memory().unwrap();
     let bearer = |token: &str| format!("Authorization: Bearer {token}\r\n");
     for path in ["/admin/v2/clusters", "/metrics"] {
-        for (header, status) in [(bearer(&token("app")), "200"), (bearer("x"), "401"), (String::new(), "403")]
-        {
+        for (header, status) in [(bearer(&token("app")), 200), (bearer("x"), 401), (String::new(), 403)] {
             // As Node's `fetch` sends them.
             let headers = format!("host: folio:8080\r\naccept-language: *\r\nuser-agent: node\r\n{header}");
-            let mut client = Client::open(server.http_address());
-            client.write(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes());
-            let response = std::io::read_to_string(client.0).unwrap();
-            assert_eq!(response.split(' ').nth(1), Some(status), "{path} {header}");
+            let response = Request::get(path).headers(&headers).send(server.http_address());
+            assert_eq!(response.status, status, "{path} {header}");
         }
     }
 }

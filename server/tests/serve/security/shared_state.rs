@@ -9,6 +9,7 @@ use folio_wire::protocol::{Command, command};
 use super::{connect_as, grant, http_as, secured, token};
 use crate::client::{Client, ID, change, subscribe};
 use crate::compaction::{compact, compacted, put, values};
+use crate::http::Request;
 use crate::replication::forwarder::Forwarder;
 use crate::replication::{remotes, replicate};
 
@@ -112,11 +113,9 @@ fn only_a_role_that_may_consume_sees_a_waiting_key() {
         format!("/console/{TOPIC}"),
     ] {
         let read_as = |role| {
-            let mut client = Client::open(server.http_address());
-            client.write(
-                format!("GET {path} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n", token(role)).as_bytes(),
-            );
-            std::io::read_to_string(client.0).unwrap()
+            let request = Request::get(&path).header("Authorization", &format!("Bearer {}", token(role)));
+            let response = request.send(server.http_address());
+            response.head + &response.body
         };
         wait_until("a consumer sees the key", || read_as("consume").contains("patient-17"));
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::{KEY, builder, connect_with, grant, secured, sign, token, try_connect};
 use crate::client::{Client, ID, frame, http, http_with, subscribe};
+use crate::http::Request;
 
 fn rejection(server: &Server, claims: &Value) -> Option<String> {
     try_connect(server, connect_with(&sign(claims, &KEY))).err()
@@ -100,18 +101,15 @@ fn a_server_that_anyone_could_control_does_not_listen_beyond_loopback() {
 fn a_web_page_cannot_read_a_local_server_under_its_own_host_name() {
     let server = builder(&[]).in_memory().unwrap();
     for (host, agent, status) in [
-        ("example.com:8080", "Mozilla/5.0", "403"),
-        ("localhost.example.com", "Mozilla/5.0", "403"),
-        ("localhost:8080", "Mozilla/5.0", "200"),
-        ("[::1]:8080", "Mozilla/5.0", "200"),
-        ("example.com:8080", "curl/8", "200"),
+        ("example.com:8080", "Mozilla/5.0", 403),
+        ("localhost.example.com", "Mozilla/5.0", 403),
+        ("localhost:8080", "Mozilla/5.0", 200),
+        ("[::1]:8080", "Mozilla/5.0", 200),
+        ("example.com:8080", "curl/8", 200),
     ] {
-        let mut client = Client::open(server.http_address());
-        let head =
-            format!("GET /admin/v2/brokers/health HTTP/1.0\r\nHost: {host}\r\nUser-Agent: {agent}\r\n\r\n");
-        client.write(head.as_bytes());
-        let response = std::io::read_to_string(client.0).unwrap();
-        assert_eq!(response.split(' ').nth(1), Some(status), "{host} {agent}");
+        let request =
+            Request::get("/admin/v2/brokers/health").header("Host", host).header("User-Agent", agent);
+        assert_eq!(request.send(server.http_address()).status, status, "{host} {agent}");
     }
 }
 
@@ -122,9 +120,7 @@ fn a_password_that_a_browser_has_saved_opens_no_admin_route() {
     let password = base64::engine::general_purpose::STANDARD.encode(format!("user:{}", token("root")));
     let header = format!("Authorization: Basic {password}\r\n");
     assert_eq!(http_with(&server, "GET", "brokers/health", &header, "").0, 401);
-    let mut client = Client::open(server.http_address());
-    client.write(format!("GET / HTTP/1.0\r\n{header}\r\n").as_bytes());
-    assert!(std::io::read_to_string(client.0).unwrap().starts_with("HTTP/1.0 200"));
+    assert_eq!(Request::get("/").http_1_0().headers(&header).send(server.http_address()).status, 200);
 }
 
 #[test]

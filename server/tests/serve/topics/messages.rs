@@ -9,15 +9,12 @@ use folio_wire::{Batch, Entry, Metadata, message};
 use super::subscriptions::publish;
 use super::{get, orders};
 use crate::client::{Client, ID, frame, http, send_entry, server};
+use crate::http::Request;
 
 /// Sends a GET request, and returns the head as Latin-1 text, and the body.
 pub(super) fn request(server: &Server, path: &str) -> (String, Vec<u8>) {
-    let mut client = Client::open(server.http_address());
-    client.write(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes());
-    let mut response = Vec::new();
-    client.0.read_to_end(&mut response).unwrap();
-    let body = response.split_off(response.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4);
-    (response.into_iter().map(char::from).collect(), body)
+    let response = Request::get(path).send(server.http_address());
+    (response.head, response.bytes)
 }
 
 /// Publishes one entry, and returns the response to a request for it.

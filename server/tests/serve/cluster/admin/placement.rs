@@ -1,20 +1,14 @@
 //! Sends every route of the table to a broker that does not own the topic in its path.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use folio::Server;
 use folio_admin::admin::test_util::{Example, examples};
 use folio_cluster::test_util::MemoryEngines;
-use folio_test_support::{HANG_TIMEOUT, wait_until};
+use folio_test_support::wait_until;
 
-/// Returns the status, and the whole response.
-fn send(server: &Server, method: &str, path: &str) -> (u16, String) {
-    let (mut socket, mut response) = (TcpStream::connect(server.http_address()).unwrap(), String::new());
-    socket.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
-    write!(socket, "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
-    socket.read_to_string(&mut response).unwrap();
-    (response[9..12].parse().unwrap(), response)
+use crate::http::{Request, Response};
+
+fn send(server: &Server, method: &str, path: &str) -> Response {
+    Request::new(method, path).send(server.http_address())
 }
 
 #[test]
@@ -27,7 +21,7 @@ fn every_route_is_redirected_to_the_owner_or_answered_without_opening_the_topic(
     let servers = [start(), start()];
     for server in &servers {
         wait_until("both brokers know each other", || {
-            send(server, "GET", "/metrics").1.contains("folio_cluster_brokers{cluster=\"standalone\"} 2")
+            send(server, "GET", "/metrics").body.contains("folio_cluster_brokers{cluster=\"standalone\"} 2")
         });
     }
     let mut redirected = 0;
@@ -36,20 +30,20 @@ fn every_route_is_redirected_to_the_owner_or_answered_without_opening_the_topic(
         let domain = if path.contains("/non-persistent/") { "non-persistent" } else { "persistent" };
         // An earlier request may have deleted the topic.
         let creation = format!("/admin/v2/{domain}/shop/eu/{local}");
-        let statuses = servers.each_ref().map(|server| send(server, "PUT", &creation).0);
+        let statuses = servers.each_ref().map(|server| send(server, "PUT", &creation).status);
         let (owner, other) = match statuses {
             [204 | 409, 307] => (&servers[0], &servers[1]),
             [307, 204 | 409] => (&servers[1], &servers[0]),
             _ => panic!("PUT {creation}: {statuses:?}"),
         };
-        let (status, response) = send(other, &method, &format!("{path}?force=true"));
+        let Response { status, head, body, .. } = send(other, &method, &format!("{path}?force=true"));
         if needs_owner {
             let location = format!("location: http://{}{path}?force=true\r\n", owner.http_address());
-            assert!(status == 307 && response.contains(&location), "{method} {path}: {response}");
+            assert!(status == 307 && head.contains(&location), "{method} {path}: {head}{body}");
             redirected += 1;
         } else {
-            assert!(status < 500 || status == 501, "{method} {path}: {response}");
-            assert!(status != 307 || path.starts_with("/lookup/"), "{method} {path}: {response}");
+            assert!(status < 500 || status == 501, "{method} {path}: {head}{body}");
+            assert!(status != 307 || path.starts_with("/lookup/"), "{method} {path}: {head}{body}");
         }
         let is_open = other.broker().open_topics().contains(&format!("shop/eu/{local}"));
         assert!(!is_open || domain == "non-persistent", "{method} {path}");

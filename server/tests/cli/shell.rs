@@ -1,18 +1,8 @@
 //! Tests `folio produce`, `folio consume` and `folio admin` against a server in the test process.
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests run the command as a process, and a failed unwrap fails the test"
-)]
 
-#[path = "shell/admin.rs"]
 mod admin;
-#[path = "shell/formats.rs"]
 mod formats;
-#[path = "shell/support.rs"]
 mod support;
-#[path = "shell/text.rs"]
 mod text;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -162,7 +152,7 @@ fn keys_select_a_partition_and_other_messages_use_all() {
         let partition = record["topic"].as_str().unwrap().rsplit('-').next().unwrap();
         format!("{} {partition}", record["payload"].as_str().unwrap())
     };
-    let mut places: Vec<_> = support::records(&output).into_iter().map(place).collect();
+    let mut places: Vec<_> = self::support::records(&output).into_iter().map(place).collect();
     places.sort();
     // Java's `"hello".hashCode()` is 99162322, which leaves 1 when divided by 3.
     assert_eq!(places, ["any 0", "any 1", "any 2", "keyed 1", "keyed 1"]);

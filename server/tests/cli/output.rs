@@ -1,10 +1,4 @@
 //! Tests the output and exit codes of the `folio` binary.
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests run the command as a process, and a failed unwrap fails the test"
-)]
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

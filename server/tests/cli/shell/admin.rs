@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use folio::Server;
 
-use crate::support::Shell;
+use super::support::Shell;
 
 /// Runs `folio` with the space-separated `arguments`. Returns its exit code, its output and its errors.
 fn folio(arguments: &str, variables: &[(&str, &str)]) -> (i32, String, String) {

@@ -7,7 +7,7 @@ use folio_wire::{BatchMessage, Entry, Metadata};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use serde_json::json;
 
-use crate::support::Shell;
+use super::support::Shell;
 
 fn metadata() -> Metadata<'static> {
     Metadata::new("other", 0, 1_790_000_000_000)

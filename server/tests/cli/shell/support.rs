@@ -1,13 +1,14 @@
 //! Runs the commands against a server with the topic `t`.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use folio::{Server, ServerBuilder};
 use folio_client::Client;
 use serde_json::Value;
 use tokio::runtime::Runtime;
+
+use crate::http::Request;
 
 /// The exit code, standard output and standard error of a command.
 pub(crate) type Ended = (i32, Vec<u8>, String);
@@ -80,18 +81,12 @@ impl Shell {
         names
     }
 
-    /// Creates a partitioned topic through the admin route. `count` must have one digit.
+    /// Creates a partitioned topic through the admin route.
     pub(crate) fn create_partitions(&self, topic: &str, count: u8) {
-        let address = self.server.http_address();
-        let mut stream = TcpStream::connect(address).unwrap();
-        let request = format!(
-            "PUT /admin/v2/persistent/public/default/{topic}/partitions HTTP/1.1\r\nHost: {address}\r\n\
-             Content-Type: application/json\r\nContent-Length: 1\r\nConnection: close\r\n\r\n{count}"
-        );
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        assert!(response.starts_with("HTTP/1.1 204"), "{response}");
+        let path = format!("/admin/v2/persistent/public/default/{topic}/partitions");
+        let request = Request::new("PUT", &path).header("Content-Type", "application/json");
+        let response = request.body(&count.to_string()).send(self.server.http_address());
+        assert_eq!(response.status, 204, "{}", response.body);
     }
 }
 

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use folio::Server;
 
-use crate::support::Shell;
+use super::support::Shell;
 
 /// Runs `folio` in `folder`, with the space-separated `arguments`. It must succeed. Returns its output.
 #[track_caller]

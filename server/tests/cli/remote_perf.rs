@@ -1,10 +1,4 @@
 //! Tests `folio perf run --url` against a server in the test process.
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "tests run the command as a process, and a failed unwrap fails the test"
-)]
 
 use std::process::Command;
 
