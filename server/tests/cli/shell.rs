@@ -152,7 +152,7 @@ fn keys_select_a_partition_and_other_messages_use_all() {
         let partition = record["topic"].as_str().unwrap().rsplit('-').next().unwrap();
         format!("{} {partition}", record["payload"].as_str().unwrap())
     };
-    let mut places: Vec<_> = self::support::records(&output).into_iter().map(place).collect();
+    let mut places: Vec<_> = support::records(&output).into_iter().map(place).collect();
     places.sort();
     // Java's `"hello".hashCode()` is 99162322, which leaves 1 when divided by 3.
     assert_eq!(places, ["any 0", "any 1", "any 2", "keyed 1", "keyed 1"]);

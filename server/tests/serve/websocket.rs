@@ -8,7 +8,7 @@ mod redelivery;
 mod rest;
 mod security;
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use base64::Engine as _;

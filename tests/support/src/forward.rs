@@ -5,7 +5,8 @@
 /// A mock writes the methods that it changes, and lists the others in its `impl` block, as in
 /// `forward_log_storage!(self.log => capabilities, create, list)`.
 ///
-/// This is a macro so that the tests of the primitives, which use this crate, need not build the ledger.
+/// This is a macro so that the tests of the primitives, which use this crate, need not build the ledger. It
+/// needs `folio_ledger` and `bytes` in scope.
 #[macro_export]
 macro_rules! forward_log_storage {
     (self $(.$field:tt)+ => $($method:ident),+ $(,)?) => {
@@ -15,12 +16,12 @@ macro_rules! forward_log_storage {
         $($crate::forward_log_storage!(@$method $path);)+
     };
     (@request [$($field:tt)+] $method:ident($($argument:ident: $type:ty),*) -> $output:ty) => {
-        fn $method(&self, $($argument: $type,)* done: ::folio_ledger::storage::Done<$output>) {
+        fn $method(&self, $($argument: $type,)* done: folio_ledger::storage::Done<$output>) {
             self$(.$field)+.$method($($argument,)* done);
         }
     };
     (@capabilities [$($field:tt)+]) => {
-        fn capabilities(&self) -> ::folio_ledger::storage::Capabilities {
+        fn capabilities(&self) -> folio_ledger::storage::Capabilities {
             self$(.$field)+.capabilities()
         }
     };
@@ -29,12 +30,12 @@ macro_rules! forward_log_storage {
     };
     (@append $path:tt) => {
         $crate::forward_log_storage!(@request $path
-            append(append: ::folio_ledger::storage::Append) -> ::folio_ledger::storage::Appended
+            append(append: folio_ledger::storage::Append) -> folio_ledger::storage::Appended
         );
     };
     (@read $path:tt) => {
         $crate::forward_log_storage!(@request $path
-            read(ledger: i64, first: i64, limits: ::folio_ledger::storage::ReadLimits) -> Vec<::bytes::Bytes>
+            read(ledger: i64, first: i64, limits: folio_ledger::storage::ReadLimits) -> Vec<bytes::Bytes>
         );
     };
     (@last_confirmed $path:tt) => {
@@ -51,11 +52,11 @@ macro_rules! forward_log_storage {
     };
     (@list $path:tt) => {
         $crate::forward_log_storage!(@request $path
-            list(group: &str) -> Vec<::folio_ledger::storage::LedgerInfo>
+            list(group: &str) -> Vec<folio_ledger::storage::LedgerInfo>
         );
     };
     (@summary $path:tt) => {
-        $crate::forward_log_storage!(@request $path summary() -> Option<::folio_ledger::storage::LogSummary>);
+        $crate::forward_log_storage!(@request $path summary() -> Option<folio_ledger::storage::LogSummary>);
     };
     (@pair $path:tt) => {
         $crate::forward_log_storage!(@request $path pair(store_id: u64) -> u64);

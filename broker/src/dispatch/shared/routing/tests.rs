@@ -72,8 +72,8 @@ fn pending_acks_match_a_model() {
         for step in 0..2_000 {
             // Positions are mostly close together and unordered. Some are far ahead or in the next ledger.
             let offset = [0, 0, 0, 0, 0, 10_000, 20_000, 500_000][random.below(8_usize)];
-            let entry = (step / 10 + random.below(100) + offset).cast_signed();
-            let ledger = 3 + (step / 100 + random.below(20) / 19).cast_signed();
+            let entry = step / 10 + random.below(100) + offset;
+            let ledger = 3 + step / 100 + random.below(20) / 19;
             let (position, consumer) = (Position { ledger, entry }, random.below::<ConsumerIndex>(4));
             match random.below(16) {
                 0..8 if !model.contains_key(&position) => {

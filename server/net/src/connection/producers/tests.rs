@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use folio_broker::ledger::storage::{Append, Appended, Done, LogStorage, MemoryMetadata, MemoryStorage};
-use folio_broker::wait;
+use folio_broker::{ledger as folio_ledger, wait};
 use folio_service::config::Settings;
 use folio_service::limits::Limits;
 use folio_service::security::Security;
