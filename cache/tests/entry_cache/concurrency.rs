@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant as StdInstant};
 
-use crate::common::{Random, TIMEOUT, Value, run_threads, wait_until};
+use crate::common::{TIMEOUT, Value, run_threads, wait_until};
 use crate::fixture::{Fixture, cache_options, request};
 use crate::storage::WEIGHT;
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use folio_cache::{
 use folio_sync::test_util::{ManualClock, ManualTimers};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected, arc_dyn};
+use folio_test_support::Random;
 
 /// The number of entry IDs that are read, appended and invalidated.
 const ENTRIES: i64 = 200;
@@ -89,7 +90,7 @@ impl Drop for CountCallback<'_> {
 fn run_reader(fixture: &Fixture, outcomes: &Arc<Outcomes>, random: &mut Random) {
     let completed = Arc::new(AtomicUsize::new(0));
     for read in 0..READS {
-        let (first, count) = (random.entry(ENTRIES), 1 + random.entry(24));
+        let (first, count) = (random.below(ENTRIES), 1 + random.below(24));
         let (outcomes, cache, callbacks) =
             (Arc::clone(outcomes), fixture.cache.clone(), Arc::clone(&completed));
         fixture.cache.read(request(first, first + count - 1), Vec::new(), move |outcome| {
@@ -106,12 +107,12 @@ fn mutate(fixture: &Fixture, random: &mut Random, is_over: impl Fn() -> bool) {
     let mut inserter = fixture.cache.inserter();
     while !is_over() {
         if fixture.tracker.created() < 100_000 {
-            let position = (1, random.entry(ENTRIES));
+            let position = (1, random.below(ENTRIES));
             inserter.insert(position, fixture.tracker.value(position, WEIGHT), 1, fixture.manager.now());
         }
         match random.below(80) {
             0 => drop(fixture.cache.invalidate_all(1)),
-            1 => drop(fixture.cache.invalidate_before((1, random.entry(ENTRIES)))),
+            1 => drop(fixture.cache.invalidate_before((1, random.below(ENTRIES)))),
             2 => drop(fixture.timers.advance(Duration::from_millis(3))),
             3..8 => drop(fixture.executor.run_all()),
             _ => {}
@@ -123,8 +124,8 @@ fn mutate(fixture: &Fixture, random: &mut Random, is_over: impl Fn() -> bool) {
 /// Completes storage reads in random order, with every kind of result.
 fn complete_reads(fixture: &Fixture, random: &mut Random, is_over: impl Fn() -> bool) {
     while !is_over() {
-        let waiting = fixture.storage.waiting() as u64;
-        let read = fixture.storage.try_take(usize::try_from(random.below(waiting.max(1))).unwrap());
+        let waiting = fixture.storage.waiting();
+        let read = fixture.storage.try_take(random.below(waiting.max(1)));
         let Some(read) = read else {
             thread::yield_now();
             continue;
@@ -134,7 +135,7 @@ fn complete_reads(fixture: &Fixture, random: &mut Random, is_over: impl Fn() -> 
             0 => read.fail(),
             1 => drop(read),
             2 => read.complete_with(wanted + 2),
-            3 => read.complete_with(u32::try_from(random.below(wanted.into())).unwrap()),
+            3 => read.complete_with(random.below(wanted)),
             4 => read.complete_sliced(),
             5 => read.done.fail(StorageFailure::Closed),
             _ => read.complete(),
@@ -162,7 +163,7 @@ fn run_workload() -> bool {
     fixture.append(0..1);
     let (outcomes, began) = (Arc::new(Outcomes::default()), StdInstant::now());
     run_threads(READERS + 3, |thread| {
-        let mut random = Random::new(thread);
+        let mut random = Random::new(thread as u64);
         match thread {
             0..READERS => run_reader(&fixture, &outcomes, &mut random),
             READERS => mutate(&fixture, &mut random, || outcomes.is_over(began)),

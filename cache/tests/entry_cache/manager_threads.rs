@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::thread;
 use std::time::Duration;
 
-use crate::common::{Random, Value, ValueTracker, rejection, run_threads, wait_until};
+use crate::common::{Value, ValueTracker, rejection, run_threads, wait_until};
 use folio_cache::{Acquired, CacheManager, CacheOptions, Reason};
 use folio_sync::test_util::pause::{Stop, When};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::time::{Clock, SystemClock};
 use folio_sync::timers::ThreadTimers;
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected};
+use folio_test_support::Random;
 
 /// A single-threaded executor whose thread exits when this handle is dropped.
 struct Worker(Arc<Mutex<Jobs>>);
@@ -81,13 +82,13 @@ fn concurrent_use_and_shutdown_stay_within_the_limit_and_leak_nothing() {
         let tracker = ValueTracker::new(VALUES);
         let permits = manager.permits().clone();
         run_threads(4, |thread| {
-            let mut random = Random::new(thread + 4 * round);
+            let mut random = Random::new((thread + 4 * round) as u64);
             let mut cache = manager.cache();
             let mut inserter = cache.inserter();
             for step in 0..STEPS {
                 let position = (i64::try_from(thread).unwrap(), step);
                 let value = tracker.value(position, 1 + random.below(40));
-                let reads = u32::try_from(random.below(3)).unwrap();
+                let reads = random.below(3_u32);
                 let rejection = rejection(inserter.insert(position, value, reads, clock.coarse()));
                 assert!(
                     matches!(rejection, None | Some(Reason::OverBudget | Reason::Closed)),
@@ -113,7 +114,7 @@ fn concurrent_use_and_shutdown_stay_within_the_limit_and_leak_nothing() {
                     10 => {
                         let mut settings = manager.options();
                         settings.budget = BUDGET - random.below(BUDGET / 2);
-                        settings.max_requeues = u32::try_from(random.below(4)).unwrap();
+                        settings.max_requeues = random.below(4_u32);
                         manager.set_options(settings).unwrap();
                     }
                     _ => {}

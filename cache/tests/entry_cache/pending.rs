@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
-use crate::common::{Random, Value, ValueTracker, run_threads, wait_until};
+use crate::common::{Value, ValueTracker, run_threads, wait_until};
 use crate::storage::{MockStorage, failure};
 use folio_cache::pending::{PendingReads, ReadDone, ReadStorage, StorageFailure, Stored};
 use folio_sync::test_util::pause::{Stop, When};
 use folio_sync::{Arc, Mutex};
+use folio_test_support::Random;
 
 /// The results that callbacks have received.
 #[derive(Clone, Default)]
@@ -499,10 +500,10 @@ fn concurrent_requests_complete_once_whatever_storage_returns() {
     let reads = PendingReads::new(storage.clone());
     let (completed, requesters_done) = (Arc::new(AtomicUsize::new(0)), AtomicUsize::new(0));
     run_threads(6, |thread| {
-        let mut random = Random::new(thread);
+        let mut random = Random::new(thread as u64);
         if thread < 4 {
             for _ in 0..READS {
-                let (first, count) = (random.entry(40), u32::try_from(random.below(24)).unwrap());
+                let (first, count) = (random.below(40), random.below(24_u32));
                 let completed = Arc::clone(&completed);
                 reads.read(1, first, count, move |result| {
                     completed.fetch_add(1, Ordering::Relaxed);
@@ -524,14 +525,14 @@ fn concurrent_requests_complete_once_whatever_storage_returns() {
                 std::thread::yield_now();
                 continue;
             }
-            let read = storage.try_take(usize::try_from(random.below(waiting.max(1) as u64)).unwrap());
+            let read = storage.try_take(random.below(waiting.max(1)));
             let Some(read) = read else { continue };
             let (wanted, kind) = (read.range.2, random.below(6));
             match kind {
                 0 => read.fail(),
                 1 => drop(read),
                 2 => read.complete_with(wanted + 3),
-                3 => read.complete_with(u32::try_from(random.below(wanted.into())).unwrap()),
+                3 => read.complete_with(random.below(wanted)),
                 _ => read.complete(),
             }
         }
