@@ -30,6 +30,7 @@ mod monitoring;
 mod policies;
 mod process;
 mod protocol;
+mod public_api;
 mod publish;
 mod ranges;
 mod replication;
