@@ -52,6 +52,8 @@ mod world;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
+use std::thread;
 
 use folio_test_support::{count, env_number};
 
@@ -137,10 +139,13 @@ const DIRECTORY_OPERATIONS: &[(&str, usize, Operation)] = &[
 
 const STEPS: u64 = 200;
 
+/// The number of seeds that run at once on data directories. A seed spends much of its time waiting for syncs.
+const CONCURRENT_SEEDS: usize = 4;
+
 /// How often each operation was applied.
 type Counts = BTreeMap<&'static str, u64>;
 
-fn run(world: &mut World, operations: &[(&'static str, usize, Operation)], counts: &mut Counts) {
+fn run(world: &mut World, operations: &[(&'static str, usize, Operation)], counts: &Mutex<Counts>) {
     // Each seed omits some of the rarer operations, so that states which they would reset can build up.
     let enabled = operations.iter().filter(|(_, weight, _)| *weight > 5 || !world.random.one_in(5));
     let enabled: Vec<_> = enabled.flat_map(|operation| vec![operation; operation.1]).collect();
@@ -151,7 +156,7 @@ fn run(world: &mut World, operations: &[(&'static str, usize, Operation)], count
         world.next_step();
         let (name, _, operation) = world.random.pick(&enabled).unwrap();
         if !omitted.split(',').any(|omitted| omitted == *name) && operation(world).is_some() {
-            *counts.entry(name).or_default() += 1;
+            *counts.lock().unwrap().entry(name).or_default() += 1;
         }
     }
     world.next_step();
@@ -186,15 +191,34 @@ fn run_seeds(is_cluster: bool) {
         Some(seed) => seed..seed + 1,
         None => first..first + count("FOLIO_SEEDS", 4, 20),
     };
-    let (mut counts, mut failed) = (Counts::new(), Vec::new());
-    for seed in seeds.clone() {
+
+    let counts = Mutex::new(Counts::new());
+    let fails = |&seed: &u64| {
         let mut world = World::new(seed, is_cluster);
-        if catch_unwind(AssertUnwindSafe(|| run(&mut world, &operations, &mut counts))).is_err() {
+        let result = catch_unwind(AssertUnwindSafe(|| run(&mut world, &operations, &counts)));
+        if result.is_err() {
             println!("{}\nreplay it with FOLIO_SEED={seed}\n", world.report());
-            failed.push(seed);
         }
-    }
+        result.is_err()
+    };
+
+    // Clusters share one etcd and one object store, where the load of other seeds could make a lease expire.
+    let threads = if is_cluster { 1 } else { CONCURRENT_SEEDS };
+    let failed = Mutex::new(Vec::new());
+    thread::scope(|scope| {
+        for offset in 0..threads {
+            let share = seeds.clone().skip(offset).step_by(threads);
+            scope.spawn(|| {
+                for seed in share.filter(fails) {
+                    failed.lock().unwrap().push(seed);
+                }
+            });
+        }
+    });
+    let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+
+    let counts = counts.into_inner().unwrap();
     println!("{counts:?}");
     let minimum = (seeds.end - seeds.start) / 20;
     for (name, ..) in operations {
