@@ -35,7 +35,8 @@ impl Counts {
 
 /// Starts a service in which the topic `name` has `partitions`, and deduplication.
 fn service(limits: Limits, name: &str, partitions: u32) -> Arc<Service> {
-    let settings = Settings { limits, ..Settings::default() };
+    let mut settings = Settings::default();
+    settings.limits = limits;
     let security = Security::new(&settings.security, false).unwrap();
     let service = Service::start(settings, security, None, BrokerBuilder::in_memory).unwrap();
     let key = Key::topic(&TopicName::parse(name).unwrap());

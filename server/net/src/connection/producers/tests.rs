@@ -43,7 +43,8 @@ impl LogStorage for SlowLog {
 
 /// Returns a connection that has requested a producer, and has handled no event yet.
 fn connect(limits: Limits, log: &Arc<SlowLog>) -> Connection {
-    let settings = Settings { limits, ..Settings::default() };
+    let mut settings = Settings::default();
+    settings.limits = limits;
     let security = Security::new(&settings.security, false).unwrap();
     let open =
         |broker: folio_broker::BrokerBuilder| broker.with_stores(Arc::clone(log), MemoryMetadata::new());
