@@ -14,10 +14,10 @@ pub(crate) const TAIL_ENTRIES: u64 = PAUSE_ABOVE / 4;
 pub(crate) const TAILING_PERIOD: Duration = Duration::from_secs(1);
 
 /// Name of the cursor that stores the deduplication snapshot. It is not a subscription.
-pub(crate) const DEDUP_CURSOR: &str = "folio.deduplication";
+pub(crate) const DEDUP_CURSOR: &str = folio_ledger::DEDUPLICATION_CURSOR;
 
-/// The cursor property that holds a [`CursorKind`]. The ledger checks for it too, after a repair.
-const KIND_PROPERTY: &str = "folio.kind";
+/// The cursor property that holds a [`CursorKind`]. Such a cursor must not release rescued entries.
+const KIND_PROPERTY: &str = folio_ledger::INTERNAL_CURSOR_PROPERTY;
 /// The start of the name of every cursor that has a [`CursorKind`]. A subscription's name may start so too.
 const NAME_PREFIX: &str = "folio.";
 /// Maximum length of the descriptive part of a generated cursor name.

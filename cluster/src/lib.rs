@@ -54,6 +54,7 @@ pub use builder::ClusterBuilder;
 pub use cluster::Cluster;
 pub use error::Error;
 pub use lock::{Lock, LockGuard};
+pub use metadata::transient_key;
 pub use ownership::{JoinOptions, Membership, Owner, Ownership, TopicHost};
 
 /// Compiles the README example as a doctest.

@@ -13,6 +13,9 @@ use crate::threads::Threads;
 /// The prefix of the store's keys in etcd.
 pub(crate) const PREFIX: &str = "m/";
 
+/// The prefix of [transient keys](transient_key), after [`PREFIX`].
+const TRANSIENT_PREFIX: &str = "server/";
+
 /// etcd accepts requests of 1,536 KiB by default. The rest is for the prefixes, and for the copies of each key
 /// in the comparisons and the failure branch: less than 2 KiB for each of 128 changes.
 ///
@@ -26,6 +29,19 @@ const MAX_IN_FLIGHT: usize = 128;
 
 /// How long a request waits for its turn before it fails with [`StoreError::Busy`].
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(20);
+
+/// Returns a key of the [metadata store](crate::Cluster::metadata) that is never copied to the bucket.
+///
+/// Use it for a secret, or for a value that running processes create again. The key itself carries the request,
+/// because any process of the cluster may make the [copies](crate::ClusterBuilder::backup_interval).
+pub fn transient_key(name: &str) -> String {
+    format!("{TRANSIENT_PREFIX}{name}")
+}
+
+/// Returns `true` if `etcd_key` stores a [transient key](transient_key).
+pub(crate) fn is_transient(etcd_key: &str) -> bool {
+    etcd_key.strip_prefix(PREFIX).is_some_and(|key| key.starts_with(TRANSIENT_PREFIX))
+}
 
 pub(crate) struct EtcdMetadata {
     kv: Arc<dyn Kv>,

@@ -82,8 +82,8 @@ mod wait;
 
 pub use append::{AppendSink, Appended, Callbacks};
 pub use cursor::{
-    CursorError, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES, ManagedCursor, PersistStatus, ReadBounds,
-    Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
+    CursorError, DEDUPLICATION_CURSOR, INTERNAL_CURSOR_PROPERTY, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES,
+    ManagedCursor, PersistStatus, ReadBounds, Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
 };
 pub use done::{Done, Unanswered};
 pub use encoding::Properties;

@@ -145,7 +145,8 @@ impl Records {
         let result = if max_open > 0 && self.count_open() > max_open {
             Err(TransactionError::TooManyOpen(max_open))
         } else {
-            ask(|done| self.metadata.commit(changes, done)).await.map_err(TransactionError::from)
+            // Nothing depends on the record yet, and a missing record means that the transaction is aborted.
+            ask(|done| self.metadata.commit_expendable(changes, done)).await.map_err(TransactionError::from)
         };
         if result.is_err() {
             self.local.lock().open.remove(&id);

@@ -22,8 +22,6 @@ use crate::objects::{WHOLE, checked, with_checksum};
 const FOLDER: &str = "backups";
 /// The other keys are leased, matter only to running writers, or repeat the rows.
 const PREFIXES: [&str; 5] = [HEADS, SEALED, RETIRED, LEDGERS, metadata::PREFIX];
-/// Running servers create these keys again. One of them is a secret.
-const TRANSIENT: &str = "m/server/";
 const PART_BYTES: usize = 4 << 20;
 const KEPT_COPIES: usize = 3;
 /// How often the other processes check whether it is their turn, and a failed copy is repeated.
@@ -84,7 +82,7 @@ async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, 
         let (mut pages, mut started) = (Pages::new(prefix, false, reply.revision), Instant::now());
         while let Some(page) = pages.next(&*log.kv).await? {
             reading += started.elapsed();
-            for found in page.into_iter().filter(|found| !found.key.starts_with(TRANSIENT)) {
+            for found in page.into_iter().filter(|found| !metadata::is_transient(&found.key)) {
                 upload.bytes += found.key.len() + found.value.len();
                 upload.part.keys.insert(found.key, found.value);
                 if upload.bytes >= PART_BYTES {

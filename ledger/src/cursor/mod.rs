@@ -32,7 +32,7 @@ pub(crate) use self::ack_state::{AckState, AckStateInner, PersistPhase, PersistS
 pub(crate) use self::acks::Acks;
 pub(crate) use self::record::{
     CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix,
-    is_replication_cursor, parse_cursor_key, restore_acks,
+    is_internal_cursor, parse_cursor_key, restore_acks,
 };
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::record::{count_acks, renumber_acks};
@@ -43,7 +43,9 @@ pub use self::ack_state::PersistStatus;
 pub use self::error::CursorError;
 pub use self::pause::WritePause;
 pub use self::read::ReadBounds;
-pub use self::record::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
+pub use self::record::{
+    DEDUPLICATION_CURSOR, INTERNAL_CURSOR_PROPERTY, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES,
+};
 pub use self::replay::Replayed;
 pub use self::scan::{ScanError, ScanOptions, ScanOutcome};
 

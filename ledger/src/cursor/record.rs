@@ -62,11 +62,20 @@ pub const MAX_CURSOR_NAME_BYTES: usize = 400;
 /// cursor properties and the mark properties.
 pub const MAX_PROPERTIES_BYTES: usize = 24 * 1024;
 
-/// Returns `true` for the properties of a cursor that the broker uses for replication.
+/// The property of an internal cursor, which can advance without delivering entries to a consumer.
 ///
-/// Such a cursor can advance without delivering anything, so it is no consumer of rescued entries.
-pub(crate) fn is_replication_cursor(properties: &Properties) -> bool {
-    properties.contains_key("folio.kind")
+/// After a repair, such a cursor does not release the rescued entries that it passes. The application chooses the
+/// value.
+pub const INTERNAL_CURSOR_PROPERTY: &str = "folio.kind";
+
+/// The name reserved for a cursor that stores the state of deduplication.
+///
+/// A repair treats this cursor as internal even without [`INTERNAL_CURSOR_PROPERTY`].
+pub const DEDUPLICATION_CURSOR: &str = "folio.deduplication";
+
+/// Returns `true` for the properties of an [internal cursor](INTERNAL_CURSOR_PROPERTY).
+pub(crate) fn is_internal_cursor(properties: &Properties) -> bool {
+    properties.contains_key(INTERNAL_CURSOR_PROPERTY)
 }
 
 /// Checks `properties` against the size limit, which ensures that both property maps fit into the head.

@@ -63,6 +63,13 @@ impl<'a> Destination<'a> {
             changes.extend(self.copy_managed(&name, managed, next_ledger_id)?);
             next_ledger_id = next_ledger_id.saturating_add(1);
         }
+
+        // Any of the application's values may be one that must not be overlooked. The source's format cannot
+        // decide that: it may be damaged, and the application may have added values during the repair.
+        if other_values.values().any(Option::is_some) {
+            changes.push(Change::raise_format());
+        }
+
         other_values
             .insert(NEXT_LEDGER_KEY.to_owned(), Some(Bytes::copy_from_slice(&next_ledger_id.to_le_bytes())));
         let put = |(key, value)| Change { key, expected: Expected::Absent, value };

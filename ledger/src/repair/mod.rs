@@ -73,7 +73,8 @@ pub fn repair_with(
 /// Like [`repair_with`], but `adjust` also gets the application's own values in the metadata store, by key.
 ///
 /// It may add, replace and remove values. A damaged value is `None`, and is not copied. If the damage has hit
-/// a key, values are missing instead, and [`SalvagedLedger::may_have_lost_properties`] is set.
+/// a key, values are missing instead, and [`SalvagedLedger::may_have_lost_properties`] is set. A copy with any
+/// such value gets the [raised format](crate::storage::Change::raise_format).
 ///
 /// # Errors
 /// Fails like [`repair`].

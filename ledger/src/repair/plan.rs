@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Source;
 use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
-use crate::cursor::{is_replication_cursor, parse_cursor_key};
+use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
 use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, parse_record_key};
 use crate::position::Position;
@@ -39,10 +39,9 @@ pub(super) struct ManagedPlan {
     pub(super) rescued_from: Option<i64>,
 }
 
-/// Returns `false` for the broker's deduplication and replication cursors, which advance without delivering
-/// anything to a consumer.
+/// Returns `false` for an internal cursor, which advances without delivering anything to a consumer.
 pub(super) fn is_consumer(cursor: &StoredCursor) -> bool {
-    cursor.name != "folio.deduplication" && !is_replication_cursor(&cursor.head.properties)
+    cursor.name != DEDUPLICATION_CURSOR && !is_internal_cursor(&cursor.head.properties)
 }
 
 pub(super) struct LedgerPlan {

@@ -11,6 +11,9 @@ pub const MAX_KEY_BYTES: usize = 512;
 /// The maximum size of a metadata value, in bytes.
 pub const MAX_VALUE_BYTES: usize = 64 * 1024;
 
+/// The key that [`Change::raise_format`] deletes. It never has a value.
+const RAISE_FORMAT_KEY: &str = "folio-raise-format";
+
 /// A versioned key-value store for ledger lists and cursor state.
 ///
 /// A key's versions increase and are never reused, even if the key is deleted and created again. Each method
@@ -47,6 +50,15 @@ pub trait MetadataStore: Send + Sync + 'static {
     /// once. Deleting a key that does not exist has no effect.
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>);
 
+    /// Like [`commit`](Self::commit), for new keys that the caller can afford to lose to damaged storage.
+    ///
+    /// The changes still survive a crash or a power loss. A store may only skip the work that keeps damage from
+    /// undoing its latest commit unnoticed. The default calls `commit`, so a wrapping store that does not forward
+    /// this method is slower, but no less safe.
+    fn commit_expendable(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        self.commit(changes, done);
+    }
+
     /// Returns the size limits of one commit, which must not change. The default has none.
     ///
     /// A store that wraps another must forward this method.
@@ -66,6 +78,10 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         (**self).commit(changes, done);
+    }
+
+    fn commit_expendable(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        (**self).commit_expendable(changes, done);
     }
 
     fn limits(&self) -> MetadataLimits {
@@ -186,6 +202,22 @@ pub struct Change {
 }
 
 impl Change {
+    /// Returns a change that raises a metadata file to format 3, atomically with the rest of its commit.
+    ///
+    /// Add it to a commit whose keys must not be overlooked: releases that support only format 2 then refuse the
+    /// file. The format is never lowered again.
+    ///
+    /// The change deletes a reserved key that never exists. It therefore passes through any wrapping store, and has
+    /// no effect on a store without formats.
+    pub fn raise_format() -> Self {
+        Self { key: RAISE_FORMAT_KEY.to_owned(), expected: Expected::Any, value: None }
+    }
+
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn raises_format(&self) -> bool {
+        self.key == RAISE_FORMAT_KEY
+    }
+
     /// Returns the size that counts towards [`MetadataLimits::max_bytes`].
     pub(crate) fn size(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len)

@@ -41,9 +41,9 @@ use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
 use format::{
-    CATALOG_PREFIX, DIGEST_SUM_KEY, FORMAT_KEY, FORMAT_VERSION, LAST_VERSION_KEY, STORE_TABLE,
-    TRANSACTION_PREFIX, VALUES_TABLE, are_keys_intact, begin_write, check_format_version,
-    create_or_upgrade_tables, decode_value, encode_value, file_damage, inspect, key_digest,
+    DIGEST_SUM_KEY, FORMAT_KEY, FORMAT_VERSION, LAST_VERSION_KEY, STORE_TABLE, VALUES_TABLE, are_keys_intact,
+    begin_write, check_format_version, create_or_upgrade_tables, decode_value, encode_value, file_damage,
+    inspect, key_digest,
 };
 use headroom::HeadroomBackend;
 use overlay::OverlayBackend;
@@ -89,8 +89,8 @@ impl Default for RedbOptions {
 /// Commits are batched and complete on the store's writer thread. Reads complete on the calling thread.
 /// Dropping the store finishes the queued commits.
 ///
-/// The Folio server's settings have keys that start with `catalog/record/`. Storing such a key raises the
-/// file's format from 2 to 3 in the same transaction, so that releases that would overlook it refuse the file.
+/// A commit that adds a key takes a second transaction, unless it is [expendable](MetadataStore::commit_expendable).
+/// The file has format 2 until a commit includes [`Change::raise_format`].
 pub struct RedbMetadata {
     shared: Arc<Shared>,
     writer_thread: Option<(JoinHandle<()>, ThreadId)>,
@@ -117,14 +117,12 @@ type Opener = Box<dyn Fn() -> Result<(GuardedDatabase, bool), OpenError> + Send 
 #[derive(Debug)]
 struct CommitRequest {
     changes: Vec<Change>,
+    /// Whether new keys can do without [`Shared::commit_empty`].
+    is_expendable: bool,
     done: Done<Vec<Option<u64>>>,
 }
 
 impl CommitRequest {
-    fn stores_catalog_record(&self) -> bool {
-        self.changes.iter().any(|change| change.value.is_some() && change.key.starts_with(CATALOG_PREFIX))
-    }
-
     fn complete(self, result: CommitResult) {
         self.done.complete(result);
         drop_all(self.changes);
@@ -323,6 +321,18 @@ fn open_database_with(
 }
 
 impl Shared {
+    /// Queues `commit` for the writer thread, or fails it if it is invalid or the queue is full.
+    fn enqueue(&self, commit: CommitRequest) {
+        if let Err(error) = validate_changes(&commit.changes) {
+            return commit.complete(Err(error));
+        }
+
+        let weight = commit.changes.iter().map(Change::size).sum();
+        if let Err((commit, error)) = self.inbox.try_push(commit, weight) {
+            commit.complete(Err(error));
+        }
+    }
+
     fn run_writer(&self) {
         let mut commits = Vec::new();
         while self.inbox.recv_all(&mut commits) {
@@ -398,8 +408,8 @@ impl Shared {
                 let digest_sum = store.get(DIGEST_SUM_KEY)?.map_or(0, |digest_sum| digest_sum.value());
                 let mut state = TransactionState { last_version: before, digest_sum, has_new_key };
                 for commit in commits {
-                    let result = self.apply_changes(&commit.changes, &mut values, &mut state)?;
-                    if result.is_ok() && commit.stores_catalog_record() {
+                    let result = self.apply_changes(commit, &mut values, &mut state)?;
+                    if result.is_ok() && commit.changes.iter().any(Change::raises_format) {
                         store.insert(FORMAT_KEY, u64::from(FORMAT_VERSION))?;
                     }
                     results.push(result);
@@ -444,7 +454,7 @@ impl Shared {
 
     fn apply_changes(
         &self,
-        changes: &[Change],
+        CommitRequest { changes, is_expendable, .. }: &CommitRequest,
         values: &mut Table<'_, &'static str, &'static [u8]>,
         TransactionState { last_version, digest_sum, has_new_key }: &mut TransactionState,
     ) -> Result<CommitResult, RedbError> {
@@ -469,7 +479,7 @@ impl Shared {
             if let Some(value) = value {
                 if values.insert(key.as_str(), &encode_value(key, *last_version, value)[..])?.is_none() {
                     *digest_sum = digest_sum.wrapping_add(key_digest(key));
-                    *has_new_key |= !key.starts_with(TRANSACTION_PREFIX);
+                    *has_new_key |= !is_expendable;
                 }
                 versions.push(Some(*last_version));
             } else {
@@ -527,15 +537,11 @@ impl MetadataStore for RedbMetadata {
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
-        if let Err(error) = validate_changes(&changes) {
-            CommitRequest { changes, done }.complete(Err(error));
-            return;
-        }
-        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Bytes::len);
-        let weight = changes.iter().map(bytes).sum();
-        if let Err((commit, error)) = self.shared.inbox.try_push(CommitRequest { changes, done }, weight) {
-            commit.complete(Err(error));
-        }
+        self.shared.enqueue(CommitRequest { changes, is_expendable: false, done });
+    }
+
+    fn commit_expendable(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        self.shared.enqueue(CommitRequest { changes, is_expendable: true, done });
     }
 }
 

@@ -137,6 +137,10 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
         self.call(done, |metadata, done| metadata.commit(changes, done));
     }
 
+    fn commit_expendable(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        self.call(done, |metadata, done| metadata.commit_expendable(changes, done));
+    }
+
     fn limits(&self) -> MetadataLimits {
         self.limits
     }

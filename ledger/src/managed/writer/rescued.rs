@@ -5,7 +5,7 @@ use folio_turn::Turn;
 use super::LedgerWriter;
 use super::cursors::CursorOp;
 use super::metadata_op::MetadataOp;
-use crate::cursor::is_replication_cursor;
+use crate::cursor::is_internal_cursor;
 use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::record::LedgerRecord;
@@ -47,7 +47,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
             return;
         };
         rescued.consumers.retain(|consumer| *consumer != name);
-        if matches!(op, CursorOp::Create(.., request) if !is_replication_cursor(&request.options.properties))
+        if matches!(op, CursorOp::Create(.., request) if !is_internal_cursor(&request.options.properties))
             && ack_state.first_unacked() <= self.core.spans.lock().first().base
         {
             record.add_rescued_consumer(name);

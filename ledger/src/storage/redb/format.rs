@@ -18,16 +18,10 @@ pub(super) const DIGEST_SUM_KEY: &str = "keys";
 pub(super) const FORMAT_KEY: &str = "format";
 /// The newest version of Folio's metadata format, which is independent of redb's file format.
 ///
-/// A file has it only if it holds [a record of the server's catalogue](CATALOG_PREFIX). Releases that support
-/// only format 2 would overlook those records, and delete messages by the default policies.
+/// A file has it only once a caller has [asked for it](crate::storage::Change::raise_format).
 pub(super) const FORMAT_VERSION: u32 = 3;
-const FORMAT_WITHOUT_CATALOG: u32 = 2;
-/// The start of the key of each record of the server's catalogue.
-pub(super) const CATALOG_PREFIX: &str = "catalog/record/";
-/// The start of the key of each record of a broker's transactions.
-///
-/// A new one needs no second commit: nothing depends on it yet, and a missing record means aborted.
-pub(super) const TRANSACTION_PREFIX: &str = "txn/";
+/// The format of a new file. It has the same layout as [`FORMAT_VERSION`].
+const INITIAL_FORMAT: u32 = 2;
 /// The size of the header before each value: an 8-byte version and a 4-byte checksum.
 const VALUE_HEADER_BYTES: usize = 12;
 
@@ -92,12 +86,9 @@ pub(super) fn create_or_upgrade_tables(database: &Database) -> Result<(), RedbEr
     {
         let mut store = write.open_table(STORE_TABLE)?;
         let values = write.open_table(VALUES_TABLE)?;
-        let first = values.range(CATALOG_PREFIX..)?.next().transpose()?;
-        let has_catalog = first.is_some_and(|(key, _)| key.value().starts_with(CATALOG_PREFIX));
-        store.insert(
-            FORMAT_KEY,
-            u64::from(if has_catalog { FORMAT_VERSION } else { FORMAT_WITHOUT_CATALOG }),
-        )?;
+
+        let format = store.get(FORMAT_KEY)?.map_or(0, |format| format.value());
+        store.insert(FORMAT_KEY, format.max(INITIAL_FORMAT.into()))?;
         store.insert(DIGEST_SUM_KEY, sum_key_digests(&values)?)?;
     }
     write.commit()?;

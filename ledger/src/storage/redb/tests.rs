@@ -1,4 +1,4 @@
-//! Tests of the metadata store on a full, failing or read-only disk.
+//! Tests of the metadata store's formats and transactions, and of a full, failing or read-only disk.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::fs::{File, OpenOptions};
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::storage::conformance::ask;
 use crate::storage::layer::{Op, SimDirectory};
+use crate::{LedgerFactory, repair, repair_with_values, wait};
 
 /// A simulated disk with limited capacity. It can also report that it is full on sync.
 #[derive(Clone, Debug)]
@@ -133,28 +134,111 @@ fn temp_path() -> (TempDir, PathBuf) {
     (temp_dir, path)
 }
 
-#[test]
-fn only_a_file_with_a_catalog_record_has_format_3() {
-    let (_temp_dir, path) = temp_path();
-    let open = || RedbMetadata::open(&path, &RedbOptions::default()).unwrap();
-    let format = |store: &RedbMetadata| {
-        let read = store.shared.get_or_reopen().unwrap().0.begin_read().unwrap();
-        read.open_table(STORE_TABLE).unwrap().get(FORMAT_KEY).unwrap().unwrap().value()
-    };
-    for (key, expected, found) in [
-        ("ledgers/orders", Expected::Any, 2),
-        ("catalog/record/tenant/shop", Expected::Version(7), 2),
-        ("catalog/record/tenant/shop", Expected::Absent, 3),
-        ("ledgers/orders", Expected::Any, 3),
-    ] {
-        let (store, change) = (open(), Change { key: key.into(), expected, value: Some("{}".into()) });
-        let stored = ask(|done| store.commit(vec![change], done)).wait();
-        assert_eq!(stored.is_ok(), expected != Expected::Version(7));
-        assert_eq!(format(&store), found);
-        drop(store);
-        assert_eq!(format(&open()), found);
+/// A wrapping store that forwards only the required methods.
+struct Wrapper(Arc<RedbMetadata>);
+
+impl MetadataStore for Wrapper {
+    fn get(&self, key: &str, done: Done<Option<Versioned>>) {
+        self.0.get(key, done);
     }
-    assert_eq!(RedbMetadata::check(&path).unwrap().damages, []);
+
+    fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
+        self.0.list(prefix, done);
+    }
+
+    fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        self.0.commit(changes, done);
+    }
+}
+
+fn open_shared(path: &Path) -> Arc<RedbMetadata> {
+    Arc::new(RedbMetadata::open(path, &RedbOptions::default()).unwrap())
+}
+
+fn set(key: &str, expected: Expected) -> Change {
+    Change { key: key.into(), expected, value: Some("value".into()) }
+}
+
+fn format_of(store: &RedbMetadata) -> u64 {
+    let read = store.shared.get_or_reopen().unwrap().0.begin_read().unwrap();
+    read.open_table(STORE_TABLE).unwrap().get(FORMAT_KEY).unwrap().unwrap().value()
+}
+
+#[test]
+fn format_is_raised_only_by_a_successful_commit_that_asks_for_it() {
+    let (_temp_dir, path) = temp_path();
+    for (changes, succeeds, format) in [
+        (vec![set("other", Expected::Any)], true, 2),
+        (vec![set("setting", Expected::Version(7)), Change::raise_format()], false, 2),
+        (vec![set("setting", Expected::Absent), Change::raise_format()], true, 3),
+        (vec![set("other", Expected::Any)], true, 3),
+    ] {
+        let store = Wrapper(open_shared(&path));
+        assert_eq!(ask(|done| store.commit(changes, done)).wait().is_ok(), succeeds);
+        assert_eq!(format_of(&store.0), format);
+
+        drop(store);
+        assert_eq!(format_of(&open_shared(&path)), format);
+    }
+
+    let report = RedbMetadata::check(&path).unwrap();
+    assert_eq!((report.values, report.damages), (2, vec![]));
+}
+
+#[test]
+fn repair_raises_the_format_of_a_copy_with_application_values() {
+    let temp_dir = TempDir::new().unwrap();
+    let path = |name: &str| temp_dir.path().join(name);
+    let format = |name: &str| format_of(&open_shared(&path(name).join(METADATA_FILE)));
+    let factory = LedgerFactory::builder().open(path("source")).unwrap();
+    drop(wait(factory.ledger("orders")).unwrap());
+    wait(factory.close()).unwrap();
+
+    repair(path("source"), path("plain"), drop).unwrap();
+    assert_eq!(format("plain"), 2);
+
+    repair_with_values(path("source"), path("added"), drop, |_, values| {
+        values.insert("setting".to_owned(), Some("value".into()));
+    })
+    .unwrap();
+    assert_eq!(format("added"), 3);
+
+    repair(path("added"), path("copied"), drop).unwrap();
+    assert_eq!(format("copied"), 3);
+}
+
+/// Returns the number of transactions that `commit` takes to add `key` to the file at `path`, which is 1 or 2.
+#[cfg(unix)]
+fn count_transactions(
+    path: &Path,
+    key: &str,
+    commit: impl FnOnce(Vec<Change>, Done<Vec<Option<u64>>>),
+) -> u8 {
+    // Each transaction flips the bit of redb's header that selects the current commit.
+    let current_slot = || std::fs::read(path).unwrap()[9] & 1;
+
+    let before = current_slot();
+    ask(|done| commit(vec![set(key, Expected::Absent)], done)).wait().unwrap();
+    if current_slot() == before { 2 } else { 1 }
+}
+
+#[test]
+#[cfg(unix)]
+fn only_an_expendable_key_skips_the_second_transaction() {
+    let (temp_dir, path) = temp_path();
+    let store = open_shared(&path);
+    assert_eq!(count_transactions(&path, "a", |changes, done| store.commit(changes, done)), 2);
+    assert_eq!(count_transactions(&path, "b", |changes, done| store.commit_expendable(changes, done)), 1);
+
+    let wrapper = Wrapper(store);
+    assert_eq!(count_transactions(&path, "c", |changes, done| wrapper.commit_expendable(changes, done)), 2);
+
+    // A factory wraps its store too, and forwards the method.
+    let directory = temp_dir.path().join("store");
+    let factory = LedgerFactory::builder().open(&directory).unwrap();
+    let commit = |changes, done| factory.parts().metadata.commit_expendable(changes, done);
+    assert_eq!(count_transactions(&directory.join(METADATA_FILE), "d", commit), 1);
+    wait(factory.close()).unwrap();
 }
 
 #[test]

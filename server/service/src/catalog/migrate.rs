@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use folio_broker::ledger::storage::Change;
 use folio_broker::ledger::{LedgerFactory, LedgerOpenError, Properties, StoredLedger};
 use serde_json::Value;
 
@@ -42,6 +43,7 @@ pub(super) async fn migrate(factory: &LedgerFactory, is_valid: FieldCheck) -> Re
         }
     }
     if !names.is_empty() {
+        changes.push(Change::raise_format());
         factory.move_properties(&names, changes).await.map_err(Error::Catalog)?;
         tracing::info!(records = names.len(), "migrated the catalogue to metadata format 3");
     }

@@ -24,7 +24,6 @@ use crate::refusal::Refusal;
 use crate::util::concurrently;
 
 const HEAD: &str = "catalog/head";
-/// `RedbMetadata` knows this prefix, and gives a file with such keys a format that earlier releases refuse.
 const RECORDS: &str = "catalog/record/";
 const FORMAT: u32 = 1;
 
@@ -324,7 +323,7 @@ impl Shared {
     ) -> Result<bool, Refusal> {
         let id = u32::try_from(RandomState::new().hash_one(base.sequence) >> 32).unwrap_or_default();
         let head = base.followed_by(Recent { record: key.path(), id, unknown: Map::new() });
-        let changes = vec![
+        let mut changes = vec![
             Change {
                 key: HEAD.to_owned(),
                 expected: base.version.map_or(Expected::Absent, Expected::Version),
@@ -332,6 +331,12 @@ impl Shared {
             },
             write_record(key, &record),
         ];
+        if !catalog.is_in_cluster() {
+            // A release that supports only format 2 would overlook the records, and delete messages by the default
+            // policies.
+            changes.push(Change::raise_format());
+        }
+
         // All copies expect the same head, so at most one is applied.
         for sent in 0..MAX_SENDS {
             match ask(|done| self.store.commit(changes.clone(), done)).await {

@@ -37,6 +37,8 @@ pub struct TestStore {
     held: Mutex<Option<(&'static str, Vec<Hook>)>>,
     /// The keys that were read, and the prefixes that were listed.
     reads: Mutex<Vec<String>>,
+    /// The changes of every commit that was requested.
+    pub commits: Mutex<Vec<Vec<Change>>>,
 }
 
 impl TestStore {
@@ -93,6 +95,7 @@ impl MetadataStore for TestStore {
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        self.commits.lock().push(changes.clone());
         if let Some((prefix, commits)) = &mut *self.held.lock()
             && changes[0].key.starts_with(*prefix)
         {

@@ -8,6 +8,7 @@ use std::fmt::Display;
 
 use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::{Change, Expected, Versioned};
+use folio_cluster::transient_key;
 use serde::{Deserialize, Serialize};
 
 use super::Service;
@@ -16,8 +17,8 @@ use super::peers::Task;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
-/// The metadata key of the marker. Its value is a [`Scope`] as JSON.
-const MARKER: &str = "server/blocked";
+/// The name of the marker's [`transient_key`]. Its value is a [`Scope`] as JSON.
+const MARKER: &str = "blocked";
 
 /// The topics that clients must not open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,13 +62,13 @@ fn unavailable(error: impl Display) -> Refusal {
 
 impl Service {
     async fn read_marker(&self) -> Result<Option<Versioned>, Refusal> {
-        ask(|done| self.topics.metadata().get(MARKER, done)).await.map_err(unavailable)
+        ask(|done| self.topics.metadata().get(&transient_key(MARKER), done)).await.map_err(unavailable)
     }
 
     /// Stores or deletes the marker, and returns its new version.
     async fn write_marker(&self, expected: Expected, scope: Option<&Scope>) -> Result<Option<u64>, Refusal> {
         let value = scope.map(|scope| serde_json::json!(scope).to_string().into());
-        let change = Change { key: MARKER.to_owned(), expected, value };
+        let change = Change { key: transient_key(MARKER), expected, value };
         let versions =
             ask(|done| self.topics.metadata().commit(vec![change], done)).await.map_err(unavailable)?;
         Ok(versions.into_iter().next().flatten())

@@ -83,6 +83,21 @@ fn a_crash_before_or_after_the_only_commit_loses_nothing() {
 }
 
 #[test]
+fn exactly_the_commits_that_store_records_raise_the_format() {
+    let stores = Stores::in_format_2();
+    let (_broker, catalog) = stores.start();
+    wait(catalog.set(&Key::tenant("new"), "count", 1)).unwrap();
+
+    let mut raised = 0;
+    for changes in stores.metadata.commits.lock().iter() {
+        let has_record = changes.iter().any(|change| Key::from_metadata_key(&change.key).is_some());
+        assert_eq!(changes.contains(&Change::raise_format()), has_record, "{changes:?}");
+        raised += usize::from(has_record);
+    }
+    assert_eq!(raised, 2, "the migration and the change");
+}
+
+#[test]
 fn one_invalid_record_leaves_the_store_unchanged() {
     let stores = Stores::in_format_2();
     let before = stores.metadata.contents();

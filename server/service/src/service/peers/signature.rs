@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::{Change, Expected, MetadataStore, StoreError};
+use folio_cluster::transient_key;
 use folio_sync::Mutex;
 use folio_wire::protocol::command::ErrorCode;
 use tokio::sync::OnceCell;
@@ -20,8 +21,8 @@ use tokio::time::Instant;
 
 use crate::refusal::Refusal;
 
-/// The metadata key of the signing key: 32 random bytes, stored by the first broker that needs it.
-const KEY: &str = "server/peer-key";
+/// Names the [`transient_key`] of the signing key: 32 random bytes, stored by the first broker that needs it.
+const KEY: &str = "peer-key";
 const SCHEME: &str = "Folio-Broker";
 /// How long a challenge can be used.
 const VALID_SECONDS: u64 = 30;
@@ -75,11 +76,11 @@ fn parse(header: &[u8]) -> Option<Parsed<'_>> {
 async fn load_key(store: &dyn MetadataStore) -> Result<hmac::Key, Refusal> {
     let failed = |error| Refusal::temporary(format!("cannot load the brokers' signing key: {error}"));
     loop {
-        if let Some(stored) = ask(|done| store.get(KEY, done)).await.map_err(failed)? {
+        if let Some(stored) = ask(|done| store.get(&transient_key(KEY), done)).await.map_err(failed)? {
             return Ok(hmac::Key::new(hmac::HMAC_SHA256, &stored.value));
         }
         let value = Some(random::<32>()?.to_vec().into());
-        let change = Change { key: KEY.to_owned(), expected: Expected::Absent, value };
+        let change = Change { key: transient_key(KEY), expected: Expected::Absent, value };
         match ask(|done| store.commit(vec![change], done)).await {
             Ok(_) | Err(StoreError::Conflict { .. }) => {}
             Err(error) => return Err(failed(error)),
@@ -171,7 +172,7 @@ mod tests {
     async fn stored_key_and_header_are_stable() {
         let store = MemoryMetadata::new();
         let value = Some(vec![7; 32].into());
-        let change = Change { key: "server/peer-key".to_owned(), expected: Expected::Absent, value };
+        let change = Change { key: "peer-key".to_owned(), expected: Expected::Absent, value };
         ask(|done| store.commit(vec![change], done)).await.unwrap();
         assert_eq!(
             header(&load_key(&store).await.unwrap(), (5, 12), "nonce", b"{}"),
