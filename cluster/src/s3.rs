@@ -115,12 +115,19 @@ impl S3 {
         while let Some(result) = results.next().await {
             match result {
                 // Amazon S3 reports success for a missing object, but not every server does.
-                Err(error) if !root_cause(&error).contains("NoSuchKey") => return Err(error),
+                Err(error) if !is_already_deleted(&error) => return Err(error),
                 _ => {}
             }
         }
         Ok(())
     }
+}
+
+/// Returns `true` if an object of a bulk deletion did not exist.
+///
+/// `object_store` keeps S3's error code in a private type, and exposes it only in the message.
+fn is_already_deleted(error: &object_store::Error) -> bool {
+    root_cause(error).contains("NoSuchKey")
 }
 
 fn is_transient<T>(result: &object_store::Result<T>) -> bool {

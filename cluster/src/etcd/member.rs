@@ -14,7 +14,7 @@ use tonic_prost::ProstCodec;
 
 use super::failover::Failure;
 use super::proto::{AuthenticateRequest, Call};
-use super::status::{classify, is_connection_rejected, needs_new_token};
+use super::status::{classify, is_authentication_disabled, is_connection_rejected, needs_new_token};
 use crate::error::{Error, root_cause};
 use crate::kv::KvError;
 use crate::options::{EtcdOptions, Url, read_pem, read_text};
@@ -119,7 +119,7 @@ impl Member {
                 Some(token)
             }
             // Continuing lets an operator give the brokers their password first, and then enable authentication.
-            Err(status) if status.message().contains("authentication is not enabled") => {
+            Err(status) if is_authentication_disabled(&status) => {
                 tracing::warn!(
                     member = self.url,
                     "etcd has authentication disabled, and ignores the password"

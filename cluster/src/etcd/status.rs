@@ -1,9 +1,10 @@
 //! Classifies failed gRPC calls.
 //!
 //! etcd uses one status code for errors with different outcomes, so the message has to decide. An error that is
-//! not recognized counts as [`Failure::Uncertain`].
+//! not recognized counts as [`Failure::Uncertain`]. No other module interprets etcd's messages.
 
 use std::error::Error;
+use std::io;
 
 use tonic::{Code, ConnectError, Status};
 
@@ -31,19 +32,35 @@ pub(super) fn needs_new_token(status: &Status) -> bool {
     causes.iter().any(|cause| status.message().contains(cause))
 }
 
+/// Returns `true` if a login failed because etcd does not check passwords.
+pub(super) fn is_authentication_disabled(status: &Status) -> bool {
+    status.message().contains("authentication is not enabled")
+}
+
+fn sources(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |&error| error.source())
+}
+
 fn is_connect_error(status: &Status) -> bool {
-    std::iter::successors(status.source(), |&error| error.source()).any(<dyn Error>::is::<ConnectError>)
+    sources(status).any(<dyn Error>::is::<ConnectError>)
 }
 
 /// Returns `true` if the server accepted the TCP connection, and then ended it or spoke another protocol.
 pub(super) fn is_connection_rejected(status: &Status) -> bool {
     if is_connect_error(status) {
-        let cause = root_cause(status);
-        return ["fatal alert", "handshake eof", "corrupt message", "reset"]
-            .iter()
-            .any(|text| cause.contains(text));
+        return sources(status).any(is_handshake_rejected);
     }
     status.source().is_some()
+}
+
+fn is_handshake_rejected(error: &(dyn Error + 'static)) -> bool {
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        // The error that an `io::Error` wraps is not among its sources.
+        return matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+            || error.get_ref().is_some_and(|inner| is_handshake_rejected(inner));
+    }
+
+    matches!(error.downcast_ref(), Some(rustls::Error::AlertReceived(_) | rustls::Error::InvalidMessage(_)))
 }
 
 pub(super) fn classify(status: &Status) -> Failure {
@@ -89,6 +106,23 @@ mod tests {
             Status::unknown("an error of a future version"),
         ] {
             assert_eq!(classify(&status), Failure::Uncertain(status.message().to_owned()));
+        }
+    }
+
+    #[test]
+    fn only_a_handshake_that_the_server_ends_counts_as_rejected() {
+        let tls = |error: rustls::Error| io::Error::new(io::ErrorKind::InvalidData, error);
+        for (error, is_rejected) in [
+            (tls(rustls::Error::AlertReceived(rustls::AlertDescription::BadCertificate)), true),
+            (tls(rustls::InvalidMessage::InvalidContentType.into()), true),
+            (io::ErrorKind::UnexpectedEof.into(), true),
+            (io::ErrorKind::ConnectionReset.into(), true),
+            (tls(rustls::CertificateError::UnknownIssuer.into()), false),
+            (io::ErrorKind::ConnectionRefused.into(), false),
+            (io::Error::other("cannot resolve reset.example"), false),
+        ] {
+            let status = Status::from_error(Box::new(ConnectError(error.into())));
+            assert_eq!(is_connection_rejected(&status), is_rejected, "{status}");
         }
     }
 

@@ -12,7 +12,7 @@ use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
 use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, parse_record_key};
 use crate::position::Position;
-use crate::storage::{METADATA_FILE, MetadataReport, WRONG_LENGTH};
+use crate::storage::{METADATA_FILE, MetadataReport};
 
 pub(super) struct Plan {
     pub(super) managed: BTreeMap<String, ManagedPlan>,
@@ -221,9 +221,9 @@ fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairRe
         losses.push(format!("all cursors and properties: {METADATA_FILE} is missing"));
         return Catalog::default();
     };
-    if catalog.report.are_keys_intact {
+    if catalog.report.has_wrong_length && catalog.report.are_keys_intact {
         // Each value that was cut off has a damage of its own.
-        catalog.report.damages.retain(|damage| damage.what != WRONG_LENGTH);
+        catalog.report.damages.retain(|damage| damage.key.is_some());
     }
     let damages = &catalog.report.damages;
     losses.extend(damages.iter().map(|damage| format!("metadata: {damage}")));

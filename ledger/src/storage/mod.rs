@@ -33,7 +33,7 @@ mod table;
 #[cfg(not(any(loom, shuttle)))]
 pub use self::redb::{MetadataReport, RedbMetadata, RedbOptions};
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::redb::{WRONG_LENGTH, salvage as salvage_metadata, value_damage};
+pub(crate) use self::redb::{salvage as salvage_metadata, value_damage};
 pub use done::Done;
 pub use error::{Damage, StoreError};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]

@@ -59,7 +59,7 @@ use super::layer::{Directory, RealDirectory, reject_non_regular_file, retry_whil
 use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_changes};
 
 pub(crate) use format::value_damage;
-pub(crate) use salvage::{WRONG_LENGTH, salvage};
+pub(crate) use salvage::salvage;
 
 /// The damage description for an empty or uninitialized file.
 const EMPTY_FILE_MESSAGE: &str =
@@ -151,6 +151,8 @@ pub struct MetadataReport {
     pub damages: Vec<Damage>,
     /// Whether no key is lost, so that `damages` names every lost value.
     pub(crate) are_keys_intact: bool,
+    /// Whether the file is truncated or extended. That is then the only damage without a key.
+    pub(crate) has_wrong_length: bool,
 }
 
 impl RedbMetadata {

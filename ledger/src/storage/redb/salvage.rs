@@ -32,9 +32,6 @@ use super::{MetadataReport, RedbMetadata, base_name};
 use crate::storage::file::OpenError;
 use crate::storage::layer::platform::read_exact_at;
 
-/// The damage description for a truncated or extended file.
-pub(crate) const WRONG_LENGTH: &str = "unexpected file length";
-
 const PAGE_BYTES: u64 = 4096;
 /// A bound on log2 of a page's size in pages, far above what the largest value needs.
 const MAX_PAGE_ORDER: u64 = 10;
@@ -77,8 +74,8 @@ pub(crate) fn salvage(path: &Path) -> Result<(MetadataReport, Values), OpenError
         }
         let digest_sum = stored.keys().fold(0_u64, |sum, key| sum.wrapping_add(key_digest(key)));
         let are_keys_intact = number(DIGEST_SUM_KEY) == Some(digest_sum);
-        let damages = vec![file_damage(&file, WRONG_LENGTH)];
-        report = MetadataReport { damages, are_keys_intact, ..MetadataReport::default() };
+        let damages = vec![file_damage(&file, "unexpected file length")];
+        report = MetadataReport { damages, are_keys_intact, has_wrong_length, ..MetadataReport::default() };
     }
     let values = stored.into_iter().map(|(key, stored)| {
         let value = check_value(&mut report, &file, &key, &stored);

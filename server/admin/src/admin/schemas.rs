@@ -119,7 +119,7 @@ async fn register(
         let scope = Resource::Scope(name.namespace.clone());
         let allowed =
             service.security.authorize(&service.catalog, &principal, Access::NamespaceAdmin, &scope);
-        allowed.map_err(|Refusal { code, message }| {
+        allowed.map_err(|Refusal { code, message, .. }| {
             Refusal::new(code, format!("`isAllowAutoUpdateSchema` is false, and {message}"))
         })?;
     }

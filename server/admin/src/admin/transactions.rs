@@ -54,10 +54,10 @@ pub(super) fn add_routes(routes: &mut Routes) {
 
 fn failure(refusal: impl Into<Refusal>) -> Failure {
     match refusal.into() {
-        Refusal { code: ErrorCode::TransactionNotFound, message } => {
+        Refusal { code: ErrorCode::TransactionNotFound, message, .. } => {
             Failure::new(StatusCode::NOT_FOUND, message)
         }
-        Refusal { code: ErrorCode::InvalidTransactionStatus, message } => {
+        Refusal { code: ErrorCode::InvalidTransactionStatus, message, .. } => {
             Failure::new(StatusCode::CONFLICT, message)
         }
         refusal => refusal.into(),

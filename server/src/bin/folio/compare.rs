@@ -153,7 +153,12 @@ impl Compare {
             let said = String::from_utf8_lossy(&ended.stderr);
             let said = said.trim().trim_start_matches("folio: ");
             let cause = if said.is_empty() { error.to_string() } else { said.to_owned() };
-            let hint = if cause.contains("unknown setting") {
+
+            // Another build may not know a setting that this one does. Like any invalid input, that makes it exit
+            // with code 2.
+            let is_other_build = std::env::current_exe().is_ok_and(|this| this != side.program);
+            let has_shared_settings = !self.change.set.is_empty() || !self.change.extends.is_empty();
+            let hint = if is_other_build && has_shared_settings && ended.status.code() == Some(2) {
                 "\nTo apply a setting to this build only, write its side as SCENARIO,PATH=VALUE."
             } else {
                 ""
