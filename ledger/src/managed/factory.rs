@@ -14,6 +14,7 @@ use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
 
 use super::budget::WriteBudget;
 use super::core::{LedgerCore, WriterRequest};
+use super::finish_open::OpenedLedger;
 use super::ids::LedgerIdAllocator;
 use super::ledger::ManagedLedger;
 use super::open::{LedgerContext, OpenOp};
@@ -325,7 +326,7 @@ impl LedgerFactory {
         sink: impl AppendSink<T>,
         done: Done<ManagedLedger<T>, LedgerOpenError>,
     ) {
-        self.start_open(name, options.into(), false, sink, done);
+        self.start_open(name, options.into(), false, attach_sink(sink, done));
     }
 
     /// Like [`open_with`](Self::open_with), but a new managed ledger records its
@@ -337,16 +338,15 @@ impl LedgerFactory {
         sink: impl AppendSink<T>,
         done: Done<ManagedLedger<T>, LedgerOpenError>,
     ) {
-        self.start_open(name, options.into(), true, sink, done);
+        self.start_open(name, options.into(), true, attach_sink(sink, done));
     }
 
-    fn start_open<T: Send + 'static>(
+    fn start_open(
         &self,
         name: &str,
         options: Arc<LedgerOptions>,
         is_dated: bool,
-        sink: impl AppendSink<T>,
-        done: Done<ManagedLedger<T>, LedgerOpenError>,
+        done: Done<OpenedLedger, LedgerOpenError>,
     ) {
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return done.complete(Err(LedgerOpenError::Name { bytes: name.len() }));
@@ -368,8 +368,7 @@ impl LedgerFactory {
             cursor_budget: self.0.cursor_budget.clone(),
             worker: workers.0(name),
         };
-        let sink = arc_dyn!(sink => dyn AppendSink<T>);
-        let mut op = OpenOp::new(context, name.to_owned(), options, sink, registration, done);
+        let mut op = OpenOp::new(context, name.to_owned(), options, registration, done);
         op.is_dated = is_dated;
         op.start(self.0.pairing.clone());
     }
@@ -464,6 +463,20 @@ impl LedgerFactory {
             done.complete(result.clone());
         }
     }
+}
+
+/// Returns a callback that connects an opened managed ledger to `sink`, and passes it to `done`.
+///
+/// This is the only step of an open that is compiled for each token type.
+fn attach_sink<T: Send + 'static>(
+    sink: impl AppendSink<T>,
+    done: Done<ManagedLedger<T>, LedgerOpenError>,
+) -> Done<OpenedLedger, LedgerOpenError> {
+    let sink = arc_dyn!(sink => dyn AppendSink<T>);
+    Done::new(move |result| match result {
+        Ok(opened) => done.complete(Ok(ManagedLedger::new(opened, sink))),
+        Err(error) => done.complete(Err(error)),
+    })
 }
 
 impl fmt::Debug for LedgerFactory {

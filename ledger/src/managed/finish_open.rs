@@ -7,20 +7,30 @@ use folio_sync::{Arc, Mutex, OnceLock};
 
 use super::core::{CursorRegistry, LedgerCore, RequestHandler, WriterRequest};
 use super::counters::Counters;
-use super::ledger::ManagedLedger;
+use super::factory::Registration;
 use super::list::ListedLedger;
 use super::load_cursors::DurableCursors;
-use super::open::{BoxedOpenOp, LedgerContext, OpenOp};
+use super::open::{LedgerContext, OpenOp};
 use super::options::LedgerOptions;
 use super::record::LedgerRecord;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
-use super::submit::AppendSubmitter;
+use super::submit::Handover;
 use super::write_queue::WriterHandle;
 use super::writer::{DeletionTracker, LedgerWriter, delete_ledger};
-use crate::append::{AppendRejecter, StopFlag};
+use crate::append::StopFlag;
 
-impl<T: Send + 'static> OpenOp<T> {
+/// The parts of a [`ManagedLedger`](crate::ManagedLedger) that do not depend on the type of its tokens.
+pub(super) struct OpenedLedger {
+    pub(super) core: Arc<LedgerCore>,
+    pub(super) writer: WriterHandle,
+    pub(super) registration: Registration,
+    pub(super) stop: StopFlag,
+    pub(super) handover: Handover,
+    pub(super) max_queued: usize,
+}
+
+impl OpenOp {
     /// Returns a span for each listed ledger. The first stored entry has offset 0.
     pub(super) fn build_spans(&self) -> LedgerSpans {
         let mut base = 0;
@@ -38,20 +48,11 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Builds the managed ledger and passes it to the caller, once all metadata is persisted.
-    pub(super) fn finish(self: BoxedOpenOp<T>, spans: LedgerSpans, durable: DurableCursors) {
+    pub(super) fn finish(self: Box<Self>, spans: LedgerSpans, durable: DurableCursors) {
         // If this open timed out, the next one takes over whatever it created.
         let Some((registration, done)) = self.completion.take() else { return };
         let Self {
-            context,
-            name,
-            options,
-            sink,
-            record,
-            version,
-            ledgers_to_delete,
-            unlisted,
-            created_ledger,
-            ..
+            context, name, options, record, version, ledgers_to_delete, unlisted, created_ledger, ..
         } = *self;
         let epoch = record.epoch;
         let core = Arc::new(build_core(context, name, &options, &record, (spans, durable)));
@@ -61,13 +62,11 @@ impl<T: Send + 'static> OpenOp<T> {
             core.cursors.lock().durable.values().map(|ack_state| ack_state.unpersisted_acks()).sum();
         core.counters.left_out_entries.add(unpersisted_acks);
         let stop = StopFlag::new(options.stop_after_failure);
-        let rejecter =
-            AppendRejecter { sink: Arc::clone(&sink), clock: Arc::clone(&core.clock), stop: stop.clone() };
         let (handover, max_queued) = (options.handover, options.max_queued);
         let worker = Arc::clone(&core.worker);
         let writer = LedgerWriter::new(
             Arc::clone(&core),
-            (sink, stop),
+            stop.clone(),
             registration.factory(),
             options,
             (record, version),
@@ -77,8 +76,6 @@ impl<T: Send + 'static> OpenOp<T> {
         writer.update_gauges_and_trim_at();
         let writer_handle = WriterHandle::new(writer, Arc::clone(&worker), max_queued);
         let request_target = writer_handle.clone();
-        let submitter =
-            AppendSubmitter::new(handover, max_queued, Arc::clone(&worker), writer_handle, rejecter);
         for ledger in ledgers_to_delete {
             delete_ledger(&core, epoch, ledger);
         }
@@ -107,7 +104,14 @@ impl<T: Send + 'static> OpenOp<T> {
             }
         };
         *core.request_handler.lock() = Some(folio_sync::arc_dyn!(handler => RequestHandler));
-        done.complete(Ok(ManagedLedger::new(submitter, core, registration)));
+        done.complete(Ok(OpenedLedger {
+            core,
+            writer: writer_handle,
+            registration,
+            stop,
+            handover,
+            max_queued,
+        }));
     }
 }
 

@@ -12,11 +12,12 @@ use super::append_statistics::AppendStatistics;
 use super::core::{LedgerCore, WriterRequest};
 use super::counters::LedgerStatistics;
 use super::factory::{CloseFn, Registration};
+use super::finish_open::OpenedLedger;
 use super::span::LedgerSpan;
 use super::state::LedgerState;
 use super::submit::AppendSubmitter;
 use super::writer::{LedgerWriter, PropertyChange, Retention};
-use crate::append::{AppendRequest, AppendSink};
+use crate::append::{AppendRejecter, AppendRequest, AppendSink};
 use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::done::Done;
 use crate::encoding::Properties;
@@ -58,28 +59,33 @@ pub struct ManagedLedger<T: Send + 'static> {
     submitter: Arc<AppendSubmitter<T>>,
     core: Arc<LedgerCore>,
     registration: Arc<Registration>,
+    /// A trait object, so that a crate that only closes or drops the handle does not compile the executor again.
+    closer: Arc<CloseFn>,
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
-    pub(super) fn new(
-        submitter: AppendSubmitter<T>,
-        core: Arc<LedgerCore>,
-        registration: Registration,
-    ) -> Self {
-        let ledger = Self { submitter: Arc::new(submitter), core, registration: Arc::new(registration) };
+    pub(super) fn new(opened: OpenedLedger, sink: Arc<dyn AppendSink<T>>) -> Self {
+        let OpenedLedger { core, writer, registration, stop, handover, max_queued } = opened;
+        let rejecter = AppendRejecter { sink, clock: Arc::clone(&core.clock), stop };
+        let worker = Arc::clone(&core.worker);
+        let submitter = Arc::new(AppendSubmitter::new(handover, max_queued, worker, writer, rejecter));
+        let registration = Arc::new(registration);
+
+        let close_handle = CloseHandle {
+            submitter: Arc::clone(&submitter),
+            core: Arc::clone(&core),
+            registration: Arc::clone(&registration),
+        };
+        let closer = arc_dyn!(move |done| close_handle.close(done) => CloseFn);
+
+        let ledger = Self { submitter, core, registration, closer };
         ledger.post(LedgerWriter::start);
-        let close_handle = ledger.close_handle();
-        ledger
-            .registration
-            .mark_open(&arc_dyn!(move |done| close_handle.close(done) => CloseFn), &ledger.core);
+        ledger.registration.mark_open(&ledger.closer, &ledger.core);
         ledger
     }
 
     /// Schedules `event` to run on the writer.
-    pub(super) fn post(
-        &self,
-        event: impl FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send + 'static,
-    ) {
+    pub(super) fn post(&self, event: impl FnOnce(&mut LedgerWriter, &Turn<LedgerWriter>) + Send + 'static) {
         self.submitter.writer.post(&*self.core.worker, event);
     }
 
@@ -187,16 +193,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// The managed ledger is closed even if a store fails. In that case `done` receives the error, and the
     /// next open recovers the last ledger. Dropping the handle also closes it.
     pub fn close(&self, done: Done<(), LedgerError>) {
-        self.close_handle().close(done);
-    }
-
-    fn close_handle(&self) -> CloseHandle<T> {
-        let Self { submitter, core, registration } = self;
-        CloseHandle {
-            submitter: Arc::clone(submitter),
-            core: Arc::clone(core),
-            registration: Arc::clone(registration),
-        }
+        (self.closer)(done);
     }
 
     /// Ends the log permanently, and passes the position of its last entry to `done`.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use folio_sync::{Arc, Counter};
 
 use super::batching::{CommitBatch, key_deletion};
-use super::open::{BoxedOpenOp, OpenOp};
+use super::open::OpenOp;
 use super::span::LedgerSpans;
 use super::stores::FetchedValue;
 use crate::cursor::{
@@ -53,14 +53,14 @@ struct CursorTakeover {
     deletions: VecDeque<Change>,
 }
 
-impl<T: Send + 'static> OpenOp<T> {
+impl OpenOp {
     /// Loads and rewrites the durable cursors, then finishes the open.
-    pub(super) fn load_cursors(self: BoxedOpenOp<T>) {
+    pub(super) fn load_cursors(self: Box<Self>) {
         let spans = self.build_spans();
         self.fetch_cursors(spans, 1);
     }
 
-    fn fetch_cursors(self: BoxedOpenOp<T>, spans: LedgerSpans, attempts: u32) {
+    fn fetch_cursors(self: Box<Self>, spans: LedgerSpans, attempts: u32) {
         let id = self.record.id;
         self.then_async(
             |stores| async move { Ok(stores.fetch_cursor_values(id).await?) },
@@ -69,12 +69,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Restores the cursors from the fetched values and starts rewriting them under this owner's epoch.
-    fn take_over_cursors(
-        self: BoxedOpenOp<T>,
-        spans: LedgerSpans,
-        attempts: u32,
-        fetched: Vec<FetchedValue>,
-    ) {
+    fn take_over_cursors(self: Box<Self>, spans: LedgerSpans, attempts: u32, fetched: Vec<FetchedValue>) {
         let (id, epoch) = (self.record.id, self.record.epoch);
         let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
         let mut takeover = CursorTakeover {
@@ -150,7 +145,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Commits the pending rewrites in batches, then finishes the open.
-    fn rewrite_cursors(self: BoxedOpenOp<T>, mut takeover: CursorTakeover) {
+    fn rewrite_cursors(self: Box<Self>, mut takeover: CursorTakeover) {
         let (mut heads, mut batch) =
             (Vec::new(), CommitBatch::new(self.context.metadata.limits().for_batches()));
         // One cursor's changes always stay in one commit.
@@ -190,7 +185,7 @@ impl<T: Send + 'static> OpenOp<T> {
     /// Writes fence keys that stop the previous owners' cursor writes, then reads the cursors again.
     ///
     /// Fails the open with `Contended` after [`MAX_ATTEMPTS`] attempts.
-    fn fence_previous_owners(self: BoxedOpenOp<T>, takeover: CursorTakeover) {
+    fn fence_previous_owners(self: Box<Self>, takeover: CursorTakeover) {
         let CursorTakeover { spans, attempts, previous_epochs, .. } = takeover;
         if attempts >= MAX_ATTEMPTS {
             return self.fail(LedgerOpenError::Contended);

@@ -28,6 +28,7 @@ mod state;
 mod stores;
 mod submit;
 mod summary;
+mod tokens;
 mod write_queue;
 mod writer;
 

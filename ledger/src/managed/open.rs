@@ -23,15 +23,14 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex, SerialExecutor};
 
 use super::budget::WriteBudget;
+use super::finish_open::OpenedLedger;
 use super::ids::LedgerIdAllocator;
-use super::ledger::ManagedLedger;
 use super::list::ListedLedger;
 use super::options::LedgerOptions;
 use super::pairing::{PairingCheck, accept_unlisted};
 use super::record::LedgerRecord;
 use super::stores::Stores;
 use super::{factory, wall_millis};
-use crate::append::AppendSink;
 use crate::done::Done;
 use crate::error::LedgerOpenError;
 use crate::storage::{self, Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
@@ -56,12 +55,11 @@ impl LedgerContext {
 }
 
 /// The state of an open in progress.
-pub(super) struct OpenOp<T: Send + 'static> {
+pub(super) struct OpenOp {
     pub(super) context: LedgerContext,
     pub(super) name: String,
     pub(super) options: Arc<LedgerOptions>,
-    pub(super) sink: Arc<dyn AppendSink<T>>,
-    pub(super) completion: OpenCompletion<T>,
+    pub(super) completion: OpenCompletion,
     pub(super) record: LedgerRecord,
     pub(super) version: u64,
     /// Unlisted ledgers to delete.
@@ -80,21 +78,19 @@ pub(super) struct OpenOp<T: Send + 'static> {
     pub(super) is_dated: bool,
 }
 
-pub(super) type BoxedOpenOp<T> = Box<OpenOp<T>>;
-
 /// The name reservation and callback of a pending open, held until it completes or times out.
 ///
 /// On failure, the name is released before the callback runs.
-pub(super) type OpenRequest<T> = (factory::Registration, Done<ManagedLedger<T>, LedgerOpenError>);
+pub(super) type OpenRequest = (factory::Registration, Done<OpenedLedger, LedgerOpenError>);
 
-pub(super) struct OpenCompletion<T: Send + 'static> {
-    request: Arc<Mutex<Option<OpenRequest<T>>>>,
+pub(super) struct OpenCompletion {
+    request: Arc<Mutex<Option<OpenRequest>>>,
     timers: Arc<dyn Timers>,
     timer: Option<TimerId>,
 }
 
-impl<T: Send + 'static> OpenCompletion<T> {
-    fn new(context: &LedgerContext, timeout: Duration, request: OpenRequest<T>) -> Self {
+impl OpenCompletion {
+    fn new(context: &LedgerContext, timeout: Duration, request: OpenRequest) -> Self {
         let timers = &context.timers;
         let request = Arc::new(Mutex::new(Some(request)));
         let pending = Arc::clone(&request);
@@ -110,12 +106,12 @@ impl<T: Send + 'static> OpenCompletion<T> {
     }
 
     /// Takes the request, or returns `None` if it was already completed.
-    pub(super) fn take(&self) -> Option<OpenRequest<T>> {
+    pub(super) fn take(&self) -> Option<OpenRequest> {
         self.request.lock().take()
     }
 }
 
-fn fail_request<T: Send + 'static>(request: &Mutex<Option<OpenRequest<T>>>, error: LedgerOpenError) {
+fn fail_request(request: &Mutex<Option<OpenRequest>>, error: LedgerOpenError) {
     let request = request.lock().take();
     if let Some((registration, done)) = request {
         // Release the name first, so that the callback can retry the open.
@@ -124,7 +120,7 @@ fn fail_request<T: Send + 'static>(request: &Mutex<Option<OpenRequest<T>>>, erro
     }
 }
 
-impl<T: Send + 'static> Drop for OpenCompletion<T> {
+impl Drop for OpenCompletion {
     fn drop(&mut self) {
         if let Some(timer_id) = self.timer.take() {
             let _cancelled = self.timers.cancel(timer_id);
@@ -134,15 +130,14 @@ impl<T: Send + 'static> Drop for OpenCompletion<T> {
     }
 }
 
-impl<T: Send + 'static> OpenOp<T> {
+impl OpenOp {
     pub(super) fn new(
         context: LedgerContext,
         name: String,
         options: Arc<LedgerOptions>,
-        sink: Arc<dyn AppendSink<T>>,
         registration: factory::Registration,
-        done: Done<ManagedLedger<T>, LedgerOpenError>,
-    ) -> BoxedOpenOp<T> {
+        done: Done<OpenedLedger, LedgerOpenError>,
+    ) -> Box<Self> {
         let record = LedgerRecord::default();
         let timeout = options.metadata_timeout.saturating_mul(4);
         Box::new(Self {
@@ -150,7 +145,6 @@ impl<T: Send + 'static> OpenOp<T> {
             context,
             name,
             options,
-            sink,
             record,
             version: 0,
             ledgers_to_delete: Vec::new(),
@@ -165,9 +159,9 @@ impl<T: Send + 'static> OpenOp<T> {
 
     /// Starts a store call, then runs `next` with its result on the ledger's worker.
     pub(super) fn then_result<A: Send + 'static>(
-        self: BoxedOpenOp<T>,
+        self: Box<Self>,
         call: impl FnOnce(&LedgerContext, storage::Done<A>),
-        next: impl FnOnce(BoxedOpenOp<T>, Result<A, StoreError>) + Send + 'static,
+        next: impl FnOnce(Box<Self>, Result<A, StoreError>) + Send + 'static,
     ) {
         let context = self.context.clone();
         let worker = Arc::clone(&context.worker);
@@ -185,9 +179,9 @@ impl<T: Send + 'static> OpenOp<T> {
 
     /// Starts a store call, then runs `next` with its value on the ledger's worker. An error fails the open.
     pub(super) fn then<A: Send + 'static>(
-        self: BoxedOpenOp<T>,
+        self: Box<Self>,
         call: impl FnOnce(&LedgerContext, storage::Done<A>),
-        next: impl FnOnce(BoxedOpenOp<T>, A) + Send + 'static,
+        next: impl FnOnce(Box<Self>, A) + Send + 'static,
     ) {
         self.then_result(call, move |op, result| match result {
             Ok(value) => next(op, value),
@@ -195,7 +189,7 @@ impl<T: Send + 'static> OpenOp<T> {
         });
     }
 
-    pub(super) fn fail(self: BoxedOpenOp<T>, error: LedgerOpenError) {
+    pub(super) fn fail(self: Box<Self>, error: LedgerOpenError) {
         // Clean up so that repeated failures do not accumulate ledgers.
         for &ledger in
             self.ledgers_to_delete.iter().filter(|ledger| Some(**ledger) != self.discarded_empty_ledger)
@@ -211,9 +205,9 @@ impl<T: Send + 'static> OpenOp<T> {
         A: Send + 'static,
         F: Future<Output = Result<A, LedgerOpenError>> + Send + 'static,
     >(
-        self: BoxedOpenOp<T>,
+        self: Box<Self>,
         calls: impl FnOnce(Stores) -> F,
-        next: impl FnOnce(BoxedOpenOp<T>, A) + Send + 'static,
+        next: impl FnOnce(Box<Self>, A) + Send + 'static,
     ) {
         let calls = calls(self.context.stores());
         self.then(
@@ -225,7 +219,7 @@ impl<T: Send + 'static> OpenOp<T> {
         );
     }
 
-    pub(super) fn start(self: BoxedOpenOp<T>, pairing: PairingCheck) {
+    pub(super) fn start(self: Box<Self>, pairing: PairingCheck) {
         let (name, options, ids) = (self.name.clone(), Arc::clone(&self.options), self.context.ids.clone());
         let clock = Arc::clone(self.context.cache.clock());
         let read = |stores: Stores| async move {
@@ -247,7 +241,7 @@ impl<T: Send + 'static> OpenOp<T> {
         self.then_async(read, Self::on_record_loaded);
     }
 
-    fn on_record_loaded(mut self: BoxedOpenOp<T>, (record, expected): (LedgerRecord, Expected)) {
+    fn on_record_loaded(mut self: Box<Self>, (record, expected): (LedgerRecord, Expected)) {
         self.record = record;
         if self.record.is_deleted && !self.options.create {
             return self.fail(LedgerOpenError::NotFound);
@@ -265,7 +259,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Replaces the record of a partly deleted managed ledger with a new one.
-    fn recreate(mut self: BoxedOpenOp<T>, expected: Expected, page_deletions: Vec<Change>) {
+    fn recreate(mut self: Box<Self>, expected: Expected, page_deletions: Vec<Change>) {
         let LedgerRecord { epoch, revision, unlisted_below, .. } = self.record;
         self.page_deletions = page_deletions;
         self.record = LedgerRecord { epoch, revision, unlisted_below, ..LedgerRecord::default() };
@@ -276,7 +270,7 @@ impl<T: Send + 'static> OpenOp<T> {
     ///
     /// The epoch is derived from a unique ledger ID. A counter in the record would restart when the managed
     /// ledger is deleted, and a previous owner could then mistake a new owner's writes for its own.
-    fn acquire_epoch(mut self: BoxedOpenOp<T>, above: u64, expected: Expected) {
+    fn acquire_epoch(mut self: Box<Self>, above: u64, expected: Expected) {
         // Nothing may be deleted under an epoch that is not persisted yet.
         self.ledgers_to_delete.clear();
         let last = self.record.ledgers.last().map_or(-1, |listed| listed.ledger);
@@ -299,7 +293,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Commits the record and its page changes, then runs `next`.
-    fn write_record(mut self: BoxedOpenOp<T>, expected: Expected, next: fn(BoxedOpenOp<T>)) {
+    fn write_record(mut self: Box<Self>, expected: Expected, next: fn(Box<Self>)) {
         self.record.revision += 1;
         let pages = self.record.seal_pages();
         let mut changes = vec![self.record.to_change(&self.name, expected)];
@@ -336,14 +330,14 @@ impl<T: Send + 'static> OpenOp<T> {
     ///
     /// The new record already stops previous owners from changing the list. Recovery also fences their
     /// appends.
-    fn recover_last_ledger(self: BoxedOpenOp<T>) {
+    fn recover_last_ledger(self: Box<Self>) {
         let open = self.record.ledgers.last().filter(|listed| listed.closed_at == 0);
         let Some(&ListedLedger { ledger, .. }) = open else { return self.find_unlisted() };
         let epoch = self.record.epoch;
         self.then_async(|stores| async move { Ok(stores.recover(ledger, epoch).await) }, Self::on_recovered);
     }
 
-    fn on_recovered(mut self: BoxedOpenOp<T>, recovered: Result<(i64, u64), StoreError>) {
+    fn on_recovered(mut self: Box<Self>, recovered: Result<(i64, u64), StoreError>) {
         let closed_at = wall_millis(&**self.context.cache.clock());
         let (entries, bytes) = match recovered {
             Ok(size) => size,
@@ -369,7 +363,7 @@ impl<T: Send + 'static> OpenOp<T> {
     /// The store can hold a greater epoch even if this is the newest owner. After a deletion, a new owner's
     /// epoch may be lower than its predecessor's, which a leftover ledger preserves. If there really is a
     /// newer owner, it has changed the record, and the retry fails the version check.
-    fn retry_if_fenced(self: BoxedOpenOp<T>, error: StoreError) {
+    fn retry_if_fenced(self: Box<Self>, error: StoreError) {
         match error {
             StoreError::Fenced { epoch: newest } if newest > self.record.epoch => {
                 let expected = Expected::Version(self.version);
@@ -379,7 +373,7 @@ impl<T: Send + 'static> OpenOp<T> {
         }
     }
 
-    fn find_unlisted(self: BoxedOpenOp<T>) {
+    fn find_unlisted(self: Box<Self>) {
         let name = self.name.clone();
         self.then(
             move |context, done| context.log.list(&name, done),
@@ -406,7 +400,7 @@ impl<T: Send + 'static> OpenOp<T> {
     }
 
     /// Selects the unlisted ledgers to delete: only recorded garbage, and empty ledgers of fenced owners.
-    fn classify_unlisted(mut self: BoxedOpenOp<T>, unlisted: &[LedgerInfo]) {
+    fn classify_unlisted(mut self: Box<Self>, unlisted: &[LedgerInfo]) {
         let is_garbage = |info: &&LedgerInfo| info.last < 0 || self.record.garbage.contains(&info.ledger);
         let (garbage, retained): (Vec<LedgerInfo>, _) = unlisted.iter().partition(is_garbage);
         for info in &retained {
@@ -420,7 +414,7 @@ impl<T: Send + 'static> OpenOp<T> {
         self.create_next_ledger();
     }
 
-    fn create_next_ledger(self: BoxedOpenOp<T>) {
+    fn create_next_ledger(self: Box<Self>) {
         if self.record.terminated.is_some() {
             return self.load_cursors();
         }
@@ -437,7 +431,7 @@ impl<T: Send + 'static> OpenOp<T> {
         self.then(move |context, done| context.ids.reserve(above, timeout, done), Self::create_ledger);
     }
 
-    fn create_ledger(self: BoxedOpenOp<T>, ledger: i64) {
+    fn create_ledger(self: Box<Self>, ledger: i64) {
         let (name, epoch) = (self.name.clone(), self.record.epoch);
         self.then_result(
             move |context, done| context.log.create(&name, ledger, epoch, done),

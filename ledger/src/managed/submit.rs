@@ -5,7 +5,7 @@ use folio_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, OnceLock, RejectReason, Rejected, SerialExecutor};
 
-use super::write_queue::{Batch, WriterHandle};
+use super::write_queue::{TypedBatch, WriterHandle};
 use crate::append::{AppendRejecter, AppendRequest};
 use crate::error::AppendError;
 
@@ -40,7 +40,7 @@ type Executor<T> = BatchingExecutor<AppendRequest<T>, 32>;
 
 /// Submits appends to the worker.
 pub(crate) struct AppendSubmitter<T: Send + 'static> {
-    pub(crate) writer: WriterHandle<T>,
+    pub(crate) writer: WriterHandle,
     pub(crate) rejecter: AppendRejecter<T>,
     worker: Arc<dyn SerialExecutor>,
     max_queued: usize,
@@ -63,7 +63,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         handover: Handover,
         max_queued: usize,
         worker: Arc<dyn SerialExecutor>,
-        writer: WriterHandle<T>,
+        writer: WriterHandle,
         rejecter: AppendRejecter<T>,
     ) -> Self {
         let mode = match handover {
@@ -216,14 +216,14 @@ struct SingleAppendJob<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> SingleAppendJob<T> {
-    fn run(mut self, writer: &WriterHandle<T>) {
+    fn run(mut self, writer: &WriterHandle) {
         // Relaxed: see `AppendSubmitter::close`.
         if self.state.is_closed.load(Ordering::Relaxed) {
             self.reason = RejectReason::Closed;
         } else if let Some(request) = self.request.take() {
-            let mut batch = Batch::default();
+            let mut batch = TypedBatch::default();
             batch.push(request.payload, request.token);
-            if let Err(batch) = writer.submit_batch(&mut batch) {
+            if let Err(batch) = writer.submit_batch(&mut batch, &self.rejecter.sink) {
                 batch
                     .into_tokens()
                     .into_iter()
@@ -246,18 +246,18 @@ impl<T: Send + 'static> Drop for SingleAppendJob<T> {
 
 /// Collects appends into batches for the write queue. Runs on the ledger's worker.
 pub(crate) struct Appender<T: Send + 'static> {
-    writer: WriterHandle<T>,
+    writer: WriterHandle,
     rejecter: AppendRejecter<T>,
-    batch: Batch<T>,
+    batch: TypedBatch<T>,
 }
 
 impl<T: Send + 'static> Appender<T> {
-    pub(crate) fn new(writer: WriterHandle<T>, rejecter: AppendRejecter<T>) -> Self {
-        Self { writer, rejecter, batch: Batch::default() }
+    pub(crate) fn new(writer: WriterHandle, rejecter: AppendRejecter<T>) -> Self {
+        Self { writer, rejecter, batch: TypedBatch::default() }
     }
 
     fn submit_batch(&mut self) {
-        if let Err(batch) = self.writer.submit_batch(&mut self.batch) {
+        if let Err(batch) = self.writer.submit_batch(&mut self.batch, &self.rejecter.sink) {
             let full = AppendError::Rejected(RejectReason::Full);
             self.rejecter.reject_all(batch.into_tokens(), &full);
         }

@@ -26,7 +26,9 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
 use folio_turn::{Demand, Ownership, Turn};
 
+use super::tokens::Tokens;
 use super::writer::LedgerWriter;
+use crate::append::AppendSink;
 use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
 
 /// Signals that work was queued or that a write completed.
@@ -45,17 +47,20 @@ const MAX_BATCH_SIZE: (usize, usize) = (4_096, 1 << 20);
 type FlushCallback = Box<dyn FnOnce() + Send>;
 
 /// A closure that the writer runs to handle a request, a timer or a store result.
-pub(crate) type WriterEvent<T> = Box<dyn FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send>;
+pub(crate) type WriterEvent = Box<dyn FnOnce(&mut LedgerWriter, &Turn<LedgerWriter>) + Send>;
 
 /// Payloads to store and their sink tokens, in matching order.
-pub(crate) struct Batch<T> {
+pub(crate) struct Batch<K = Box<dyn Tokens>> {
     pub(crate) payloads: Vec<Bytes>,
-    pub(crate) tokens: Vec<T>,
+    pub(crate) tokens: K,
     /// The total size, including [`ENTRY_OVERHEAD`] for each entry.
     bytes: usize,
     /// When the write that has completed was sent.
     pub(crate) sent_at: Instant,
 }
+
+/// A batch that is being filled. Its tokens keep their type until it is queued.
+pub(crate) type TypedBatch<T> = Batch<Vec<T>>;
 
 /// The batch and entry size limits for a store.
 #[derive(Clone, Copy, Debug)]
@@ -74,15 +79,19 @@ impl BatchLimits {
     }
 }
 
-impl<T> Default for Batch<T> {
+impl<T> Default for TypedBatch<T> {
     fn default() -> Self {
-        Self { payloads: Vec::new(), tokens: Vec::new(), bytes: 0, sent_at: Instant::ORIGIN }
+        Self::empty(Vec::new())
     }
 }
 
-impl<T> Batch<T> {
+impl<K> Batch<K> {
+    fn empty(tokens: K) -> Self {
+        Self { payloads: Vec::new(), tokens, bytes: 0, sent_at: Instant::ORIGIN }
+    }
+
     pub(crate) fn len(&self) -> usize {
-        self.tokens.len()
+        self.payloads.len()
     }
 
     /// Returns the total payload size, without per-entry overhead.
@@ -100,7 +109,9 @@ impl<T> Batch<T> {
             || (self.len() + entries <= MAX_BATCH_SIZE.0
                 && self.bytes.saturating_add(bytes) <= limits.max_batch_bytes)
     }
+}
 
+impl<T> TypedBatch<T> {
     pub(crate) fn push(&mut self, payload: Bytes, token: T) {
         self.bytes = self.bytes.saturating_add(payload.len()).saturating_add(ENTRY_OVERHEAD);
         self.payloads.push(payload);
@@ -113,12 +124,21 @@ impl<T> Batch<T> {
         drop_all(payloads);
         tokens
     }
+}
+
+impl Batch {
+    /// Exchanges the entries and the allocations of the two batches.
+    fn swap<T: 'static>(&mut self, other: &mut TypedBatch<T>) {
+        std::mem::swap(&mut self.bytes, &mut other.bytes);
+        std::mem::swap(&mut self.payloads, &mut other.payloads);
+        std::mem::swap(self.tokens.as_vec(), &mut other.tokens);
+    }
 
     /// Moves all entries of `other` into this batch. `other` keeps its allocations.
-    fn append(&mut self, other: &mut Self) {
+    fn append<T: 'static>(&mut self, other: &mut TypedBatch<T>) {
         self.bytes = self.bytes.saturating_add(std::mem::take(&mut other.bytes));
         self.payloads.append(&mut other.payloads);
-        self.tokens.append(&mut other.tokens);
+        self.tokens.as_vec().append(&mut other.tokens);
     }
 
     /// Splits off and returns the entries that exceed `capacity`, or returns `None` if all fit.
@@ -146,7 +166,12 @@ impl<T> Batch<T> {
         let payloads = self.payloads.split_off(split_at);
         let rest_bytes = payloads.iter().map(|payload| payload.len() + ENTRY_OVERHEAD).sum();
         self.bytes -= rest_bytes;
-        Some(Self { payloads, tokens: self.tokens.split_off(split_at), bytes: rest_bytes, ..Self::default() })
+        Some(Self {
+            payloads,
+            tokens: self.tokens.split_off(split_at),
+            bytes: rest_bytes,
+            sent_at: Instant::ORIGIN,
+        })
     }
 }
 
@@ -182,14 +207,14 @@ pub(crate) enum BatchState {
     Completed(Result<(), Box<StoreError>>),
 }
 
-pub(crate) enum QueueItem<T> {
-    Batch(Batch<T>, BatchState),
+pub(crate) enum QueueItem {
+    Batch(Batch, BatchState),
     Flush(FlushCallback),
 }
 
 /// The writer's pending batches, flushes and events.
-pub(crate) struct WriteQueue<T: Send + 'static> {
-    items: VecDeque<QueueItem<T>>,
+pub(crate) struct WriteQueue {
+    items: VecDeque<QueueItem>,
     /// The sequence number of the front item.
     front_sequence: u64,
     /// The number of sent batches still in the queue, including completed ones.
@@ -200,8 +225,8 @@ pub(crate) struct WriteQueue<T: Send + 'static> {
     /// Incremented whenever batches are requeued, to identify stale results.
     generation: u64,
     /// Empty batches whose allocations are reused.
-    spare_batches: Vec<Batch<T>>,
-    pub(crate) events: VecDeque<WriterEvent<T>>,
+    spare_batches: Vec<Batch>,
+    pub(crate) events: VecDeque<WriterEvent>,
 }
 
 /// A batch to send.
@@ -212,7 +237,7 @@ pub(crate) struct OutgoingBatch {
     pub(crate) bytes: u64,
 }
 
-impl<T: Send + 'static> WriteQueue<T> {
+impl WriteQueue {
     /// Creates an empty queue.
     pub(crate) fn new() -> Self {
         Self {
@@ -230,7 +255,12 @@ impl<T: Send + 'static> WriteQueue<T> {
 
     /// Queues the entries of `batch`, merging them into the last item if that is an unsent batch with enough
     /// space.
-    fn enqueue(&mut self, batch: &mut Batch<T>, limits: BatchLimits) {
+    fn enqueue<T: Send + 'static>(
+        &mut self,
+        batch: &mut TypedBatch<T>,
+        sink: &Arc<dyn AppendSink<T>>,
+        limits: BatchLimits,
+    ) {
         self.unsent_entries += batch.len();
         self.pending_entries += batch.len();
         match self.items.back_mut() {
@@ -240,18 +270,21 @@ impl<T: Send + 'static> WriteQueue<T> {
                 last.append(batch);
             }
             _ => {
-                let spare = self.spare_batches.pop().unwrap_or_default();
+                let spare = self.spare_batches.pop();
+                let mut queued = spare.unwrap_or_else(|| Batch::empty(<dyn Tokens>::empty(sink)));
+                queued.swap(batch);
+
                 if self.items.capacity() == 0 {
                     // Most managed ledgers are nearly idle and queue at most one item at a time.
                     self.items.reserve_exact(1);
                 }
-                self.items.push_back(QueueItem::Batch(std::mem::replace(batch, spare), BatchState::Unsent));
+                self.items.push_back(QueueItem::Batch(queued, BatchState::Unsent));
             }
         }
     }
 
     /// Removes a finished batch's `entries` from the pending count, and recycles the emptied batch.
-    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: Batch<T>) {
+    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: Batch) {
         self.pending_entries -= entries;
         empty.bytes = 0;
         if self.spare_batches.capacity() == 0 {
@@ -318,7 +351,7 @@ impl<T: Send + 'static> WriteQueue<T> {
     }
 
     /// Puts a popped batch back at the front as in flight, so that `requeue_in_flight` includes it.
-    pub(crate) fn push_front(&mut self, batch: Batch<T>) {
+    pub(crate) fn push_front(&mut self, batch: Batch) {
         self.front_sequence -= 1;
         self.in_flight_batches += 1;
         self.items.push_front(QueueItem::Batch(batch, BatchState::InFlight(Instant::ORIGIN)));
@@ -349,7 +382,7 @@ impl<T: Send + 'static> WriteQueue<T> {
     /// Removes and returns the front item if it is a completed batch or a flush.
     ///
     /// An unsent batch is also returned if `fail_unsent` is set.
-    pub(crate) fn pop_ready(&mut self, fail_unsent: bool) -> Option<QueueItem<T>> {
+    pub(crate) fn pop_ready(&mut self, fail_unsent: bool) -> Option<QueueItem> {
         match self.items.front()? {
             QueueItem::Batch(batch, BatchState::Unsent) if fail_unsent => self.unsent_entries -= batch.len(),
             QueueItem::Batch(_, BatchState::InFlight(_) | BatchState::Unsent) => return None,
@@ -364,29 +397,18 @@ impl<T: Send + 'static> WriteQueue<T> {
 }
 
 /// A handle for submitting work to the writer. It holds the queue's lock only briefly.
-pub(crate) struct WriterHandle<T: Send + 'static> {
-    queue: Arc<Mutex<WriteQueue<T>>>,
-    turn: Turn<LedgerWriter<T>>,
+#[derive(Clone)]
+pub(crate) struct WriterHandle {
+    queue: Arc<Mutex<WriteQueue>>,
+    turn: Turn<LedgerWriter>,
     /// The maximum number of entries that may wait to be sent.
     max_unsent_entries: usize,
     pub(crate) limits: BatchLimits,
 }
 
-impl<T: Send + 'static> Clone for WriterHandle<T> {
-    fn clone(&self) -> Self {
-        let Self { queue, turn, max_unsent_entries, limits } = self;
-        Self {
-            queue: Arc::clone(queue),
-            turn: turn.clone(),
-            max_unsent_entries: *max_unsent_entries,
-            limits: *limits,
-        }
-    }
-}
-
-impl<T: Send + 'static> WriterHandle<T> {
+impl WriterHandle {
     pub(crate) fn new(
-        writer: LedgerWriter<T>,
+        writer: LedgerWriter,
         worker: impl SerialExecutor + 'static,
         max_unsent_entries: usize,
     ) -> Self {
@@ -404,14 +426,20 @@ impl<T: Send + 'static> WriterHandle<T> {
 
     /// Queues the entries of `batch` and runs the writer. Leaves `batch` empty and ready for reuse.
     ///
+    /// `sink` receives the results. It must be the same in every call, because batches are merged and reused.
+    ///
     /// # Errors
     /// Returns the batch if too many entries are already waiting to be sent.
-    pub(crate) fn submit_batch(&self, batch: &mut Batch<T>) -> Result<(), Batch<T>> {
+    pub(crate) fn submit_batch<T: Send + 'static>(
+        &self,
+        batch: &mut TypedBatch<T>,
+        sink: &Arc<dyn AppendSink<T>>,
+    ) -> Result<(), TypedBatch<T>> {
         let mut queue = self.queue.lock();
         if queue.unsent_entries.saturating_add(batch.len()) > self.max_unsent_entries.max(batch.len()) {
             return Err(std::mem::take(batch));
         }
-        queue.enqueue(batch, self.limits);
+        queue.enqueue(batch, sink, self.limits);
         drop(queue);
         self.run_inline();
         Ok(())
@@ -441,7 +469,7 @@ impl<T: Send + 'static> WriterHandle<T> {
     pub(crate) fn post(
         &self,
         worker: &dyn SerialExecutor,
-        event: impl FnOnce(&mut LedgerWriter<T>, &Turn<LedgerWriter<T>>) + Send + 'static,
+        event: impl FnOnce(&mut LedgerWriter, &Turn<LedgerWriter>) + Send + 'static,
     ) {
         post(&self.queue, &self.turn, worker, Box::new(event));
     }
@@ -457,18 +485,18 @@ impl<T: Send + 'static> WriterHandle<T> {
 }
 
 /// Queues `event` and schedules the writer on `worker`.
-pub(crate) fn post<T: Send + 'static>(
-    queue: &Mutex<WriteQueue<T>>,
-    turn: &Turn<LedgerWriter<T>>,
+pub(crate) fn post(
+    queue: &Mutex<WriteQueue>,
+    turn: &Turn<LedgerWriter>,
     worker: &dyn SerialExecutor,
-    event: WriterEvent<T>,
+    event: WriterEvent,
 ) {
     queue.lock().events.push_back(event);
     wake_writer(turn, worker);
 }
 
 /// Schedules the writer on `worker` to process the queue.
-pub(crate) fn wake_writer<T: Send + 'static>(turn: &Turn<LedgerWriter<T>>, worker: &dyn SerialExecutor) {
+pub(crate) fn wake_writer(turn: &Turn<LedgerWriter>, worker: &dyn SerialExecutor) {
     if turn.record(POLL_QUEUE).must_run()
         && let Err(stranded) = turn.schedule(worker)
     {
@@ -477,7 +505,7 @@ pub(crate) fn wake_writer<T: Send + 'static>(turn: &Turn<LedgerWriter<T>>, worke
 }
 
 /// Runs the writer on this thread after the worker has rejected it.
-pub(crate) fn run_stranded<T: Send + 'static>(mut ownership: Ownership<LedgerWriter<T>>) {
+pub(crate) fn run_stranded(mut ownership: Ownership<LedgerWriter>) {
     while let Err(stranded) = ownership.run() {
         ownership = stranded.ownership;
     }

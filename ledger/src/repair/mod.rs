@@ -16,6 +16,7 @@ use self::copy::Destination;
 use self::plan::Plan;
 pub use self::release::release_rescued;
 pub use self::report::{RepairError, RepairReport};
+use self::salvaged::Adjust;
 pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
 use crate::storage::layer::{Directory, RealDirectory};
@@ -84,7 +85,16 @@ pub fn repair_with_values(
     mut progress: impl FnMut(u64),
     adjust: impl FnOnce(&mut BTreeMap<String, SalvagedLedger>, &mut BTreeMap<String, Option<Bytes>>),
 ) -> Result<RepairReport, RepairError> {
-    let (source, into) = (source.as_ref(), into.as_ref());
+    copy_intact(source.as_ref(), into.as_ref(), &mut progress, Box::new(adjust))
+}
+
+/// Performs a repair. Not generic, so that it is compiled once instead of in each calling crate.
+fn copy_intact(
+    source: &Path,
+    into: &Path,
+    progress: &mut dyn FnMut(u64),
+    adjust: Adjust<'_>,
+) -> Result<RepairReport, RepairError> {
     let failed_at = |path: &Path, error: io::Error| OpenError::from(error).with_path(path.display());
     let resolved = resolve(into).map_err(|error| failed_at(into, error))?;
     if resolved.starts_with(source.canonicalize().map_err(|error| failed_at(source, error))?) {

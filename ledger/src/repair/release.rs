@@ -21,7 +21,12 @@ pub fn release_rescued(
     path: impl AsRef<Path>,
     mut select: impl FnMut(&str) -> bool,
 ) -> Result<Vec<String>, OpenError> {
-    let file = path.as_ref().join(METADATA_FILE);
+    release_selected(path.as_ref(), &mut select)
+}
+
+/// Releases the entries. Not generic, so that it is compiled once instead of in each calling crate.
+fn release_selected(path: &Path, select: &mut dyn FnMut(&str) -> bool) -> Result<Vec<String>, OpenError> {
+    let file = path.join(METADATA_FILE);
     if !file.exists() {
         return Err(OpenError::NotFound { path: file.display().to_string() });
     }

@@ -22,12 +22,13 @@ pub struct SalvagedLedger {
     pub must_hold: bool,
 }
 
+/// The callback of [`repair_with_values`](crate::repair_with_values).
+pub(super) type Adjust<'a> =
+    Box<dyn FnOnce(&mut BTreeMap<String, SalvagedLedger>, &mut BTreeMap<String, Option<Bytes>>) + 'a>;
+
 impl Plan {
     /// Passes the managed ledgers and the other values to `adjust`, and adopts its changes to them.
-    pub(super) fn adjust(
-        &mut self,
-        adjust: impl FnOnce(&mut BTreeMap<String, SalvagedLedger>, &mut BTreeMap<String, Option<Bytes>>),
-    ) {
+    pub(super) fn adjust(&mut self, adjust: Adjust<'_>) {
         let salvaged = self.managed.iter().map(|(name, managed)| {
             let ledger = SalvagedLedger {
                 properties: managed.record.properties.clone(),

@@ -92,7 +92,7 @@ impl MetadataWriter {
     }
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Queues `op` to be committed after all earlier operations.
     pub(super) fn enqueue_metadata_op(&mut self, turn: &Turn<Self>, op: MetadataOp) {
         self.metadata_writer.queued_ops.push_back(op);

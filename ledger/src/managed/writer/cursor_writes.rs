@@ -77,7 +77,7 @@ impl CursorWrites {
     }
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Starts a write and returns the cursor's encoded snapshot, or `None` if the cursor is not durable.
     pub(super) fn begin_cursor_write(&self, ack_state: &AckState) -> Option<CursorSnapshot> {
         let unencoded = ack_state.lock().begin_persist(self.metadata_writer.record.epoch)?;

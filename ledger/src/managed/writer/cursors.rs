@@ -43,7 +43,7 @@ impl CursorOp {
     }
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Opens a durable cursor, creating or repairing it if the request's options allow that.
     pub(crate) fn open_cursor(&mut self, turn: &Turn<Self>, request: OpenCursorRequest) {
         if !self.state.is_readable() {

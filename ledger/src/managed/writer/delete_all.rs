@@ -21,7 +21,7 @@ use crate::managed::state::{LedgerState, StateEvent};
 use crate::managed::stores::DELETE_BATCH;
 use crate::storage::{Change, Expected, StoreError};
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Deletes the managed ledger with all its ledgers and cursors, then completes `done`.
     pub(crate) fn delete(&mut self, turn: &Turn<Self>, done: Done<(), LedgerError>) {
         if self.lifecycle.is_close_requested() {

@@ -82,7 +82,7 @@ impl Lifecycle {
     }
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Returns `true` if the managed ledger accepts new metadata operations and cursor writes.
     pub(crate) fn accepts_changes(&self) -> bool {
         self.state.is_readable() && !self.lifecycle.is_close_requested()

@@ -42,7 +42,7 @@ pub(super) enum MetadataOp {
     Delete,
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Changes the managed ledger's properties, and completes `done` with the result of the commit.
     pub(crate) fn change_properties(
         &mut self,

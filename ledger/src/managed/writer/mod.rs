@@ -50,7 +50,7 @@ use super::wall_millis;
 use super::write_queue::{
     BatchState, LedgerCapacity, OutgoingBatch, QueueItem, WriteQueue, post, run_stranded,
 };
-use crate::append::{AppendSink, StopFlag};
+use crate::append::StopFlag;
 use crate::cursor::CursorCore;
 use crate::storage::{self, ENTRY_OVERHEAD, StoreError};
 
@@ -59,11 +59,10 @@ pub(crate) use self::metadata_op::PropertyChange;
 pub(crate) use self::trim::Retention;
 
 /// The state machine of a managed ledger, driven by a [`Turn`].
-pub(crate) struct LedgerWriter<T: Send + 'static> {
+pub(crate) struct LedgerWriter {
     pub(crate) core: Arc<LedgerCore>,
-    sink: Arc<dyn AppendSink<T>>,
     stop: StopFlag,
-    pub(crate) queue: Arc<Mutex<WriteQueue<T>>>,
+    pub(crate) queue: Arc<Mutex<WriteQueue>>,
     factory: LedgerFactory,
     options: Arc<LedgerOptions>,
     /// Overrides the retention in `options`.
@@ -110,11 +109,11 @@ pub(crate) struct LedgerWriter<T: Send + 'static> {
     last_request_id: u64,
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Creates the writer of a newly opened managed ledger, whose `record` is stored at `version`.
     pub(crate) fn new(
         core: Arc<LedgerCore>,
-        (sink, stop): (Arc<dyn AppendSink<T>>, StopFlag),
+        stop: StopFlag,
         factory: LedgerFactory,
         options: Arc<LedgerOptions>,
         (record, version): (LedgerRecord, u64),
@@ -129,7 +128,6 @@ impl<T: Send + 'static> LedgerWriter<T> {
             .map(|grace| Box::new(RetentionExceptions { truncated_below: 0, reopen_grace: Some(grace) }));
 
         Self {
-            sink,
             stop,
             queue: Arc::new(Mutex::new(WriteQueue::new())),
             factory,
@@ -231,8 +229,8 @@ impl<T: Send + 'static> LedgerWriter<T> {
 }
 
 /// The work that a step performs after it releases the queue lock.
-enum Action<T: Send + 'static> {
-    Complete(QueueItem<T>),
+enum Action {
+    Complete(QueueItem),
     Send(OutgoingBatch),
     /// No queue item can be completed or sent.
     Idle {
@@ -241,7 +239,7 @@ enum Action<T: Send + 'static> {
     },
 }
 
-impl<T: Send + 'static> Work for LedgerWriter<T> {
+impl Work for LedgerWriter {
     fn step(&mut self, turn: &Turn<Self>, _demand: Demand) -> Next {
         let capacity = self.remaining_capacity();
         // The send time is needed only for `append_timeout`, so avoid reading the clock otherwise.
@@ -306,7 +304,7 @@ impl<T: Send + 'static> Work for LedgerWriter<T> {
     }
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Returns `true` if unsent batches must be failed instead of sent.
     fn rejects_appends(&self) -> bool {
         !self.state.accepts_appends() || self.stop.is_set() || self.lifecycle.is_drain_timed_out()

@@ -17,7 +17,7 @@ pub(super) struct Pauses {
     timer: TimerId,
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Returns `true` if a reader has paused writes and the queue has room for more appends.
     pub(super) fn is_paused(&self, unsent_entries: usize) -> bool {
         self.pauses.is_some() && unsent_entries < self.options.max_queued / 2

@@ -24,7 +24,7 @@ pub(super) struct ReclaimState {
     had_cursor: bool,
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Asks every managed ledger on the full store to give up its consumed entries.
     pub(super) fn on_store_full(&self) {
         self.factory.reclaim_space(&self.core, self.now());

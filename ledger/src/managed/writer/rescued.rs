@@ -12,7 +12,7 @@ use crate::managed::record::LedgerRecord;
 use crate::managed::span::LedgerSpans;
 use crate::position::Position;
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     pub(crate) fn release_rescued(&mut self, turn: &Turn<Self>, done: Done<(), LedgerError>) {
         if self.accepts_changes() {
             self.enqueue_metadata_op(turn, MetadataOp::ReleaseRescued(done));

@@ -16,7 +16,7 @@ const INITIAL_DELAY: Duration = Duration::from_millis(100);
 /// How often the delay doubles while rollovers fail.
 const MAX_DOUBLINGS: u8 = 5;
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Returns `true` if queued appends wait for the store to recover.
     pub(super) fn waits_out_outages(&self) -> bool {
         self.factory.capabilities().max_in_flight_bytes != usize::MAX

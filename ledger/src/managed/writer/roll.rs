@@ -59,7 +59,7 @@ impl Rollover {
     }
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Registers a new pending request and returns its ID. Any previous request becomes stale.
     ///
     /// Calls `on_timeout` if the request is still pending after `timeout`.

@@ -8,7 +8,6 @@ use folio_sync::{Arc, step};
 use folio_turn::Turn;
 
 use super::LedgerWriter;
-use crate::append::notify_appended;
 use crate::cursor::CursorCore;
 use crate::error::AppendError;
 use crate::managed::sizes::{SPACING_BYTES, SizeIndex};
@@ -26,7 +25,7 @@ enum BatchOutcome {
     ResendLater,
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     /// Sends a batch to the current ledger in the store.
     pub(super) fn send_batch(&mut self, turn: &Turn<Self>, outgoing: OutgoingBatch) {
         let OutgoingBatch { sequence, generation, payloads, bytes } = outgoing;
@@ -53,7 +52,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Inserts a batch into the cache if a cursor is expected to read it.
-    fn cache_batch(&mut self, batch: &mut Batch<T>, now: Instant) {
+    fn cache_batch(&mut self, batch: &mut Batch, now: Instant) {
         let active = &self.core.active_cursors;
         if !active.worth_caching(now) {
             return;
@@ -110,7 +109,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
     pub(super) fn complete_batch(
         &mut self,
         turn: &Turn<Self>,
-        mut batch: Batch<T>,
+        mut batch: Batch,
         result: Result<(), StoreError>,
     ) {
         match self.handle_append_result(result) {
@@ -141,7 +140,7 @@ impl<T: Send + 'static> LedgerWriter<T> {
         self.index_sizes(len_to_i64(len), bytes);
         // Drop the payloads that were not cached.
         drop_all(batch.payloads.drain(..));
-        notify_appended(&*self.sink, batch.tokens.drain(..), first, now);
+        batch.tokens.notify_appended(first, now);
         self.queue.lock().release_batch(len, batch);
         for_each_contained(self.cursors_to_notify.drain(..), |cursor| CursorCore::notify_reader(&cursor));
         self.trim_if_outgrown(turn, bytes);
@@ -164,19 +163,17 @@ impl<T: Send + 'static> LedgerWriter<T> {
     }
 
     /// Fails a batch that was not sent.
-    pub(super) fn fail_unsent_batch(&mut self, batch: Batch<T>) {
+    pub(super) fn fail_unsent_batch(&mut self, batch: Batch) {
         let error = self.append_error();
         self.fail_batch(batch, &error);
     }
 
-    fn fail_batch(&mut self, mut batch: Batch<T>, error: &AppendError) {
+    fn fail_batch(&mut self, mut batch: Batch, error: &AppendError) {
         let (now, len) = (self.now(), batch.len());
         self.stop.set(true);
         self.core.counters.failed_appends.add(len as u64);
         drop_all(batch.payloads.drain(..));
-        for_each_contained(batch.tokens.drain(..), |token| {
-            self.sink.appended(token, Err(error.clone()), now);
-        });
+        batch.tokens.notify_failed(error, now);
         self.queue.lock().release_batch(len, batch);
     }
 

@@ -52,7 +52,7 @@ pub(super) struct RetentionExceptions {
     pub(super) reopen_grace: Option<ReopenGrace>,
 }
 
-impl<T: Send + 'static> LedgerWriter<T> {
+impl LedgerWriter {
     pub(crate) fn set_retention(&mut self, turn: &Turn<Self>, retention: Retention) {
         self.retention = retention;
         self.schedule_reclaim(turn);
