@@ -1,4 +1,13 @@
 //! Rebuilds a cluster's state in etcd from its bucket.
+//!
+//! 1. Check that no broker uses the bucket, and store [`REPAIRING`], which keeps brokers from starting.
+//! 2. If etcd is empty, restore the newest copy of its keys from the bucket.
+//! 3. Make the log's rows describe the objects in the bucket.
+//! 4. Make the managed ledgers list those rows, and hold them if etcd was outdated.
+//! 5. Delete [`REPAIRING`].
+//!
+//! Steps 2 and 3 remove the evidence that etcd was outdated. That finding is therefore stored before either changes a
+//! row, so that the repetition of an interrupted repair still holds the managed ledgers.
 
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, UNIX_EPOCH};
@@ -7,7 +16,7 @@ use bytes::Bytes;
 use folio_ledger::{RepairReport, relist};
 use tokio::time::{Instant, sleep};
 
-use crate::builder::ClusterBuilder;
+use crate::builder::{ClusterBuilder, MAX_OBJECT_BYTES};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::etcd::Etcd;
@@ -20,6 +29,7 @@ use crate::threads::Threads;
 
 /// How long a repair waits for the leases of stopped brokers, which a snapshot also contains.
 const LEASE_WAIT: Duration = Duration::from_secs(25);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Long enough for every broker to look for the [`ROLL_CALL`] twice.
 const ROLL_CALL_TIME: Duration = Duration::from_secs(5);
 /// The value of [`REPAIRING`] once the repair knows that etcd lacks changes.
@@ -39,61 +49,86 @@ impl ClusterBuilder {
     /// Fails like [`connect`](Self::connect), if the bucket has no cluster, or if a broker is running. It can be
     /// repeated after any error. Damage is not an error: the report lists it.
     pub fn repair(self, mut progress: impl FnMut(u64)) -> Result<RepairReport, Error> {
-        let options = repair_options();
-        let (threads, bucket) = (Threads::start()?, S3::new(&self.s3, &aws_variables())?);
-        let (sender, percentages) = mpsc::channel();
+        self.run_repair(&mut progress)
+    }
+
+    /// Performs a repair. Not generic, so that it is compiled here instead of in each calling crate.
+    fn run_repair(self, progress: &mut dyn FnMut(u64)) -> Result<RepairReport, Error> {
+        let threads = Threads::start()?;
+        let bucket = S3::new(&self.s3, &aws_variables())?;
         let handle = threads.handle.clone();
+        let (sender, percentages) = mpsc::channel();
+
         let repaired = threads.run(async move {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&self.etcd)?);
             let place = Place { storage: bucket.url(), etcd_prefix: &self.etcd.prefix };
             let id = identity::of_bucket(&*kv, &bucket, place).await?;
             let objects = Arc::new(bucket.within(&id));
+
             call_roll(&*objects).await?;
             begin(&*kv).await?;
-            let cluster = Cluster::start(Threads::borrowed(handle), kv, objects, options);
+
+            let cluster = Cluster::start(Threads::borrowed(handle), kv, objects, repair_options());
             let repaired = run(&cluster, &id, &|percent| _ = sender.send(percent)).await;
             cluster.close().await.and(repaired)
         });
-        percentages.into_iter().for_each(&mut progress);
+
+        // `progress` need not be `Send`, so it runs on this thread. The loop ends when the task drops the sender.
+        for percent in percentages {
+            progress(percent);
+        }
         folio_ledger::wait(repaired)
     }
 }
 
 pub(crate) fn repair_options() -> LogOptions {
-    let (flush_interval, max_entry_bytes) = (Duration::from_millis(5), crate::builder::MAX_OBJECT_BYTES);
-    LogOptions { is_repairing: true, flush_interval, max_entry_bytes, ..LogOptions::default() }
+    LogOptions {
+        is_repairing: true,
+        // Copying waits for each append before it sends the next.
+        flush_interval: Duration::from_millis(5),
+        // The brokers may have accepted larger entries than the default allows.
+        max_entry_bytes: MAX_OBJECT_BYTES,
+        ..LogOptions::default()
+    }
 }
 
 /// Fails if a broker uses the bucket, even one that has another etcd.
 pub(crate) async fn call_roll(objects: &dyn Objects) -> Result<(), Error> {
     let failed = |error: ObjectError| Error::Storage(error.to_string());
+
+    // A running broker answers by deleting the object.
     objects.put(ROLL_CALL, Bytes::new()).await.map_err(failed)?;
     sleep(ROLL_CALL_TIME).await;
-    if objects.exists(ROLL_CALL).await.map_err(failed)? {
-        return objects.delete(vec![ROLL_CALL.to_owned()]).await.map_err(failed);
+    if !objects.exists(ROLL_CALL).await.map_err(failed)? {
+        return Err(Error::Config(
+            "a broker is using the bucket; stop all brokers first, and check the etcd settings".to_owned(),
+        ));
     }
-    Err(Error::Config(
-        "a broker is using the bucket; stop all brokers first, and check the etcd settings".to_owned(),
-    ))
+
+    objects.delete(vec![ROLL_CALL.to_owned()]).await.map_err(failed)
 }
 
 /// Waits until no process uses the cluster, and keeps brokers from starting.
 pub(crate) async fn begin(kv: &dyn Kv) -> Result<(), Error> {
     let deadline = Instant::now() + LEASE_WAIT;
     loop {
-        // An interrupted repair may have left its finding there.
+        // Keep the value, because an interrupted repair may have set it to `OUTDATED`.
         let value = kv.get(REPAIRING).await?.map(|found| found.value).unwrap_or_default();
-        let (when, then) =
-            (vec![Compare::NoKeys(ALIVE.to_owned())], vec![Op::Put(REPAIRING.to_owned(), value, None)]);
-        if kv.txn(Txn { when, then, otherwise: Vec::new() }).await?.succeeded {
+        let claim = Txn {
+            when: vec![Compare::NoKeys(ALIVE.to_owned())],
+            then: vec![Op::Put(REPAIRING.to_owned(), value, None)],
+            otherwise: Vec::new(),
+        };
+        if kv.txn(claim).await?.succeeded {
             return Ok(());
         }
+
         if Instant::now() >= deadline {
             return Err(Error::Config(
                 "a broker or another repair is running; stop all brokers first".to_owned(),
             ));
         }
-        sleep(Duration::from_millis(250)).await;
+        sleep(LEASE_POLL_INTERVAL).await;
     }
 }
 
@@ -103,41 +138,69 @@ pub(crate) async fn run(
     id: &str,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<RepairReport, Error> {
-    let (kv, log) = (&cluster.kv, &cluster.log);
-    let set_outdated = || kv.apply([Op::Put(REPAIRING.to_owned(), OUTDATED, None)]);
-    let mut since = "etcd's snapshot".to_owned();
+    let Cluster { kv, log, .. } = cluster;
+
     progress(0);
-    let mut reply = kv.txn(Txn::always(vec![Op::Get(identity::NAME.to_owned())])).await?;
-    if reply.take_one(0).is_none() {
-        set_outdated().await?;
-        since = match log.restore_copy().await? {
-            Some(seconds) => {
-                let age = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(seconds);
-                format!("the copy of etcd, which was made {age} seconds ago")
-            }
-            None => "the cluster was created: the bucket has no intact copy of etcd".to_owned(),
-        };
-        kv.apply([Op::Put(identity::NAME.to_owned(), identity::encode(id), None)]).await?;
-    } else if log.has_newer_copy(reply.revision).await? {
-        set_outdated().await?;
-    }
+    let baseline = restore_baseline(cluster, id).await?;
+
+    // The survey reads every span, so it gets most of the scale: from 5% to 80%.
     let plan = log.plan_repair(&|done, total| progress(5 + 75 * done as u64 / total as u64)).await?;
     if plan.is_outdated {
-        set_outdated().await?;
+        mark_outdated(&**kv).await?;
     }
+    // The stored value also has the findings of earlier steps and attempts.
     let is_outdated = kv.get(REPAIRING).await?.is_some_and(|found| found.value == OUTDATED);
+
     let (mut report, groups) = log.apply_repair(plan, &cluster.log()).await?;
     progress(90);
-    let relisted = relist(cluster.log(), cluster.metadata(), groups, is_outdated).await;
-    let changed =
-        relisted.map_err(|error| Error::Etcd(format!("cannot update the ledger lists: {error}")))?;
+
+    let changed = relist(cluster.log(), cluster.metadata(), groups, is_outdated)
+        .await
+        .map_err(|error| Error::Etcd(format!("cannot update the ledger lists: {error}")))?;
     report.rebuilt = changed.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.clone()).collect();
     if is_outdated {
         report.held = changed.into_keys().collect();
         report.rescued.clone_from(&report.held);
-        report.other_losses.push(format!("any changes to subscriptions, settings and schemas since {since}"));
+        report
+            .other_losses
+            .push(format!("any changes to subscriptions, settings and schemas since {baseline}"));
     }
+
     kv.apply([Op::DeletePrefix(NOTES.to_owned()), Op::Delete(REPAIRING.to_owned())]).await?;
     progress(100);
     Ok(report)
+}
+
+/// Fills an empty etcd from the newest copy in the bucket, or checks whether etcd is older than that copy.
+///
+/// Returns a description of the time that etcd's state is from, to follow the word "since".
+async fn restore_baseline(cluster: &Cluster, id: &str) -> Result<String, Error> {
+    let Cluster { kv, log, .. } = cluster;
+
+    // Unlike a plain read, a transaction also returns etcd's revision.
+    let mut reply = kv.txn(Txn::always(vec![Op::Get(identity::NAME.to_owned())])).await?;
+    let has_identity = reply.take_one(0).is_some();
+    if has_identity {
+        if log.has_newer_copy(reply.revision).await? {
+            mark_outdated(&**kv).await?;
+        }
+        return Ok("etcd's snapshot".to_owned());
+    }
+
+    mark_outdated(&**kv).await?;
+    let baseline = match log.restore_copy().await? {
+        Some(seconds) => {
+            let age = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(seconds);
+            format!("the copy of etcd, which was made {age} seconds ago")
+        }
+        None => "the cluster was created: the bucket has no intact copy of etcd".to_owned(),
+    };
+
+    // The identity goes last, so that a partly restored etcd still counts as empty.
+    kv.apply([Op::Put(identity::NAME.to_owned(), identity::encode(id), None)]).await?;
+    Ok(baseline)
+}
+
+async fn mark_outdated(kv: &dyn Kv) -> Result<(), Error> {
+    Ok(kv.apply([Op::Put(REPAIRING.to_owned(), OUTDATED, None)]).await?)
 }

@@ -4,14 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use folio_ledger::{Position, RepairReport};
+use roaring::RoaringTreemap;
 
-use super::survey::{Found, Survey};
+use super::survey::{Survey, SurveyedLedger};
 use crate::kv::Op;
 use crate::log::collect::Failure;
 use crate::log::deleted::DeletedTags;
 use crate::log::names::{SPAN_OBJECTS, first_object_of};
 use crate::log::row::{Row, StoredRow};
-use crate::log::seal::{is_debris, sealing_operations};
+use crate::log::seal::sealing_operations;
+
+/// The key in [`Plan::additions`] of the entries that go to a `lost+found` topic each.
+///
+/// It is also the group of a row whose objects do not name one.
+pub(super) const LOST_AND_FOUND: &str = "";
 
 /// Entries that etcd does not know.
 pub(super) struct Addition {
@@ -19,134 +25,193 @@ pub(super) struct Addition {
     pub(super) row: Row,
     /// If set, the entries from this ID on are copied to a new ledger. Otherwise the row is stored.
     pub(super) copy_from: Option<i64>,
-    /// Whether the entries may be those of a crash, which were never acknowledged.
+    /// Whether the entries may have been in flight when their writer died, and so were never acknowledged.
     pub(super) may_be_debris: bool,
 }
 
-/// The changes of a repair. An addition without a group goes to a topic of its own.
+impl Addition {
+    pub(super) fn is_copy(&self) -> bool {
+        self.copy_from.is_some()
+    }
+}
+
+/// The changes of a repair.
 #[derive(Default)]
 pub(crate) struct Plan {
+    /// The operations that close, shorten or delete the ledgers that etcd knows.
     pub(super) updates: Vec<Op>,
+    /// The ledgers to add, by their group or [`LOST_AND_FOUND`].
     pub(super) additions: BTreeMap<String, Vec<Addition>>,
+    /// The operations that make all objects of the departed writers count as committed.
     pub(super) seals: Vec<Op>,
-    /// The groups of all ledgers, and the greatest ID in each.
-    pub(super) groups: BTreeMap<String, i64>,
+    /// For every group, the ID that an added ledger must exceed.
+    pub(super) last_ids: BTreeMap<String, i64>,
+    /// The ledger IDs that are taken, in any group.
     pub(super) used_ids: BTreeSet<i64>,
-    /// The notes of the copies that an earlier attempt has completed.
-    pub(super) copied: BTreeSet<String>,
+    /// The [keys](super::notes::copy_key) of the copies that an earlier attempt has completed.
+    pub(super) finished_copies: BTreeSet<String>,
     pub(super) report: RepairReport,
     /// Whether the bucket shows changes that etcd lacks.
     pub(crate) is_outdated: bool,
 }
 
+/// What the decisions about a ledger need to know of its writer.
+struct WriterState {
+    /// The first object that etcd has not committed.
+    head: u64,
+    has_objects: bool,
+    /// The tags of the ledgers whose deletion is recorded in the bucket.
+    deleted: RoaringTreemap,
+    /// Whether a crash can explain the uncommitted objects, even if etcd is current.
+    may_be_debris: bool,
+}
+
 impl Plan {
+    /// Plans the changes for one writer. `ledgers` is the result of its `survey`, by tag.
     pub(super) async fn add_writer(
         &mut self,
         survey: &Survey<'_>,
-        mut ledgers: BTreeMap<u64, Found>,
+        mut ledgers: BTreeMap<u64, SurveyedLedger>,
     ) -> Result<(), Failure> {
-        let Survey { log, writer, head, objects } = survey;
-        let deleted = DeletedTags::load(log, *writer).await?;
-        let may_be_debris = is_debris(objects.iter().copied().filter(|name| !name.is_below(*head)));
-        for stored in log.kv.scan(&writer.rows_prefix(), false).await? {
+        let deleted = DeletedTags::load(survey.log, survey.writer).await?;
+        let writer = WriterState {
+            head: survey.head,
+            has_objects: !survey.objects.is_empty(),
+            deleted,
+            may_be_debris: survey.may_be_debris_from(survey.head),
+        };
+
+        for stored in survey.log.kv.scan(&survey.writer.rows_prefix(), false).await? {
             let stored = StoredRow::decode(&stored)?;
-            let (row, found) = (&stored.row, ledgers.remove(&stored.row.tag).unwrap_or_default());
-            self.used_ids.insert(row.ledger);
-            let last = self.groups.entry(row.group.clone()).or_default();
-            *last = row.ledger.max(*last);
-            let length = row.end.map_or(found.written.entries, |end| end.entries);
-            if found.readable.entries < length && deleted.contains(row.tag) {
-                self.is_outdated = true;
-                self.updates.extend(row.delete());
-            } else if objects.is_empty() && length > 0 {
-                // The list of deleted ledgers goes with a writer's last objects.
-                self.is_outdated = true;
-                self.updates.extend(row.delete());
-                let loss =
-                    format!("ledger {} of {:?}, unless it was consumed or deleted", row.ledger, row.group);
-                self.report.other_losses.push(loss);
-            } else {
-                self.update(&stored, &found, *head, may_be_debris);
-            }
+            let found = ledgers.remove(&stored.row.tag).unwrap_or_default();
+            self.add_known_ledger(&stored, &found, &writer);
         }
+
+        // The remaining ledgers have no row.
         for (tag, found) in ledgers {
-            let row = Row { writer: writer.0, tag, ..Row::default() };
-            if found.written.first_object >= *head {
-                self.is_outdated = true;
-                if !deleted.contains(tag) {
-                    self.restore(found.with_origin(row), &found);
-                }
-            } else if found.first_uncommitted.is_some() && !may_be_debris {
-                // Brokers have deleted it after the restore, without knowing of its newer entries.
-                self.is_outdated = true;
-                let row = Row { end: Some(found.written), ..found.with_origin(row) };
-                let added = Addition { row, copy_from: found.first_uncommitted, may_be_debris };
-                self.additions.entry(added.row.group.clone()).or_default().push(added);
-            }
+            let row = found.with_origin(Row { writer: survey.writer.0, tag, ..Row::default() });
+            self.add_unknown_ledger(row, &found, &writer);
         }
-        let end = survey.spans().last().map_or(0, |span| span + 1).max(head.div_ceil(SPAN_OBJECTS));
-        self.seals.extend(sealing_operations(*writer, first_object_of(end)));
-        self.seals.extend([Op::Delete(writer.retired_key()), Op::Delete(writer.mark_key())]);
-        // A tag that an outdated etcd has deleted may be back.
-        self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
+
+        self.seal(survey);
         Ok(())
     }
 
-    /// Closes a known ledger with the entries that can be read, and plans to copy any others.
-    fn update(&mut self, stored: &StoredRow, found: &Found, head: u64, may_be_debris: bool) {
+    fn add_known_ledger(&mut self, stored: &StoredRow, found: &SurveyedLedger, writer: &WriterState) {
         let row = &stored.row;
-        let is_newer = found.written.entries > 0 && found.written.last_object >= head;
-        match row.end {
-            Some(end) if end.entries <= found.readable.entries => {
-                // Brokers may have closed it after the restore, at the head that etcd then had.
-                if is_newer && found.end > end.entries && row.cut.is_some() {
-                    self.is_outdated |= !may_be_debris;
-                    self.report_gaps(row, found, found.written.entries);
-                    let row = Row { end: Some(found.written), ..row.clone() };
-                    let added = Addition { row, copy_from: Some(end.entries), may_be_debris };
-                    self.additions.entry(added.row.group.clone()).or_default().push(added);
-                }
-            }
-            end => {
-                self.is_outdated |= is_newer;
-                self.report.entries += if end.is_none() { found.readable.entries.cast_unsigned() } else { 0 };
-                self.updates.extend(Row { end: Some(found.readable), ..row.clone() }.put(&stored.unknown));
-                self.salvage_rest(row, found, end.unwrap_or(found.written).entries);
-            }
+        self.used_ids.insert(row.ledger);
+        let last_id = self.last_ids.entry(row.group.clone()).or_default();
+        *last_id = row.ledger.max(*last_id);
+
+        // The row of an open ledger has no length, so the newest table decides.
+        let length = row.end.unwrap_or(found.written).entries;
+        let is_complete = found.readable.entries >= length;
+        let has_uncommitted = found.written.entries > 0 && found.written.last_object >= writer.head;
+
+        if !is_complete && writer.deleted.contains(row.tag) {
+            // The ledger was deleted and collected after etcd's state, so nothing is lost.
+            self.delete(row);
+        } else if !writer.has_objects && length > 0 {
+            // The list of deleted ledgers is collected with a writer's last objects, so a deletion looks like a loss.
+            self.delete(row);
+            let loss = format!("ledger {} of {:?}, unless it was consumed or deleted", row.ledger, row.group);
+            self.report.other_losses.push(loss);
+        } else if row.end.is_none() || !is_complete {
+            self.is_outdated |= has_uncommitted;
+            self.close_at_readable_end(stored, found);
+            self.salvage_after_gap(row, found, length);
+        } else if has_uncommitted && found.end > length && row.cut.is_some() {
+            // Brokers may have recovered the ledger after the restore, and cut it at the outdated head.
+            self.is_outdated |= !writer.may_be_debris;
+            self.report_gaps(row, found, found.written.entries);
+
+            let row = Row { end: Some(found.written), ..row.clone() };
+            self.add(Addition { row, copy_from: Some(length), may_be_debris: writer.may_be_debris });
         }
+    }
+
+    /// Plans the changes for a ledger without a row. If etcd has committed all its objects, it was simply deleted.
+    fn add_unknown_ledger(&mut self, row: Row, found: &SurveyedLedger, writer: &WriterState) {
+        if found.written.first_object >= writer.head {
+            // The whole ledger was written after etcd's state.
+            self.is_outdated = true;
+            if !writer.deleted.contains(row.tag) {
+                self.restore(row, found);
+            }
+        } else if found.first_uncommitted.is_some() && !writer.may_be_debris {
+            // Brokers have deleted the ledger after the restore, without knowing of its newer entries.
+            self.is_outdated = true;
+            let row = Row { end: Some(found.written), ..row };
+            self.add(Addition { row, copy_from: found.first_uncommitted, may_be_debris: false });
+        }
+    }
+
+    /// Plans to seal a writer after its last span, and to let the collector examine it from the start.
+    fn seal(&mut self, survey: &Survey<'_>) {
+        let writer = survey.writer;
+
+        // The newest committed spans may have been collected, and the head must not move back.
+        let stored_spans = survey.spans().last().map_or(0, |span| span + 1);
+        let committed_spans = survey.head.div_ceil(SPAN_OBJECTS);
+        let head = first_object_of(stored_spans.max(committed_spans));
+        self.seals.extend(sealing_operations(writer, head));
+
+        self.seals.extend([Op::Delete(writer.retired_key()), Op::Delete(writer.mark_key())]);
+        // The changes may list the deletion of a tag that the repair restores.
+        self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
+    }
+
+    fn add(&mut self, added: Addition) {
+        self.additions.entry(added.row.group.clone()).or_default().push(added);
+    }
+
+    /// Plans to delete the row of a ledger that the bucket no longer has.
+    fn delete(&mut self, row: &Row) {
+        self.is_outdated = true;
+        self.updates.extend(row.delete());
+    }
+
+    /// Plans to close an open ledger, or to shorten a closed one, so that all its entries can be read.
+    fn close_at_readable_end(&mut self, stored: &StoredRow, found: &SurveyedLedger) {
+        if stored.row.end.is_none() {
+            self.report.entries += found.readable.entries.cast_unsigned();
+        }
+
+        let closed = Row { end: Some(found.readable), ..stored.row.clone() };
+        self.updates.extend(closed.put(&stored.unknown));
     }
 
     /// Plans the row of a ledger that etcd does not know.
-    fn restore(&mut self, row: Row, found: &Found) {
-        self.salvage_rest(&row, found, found.written.entries);
+    fn restore(&mut self, row: Row, found: &SurveyedLedger) {
+        self.salvage_after_gap(&row, found, found.written.entries);
+
         if found.readable.entries > 0 {
             let row = Row { start: found.readable.first_object, end: Some(found.readable), ..row };
-            self.additions.entry(row.group.clone()).or_default().push(Addition {
-                row,
-                copy_from: None,
-                may_be_debris: false,
-            });
+            self.add(Addition { row, copy_from: None, may_be_debris: false });
         }
     }
 
-    /// Reports the gaps of a ledger of `length`, and plans to copy the entries after the first to a new topic.
-    fn salvage_rest(&mut self, row: &Row, found: &Found, length: i64) {
+    /// Reports the gaps of a ledger of `length`, and plans to copy the entries after the first gap to a new topic.
+    fn salvage_after_gap(&mut self, row: &Row, found: &SurveyedLedger, length: i64) {
         self.report_gaps(row, found, length);
+
         if found.end > found.readable.entries {
             let row = Row { end: Some(found.written), ..row.clone() };
             let added = Addition { row, copy_from: Some(found.readable.entries), may_be_debris: false };
-            self.additions.entry(String::new()).or_default().push(added);
+            self.additions.entry(LOST_AND_FOUND.to_owned()).or_default().push(added);
         }
     }
 
-    fn report_gaps(&mut self, row: &Row, found: &Found, length: i64) {
-        let at = |entry| Position { ledger: row.ledger, entry };
-        let gaps = found.gaps.iter().cloned().chain(std::iter::once(found.end..length));
-        for Range { start, end } in gaps.filter(|gap| !gap.is_empty()) {
+    fn report_gaps(&mut self, row: &Row, found: &SurveyedLedger, length: i64) {
+        let position = |entry| Position { ledger: row.ledger, entry };
+        let missing_tail = found.end..length;
+        let gaps = found.gaps.iter().chain([&missing_tail]).filter(|gap| !gap.is_empty());
+
+        for &Range { start, end } in gaps {
             if row.group.is_empty() {
                 self.report.other_losses.push(format!("{} entries of an unknown topic", end - start));
             } else {
-                self.report.lost_entries.push((row.group.clone(), at(start)..=at(end - 1)));
+                self.report.lost_entries.push((row.group.clone(), position(start)..=position(end - 1)));
             }
         }
     }

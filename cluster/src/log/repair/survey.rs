@@ -10,84 +10,125 @@ use crate::log::collect::Failure;
 use crate::log::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of};
 use crate::log::pack::build_pack;
 use crate::log::reader::Fault;
-use crate::log::row::Row;
-use crate::log::seal::is_debris;
+use crate::log::row::{Row, head_of};
+use crate::log::seal::{is_debris, list_objects};
 use crate::log::table::{Extent, Origin, Section, Table};
 
 const PARALLEL_SPANS: usize = 8;
+/// The number of tables that are read at a time within one span.
+const PARALLEL_OBJECTS: usize = 8;
 
 /// What the objects have of one ledger.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct SurveyedLedger {
+    /// The ledger's ID, group and epoch, from the first table that has them.
     origin: Option<Box<Origin>>,
-    /// The entries from the first one on that a reader can find.
+    /// The entries that a reader can find: those from ID 0 up to the first gap.
     pub(super) readable: Extent,
     /// All entries that the ledger had, according to the newest table that names it.
     pub(super) written: Extent,
     /// The ID after the last entry that is present.
     pub(super) end: i64,
-    /// The entries before that which are missing.
+    /// The missing entries before `end`.
     pub(super) gaps: Vec<Range<i64>>,
     /// The first entry that may be in an object which etcd has not committed.
     pub(super) first_uncommitted: Option<i64>,
     /// The newest span whose table names the ledger.
-    span: Option<u64>,
+    last_span: Option<u64>,
+    /// Whether an entry or a table is missing, so that `readable` cannot grow any further.
     is_interrupted: bool,
 }
 
-impl Found {
+impl SurveyedLedger {
     /// Returns `row` with the ledger's ID, group and epoch, if an object has them.
     pub(super) fn with_origin(&self, row: Row) -> Row {
         let Some(Origin { ledger, group, epoch }) = self.origin.as_deref().cloned() else { return row };
         Row { ledger, group, created_epoch: epoch, epoch, ..row }
     }
 
+    /// Adds the ledger's `section` of the table of `span`. Spans must be added in order.
     fn add(&mut self, span: u64, section: &Section, head: u64) {
-        self.origin = self.origin.take().or_else(|| section.origin.clone());
+        debug_assert!(self.last_span <= Some(span), "spans must be added in order");
+
+        if self.origin.is_none() {
+            self.origin.clone_from(&section.origin);
+        }
+
         // The search for an entry needs the table of every span in between.
-        self.is_interrupted |= self.span.replace(span).is_some_and(|previous| previous + 1 != span);
+        if self.last_span.is_some_and(|last| last + 1 != span) {
+            self.is_interrupted = true;
+        }
+        self.last_span = Some(span);
+
         for slice in &section.slices {
             if slice.first > self.end {
                 self.gaps.push(self.end..slice.first);
                 self.is_interrupted = true;
             }
             self.end = slice.end();
-            if slice.object.unwrap_or(section.extent.last_object) >= head {
+
+            // A packed slice no longer names its object, so only these bounds are known.
+            let earliest_object = slice.object.unwrap_or(first_object_of(span));
+            let latest_object = slice.object.unwrap_or(section.extent.last_object);
+            if latest_object >= head {
                 self.first_uncommitted.get_or_insert(slice.first);
             }
             if !self.is_interrupted {
-                self.readable.extend(
-                    slice.object.unwrap_or(first_object_of(span)),
-                    slice.entries,
-                    slice.length,
-                );
+                self.readable.extend(earliest_object, slice.entries, slice.length);
             }
         }
+
         self.written = section.extent;
         if self.readable.entries == self.written.entries {
+            // Nothing is missing, so the writer's exact extent can replace the bounds.
             self.readable = self.written;
         }
     }
 }
 
-/// A writer's objects, and its head in etcd, which is 0 if etcd does not know it.
+/// The objects of a departed writer.
 pub(super) struct Survey<'a> {
     pub(super) log: &'a Log,
     pub(super) writer: WriterId,
+    /// The first object that etcd has not committed, which is 0 if etcd does not know the writer.
     pub(super) head: u64,
     pub(super) objects: BTreeSet<ObjectName>,
 }
 
-impl Survey<'_> {
+impl<'a> Survey<'a> {
+    /// Reads the head of `writer`, and lists its objects.
+    pub(super) async fn new(log: &'a Log, writer: WriterId) -> Result<Self, Failure> {
+        // The head moves through these keys in order, so the last key that exists has it.
+        let mut head = 0;
+        for key in [writer.head_key(), writer.sealed_key(), writer.retired_key()] {
+            if let Some(stored) = log.kv.get(&key).await? {
+                head = head_of(&stored)?;
+            }
+        }
+
+        let objects = list_objects(log, writer).await?.into_iter().collect();
+        Ok(Self { log, writer, head, objects })
+    }
+
     pub(super) fn spans(&self) -> BTreeSet<u64> {
         self.objects.iter().map(|name| name.span()).collect()
     }
 
+    /// Returns `true` if the objects from `first` on may have been in flight when the writer died.
+    pub(super) fn may_be_debris_from(&self, first: u64) -> bool {
+        is_debris(self.objects.iter().copied().filter(|name| !name.is_below(first)))
+    }
+
     /// Returns each ledger by tag. Calls `progress` after each span. Packs the spans that lack a full table.
-    pub(super) async fn run(&self, progress: &(dyn Fn() + Sync)) -> Result<BTreeMap<u64, Found>, Failure> {
-        let mut ledgers = BTreeMap::<_, Found>::new();
-        let tables = stream::iter(self.spans()).map(|span| async move { (span, self.table(span).await) });
-        let mut tables = tables.buffered(PARALLEL_SPANS);
+    pub(super) async fn run(
+        &self,
+        progress: &(dyn Fn() + Sync),
+    ) -> Result<BTreeMap<u64, SurveyedLedger>, Failure> {
+        let mut tables = stream::iter(self.spans())
+            .map(|span| async move { (span, self.complete_table(span).await) })
+            .buffered(PARALLEL_SPANS);
+
+        let mut ledgers = BTreeMap::<_, SurveyedLedger>::new();
         while let Some((span, table)) = tables.next().await {
             for section in &table?.sections {
                 ledgers.entry(section.tag).or_default().add(span, section, self.head);
@@ -102,44 +143,55 @@ impl Survey<'_> {
         if !self.objects.contains(&name) {
             return Ok(None);
         }
-        match self.log.reader.load(self.writer, name).await {
-            Err(Fault::Missing(_) | Fault::Corrupt(_)) => Ok(None),
-            loaded => loaded.map(Some),
-        }
+        if_intact(self.log.reader.load(self.writer, name).await)
     }
 
-    /// Returns the slices of a span that are present, after making sure that a reader finds the same table.
-    async fn table(&self, span: u64) -> Result<Table, Failure> {
-        let stored = match self.load(ObjectName::Pack(span)).await? {
-            None => self
-                .load(ObjectName::Index(span))
-                .await?
-                .filter(|_| !self.objects.contains(&ObjectName::Pack(span))),
-            pack => pack,
-        };
-        let mut table = stored.unwrap_or_default();
+    /// Returns the table in the pack or index of `span`, without the slices whose objects are missing.
+    async fn stored_table(&self, span: u64) -> Result<Table, Fault> {
+        // A pack supersedes the index, even if it is damaged.
+        let pack = ObjectName::Pack(span);
+        let name = if self.objects.contains(&pack) { pack } else { ObjectName::Index(span) };
+
+        let mut table = self.load(name).await?.unwrap_or_default();
         for section in &mut table.sections {
             section.slices.retain(|slice| self.objects.contains(&slice.source(span)));
         }
+        Ok(table)
+    }
+
+    /// Returns the slices of a span that are present, after making sure that a reader finds the same table.
+    async fn complete_table(&self, span: u64) -> Result<Table, Failure> {
+        let stored = self.stored_table(span).await?;
+
+        // Each data object that the stored table does not cover has a table of its own.
         let first = first_object_of(span);
-        let uncovered = ObjectName::Data(first + table.data_objects.min(SPAN_OBJECTS))
-            ..ObjectName::Data(first + SPAN_OBJECTS);
-        let (mut later, mut data_objects) = (Vec::new(), table.data_objects);
-        let loads = stream::iter(self.objects.range(uncovered).copied().collect::<Vec<_>>());
-        let mut loads =
-            loads.map(|name| async move { (name, self.load(name).await) }).buffered(PARALLEL_SPANS);
+        let start = ObjectName::Data(first + stored.data_objects.min(SPAN_OBJECTS));
+        let end = ObjectName::Data(first + SPAN_OBJECTS);
+        let uncovered: Vec<_> = self.objects.range(start..end).copied().collect();
+        let mut loads = stream::iter(uncovered)
+            .map(|name| async move { (name, self.load(name).await) })
+            .buffered(PARALLEL_OBJECTS);
+
+        let mut tables = Vec::new();
+        let mut covered_objects = stored.data_objects;
         while let Some((ObjectName::Data(object), loaded)) = loads.next().await {
-            if first + data_objects < object && self.was_never_committed(object - 1) {
+            // Objects are committed in order, so nothing after an unfinished upload was acknowledged.
+            let follows_gap = first + covered_objects < object;
+            if follows_gap && self.was_never_committed(object - 1) {
                 break;
             }
-            later.extend(loaded?);
-            data_objects = object + 1 - first;
+
+            if let Some(table) = loaded? {
+                tables.push(table);
+            }
+            covered_objects = object + 1 - first;
         }
-        if later.is_empty() {
-            return Ok(table);
+        if tables.is_empty() {
+            return Ok(stored);
         }
-        later.insert(0, table);
-        let merged = Table::merge(&later, data_objects);
+
+        tables.insert(0, stored);
+        let merged = Table::merge(&tables, covered_objects);
         let (contents, packed) = build_pack(self.log, self.writer, span, &merged).await?;
         self.log.objects.put(&self.writer.object(ObjectName::Pack(span)), contents).await?;
         Ok(packed)
@@ -147,7 +199,14 @@ impl Survey<'_> {
 
     /// Returns `true` if the missing `object` is among the uploads that were in flight when the writer died.
     fn was_never_committed(&self, object: u64) -> bool {
-        let later = self.objects.iter().copied().filter(|name| !name.is_below(object));
-        object >= self.head && is_debris(later)
+        object >= self.head && self.may_be_debris_from(object)
+    }
+}
+
+/// Converts a missing or damaged object to `None`. An outage stays an error, because it must not count as a loss.
+pub(super) fn if_intact<T>(read: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match read {
+        Err(Fault::Missing(_) | Fault::Corrupt(_)) => Ok(None),
+        read => read.map(Some),
     }
 }

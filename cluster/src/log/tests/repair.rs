@@ -228,6 +228,22 @@ async fn an_older_copy_replaces_a_damaged_one_and_an_empty_etcd_is_never_copied(
     assert_eq!((&*engines.kv as &dyn Kv).scan("m/key-", true).await.unwrap().len(), 4);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_copy_omits_transient_keys() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    let secret = format!("m/{}", crate::transient_key("secret"));
+    assert_eq!(secret, "m/server/secret", "all releases in a cluster must agree on the key");
+
+    let puts = [secret, "m/setting".to_owned()].map(|key| Op::Put(key, Bytes::new(), None));
+    node.cluster.kv.apply(puts).await.unwrap();
+    collections(2).await;
+
+    let copy = crate::log::backup::load_newest(&node.cluster.log).await.unwrap().unwrap();
+    let copied: Vec<_> = copy.keys.keys().filter(|key| key.starts_with("m/")).collect();
+    assert_eq!(copied, ["m/setting"]);
+}
+
 /// Writes, rolls over and trims one group through crashes. Returns a snapshot, and each remaining ledger's length.
 async fn write_history(engines: &MemoryEngines, seed: &mut Seed) -> (MemoryKv, BTreeMap<i64, i64>) {
     let (mut node, mut lengths, mut open) = (Node::start(engines), BTreeMap::new(), 0);

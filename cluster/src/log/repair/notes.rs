@@ -1,0 +1,83 @@
+//! Records in etcd which ledgers a repair has copied, and what is lost.
+//!
+//! Without these notes, the repetition of an interrupted repair would copy entries twice, and omit losses from its
+//! report. They are deleted once the repair has succeeded.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use folio_ledger::RepairReport;
+use folio_ledger::storage::StoreError;
+
+use crate::kv::Op;
+use crate::log::Log;
+use crate::log::collect::Failure;
+use crate::log::deleted::DeletedTags;
+use crate::log::names::encode_head;
+use crate::log::row::{Row, StoredRow, head_of};
+
+/// The prefix of all notes.
+pub(crate) const NOTES: &str = "repair/";
+/// Followed by the writer and the tag of a ledger. The value is the ID of its copy, encoded like a head.
+const COPIES: &str = "repair/copy/";
+/// Followed by the description of a loss.
+const LOSSES: &str = "repair/lost/";
+
+/// Returns the key of the note on the copy of `source`.
+pub(super) fn copy_key(source: &Row) -> String {
+    format!("{COPIES}{}/{:016x}", source.writer(), source.tag)
+}
+
+/// Records that the entries with the writer and the tag of `row` are about to be copied to its ledger ID.
+pub(super) async fn begin_copy(log: &Log, row: &Row) -> Result<(), Failure> {
+    let id = encode_head(row.ledger.cast_unsigned());
+    Ok(log.kv.apply([Op::Put(copy_key(row), id, None)]).await?)
+}
+
+/// Deletes the copies that an earlier attempt has left unfinished. Returns the [keys](copy_key) of the finished ones.
+pub(super) async fn discard_unfinished_copies(log: &Log) -> Result<BTreeSet<String>, Failure> {
+    let mut finished = BTreeSet::new();
+    for note in log.kv.scan(COPIES, false).await? {
+        let ledger = head_of(&note)?.cast_signed();
+        let mut deletions = match log.row(ledger).await {
+            // A ledger that was closed without being fenced has all the entries that its writer meant it to have.
+            Ok(StoredRow { row, .. }) if row.end.is_some() && row.cut.is_none() => {
+                finished.insert(note.key);
+                continue;
+            }
+            Ok(StoredRow { row, .. }) => {
+                // Record the deletion in the bucket, or the copy's uncommitted objects would be restored.
+                let mut deleted = DeletedTags::default();
+                deleted.insert(row.tag);
+                deleted.store(log, row.writer()).await?;
+                row.delete()
+            }
+            // The attempt ended before it created the ledger.
+            Err(StoreError::NoSuchLedger(_)) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+
+        deletions.push(Op::Delete(note.key));
+        log.kv.apply(deletions).await?;
+    }
+    Ok(finished)
+}
+
+/// Stores the losses of `report`, and adds to it the losses that only an earlier attempt has found.
+pub(super) async fn merge_losses(log: &Log, report: &mut RepairReport) -> Result<(), Failure> {
+    let mut keys = BTreeSet::new();
+    for (name, range) in &report.lost_entries {
+        keys.insert(format!("{LOSSES}entries {} to {} of {name:?}", range.start(), range.end()));
+    }
+    for loss in &report.other_losses {
+        keys.insert(format!("{LOSSES}{loss}"));
+    }
+
+    for note in log.kv.scan(LOSSES, true).await? {
+        if !keys.contains(&note.key) {
+            report.other_losses.push(note.key[LOSSES.len()..].to_owned());
+        }
+    }
+
+    Ok(log.kv.apply(keys.into_iter().map(|key| Op::Put(key, Bytes::new(), None))).await?)
+}
