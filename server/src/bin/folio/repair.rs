@@ -23,12 +23,16 @@ Exit codes:
   1  the new store is complete; the output lists what was lost
   2  no usable store was written";
 
-/// What to do if topics are held.
+/// The minimum time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What to do if topics of a data directory are held.
 const HELD_ADVICE: &str = "\
 The topics that keep even consumed entries may have lost their retention, TTL or other policies. Serve the
 repaired store and set the policies again before clients connect. Then stop the server, and run
 `folio release` on the store. Until then, these topics delete and expire nothing.";
 
+/// What to do if topics of a cluster are held.
 const CLUSTER_ADVICE: &str = "\
 They delete and expire nothing, because their policies and subscriptions may have lost changes. Start the brokers,
 and check those before clients connect: create missing subscriptions at the earliest position, and upload missing
@@ -36,8 +40,10 @@ schemas in their order. Then run `folio release` with the same options and --all
 
 /// Returns `true` if `path` looks like `s3://bucket`, which would otherwise name a folder `s3:`.
 pub(crate) fn is_url(path: &Path) -> bool {
-    let scheme = path.to_str().and_then(|text| text.split_once("://")).map(|(scheme, _)| scheme);
-    scheme.is_some_and(|scheme| scheme.len() > 1 && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    let Some((scheme, _)) = path.to_str().and_then(|text| text.split_once("://")) else { return false };
+
+    // A single letter is a Windows drive.
+    scheme.len() > 1 && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 /// Fails if `path` is a URL.
@@ -52,14 +58,16 @@ pub(crate) fn check_local(path: &Path) -> Result<(), Failure> {
 }
 
 /// Returns the settings of the cluster that `store` names, or `None` if it is a directory.
-fn cluster(store: &Path, sources: &Sources) -> Result<Option<ServerBuilder>, Failure> {
+fn cluster_settings(store: &Path, sources: &Sources) -> Result<Option<ServerBuilder>, Failure> {
     if is_url(store) {
+        // The stores retry during an outage, and only their warnings say why nothing progresses.
         tracing_subscriber::fmt()
             .with_writer(crate::output::log_writer)
             .with_max_level(tracing::Level::WARN)
             .init();
         return sources.apply(Server::builder(), store.to_str(), false).map(Some).map_err(Failure::begin);
     }
+
     if sources.is_empty() {
         return Ok(None);
     }
@@ -84,34 +92,44 @@ pub(crate) struct Repair {
 }
 
 impl Repair {
-    pub(crate) fn run(&self, good: &mut bool) -> Result<(), Failure> {
-        let mut last: Option<(Instant, u64)> = None;
-        let progress = |percent| {
-            let is_due =
-                last.is_none_or(|(at, shown)| shown < percent && at.elapsed() >= Duration::from_secs(1));
+    /// Repairs the store and prints the report. Sets `is_lossless` first, because printing can fail.
+    pub(crate) fn run(&self, is_lossless: &mut bool) -> Result<(), Failure> {
+        match (cluster_settings(&self.dir, &self.sources)?, &self.into) {
+            (None, Some(into)) => {
+                check_local(into)?;
+                let report = repair(&self.dir, into, self.progress_printer()).map_err(Failure::begin)?;
+                *is_lossless = report.is_lossless();
+                print_for_directory(&report, into)
+            }
+            (Some(cluster), None) => {
+                let report = cluster.repair_cluster(self.progress_printer()).map_err(Failure::begin)?;
+                *is_lossless = report.is_lossless();
+                print_for_cluster(&report)
+            }
+            (None, None) => Err(Failure::begin("pass --into NEW, a directory for the repaired store")),
+            (Some(_), Some(_)) => Err(Failure::begin("a cluster is repaired in place; omit --into")),
+        }
+    }
+
+    /// Returns a callback that prints the first percentage, 100%, and one increase per [`PROGRESS_INTERVAL`].
+    fn progress_printer(&self) -> impl FnMut(u64) {
+        let mut last_printed: Option<(Instant, u64)> = None;
+
+        move |percent| {
+            let is_due = last_printed
+                .is_none_or(|(at, printed)| printed < percent && at.elapsed() >= PROGRESS_INTERVAL);
             if !self.quiet && (is_due || percent == 100) {
                 tell(format_args!("repairing: {percent}%"));
-                last = Some((Instant::now(), percent));
+                last_printed = Some((Instant::now(), percent));
             }
-        };
-        let into = match (cluster(&self.dir, &self.sources)?, &self.into) {
-            (None, Some(into)) => into,
-            (None, None) => {
-                return Err(Failure::begin("pass --into NEW, a directory for the repaired store"));
-            }
-            (Some(_), Some(_)) => return Err(Failure::begin("a cluster is repaired in place; omit --into")),
-            (Some(cluster), None) => {
-                let report = cluster.repair_cluster(progress).map_err(Failure::begin)?;
-                *good = report.is_lossless();
-                return print_for_cluster(&report);
-            }
-        };
-        check_local(into)?;
-        let report = repair(&self.dir, into, progress).map_err(Failure::begin)?;
-        *good = report.is_lossless();
-        print(&format_args!("{report}\nthe repaired store is in {}", into.display()))?;
-        if report.held.is_empty() { Ok(()) } else { print(&HELD_ADVICE) }
+        }
     }
+}
+
+fn print_for_directory(report: &RepairReport, into: &Path) -> Result<(), Failure> {
+    print(&format_args!("{report}\nthe repaired store is in {}", into.display()))?;
+
+    if report.held.is_empty() { Ok(()) } else { print(&HELD_ADVICE) }
 }
 
 fn print_for_cluster(report: &RepairReport) -> Result<(), Failure> {
@@ -124,12 +142,14 @@ fn print_for_cluster(report: &RepairReport) -> Result<(), Failure> {
     for name in &report.rebuilt {
         print(&format_args!("created: {name:?}, without subscriptions"))?;
     }
+
     let losses = if report.lost_entries.is_empty() {
         "no entry of a topic is known to be lost"
     } else {
         "others are lost"
     };
     print(&format_args!("recovered {} entries of open and unknown ledgers; {losses}", report.entries))?;
+
     match report.held.len() {
         0 => Ok(()),
         count => print(&format_args!("topics that are held: {count}\n{CLUSTER_ADVICE}")),
@@ -159,22 +179,26 @@ fn is_named(stored: &str, wanted: &str) -> bool {
 impl Release {
     pub(crate) fn run(&self) -> Result<(), Failure> {
         let select = |name: &str| self.all || self.names.iter().any(|wanted| is_named(name, wanted));
-        let released = match cluster(&self.dir, &self.sources)? {
+        let released = match cluster_settings(&self.dir, &self.sources)? {
             Some(cluster) => cluster.release_in_cluster(select).map_err(Failure::begin)?,
             None => release_rescued(&self.dir, select).map_err(Failure::begin)?,
         };
+
         for name in &released {
             print(&format_args!("released {name:?}"))?;
         }
-        let others: Vec<_> = self
+
+        // A name that matched nothing may be mistyped, which would leave the intended topic held.
+        let unmatched: Vec<_> = self
             .names
             .iter()
             .filter(|wanted| !released.iter().any(|name| is_named(name, wanted)))
             .map(|name| format!("{name:?}"))
             .collect();
-        if !others.is_empty() {
-            return Err(Failure::Wrong(format!("no rescued entries are held for {}", others.join(", "))));
+        if !unmatched.is_empty() {
+            return Err(Failure::Wrong(format!("no rescued entries are held for {}", unmatched.join(", "))));
         }
+
         if released.is_empty() { print(&"no rescued entries are held") } else { Ok(()) }
     }
 }
