@@ -10,6 +10,8 @@ mod cursors;
 mod embedded;
 mod factory;
 mod finish_open;
+#[cfg(not(any(loom, shuttle)))]
+mod hold;
 mod ids;
 mod ledger;
 mod list;

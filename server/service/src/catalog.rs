@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use self::lock::ClusterLock;
 pub use self::salvage::{SalvagedRecords, SalvagedValues};
+pub use self::shared::raw::RawCatalog;
 use self::shared::{ReadError, Shared};
 pub(crate) use self::unapplied::Unapplied;
 use crate::error::Error;

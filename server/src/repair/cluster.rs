@@ -1,8 +1,11 @@
-//! Repairs a cluster whose etcd has been restored or lost, and releases the topics that this holds.
+//! Repairs a cluster whose etcd is restored, lost or damaged, and releases the topics that this holds.
 
+mod catalog;
 mod partitions;
 mod release;
 mod stores;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use folio_cluster::{Cluster, ClusterBuilder};
 use folio_ledger::{LedgerFactory, RepairReport, StoredLedger, ask, wait};
 use folio_service::error::Error;
 
+use self::catalog::repair_catalog;
 use self::partitions::restore_partitions;
 use self::stores::{is_held, store_error, with_catalog, with_factory};
 use super::losses::{LOST_TRANSACTIONS, describe_lost_blocks, lost_snapshot};
@@ -20,7 +24,8 @@ impl ServerBuilder {
     /// Repairs the cluster that `storageUrl` and `etcdEndpoints` name, as `folio repair` does.
     ///
     /// In addition to [`ClusterBuilder::repair`](folio_cluster::ClusterBuilder::repair), it gives partitioned
-    /// topics the partitions that were added after etcd's state. No broker may be running.
+    /// topics the partitions that were added after etcd's state. Like [`repair`](crate::repair()), it replaces damaged
+    /// settings, and holds the topics that depend on them. No broker may be running.
     ///
     /// # Errors
     /// Fails if a setting is invalid or missing, or like that method.
@@ -59,6 +64,8 @@ fn repair_topics(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Err
         // Unlike the report, the list also shows the topics that an interrupted repair has held.
         let ledgers = wait(factory.list()).map_err(store_error)?;
 
+        // This goes first, because a damaged catalogue cannot be loaded.
+        repair_catalog(factory, &ledgers, report)?;
         with_catalog(cluster, |catalog| restore_partitions(catalog, &ledgers, report))?;
         restore_compaction(factory, &ledgers, report)
     })?;

@@ -5,6 +5,7 @@
 //!
 //! A single server needs no head to start: a migration writes none, and a repair may have lost it.
 
+pub(super) mod raw;
 #[cfg(test)]
 mod tests;
 
