@@ -7,13 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use folio_broker::client::{Consumer, Producer, ProducerSettings, ask, wait};
 use folio_broker::{AccessMode, ProducerListener, ProducerOptions, Publish, PublishError, Published};
-use folio_ledger::storage::{
-    Append, Appended, Capabilities, Done, LedgerInfo, LogStorage, LogSummary, ReadLimits,
-};
+use folio_ledger::storage::{Done, LogStorage};
 use folio_sync::time::Instant;
+use folio_test_support::forward_log_storage;
 use folio_wire::{BatchMessage, Entry, Metadata};
 
 use crate::Shutdown;
@@ -150,6 +148,10 @@ struct DeleteLimiter<L> {
 }
 
 impl<L: LogStorage> LogStorage for DeleteLimiter<L> {
+    forward_log_storage!(
+        self.log => capabilities, create, append, read, last_confirmed, close, recover, list, summary, pair
+    );
+
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
         let sender = self.sender.clone();
         if self.count.fetch_add(1, Ordering::Relaxed) < self.limit {
@@ -163,45 +165,5 @@ impl<L: LogStorage> LogStorage for DeleteLimiter<L> {
             std::mem::forget(done);
             sender.send(()).unwrap();
         }
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        self.log.capabilities()
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.log.create(group, ledger, epoch, done);
-    }
-
-    fn append(&self, append: Append, done: Done<Appended>) {
-        self.log.append(append, done);
-    }
-
-    fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        self.log.read(ledger, first, limits, done);
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.log.last_confirmed(ledger, done);
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.log.close(ledger, epoch, done);
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.log.recover(ledger, epoch, done);
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.log.list(group, done);
-    }
-
-    fn summary(&self, done: Done<Option<LogSummary>>) {
-        self.log.summary(done);
-    }
-
-    fn pair(&self, store_id: u64, done: Done<u64>) {
-        self.log.pair(store_id, done);
     }
 }
