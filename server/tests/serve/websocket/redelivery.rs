@@ -194,3 +194,25 @@ fn messages_rejected_in_reverse_order_survive_an_unload_without_a_durable_subscr
     consumer.send(&json!({ "type": "permit", "permitMessages": 10 }));
     assert_eq!([consumer.take(), consumer.take()], ["a", "b"]);
 }
+
+#[test]
+fn a_message_acknowledged_during_a_redelivery_stays_so_without_a_durable_subscription() {
+    let server = server();
+    let options =
+        "subscriptionMode=NonDurable&pullMode=true&receiverQueueSize=2&negativeAckRedeliveryDelay=0";
+    let mut consumer = open(&server, &format!("{CONSUMER}?{options}"));
+    crate::replication::publish(&server, "orders", "abcd");
+    consumer.send(&json!({ "type": "permit", "permitMessages": 2 }));
+    let messages = [consumer.receive(), consumer.receive()];
+
+    // The session requests the redelivery on its timer's next tick.
+    reject(&mut consumer, &messages[1]);
+    std::thread::sleep(std::time::Duration::from_millis(20));
+    consumer.acknowledge(&messages[0]);
+    await_backlog(&server, 3);
+
+    change(&server, "PUT", &format!("{TOPIC}/unload"), "");
+    await_backlog(&server, 3);
+    consumer.send(&json!({ "type": "permit", "permitMessages": 10 }));
+    assert_eq!(consumer.take(), "b");
+}

@@ -19,7 +19,7 @@ const MAX_IDS_PER_REQUEST: usize = 1_000;
 
 /// A delivery that the client has not answered.
 pub(super) struct Unacked {
-    receipt: Receipt,
+    pub(super) receipt: Receipt,
     delivered_at: Instant,
 }
 
@@ -181,7 +181,8 @@ impl Consumer {
     /// Makes the broker start again at the first unacknowledged entry, which preserves the order.
     fn redeliver_all(&mut self, source: usize, first_requested: Position) {
         // If the source reconnects before the redelivery, it must resume before everything that is dropped here.
-        self.rewind(source, Some(first_requested));
+        // The messages that the client still has are left out, because it may yet acknowledge them.
+        self.rewind_to_undelivered(source, Some(first_requested));
 
         // The new epoch distinguishes the redelivered entries from entries that are already in flight.
         self.sources[source].epoch += 1;
@@ -199,12 +200,5 @@ impl Consumer {
             let request = message!(command::Redeliver { consumer_id: source as u64, message_ids });
             self.client.send(source, &Command::Redeliver(request), &[]);
         }
-    }
-
-    /// Returns the first entry of `source` that is known to be delivered and unacknowledged.
-    pub(super) fn first_unacked(&self, source: usize) -> Option<Position> {
-        let nacked = self.nacked.iter().map(|nacked| &nacked.receipt);
-        let receipts = self.unacked.values().map(|unacked| &unacked.receipt).chain(nacked);
-        receipts.filter(|receipt| receipt.source == source).flat_map(Receipt::positions).min()
     }
 }

@@ -8,7 +8,7 @@ use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 
 use super::Consumer;
-use super::ids::position_after;
+use super::ids::{Receipt, position_after};
 use super::inbox::Received;
 use super::sources::Phase;
 use super::unpack::Unpacker;
@@ -101,22 +101,33 @@ impl Consumer {
     }
 
     /// Makes an ordered, non-durable subscription resume at the first entry that may be unacknowledged.
+    pub(super) fn rewind_to_unacked(&mut self, index: usize) {
+        let receipts = self.unacked.values().map(|unacked| &unacked.receipt);
+        let tracked = receipts.filter(|receipt| receipt.source == index).flat_map(Receipt::positions);
+        let untracked = self.sources[index].resume.first_untracked.take();
+
+        let first_delivered = tracked.chain(untracked).min();
+        self.rewind_to_undelivered(index, first_delivered);
+    }
+
+    /// Makes such a subscription resume at the first entry that awaits delivery or redelivery, or at `limit` if
+    /// that is earlier.
     ///
-    /// Must be called before the source's queued entries or negative acknowledgements are dropped. `requested` is an
-    /// entry whose redelivery is being requested, and that is therefore no longer tracked.
-    pub(super) fn rewind(&mut self, index: usize, requested: Option<Position>) {
-        let Some(start) = self.sources[index].resume.start else { return };
-        let delivered = self.first_unacked(index);
+    /// Must be called before the source's queued entries or negative acknowledgements are dropped.
+    pub(super) fn rewind_to_undelivered(&mut self, index: usize, limit: Option<Position>) {
+        let source = &mut self.sources[index];
+        let Some(start) = source.resume.start else { return };
+
+        let nacked =
+            self.nacked.iter().map(|nacked| &nacked.receipt).filter(|receipt| receipt.source == index);
         let current = self.current.as_ref().filter(|current| current.key().source == index);
         let queued = self.inbox.iter().find(|received| received.source == index);
 
-        let source = &mut self.sources[index];
         let candidates = [
-            delivered,
+            limit,
+            nacked.flat_map(Receipt::positions).min(),
             current.map(Unpacker::first_position),
             queued.map(Received::position),
-            requested,
-            source.resume.first_untracked.take(),
             source.chunks.first_position(),
         ];
         source.resume.start = Some(candidates.into_iter().flatten().fold(start, Position::min));

@@ -243,7 +243,7 @@ impl Consumer {
         } else {
             // The new subscription must include the queued entries, or it could not redeliver them on request.
             if self.options.is_ordered() {
-                self.rewind(index, None);
+                self.rewind_to_unacked(index);
             }
             self.discard_entries(index);
         }
