@@ -316,10 +316,23 @@ async fn run(
     if let Some(redirect) = placement::redirect(service, placement, &head).await? {
         return Ok(redirect);
     }
+
+    // Calls between brokers are not limited, so one propagation cannot cause another.
+    let is_publish = reserved.is_some();
+    let may_propagate = is_limited && !head.method.is_safe() && !is_publish;
+    let changes = service.catalog.changes();
+    let service = Arc::clone(service);
+
     // In its own task, so that a client that disconnects does not interrupt a change.
     let response = tokio::spawn(async move {
         let _permits = (permit, reserved);
-        next.run(Request::from_parts(head, body.into())).await
+        let response = next.run(Request::from_parts(head, body.into())).await;
+
+        // The handler has released the cluster's lock, so a slow broker does not delay other changes.
+        if may_propagate && changes.has_changed().unwrap_or(false) {
+            service.propagate_changes().await;
+        }
+        response
     });
     let mut response =
         response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;

@@ -1,5 +1,8 @@
 //! Makes the changes of the catalogue take effect, whichever broker has stored them.
 //!
+//! In a cluster, an admin request [propagates](Service::propagate_changes) its changes before it responds. Each
+//! broker also polls the catalogue, because such a call can fail, or its sender can die first.
+//!
 //! Permissions need nothing here, because the connections check theirs after each change of the copy.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +13,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::Service;
+use super::peers::Task;
 use crate::catalog::{Key, Kind};
 use crate::config::dynamic;
 use crate::names::{Prefix, TopicName};
@@ -83,6 +87,38 @@ impl Service {
             Some(effect) => effect.apply(self).await,
             None => Ok(()),
         }
+    }
+
+    /// Waits until all brokers have applied the settings and policies that are stored now.
+    ///
+    /// Until then, a topic's owner could drop new messages under a TTL or a quota that has been lifted. The wait
+    /// is short and a failure is only logged, so that settings can be changed while a broker is down.
+    pub async fn propagate_changes(&self) {
+        if let Err(refusal) = self.notify_brokers(vec![Task::ApplyChanges]).await {
+            tracing::warn!(
+                error = refusal.message,
+                "a broker has not confirmed a change, and applies it when it next reads the catalogue"
+            );
+        }
+    }
+
+    /// Handles [`Task::ApplyChanges`]. Cancel safe, because the changes stay listed for [`follow`].
+    pub(super) async fn apply_stored_changes(&self) -> Result<(), Refusal> {
+        self.catalog.refresh().await?;
+
+        let changes = self.catalog.unapplied.list();
+        let effects: BTreeSet<_> = changes
+            .iter()
+            .filter_map(|change| Effect::of(&change.key, &change.field))
+            .filter(|effect| !effect.waits_for_storage())
+            .collect();
+
+        // An earlier change that keeps failing must not hold back the others.
+        let mut result = Ok(());
+        for effect in effects {
+            result = result.and(effect.apply(self).await);
+        }
+        result
     }
 }
 

@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::links::Links;
 use self::signature::Signatures;
@@ -41,6 +41,8 @@ const CALLS_IN_FLIGHT: usize = 4;
 /// How long a call is repeated while its topics move or its broker does not respond.
 const RETRY_TIME: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The time for which a broker that does not respond can delay the sender of a notification.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The body of a request from one broker to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,6 +70,8 @@ pub enum Task {
     AnnounceTopics(Vec<String>),
     /// Returns whether a watcher's pattern matches this topic.
     HasWatcher(String),
+    /// Refreshes the catalogue, and applies its changed settings and policies.
+    ApplyChanges,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -287,14 +291,39 @@ impl Service {
     /// Has every live broker perform `task`, and returns the results. Skips a broker that leaves meanwhile.
     pub async fn on_all_brokers<T: DeserializeOwned>(&self, task: Task) -> Result<Vec<T>, Refusal> {
         let mut values = vec![self.perform_task(&task).await?];
-        if !self.member.is_single() {
-            let others = self.peers.run(|service| async move {
-                let (brokers, call) = (service.member.other_brokers().await?, Call::Task(task));
-                concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect())
-                    .await
-            });
-            values.extend(others.await?.into_iter().flatten());
-        }
+        values.extend(self.on_other_brokers(task).await?);
         parse_all(values)
+    }
+
+    async fn on_other_brokers(&self, task: Task) -> Result<Vec<Value>, Refusal> {
+        if self.member.is_single() {
+            return Ok(Vec::new());
+        }
+
+        let replies = self.peers.run(|service| async move {
+            let brokers = service.member.other_brokers().await?;
+            let call = Call::Task(task);
+            concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect()).await
+        });
+        Ok(replies.await?.into_iter().flatten().collect())
+    }
+
+    /// Has all brokers perform `task` at once, so that a delay or a failure on this one does not affect the others.
+    async fn broadcast(&self, task: Task) -> Result<(), Refusal> {
+        let (own, others) = tokio::join!(self.perform_task(&task), self.on_other_brokers(task.clone()));
+        own.and(others).map(drop)
+    }
+
+    /// Has all brokers perform `tasks`. After [`NOTIFY_TIMEOUT`], fails and lets the calls continue.
+    pub(super) async fn notify_brokers(&self, tasks: Vec<Task>) -> Result<(), Refusal> {
+        // The caller's executor may have no timers.
+        let (runtime, service) = self.peers.context().await?;
+        let calls = runtime.spawn(async move {
+            concurrently(tasks.into_iter().map(|task| service.broadcast(task)).collect()).await
+        });
+        match runtime.spawn(async { timeout(NOTIFY_TIMEOUT, calls).await }).await {
+            Ok(Ok(Ok(result))) => result.map(drop),
+            _ => Err(Refusal::temporary("a broker did not respond in time")),
+        }
     }
 }

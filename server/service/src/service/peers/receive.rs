@@ -88,6 +88,8 @@ impl Service {
             Task::HasWatcher(topic) => {
                 return Ok(self.watchers.covers(&TopicName::parse(topic)?).await.into());
             }
+            // Boxed, because this large future would become part of every operation that runs a task.
+            Task::ApplyChanges => self.within_step_time(Box::pin(self.apply_stored_changes())).await??,
             Task::RestartStreams(topic) => {
                 self.replication.restart_streams(&TopicName::parse(topic)?).await?;
             }

@@ -2,35 +2,19 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::service::Service;
 use crate::service::peers::Task;
-use crate::util::concurrently;
 
 /// The number of names in one call to another broker, which keeps it within the body limit.
 const NAMES_PER_CALL: usize = 64;
-/// The time for which a broker that does not respond can delay a report.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which the watched namespaces are listed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Service {
-    /// Has all brokers perform `tasks`. After [`NOTIFY_TIMEOUT`], fails and lets the calls continue.
-    async fn notify_brokers(&self, tasks: Vec<Task>) -> Result<(), Refusal> {
-        // The caller's executor may have no timers.
-        let (runtime, service) = self.peers.context().await?;
-        let calls = runtime.spawn(async move {
-            concurrently(tasks.into_iter().map(|task| service.on_all_brokers::<()>(task)).collect()).await
-        });
-        match runtime.spawn(async { timeout(NOTIFY_TIMEOUT, calls).await }).await {
-            Ok(Ok(Ok(result))) => result.map(drop),
-            _ => Err(Refusal::temporary("a broker did not respond in time")),
-        }
-    }
-
     /// Records on all brokers that a watcher is about to report these new topics.
     pub(in crate::service) async fn announce(&self, topics: Vec<TopicName>) {
         let task =
