@@ -77,6 +77,13 @@ impl Subscription {
             // Even if the scan failed, the entries that it found are expired.
             let (end, before_due) = std::mem::take(&mut *found.lock());
             let state = &subscription.0.state;
+
+            // The TTL may have been lifted or raised during the scan. Such a change starts its own scan.
+            let current = state.delivery_limits.expiry(&*state.clock);
+            if current.is_none_or(|current| current.ttl_ms > expiry.ttl_ms) {
+                return;
+            }
+
             state.count_expired(end.map_or(0, |end| subscription.discard_before(start, end)), before_due);
             state.log_expired();
         });
@@ -84,11 +91,18 @@ impl Subscription {
 
     /// Discards the fewest oldest entries before `end` that bring the backlog down to at most `max_bytes`.
     ///
-    /// `bytes_from` is dropped when that is done.
-    pub(crate) fn drop_oldest(&self, max_bytes: u64, end: Position, bytes_from: Arc<BytesFrom>) {
+    /// Stops once `is_current` returns `false`, because the quota can change while the subscription is opened or
+    /// scanned. `bytes_from` is dropped at the end.
+    pub(crate) fn drop_oldest(
+        &self,
+        max_bytes: u64,
+        end: Position,
+        bytes_from: Arc<BytesFrom>,
+        is_current: impl Fn() -> bool + Send + 'static,
+    ) {
         let cursor = &self.0.state.cursor;
         let mut start = cursor.first_unacked();
-        while bytes_from(next_ledger(start)) > max_bytes {
+        while bytes_from(next_ledger(start)) > max_bytes && is_current() {
             self.evict_before(start, next_ledger(start).min(end));
             let next = cursor.first_unacked();
             if next <= start {
@@ -108,6 +122,10 @@ impl Subscription {
         };
         cursor.scan(bounded_scan(), record_size, move |result| {
             subscription.log_scan_failure(&result);
+            if !is_current() {
+                return;
+            }
+
             let sizes = std::mem::take(&mut *sizes.lock());
             let later_bytes = bytes_from(next_ledger(start));
             let mut bytes = sizes.iter().fold(later_bytes, |sum, (_, bytes)| sum.saturating_add(*bytes));

@@ -58,6 +58,8 @@ impl TopicState {
     ///
     /// If `eviction` is given, only the quota is applied, and the guard is dropped when that is done.
     pub(crate) fn expire_and_evict(this: &StdArc<Self>, eviction: Option<EvictionGuard>) {
+        // Read before the limits, so that a concurrent change makes them count as outdated.
+        let quota = this.publisher.backlog_quota();
         let limits = this.publisher.eviction_limits();
         let expiry =
             this.publisher.delivery_limits.expiry(&*this.context.clock).filter(|_| eviction.is_none());
@@ -73,6 +75,9 @@ impl TopicState {
                 let _in_progress = &eviction;
                 ledger.bytes_from(position)
             };
+            let publisher = Arc::clone(&this.publisher);
+            let is_current = move || publisher.backlog_quota() == quota;
+
             let on_opened = Done::new(move |subscription: Result<Subscription, _>| {
                 let Ok(subscription) = subscription else { return };
                 if let Some(limits) = exceeded_quota {
@@ -80,6 +85,7 @@ impl TopicState {
                         limits.quota.bytes,
                         limits.end,
                         arc_dyn!(bytes_from => BytesFrom),
+                        is_current,
                     );
                 }
                 if let Some(expiry) = expiry {

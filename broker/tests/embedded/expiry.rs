@@ -1,6 +1,6 @@
 //! The message TTL and the retention time, on open and unopened topics.
 
-use folio_broker::{SubscriptionType, TopicOptions, TopicPolicies};
+use folio_broker::{BacklogQuotaPolicy, SubscriptionType, TopicOptions, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
 use crate::support::node::TestNode;
@@ -49,6 +49,34 @@ fn a_delay_longer_than_the_ttl_is_counted() {
     node.pass(3 * HOUR, MINUTE);
     let statistics = consumer.subscription().unwrap().statistics();
     assert_eq!((node.drain(&consumer).len(), statistics.expired, statistics.expired_before_due), (0, 2, 2));
+}
+
+#[test]
+fn a_scan_discards_nothing_once_its_policy_has_been_lifted_or_raised() {
+    let ttl = |time| TopicPolicies::new().message_ttl(time);
+    let quota = |bytes| TopicPolicies::new().backlog_quota(bytes, BacklogQuotaPolicy::DropOldest);
+    let backlog_after = |first, second| {
+        let node = TestNode::uncached(TopicOptions::default());
+        drop(node.consumer());
+        let producer = node.producer();
+        node.send_numbers(&producer, 0..3);
+        node.jump(HOUR);
+
+        node.storage.hold_reads(true);
+        node.ok(node.broker.set_policies("orders", first));
+        node.ok(node.broker.set_policies("orders", second));
+        assert!(node.storage.held_reads() > 0);
+        while node.storage.held_reads() > 0 {
+            node.storage.answer_reads();
+            node.run();
+        }
+        node.topic().subscriptions()[0].backlog
+    };
+
+    let lifted = [ttl(MINUTE), quota(1)].map(|first| backlog_after(first, TopicPolicies::new()));
+    let raised = [backlog_after(ttl(MINUTE), ttl(2 * HOUR)), backlog_after(quota(1), quota(10_000))];
+    let still_exceeded = [backlog_after(ttl(MINUTE), ttl(2 * MINUTE)), backlog_after(quota(1), quota(2))];
+    assert_eq!([lifted, raised, still_exceeded], [[3, 3], [3, 3], [0, 0]]);
 }
 
 #[test]
