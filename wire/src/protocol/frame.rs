@@ -13,7 +13,10 @@ use crate::field::{Fields, Out};
 const SIZE_BYTES: usize = 4;
 /// The field of the envelope that holds the command's type.
 const KIND: u32 = 1;
-const ACK_TYPE: u32 = 2;
+/// The field numbers that lead from the envelope to the type of an acknowledgement.
+const ACK_TYPE: &[u32] = &[10, 2];
+/// The field numbers that lead from the envelope to the mode of a `Key_Shared` consumer.
+const KEY_SHARED_MODE: &[u32] = &[4, 17, 1];
 const PING: i32 = 18;
 const PONG: i32 = 19;
 
@@ -124,8 +127,11 @@ impl<'a> Frame<'a> {
         let Envelope { kind, command } =
             Envelope::decode(self.command).map_err(|error| FrameError::Command(error.to_string()))?;
         match (command, kind) {
-            (Some(Command::Ack(ack)), _) if ack.is_cumulative && self.has_unknown_ack_type(kind) => {
+            (Some(Command::Ack(ack)), _) if ack.is_cumulative && exceeds_flag(self.command, ACK_TYPE) => {
                 Err(FrameError::Command("the type of an acknowledgement must be 0 or 1".to_owned()))
+            }
+            (Some(Command::Subscribe(_)), _) if exceeds_flag(self.command, KEY_SHARED_MODE) => {
+                Err(FrameError::Command("the Key_Shared mode must be 0 or 1".to_owned()))
             }
             (Some(command), _) if command.kind() == kind => Ok(command),
             // Some clients omit the empty body.
@@ -140,13 +146,6 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Checks the enum that `Ack` decodes as a flag. An unknown type must not acknowledge all earlier messages.
-    fn has_unknown_ack_type(&self, kind: i32) -> bool {
-        let mut fields = Fields(self.body(kind).unwrap_or_default());
-        std::iter::from_fn(|| fields.next().ok()?)
-            .any(|field| field.number == ACK_TYPE && field.u64().is_ok_and(|value| value > 1))
-    }
-
     /// Returns the envelope's field for the command type `kind`.
     fn body(&self, kind: i32) -> Option<&'a [u8]> {
         let mut fields = Fields(self.command);
@@ -155,6 +154,23 @@ impl<'a> Frame<'a> {
             .bytes()
             .ok()
     }
+}
+
+/// Returns `true` if the field numbers in `path` lead to a value above 1.
+///
+/// Some of Pulsar's enums have two values and are decoded as flags, so an unknown value would read as `true`.
+/// Every occurrence of a field counts, because protobuf merges them.
+fn exceeds_flag(message: &[u8], path: &[u32]) -> bool {
+    let Some((number, rest)) = path.split_first() else { return false };
+    let mut fields = Fields(message);
+
+    std::iter::from_fn(|| fields.next().ok()?).filter(|field| field.number == *number).any(|field| {
+        if rest.is_empty() {
+            field.u64().is_ok_and(|value| value > 1)
+        } else {
+            field.bytes().is_ok_and(|inner| exceeds_flag(inner, rest))
+        }
+    })
 }
 
 /// Appends the sizes and the envelope of a command of type `kind`, whose field `write_body` appends.

@@ -4,7 +4,7 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, TopicFilter};
 
-use super::encoding::{number, raw_frame};
+use super::encoding::{bytes, number, raw_frame};
 use super::verdicts::fields_of;
 use super::{TOPIC, TOPIC_PATH, attempt, error, post, producer_with, property, subscribe_with};
 use crate::client::{Client, assert_not_allowed, change, server};
@@ -163,5 +163,29 @@ fn an_acknowledgement_of_an_unknown_type_is_malformed() {
     client.write(&ack(1));
     client.assert_open();
     client.write(&ack(2));
+    client.assert_closed();
+}
+
+#[test]
+fn a_subscription_with_an_unknown_key_shared_mode_is_malformed() {
+    let server = server();
+    let mut client = Client::connect(server.address());
+    let subscribe = |mode: u64| {
+        let range = [number(1, 0), number(2, 100)].concat();
+        let policy = [number(1, mode), bytes(3, &range)].concat();
+        let name = bytes(2, mode.to_string().as_bytes());
+        let key_shared = number(3, 3);
+        let consumer_id = number(4, mode);
+        raw_frame(
+            4,
+            &[bytes(1, TOPIC.as_bytes()), name, key_shared, consumer_id, bytes(17, &policy)].concat(),
+        )
+    };
+
+    for mode in [0, 1] {
+        client.write(&subscribe(mode));
+        assert!(matches!(client.response(), Command::Success(_)));
+    }
+    client.write(&subscribe(2));
     client.assert_closed();
 }
