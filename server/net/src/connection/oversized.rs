@@ -9,7 +9,7 @@ use super::subscribe::OpenConsumer;
 const COMMAND_BYTES: usize = 64;
 
 impl OpenConsumer {
-    /// Logs the first entry that this consumer's client may refuse. Such a client only closes its connection.
+    /// Logs the first entry that this consumer's client may refuse, and records it in the statistics.
     pub(super) fn log_oversized(&mut self, delivery: &Delivery, limits: &Limits) {
         if self.has_logged_oversized {
             return;
@@ -18,6 +18,11 @@ impl OpenConsumer {
         let max_bytes = limits::max_frame_bytes(limits) - COMMAND_BYTES;
         if let Some(entry) = delivery.messages.iter().find(|entry| entry.payload.len() > max_bytes) {
             self.has_logged_oversized = true;
+
+            // Such a client reconnects several times a second, which must not flood the log.
+            if !self.stats.note_oversized(entry.position, entry.payload.len()) {
+                return;
+            }
             tracing::warn!(
                 topic = self.source.topic.name(),
                 subscription = self.source.name,

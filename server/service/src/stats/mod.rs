@@ -9,6 +9,7 @@ mod compaction;
 pub mod history;
 mod json;
 mod metrics;
+mod oversized;
 mod registry;
 mod report;
 mod snapshot;

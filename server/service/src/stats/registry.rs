@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use folio_broker::{Broker, ConsumerHandle, Topic};
+use folio_broker::{Broker, ConsumerHandle, Position, Topic};
 use folio_sync::Mutex;
 use folio_wire::protocol::command::{self, AccessMode, SubscriptionType};
 use tokio::sync::mpsc;
 
 use super::activity::Activity;
 use super::clients::{ConsumerDetails, Peer};
+use super::oversized::Oversized;
 use super::snapshot::{ConsumerSnapshot, ProducerSnapshot};
 use super::storage::{StorageCounts, StorageTally};
 use super::traffic::{Meter, Tally};
@@ -61,6 +62,8 @@ pub(super) struct SubscriptionEntry {
     pub(super) kind: Option<SubscriptionType>,
     pub(super) is_durable: bool,
     has_replication_request: bool,
+    /// The entry above `maxMessageSize` that a consumer last left unacknowledged.
+    pub(super) oversized: Option<Box<Oversized>>,
     pub(super) consumers: BTreeMap<u64, Box<ConsumerEntry>>,
     pub(super) tally: Tally,
 }
@@ -193,6 +196,7 @@ impl Stats {
         if subscription.consumers.is_empty() && handle.subscription().statistics().delivered == 0 {
             // Any counts are those of a deleted subscription with the same name.
             subscription.tally = Tally::default();
+            subscription.oversized = None;
         }
         (subscription.kind, subscription.is_durable) = (Some(kind), is_durable);
         let consumer = ConsumerEntry {
@@ -211,6 +215,7 @@ impl Stats {
             handle: Arc::clone(handle),
             peer,
             meter,
+            oversized: None,
         }
     }
 
@@ -336,6 +341,8 @@ pub struct ConsumerStats {
     handle: Arc<ConsumerHandle>,
     peer: Arc<Peer>,
     meter: Arc<Meter>,
+    /// The first entry above `maxMessageSize` that the consumer was sent.
+    oversized: Option<Box<Oversized>>,
 }
 
 impl ConsumerStats {
@@ -350,6 +357,16 @@ impl ConsumerStats {
         let mut topic = self.topic.lock();
         let subscription = topic.subscriptions.get_mut(&self.subscription);
         subscription.is_some_and(|entry| !std::mem::replace(&mut entry.has_replication_request, true))
+    }
+
+    /// Records that the consumer was sent an entry above `maxMessageSize`.
+    ///
+    /// Returns `false` if the subscription is already known to be stalled at that entry.
+    pub fn note_oversized(&mut self, position: Position, bytes: usize) -> bool {
+        self.oversized = Some(Box::new(Oversized { position, bytes }));
+
+        let topic = self.topic.lock();
+        topic.subscriptions.get(&self.subscription).is_none_or(|entry| entry.oversized != self.oversized)
     }
 
     /// Records that the consumer has granted permits.
@@ -373,6 +390,10 @@ impl Drop for ConsumerStats {
         let Some(subscription) = topic.subscriptions.get_mut(&self.subscription) else { return };
         let Some(mut consumer) = subscription.consumers.remove(&self.id) else { return };
         consumer.collect([&mut subscription.tally, &mut topic.outbound]);
+
+        let mut oversized = self.oversized.take().into_iter().chain(subscription.oversized.take());
+        subscription.oversized = oversized.find(|entry| !entry.is_acknowledged(&self.handle));
+
         if subscription.consumers.is_empty() && !subscription.is_durable {
             topic.subscriptions.remove(&self.subscription);
         }

@@ -278,6 +278,10 @@ impl TopicSnapshot {
                 subscription.stalls =
                     stalls::of_subscription(consumer.handle.subscription(), backlog, is_shared, keys);
             }
+            // First, because it is the cause of a missing consumer.
+            if let Some(stall) = listed.oversized_stall(subscription.first_unacked) {
+                subscription.stalls.insert(0, stall);
+            }
             // Otherwise any counts are those of a deleted subscription with the same name.
             if !listed.consumers.is_empty() || !unused.contains(name) {
                 subscription.traffic = listed.tally.traffic;
