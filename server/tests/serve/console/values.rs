@@ -123,6 +123,46 @@ fn the_text_of_a_number_is_refused_for_a_decimal_whose_precision_admits_it() {
     }
 }
 
+#[test]
+fn a_number_is_stored_exactly_as_a_decimal_or_is_refused() {
+    let mut topic = Topic::new();
+    let decimal = json!({ "type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2 });
+    let fixed = json!({ "type": "fixed", "name": "F", "size": 3, "logicalType": "decimal", "precision": 6 });
+
+    for (text, bytes) in [
+        ("12", &b"\x04\xb0"[..]),
+        ("12.500000000000000000", b"\x04\xe2"),
+        ("1.25e1", b"\x04\xe2"),
+        ("-0.0", b"\x00"),
+        ("-0.01", b"\xff"),
+        ("1.28", b"\x00\x80"),
+        ("-1.28", b"\x80"),
+        ("9007199254740993", &900_719_925_474_099_300_i64.to_be_bytes()),
+        // In Avro's JSON encoding, this amount is the string "12".
+        ("125.94", b"12"),
+    ] {
+        assert_eq!(topic.store_avro(&decimal, text), Ok(sized(bytes)), "{text}");
+    }
+    assert_eq!(topic.store_avro(&fixed, "-2"), Ok(vec![0xff, 0xff, 0xfe]));
+    assert_eq!(topic.store_avro(&fixed, "999999"), Ok(vec![0x0f, 0x42, 0x3f]));
+
+    // A union prefers its numeric branches.
+    assert_eq!(topic.store_avro(&json!(["null", decimal]), "1"), Ok(vec![2, 2, 100]));
+    assert_eq!(topic.store_avro(&json!([decimal, "int"]), "1"), Ok(vec![2, 2]));
+
+    for (of, text, cause) in [
+        (&decimal, "0.125", "cannot hold"),
+        (&decimal, "1e18", "cannot hold"),
+        (&decimal, "1e300", "cannot hold"),
+        (&decimal, "1.00000000000000000001", "more than 15 digits"),
+        (&decimal, "100000000000000000.01", "more than 15 digits"),
+        (&fixed, "1000000", "cannot hold"),
+    ] {
+        let reason = topic.store_avro(of, text).unwrap_err();
+        assert!(reason.contains(cause), "{text}: {reason}");
+    }
+}
+
 /// A branch of a union, with a value in Avro's two encodings.
 #[derive(Clone, Debug)]
 struct Branch {

@@ -1,13 +1,17 @@
 //! Converts Avro's JSON encoding to its binary encoding.
 //!
 //! The `apache-avro` crate does not read that encoding, and its parser refuses definitions that Pulsar accepts.
-//! Beyond the specification, a union's value need not name its branch, and a field with a default may be absent.
+//! Beyond the specification, a union's value need not name its branch, a field with a default may be absent, and a
+//! decimal may be a number.
+
+mod decimal;
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::exact;
+use self::decimal::Decimal;
+use super::exact::{self, LongNumbers};
 
 /// Bounds the recursion through defaults and names, which the depth of the input does not.
 const MAX_DEPTH: usize = 256;
@@ -25,20 +29,6 @@ fn is_same_number(real: f64, value: &Value) -> bool {
     match value.as_number().and_then(serde_json::Number::as_i128) {
         Some(integer) => real as i128 == integer,
         None => value.as_f64().map(f64::to_bits) == Some(real.to_bits()),
-    }
-}
-
-/// Returns `true` if `bytes` spell a number such as `12.50` or `0x04e2`.
-///
-/// Shorter texts and plain digits do not count, because they are also the bytes of everyday amounts.
-fn spells_number(bytes: &[u8]) -> bool {
-    let Some(text) = str::from_utf8(bytes).ok().filter(|text| text.len() >= 4) else { return false };
-    let is_number =
-        |digits: &str, radix| !digits.is_empty() && digits.chars().all(|char| char.is_digit(radix));
-
-    match text.strip_prefix('-').unwrap_or(text).split_once('.') {
-        Some((whole, fraction)) => is_number(whole, 10) && is_number(fraction, 10),
-        None => text.strip_prefix("0x").is_some_and(|digits| is_number(digits, 16)),
     }
 }
 
@@ -117,34 +107,11 @@ impl<'a> Type<'a> {
                 _ => true,
             }
     }
-
-    /// Fails if this is a decimal type, and `bytes` exceed its precision or are likely to be a number's text.
-    fn check_decimal(self, bytes: &[u8]) -> Result<(), String> {
-        let precision =
-            self.definition["precision"].as_f64().filter(|_| self.definition["logicalType"] == "decimal");
-        let (Some(precision), [first, rest @ ..]) = (precision, bytes) else { return Ok(()) };
-
-        // The margin keeps rounding from refusing the largest valid values.
-        let unscaled =
-            rest.iter().fold(f64::from(first.cast_signed()), |sum, byte| sum * 256.0 + f64::from(*byte));
-        if unscaled.abs() > 10_f64.powf(precision) * (1.0 + 1e-12) {
-            return Err(format!(
-                "expected the big-endian bytes of an unscaled decimal of at most {precision} digits"
-            ));
-        }
-
-        // A `fixed` type has no second encoding of the same value, so it must accept these bytes.
-        if self.kind() == "bytes" && spells_number(bytes) {
-            return Err("expected the big-endian bytes of an unscaled decimal, not the text of a number; \
-                        if these are the bytes, put \\u0000 before them"
-                .to_owned());
-        }
-        Ok(())
-    }
 }
 
 struct Encoder<'a> {
     named: HashMap<(&'a str, &'a str), Type<'a>>,
+    long_numbers: &'a LongNumbers,
     bytes: Vec<u8>,
     /// The number of steps that may still be taken. Some values have no bytes.
     budget: usize,
@@ -157,10 +124,12 @@ struct Encoder<'a> {
 pub(super) fn encode(
     definition: &Value,
     value: &Value,
+    long_numbers: &LongNumbers,
     max_bytes: usize,
     budget: &mut usize,
 ) -> Result<Vec<u8>, String> {
-    let mut encoder = Encoder { named: HashMap::new(), bytes: Vec::new(), budget: *budget, max_bytes };
+    let mut encoder =
+        Encoder { named: HashMap::new(), long_numbers, bytes: Vec::new(), budget: *budget, max_bytes };
     let root = Type { definition, namespace: "" };
     encoder.collect(root);
     encoder.write(root, value, 0)?;
@@ -203,13 +172,41 @@ impl<'a> Encoder<'a> {
         self.bytes.extend_from_slice(bytes);
     }
 
+    /// Ends an array or a map of `count` elements with an empty block, unless its only block was empty.
+    fn end_blocks(&mut self, count: usize) {
+        if count > 0 {
+            self.count(0);
+        }
+    }
+
+    fn bytes_or_fixed(&mut self, of: Type<'a>, bytes: &[u8]) -> Result<(), String> {
+        if of.kind() == "bytes" {
+            self.sized(bytes);
+        } else if of.definition["size"] == bytes.len() {
+            self.bytes.extend_from_slice(bytes);
+        } else {
+            return Err(format!("expected {} bytes", of.definition["size"]));
+        }
+        Ok(())
+    }
+
     fn write(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH || self.budget == 0 || self.bytes.len() > self.max_bytes {
             return Err("the value or the request is too large or too deep".to_owned());
         }
-        let (of, depth) = (self.resolve(of), depth + 1);
+
+        let of = self.resolve(of);
+        let depth = depth + 1;
         let choices = of.list("symbols").len() + of.definition.as_array().map_or(0, Vec::len);
         self.budget = self.budget.saturating_sub(1 + choices / 8);
+
+        if let Value::Number(number) = value
+            && let Some(decimal) = Decimal::of(of.definition)
+        {
+            let bytes = decimal.encode(number, self.long_numbers, self.max_bytes)?;
+            return self.bytes_or_fixed(of, &bytes);
+        }
+
         match (of.kind(), value) {
             ("union", _) => return self.union(of, value, depth),
             (kind, _) if !of.takes(value) => return Err(format!("expected a value of the type {kind}")),
@@ -227,24 +224,20 @@ impl<'a> Encoder<'a> {
                 self.count(of.list("symbols").iter().position(|symbol| symbol == value).unwrap_or(0));
             }
             ("string", Value::String(text)) => self.sized(text.as_bytes()),
-            (kind, Value::String(text)) => {
+            (_, Value::String(text)) => {
                 let bytes: Result<Vec<_>, _> = text.chars().map(u8::try_from).collect();
                 let bytes = bytes.map_err(|_| "expected bytes, as characters below U+0100")?;
-                of.check_decimal(&bytes)?;
-                if kind == "bytes" {
-                    self.sized(&bytes);
-                } else if of.definition["size"] == bytes.len() {
-                    self.bytes.extend(bytes);
-                } else {
-                    return Err(format!("expected {} bytes", of.definition["size"]));
+                if let Some(decimal) = Decimal::of(of.definition) {
+                    decimal.check_bytes(&bytes)?;
                 }
+                self.bytes_or_fixed(of, &bytes)?;
             }
             (_, Value::Array(items)) => {
                 self.count(items.len());
                 items
                     .iter()
                     .try_for_each(|item| self.write(of.inner(&of.definition["items"]), item, depth))?;
-                self.bytes.extend((!items.is_empty()).then_some(0));
+                self.end_blocks(items.len());
             }
             ("map", Value::Object(entries)) => {
                 self.count(entries.len());
@@ -252,7 +245,7 @@ impl<'a> Encoder<'a> {
                     self.sized(key.as_bytes());
                     self.write(of.inner(&of.definition["values"]), value, depth)?;
                 }
-                self.bytes.extend((!entries.is_empty()).then_some(0));
+                self.end_blocks(entries.len());
             }
             (_, Value::Object(given)) => self.record(of, given, depth)?,
             _ => {}
@@ -283,20 +276,29 @@ impl<'a> Encoder<'a> {
     }
 
     fn union(&mut self, of: Type<'a>, value: &Value, depth: usize) -> Result<(), String> {
-        let branches = || of.branches().map(|branch| self.resolve(branch)).enumerate();
+        let find = |is_wanted: &dyn Fn(Type<'a>) -> bool| {
+            of.branches()
+                .map(|branch| self.resolve(branch))
+                .enumerate()
+                .find(|(_, branch)| is_wanted(*branch))
+        };
+
         let wrapper =
             value.as_object().filter(|object| object.len() == 1).and_then(|object| object.iter().next());
-        let named = wrapper.and_then(|(label, inner)| {
+        if let Some((label, inner)) = wrapper {
             // A full name comes first, because types of several namespaces can share a short name.
-            let by_full_name = branches().find(|(_, branch)| branch.name() == Some(Type::qualify(label, "")));
-            Some((by_full_name.or_else(|| branches().find(|(_, branch)| branch.is_called(label)))?, inner))
-        });
+            let named = find(&|branch| branch.name() == Some(Type::qualify(label, "")))
+                .or_else(|| find(&|branch| branch.is_called(label)));
+            if let Some((index, branch)) = named {
+                self.count(index);
+                return self.write(branch, inner, depth);
+            }
+        }
 
-        let chosen = named.or_else(|| {
-            let preserving = branches().find(|(_, branch)| branch.preserves(value));
-            Some((preserving.or_else(|| branches().find(|(_, branch)| branch.takes(value)))?, value))
-        });
-        let ((index, branch), value) = chosen.ok_or("the value fits no branch of the union")?;
+        let (index, branch) = find(&|branch| branch.preserves(value))
+            .or_else(|| find(&|branch| branch.takes(value)))
+            .or_else(|| find(&|branch| value.is_number() && Decimal::of(branch.definition).is_some()))
+            .ok_or("the value fits no branch of the union")?;
         self.count(index);
         self.write(branch, value, depth)
     }
@@ -306,8 +308,10 @@ impl<'a> Encoder<'a> {
 mod tests {
     use serde_json::{Value, json};
 
+    use super::LongNumbers;
+
     fn encode(definition: &Value, value: &Value, max_bytes: usize) -> Result<Vec<u8>, String> {
-        super::encode(definition, value, max_bytes, &mut 1_000)
+        super::encode(definition, value, &LongNumbers::default(), max_bytes, &mut 1_000)
     }
 
     fn schema() -> Value {
@@ -358,8 +362,12 @@ mod tests {
 
     #[test]
     fn the_messages_of_a_request_share_a_budget() {
-        let (schema, mut budget) = (json!({ "type": "array", "items": "null" }), 10);
-        let mut encode = || super::encode(&schema, &json!([null, null, null]), 100, &mut budget).is_ok();
+        let schema = json!({ "type": "array", "items": "null" });
+        let mut budget = 10;
+        let mut encode = || {
+            super::encode(&schema, &json!([null, null, null]), &LongNumbers::default(), 100, &mut budget)
+                .is_ok()
+        };
         assert_eq!([encode(), encode()], [true, false]);
     }
 

@@ -1,9 +1,31 @@
 //! Parses numbers and JSON, and refuses the text that parsing would change.
 
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use serde_json::Value;
+use serde_json::{Number, Value};
+
+/// The number of significant digits that survive any conversion to `f64` and back.
+pub(super) const EXACT_DIGITS: usize = f64::DIGITS as usize;
+
+/// The numbers of a JSON text that may have lost digits when they were parsed, as the bits of their `f64`.
+#[derive(Default)]
+pub(super) struct LongNumbers(HashSet<u64>);
+
+impl LongNumbers {
+    fn add_if_long(&mut self, text: &str, value: f64) {
+        let mantissa = text.split(['e', 'E']).next().unwrap_or(text);
+        let digits = mantissa.trim_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
+        if digits > EXACT_DIGITS || value.is_subnormal() {
+            self.0.insert(value.to_bits());
+        }
+    }
+
+    pub(super) fn contains(&self, number: &Number) -> bool {
+        !number.is_i64() && number.as_f64().is_some_and(|value| self.0.contains(&value.to_bits()))
+    }
+}
 
 /// Parses a floating-point number. Returns `None` if it is out of range, or an integer that `T` would change.
 ///
@@ -26,7 +48,8 @@ pub(super) fn real<T: FromStr + Display + Into<f64> + Copy>(text: &str) -> Optio
 }
 
 /// Checks that `parsed` has all numbers and members of its JSON `text`. The error says what was lost.
-pub(super) fn check_json(text: &str, parsed: &Value) -> Result<(), String> {
+pub(super) fn check_json(text: &str, parsed: &Value) -> Result<LongNumbers, String> {
+    let mut long_numbers = LongNumbers::default();
     let mut members = 0;
     let mut rest = text;
     while let Some(start) = rest.find(|char| matches!(char, '"' | ':' | '-' | '0'..='9')) {
@@ -38,8 +61,10 @@ pub(super) fn check_json(text: &str, parsed: &Value) -> Result<(), String> {
             1
         } else {
             let number = rest.split([',', ']', '}']).next().unwrap_or(rest).trim_end();
-            if number.parse::<i64>().is_err() && real::<f64>(number).is_none() {
-                return Err(format!("no Avro type can hold the number {number:.40}"));
+            if number.parse::<i64>().is_err() {
+                let value =
+                    real(number).ok_or_else(|| format!("no Avro type can hold the number {number:.40}"))?;
+                long_numbers.add_if_long(number, value);
             }
             number.len()
         };
@@ -47,7 +72,7 @@ pub(super) fn check_json(text: &str, parsed: &Value) -> Result<(), String> {
     }
 
     if members == count_members(parsed) {
-        Ok(())
+        Ok(long_numbers)
     } else {
         Err("an object has the same name twice".to_owned())
     }

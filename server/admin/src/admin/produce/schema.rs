@@ -152,8 +152,9 @@ impl Format {
             }
             "AVRO" => {
                 let value = serde_json::from_str(&text).map_err(not_json)?;
-                let encoded = exact::check_json(&text, &value)
-                    .and_then(|()| avro::encode(&self.definition, &value, max_bytes, budget));
+                let encoded = exact::check_json(&text, &value).and_then(|long_numbers| {
+                    avro::encode(&self.definition, &value, &long_numbers, max_bytes, budget)
+                });
                 Some(encoded.map_err(|cause| format!("does not match the AVRO schema: {cause}"))?)
             }
             "BOOLEAN" => number(&text.to_ascii_lowercase(), |flag: bool| [flag.into()]),
