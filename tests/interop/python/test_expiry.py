@@ -6,6 +6,7 @@ A subscription expires after a minute at the earliest, so that test runs only if
 import contextlib
 import json
 import os
+import re
 import shlex
 import signal
 import time
@@ -86,6 +87,35 @@ def test_inactive_topics(admin: Admin, client: pulsar.Client, name: str) -> None
         assert payloads(receive(client.subscribe(f"persistent://{namespace}/backlog", "s"), 1)) == [b"message"]
         reader = client.create_reader(f"persistent://{namespace}/retained", pulsar.MessageId.earliest)
         assert read_available(reader) == [b"message"]
+
+
+@pytest.mark.skipif("ci/pulsar" in os.environ.get("SERVER_COMMAND", ""), reason="Pulsar keeps deleting the topic")
+def test_a_pattern_consumer_keeps_its_topic_until_it_closes(admin: Admin, client: pulsar.Client, name: str) -> None:
+    namespace = f"public/{name}"
+    topic = f"persistent://{namespace}/orders"
+    admin.change("PUT", f"namespaces/{namespace}", "{}")
+    client.subscribe(topic, "away").close()
+    consumer = client.subscribe(re.compile(f"persistent://{namespace}/ord.*"), "s")
+
+    # This topic becomes inactive later, so its deletion shows that the other one has been due.
+    admin.change("PUT", f"persistent/{namespace}/unused")
+    policy = json.dumps(inactive("subscriptions_caught_up"))
+    admin.change("POST", f"namespaces/{namespace}/inactiveTopicPolicies", policy)
+    wait_until(lambda: admin.get(f"persistent/{namespace}") == [topic], "only the unused topic is deleted")
+
+    # A topic that the consumer had created again would lack the other subscription.
+    assert admin.get(topic_path(topic, "subscriptions")) == ["away", "s"]
+    admin.change("DELETE", topic_path(topic, "subscription/away"))
+
+    producer = client.create_producer(topic)
+    producer.send(b"message")
+    producer.close()
+    messages = receive(consumer, 1)
+    assert payloads(messages) == [b"message"]
+
+    consumer.acknowledge(messages[0])
+    consumer.close()
+    wait_until(lambda: admin.get(f"persistent/{namespace}") == [], "the topic is deleted")
 
 
 def test_subscription_expiry_routes(admin: Admin, name: str) -> None:
