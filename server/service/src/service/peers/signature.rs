@@ -172,7 +172,7 @@ mod tests {
     async fn stored_key_and_header_are_stable() {
         let store = MemoryMetadata::new();
         let value = Some(vec![7; 32].into());
-        let change = Change { key: "peer-key".to_owned(), expected: Expected::Absent, value };
+        let change = Change { key: "server/peer-key".to_owned(), expected: Expected::Absent, value };
         ask(|done| store.commit(vec![change], done)).await.unwrap();
         assert_eq!(
             header(&load_key(&store).await.unwrap(), (5, 12), "nonce", b"{}"),
