@@ -16,7 +16,7 @@ use folio_service::error::Error;
 
 use self::catalog::repair_catalog;
 use self::partitions::restore_partitions;
-use self::stores::{is_held, store_error, with_catalog, with_factory};
+use self::stores::{may_be_outdated, store_error, with_catalog, with_factory};
 use super::losses::{LOST_TRANSACTIONS, describe_lost_blocks, lost_snapshot};
 use crate::builder::ServerBuilder;
 
@@ -77,7 +77,7 @@ fn repair_topics(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Err
     Ok(())
 }
 
-/// Lets each held topic serve what is intact of its compacted snapshot. Reports the snapshots that are lost.
+/// Lets each outdated topic serve what is intact of its compacted snapshot. Reports the snapshots that are lost.
 fn restore_compaction(
     factory: &LedgerFactory,
     ledgers: &[StoredLedger],
@@ -90,7 +90,7 @@ fn restore_compaction(
         if snapshots.is_missing(name, properties) {
             report.other_losses.push(lost_snapshot(name));
         }
-        if !is_held(stored) {
+        if !may_be_outdated(stored) {
             continue;
         }
 

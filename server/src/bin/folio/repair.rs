@@ -15,8 +15,9 @@ Missing or outdated metadata is rebuilt from the log. Entries whose subscription
 are consumed, or released with `folio release`. Topics whose policies may be lost keep all their entries until
 they are released.
 
-For a cluster whose etcd has been restored or lost, stop all brokers and pass s3://BUCKET/PREFIX with --etcd. It is
-repaired in place, with the settings and variables of `folio serve`. See docs/server/cluster.md.
+For a cluster whose etcd has been restored or lost, or has damaged settings, stop all brokers and pass
+s3://BUCKET/PREFIX with --etcd. It is repaired in place, with the settings and variables of `folio serve`. See
+docs/server/cluster.md.
 
 Exit codes:
   0  the new store is complete, and nothing was lost

@@ -8,7 +8,7 @@ use folio_service::error::Error;
 use folio_service::service::is_valid_field;
 use folio_service::util::concurrently;
 
-use super::stores::store_error;
+use super::stores::{DAMAGED_SETTINGS, store_error};
 use crate::repair::records::{Evidence, depends_on_any, replace_lost};
 
 /// Holds the `ledgers` that depend on damaged records, replaces those records, and adds both to `report`.
@@ -31,7 +31,7 @@ pub(super) fn repair_catalog(
         })
         .map(|ledger| ledger.name.clone())
         .collect();
-    let holds = affected.iter().map(|name| factory.hold(name)).collect();
+    let holds = affected.iter().map(|name| factory.hold(name, DAMAGED_SETTINGS)).collect();
     wait(concurrently(holds)).map_err(store_error)?;
 
     for names in [&mut report.held, &mut report.rescued] {

@@ -10,7 +10,7 @@ use folio_service::names::TopicName;
 use folio_service::topics::partitions::PARTITIONS;
 use serde_json::Value;
 
-use super::stores::{is_held, set_field};
+use super::stores::{may_be_outdated, set_field};
 
 /// The held partitions of one topic.
 #[derive(Default)]
@@ -21,7 +21,7 @@ struct StoredPartitions {
     has_new: bool,
 }
 
-/// Makes the catalogue's partition counts agree with the held `ledgers`, and reports each change.
+/// Makes the catalogue's partition counts agree with the `ledgers` that may be outdated, and reports each change.
 pub(super) fn restore_partitions(
     catalog: &Arc<Catalog>,
     ledgers: &[StoredLedger],
@@ -30,7 +30,7 @@ pub(super) fn restore_partitions(
     debug_assert!(report.rebuilt.is_sorted());
     let is_new = |stored: &String| report.rebuilt.binary_search(stored).is_ok();
     let held: BTreeSet<_> =
-        ledgers.iter().filter(|ledger| is_held(ledger)).map(|ledger| &ledger.name).collect();
+        ledgers.iter().filter(|ledger| may_be_outdated(ledger)).map(|ledger| &ledger.name).collect();
 
     let mut topics = BTreeMap::<_, StoredPartitions>::new();
     for stored in &held {

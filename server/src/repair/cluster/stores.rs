@@ -11,12 +11,20 @@ use folio_service::error::Error;
 use folio_service::service::is_valid_field;
 use serde_json::Value;
 
+/// The reason for holding a topic whose own metadata is current, but which depends on a damaged record.
+pub(super) const DAMAGED_SETTINGS: &str = "damaged-settings";
+
 pub(super) fn store_error(cause: impl Display) -> Error {
     folio_cluster::Error::Etcd(cause.to_string()).into()
 }
 
 pub(super) fn is_held(ledger: &StoredLedger) -> bool {
     ledger.properties.contains_key(HELD_PROPERTY)
+}
+
+/// Returns `true` if `ledger` is held because etcd was outdated.
+pub(super) fn may_be_outdated(ledger: &StoredLedger) -> bool {
+    ledger.properties.get(HELD_PROPERTY).is_some_and(|reason| reason != DAMAGED_SETTINGS)
 }
 
 /// Runs `work` with a factory that trims nothing. The owner applies the real retention when it opens a topic again.

@@ -9,7 +9,8 @@ const HEAD: &str = "catalog/head";
 const NAMESPACE: &str = "catalog/record/namespace/shop/eu";
 const TENANT: &str = "catalog/record/tenant/shop";
 const TOPIC: &str = "catalog/record/topic/persistent://public/default/orders";
-const TOPICS: [&str; 3] = ["orders-partition-2", "other", "shop/eu/carts"];
+/// The last topic is only named like a partition, so a repair must not give it a partitioned topic.
+const TOPICS: [&str; 3] = ["orders-partition-2", "other", "shop/eu/carts-partition-1"];
 
 /// Returns a cluster with an intact catalogue. Each of [`TOPICS`] has one entry that no cursor needs.
 fn intact_cluster() -> Cluster {
@@ -73,8 +74,8 @@ fn damaged_record_is_replaced_and_only_its_topics_are_held() {
     let no_schemas = Some(r#"{"isAllowAutoUpdateSchema":false}"#);
     for (key, damaged, replacement, held) in [
         (TOPIC, r#"{"partitions":"4"}"#, Some(r#"{"partitions":3}"#), vec!["orders-partition-2"]),
-        (NAMESPACE, r#"{"permissions":[]}"#, no_schemas, vec!["shop/eu/carts"]),
-        (NAMESPACE, "{", no_schemas, vec!["shop/eu/carts"]),
+        (NAMESPACE, r#"{"permissions":[]}"#, no_schemas, vec!["shop/eu/carts-partition-1"]),
+        (NAMESPACE, "{", no_schemas, vec!["shop/eu/carts-partition-1"]),
         ("catalog/record/tenant/bank", r#"{"adminRoles":7}"#, None, vec![]),
     ] {
         let cluster = intact_cluster();
