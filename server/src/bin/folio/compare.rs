@@ -159,7 +159,7 @@ impl Compare {
             let is_other_build = std::env::current_exe().is_ok_and(|this| this != side.program);
             let has_shared_settings = !self.change.set.is_empty() || !self.change.extends.is_empty();
             let hint = if is_other_build && has_shared_settings && ended.status.code() == Some(2) {
-                "\nTo apply a setting to this build only, write its side as SCENARIO,PATH=VALUE."
+                "\nIf that build lacks a setting, apply it to this build only: write this side as SCENARIO,PATH=VALUE."
             } else {
                 ""
             };
