@@ -16,16 +16,27 @@ use folio_wire::protocol::command::{self, ErrorCode};
 pub struct Refusal {
     pub code: ErrorCode,
     pub message: String,
+    is_limit: bool,
 }
 
 impl Refusal {
     pub fn new(code: ErrorCode, message: impl Display) -> Self {
-        Self { code, message: message.to_string() }
+        Self { code, message: message.to_string(), is_limit: false }
     }
 
     /// Creates a refusal that clients do not retry.
     pub fn permanent(message: impl Display) -> Self {
         Self::new(ErrorCode::NotAllowed, message)
+    }
+
+    /// Creates a permanent refusal because a policy's limit is reached. The protocol has no code for that.
+    pub(crate) fn limit(message: impl Display) -> Self {
+        Self { is_limit: true, ..Self::permanent(message) }
+    }
+
+    /// Returns `true` if a policy's limit is the cause.
+    pub fn is_limit(&self) -> bool {
+        self.is_limit
     }
 
     /// Creates a refusal that clients retry.

@@ -15,7 +15,6 @@ use folio_service::catalog::Key;
 use folio_service::catalog::lock::ChangeGuard;
 use folio_service::names::{Prefix, TopicName};
 use folio_service::refusal::Refusal;
-use folio_service::service::admission::is_limit;
 use folio_service::service::exclusion::Scope;
 use folio_service::service::steps::Step;
 use serde_json::Value;
@@ -111,7 +110,7 @@ pub(super) async fn existing(admin: &Admin, name: &TopicName) -> Result<u32, Fai
 
 /// Converts `refusal`, with Pulsar's status for a policy's limit on topics or subscriptions.
 pub(super) fn conflict_at_limit(refusal: Refusal) -> Failure {
-    if is_limit(&refusal) { Failure::new(StatusCode::CONFLICT, refusal.message) } else { refusal.into() }
+    if refusal.is_limit() { Failure::new(StatusCode::CONFLICT, refusal.message) } else { refusal.into() }
 }
 
 /// Checks that `name` is an existing persistent topic, partitioned or not.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use folio_service::cluster::{Owner, Urls};
 use folio_service::names::{TopicName, validate_namespace};
 use folio_service::refusal::Refusal;
-use folio_service::service::admission::is_limit;
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, LookupOutcome, TopicFilter};
@@ -82,7 +81,7 @@ impl Connection {
             if may_be_missing {
                 // At the limit on topics, Pulsar makes the client retry this request, unlike the others.
                 return service.partitions_on_first_use(&name).await.map_err(|refusal| {
-                    if is_limit(&refusal) { Refusal::temporary(refusal.message) } else { refusal }
+                    if refusal.is_limit() { Refusal::temporary(refusal.message) } else { refusal }
                 });
             }
             let missing = || Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist"));

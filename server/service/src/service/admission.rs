@@ -29,16 +29,8 @@ use crate::policy::table::admission::{
 };
 use crate::refusal::Refusal;
 
-/// Identifies the refusals of [`limit_reached`], also in another broker's reply. They have no code of their own.
-const LIMIT_REACHED: &str = " has reached its limit of ";
-
 pub(super) fn limit_reached(subject: impl Display, max: u32, items: &str) -> Refusal {
-    Refusal::permanent(format!("{subject}{LIMIT_REACHED}{max} {items}"))
-}
-
-/// Returns `true` if a policy's limit is the cause of `refusal`.
-pub fn is_limit(refusal: &Refusal) -> bool {
-    refusal.code == ErrorCode::NotAllowed && refusal.message.contains(LIMIT_REACHED)
+    Refusal::limit(format!("{subject} has reached its limit of {max} {items}"))
 }
 
 /// Pulsar reports this with the code for metadata errors.

@@ -49,7 +49,13 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 #[serde(rename_all = "snake_case")]
 enum Call {
     /// The reply is an [`Outcome`] for each topic.
-    Steps { topics: Vec<String>, step: Step },
+    Steps {
+        topics: Vec<String>,
+        step: Step,
+        /// Whether the caller can decode [`Outcome::Limit`]. During an upgrade, some brokers cannot.
+        #[serde(default)]
+        accepts_limit: bool,
+    },
     /// The reply is one [`Outcome`].
     Task(Task),
 }
@@ -80,21 +86,36 @@ enum Outcome {
     Done(Value),
     /// An `ErrorCode` and a message.
     Failed(i32, String),
+    /// The message of a [`Refusal::limit`].
+    Limit(String),
     /// The broker does not own the topic, or did not respond. The text says why.
     Retry(String),
 }
 
 impl From<Result<Value, Refusal>> for Outcome {
     fn from(result: Result<Value, Refusal>) -> Self {
-        result.map_or_else(|refusal| Self::Failed(refusal.code.into(), refusal.message), Self::Done)
+        match result {
+            Ok(value) => Self::Done(value),
+            Err(refusal) if refusal.is_limit() => Self::Limit(refusal.message),
+            Err(refusal) => Self::Failed(refusal.code.into(), refusal.message),
+        }
     }
 }
 
 impl Outcome {
+    /// Converts the outcome for a caller that cannot decode [`Limit`](Self::Limit).
+    fn without_limit(self) -> Self {
+        match self {
+            Self::Limit(message) => Self::Failed(ErrorCode::NotAllowed.into(), message),
+            outcome => outcome,
+        }
+    }
+
     /// Returns `None` if the call must be repeated. The message of an error starts with `subject`.
     fn settle(self, subject: impl Fn() -> String, deadline: Instant) -> Option<Result<Value, Refusal>> {
         let (code, message) = match self {
             Self::Done(value) => return Some(Ok(value)),
+            Self::Limit(message) => return Some(Err(Refusal::limit(format!("{}: {message}", subject())))),
             Self::Retry(_) if Instant::now() < deadline => return None,
             Self::Retry(cause) => (ErrorCode::ServiceNotReady, cause),
             Self::Failed(code, message) => (ErrorCode::try_from(code).unwrap_or(ErrorCode::Unknown), message),
@@ -276,7 +297,11 @@ impl Service {
                         Owner::Other(urls) => {
                             let topics = names.iter().map(ToString::to_string).collect();
                             self.peers
-                                .call(urls, &Call::Steps { topics, step: step.clone() }, names.len())
+                                .call(
+                                    urls,
+                                    &Call::Steps { topics, step: step.clone(), accepts_limit: true },
+                                    names.len(),
+                                )
                                 .await
                         }
                     };
@@ -324,6 +349,26 @@ impl Service {
         match runtime.spawn(async { timeout(NOTIFY_TIMEOUT, calls).await }).await {
             Ok(Ok(Ok(result))) => result.map(drop),
             _ => Err(Refusal::temporary("a broker did not respond in time")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn limit_is_recognized_by_its_type_in_the_reply_of_another_broker() {
+        let text = "orders has reached its limit of 1 subscriptions";
+        for sent in [Refusal::limit(text), Refusal::permanent(text)] {
+            let outcome = Outcome::from(Err(sent.clone()));
+            let decoded = Outcome::deserialize(json!(outcome)).unwrap();
+            let received = decoded.settle(String::new, Instant::now()).unwrap().unwrap_err();
+            assert_eq!((received.code, received.is_limit()), (sent.code, sent.is_limit()));
+
+            assert_eq!(json!(outcome.without_limit()), json!({ "failed": [i32::from(sent.code), text] }));
         }
     }
 }

@@ -20,7 +20,7 @@ impl Service {
             serde_json::from_slice(body).map_err(|error| Refusal::new(ErrorCode::Unknown, unknown(error)))?;
         let outcomes = match call {
             Call::Task(task) => vec![self.perform_task(&task).await.into()],
-            Call::Steps { topics, step } => {
+            Call::Steps { topics, step, accepts_limit } => {
                 let names: Vec<_> =
                     topics.iter().map(|name| TopicName::parse(name)).collect::<Result<_, _>>()?;
                 // A commit waits for this step, which depends on no record of the catalogue.
@@ -34,7 +34,13 @@ impl Service {
                         return Err(Refusal::temporary("the deletion was interrupted; repeat it"));
                     }
                 }
-                self.perform_owned(&names, &step).await
+
+                let outcomes = self.perform_owned(&names, &step).await;
+                if accepts_limit {
+                    outcomes
+                } else {
+                    outcomes.into_iter().map(Outcome::without_limit).collect()
+                }
             }
         };
         // Statistics can list many clients.
