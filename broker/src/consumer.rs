@@ -36,8 +36,8 @@ pub struct Batch<'a> {
     pub ack_sets: &'a [Vec<u64>],
     /// Whether the subscription must be [flushed](crate::Subscription::flush) before the client receives the entries.
     ///
-    /// This is set only for a consumer with [`BatchAcks`], when a held message is omitted. After a crash, the broker
-    /// could not otherwise tell that the client's acknowledgement does not cover that message.
+    /// This is set only for a consumer with [`BatchAcks`], when a held message is omitted or a snapshot's batches are
+    /// first renumbered. After a crash, the broker could not otherwise tell which messages the client acknowledges.
     pub needs_flush: bool,
 }
 

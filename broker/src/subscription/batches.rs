@@ -56,6 +56,33 @@ impl ConsumerHandle {
         self.return_messages(refused.map(|ack| (ack.position, ack.indexes.clone())).collect());
     }
 
+    /// Reports the ack set of a transactional request that also clears the indexes of the client's earlier requests.
+    ///
+    /// Pulsar's Go client sends such *running* ack sets. Its later plain acknowledgements then leave the cleared messages
+    /// to their transactions, even after a reconnection. Call this before [acknowledging](crate::Topic::acknowledge_in)
+    /// the request's own message, and also if the request is refused.
+    pub fn report_running_ack_set(&self, position: Position, ack_set: &[u64], batch_size: u32) {
+        let state = self.state();
+        let restored = if state.renumbers_for(&self.consumer) {
+            state.restore_indexes(position, ack_set)
+        } else {
+            Some((ack_set.to_vec(), None))
+        };
+
+        let size = state.original_size(position).unwrap_or(batch_size).min(mask::MAX_INDEXES);
+        let remaining = restored.map(|(ack_set, _)| Selection::Only(ack_set).to_mask(size));
+        state.record_running(&self.consumer, position, size, remaining);
+    }
+
+    /// Returns `true` if a transactional request for a whole entry may be for only its last message.
+    ///
+    /// That is so if the client has sent [running ack sets](Self::report_running_ack_set) for the entry, possibly on an
+    /// earlier connection. Applying the request would then also cover the messages of other transactions.
+    #[must_use]
+    pub fn may_end_running_ack_sets(&self, position: Position) -> bool {
+        !self.consumer.acks_omitted() && self.state().may_end_running(&self.consumer, position)
+    }
+
     fn return_messages(&self, messages: Vec<(Position, Option<Indexes>)>) {
         if messages.is_empty() {
             return;
@@ -100,25 +127,39 @@ impl ConsumerHandle {
     pub(super) fn acknowledge_in_copy(&self, position: Position, ack_set: &[u64]) -> Result<bool, AckError> {
         let state = self.state();
         let is_whole = mask::is_empty(ack_set);
-        if !is_whole && state.renumbers_for(&self.consumer) {
-            let (restored, _) = state.restore_indexes(position, ack_set).ok_or(AckError::AmbiguousIndexes)?;
-            return self.delete_indexes(position, &restored);
-        }
-        if !is_whole && !self.consumer.acks_omitted() && state.may_be_for_dense_copy(position, ack_set) {
-            return Err(AckError::AmbiguousIndexes);
-        }
+        let original = if is_whole {
+            None
+        } else if state.renumbers_for(&self.consumer) {
+            Some(state.restore_indexes(position, ack_set).ok_or(AckError::AmbiguousIndexes)?.0)
+        } else if state.may_have_dense_copy(&self.consumer, position) {
+            Some(state.untag_log_ack_set(position, ack_set).ok_or(AckError::AmbiguousIndexes)?)
+        } else {
+            None
+        };
+        let ack_set = original.as_deref().unwrap_or(ack_set);
 
         let tracked = state.tracked_copies(&self.consumer, &[position]);
         if tracked.is_empty() {
             return self.delete_indexes(position, ack_set);
         }
-        if is_whole {
+        if mask::is_empty(ack_set) {
             return Ok(self.acknowledge_copies(&[position], tracked)? > 0);
         }
 
         let coverage = state.interpret_ack(&self.consumer, position, ack_set);
         let is_acked = self.delete_except(position, &coverage.spared)?;
         state.settle_copies(tracked, self.consumer.is_compacted);
+
+        // Java ends each copy with an acknowledgement of the entry. For other clients, an ack set can be the last.
+        if coverage.is_ambiguous
+            && !self.consumer.acks_omitted()
+            && state
+                .deliverable(position, self.consumer.is_compacted)
+                .into_indexes()
+                .is_none_or(|deliverable| !mask::is_subset(&deliverable, ack_set))
+        {
+            self.return_messages(vec![(position, Some(Indexes::default()))]);
+        }
         Ok(is_acked)
     }
 

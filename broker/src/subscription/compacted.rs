@@ -30,7 +30,9 @@ impl Subscription {
     /// Returns the cursor's backlog, or 1 if that is 0 and a compacted consumer has yet to acknowledge something.
     pub(crate) async fn compacted_backlog(&self) -> Result<u64, CompactionError> {
         let state = &self.0.state;
-        let (last, (first_unacked, _)) = (state.last_compacted().await?, state.first_unacked_compacted());
+        let last = state.last_compacted().await?;
+        let (first_unacked, _) = state.first_unacked_compacted();
+
         let is_in_snapshot = last.and_then(|(_, last)| last).is_some_and(|(last, _)| first_unacked <= last);
         Ok(state.cursor.backlog().max((is_in_snapshot || state.has_pending_compacted()).into()))
     }

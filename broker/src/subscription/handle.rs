@@ -235,7 +235,9 @@ impl ConsumerHandle {
     ///
     /// This also updates the keys that [`Subscription::stalls`] reports.
     pub fn refresh_statistics(&self, done: impl FnOnce() + Send + 'static) {
-        let (state, now) = (self.state(), self.state().clock.now());
+        let state = self.state();
+        let now = state.clock.now();
+
         // Dates the consumers' last acknowledgements.
         state.membership.lock().consumers.iter().for_each(|consumer| _ = consumer.idle_time(now));
         if !state.has_buffered_acks() && !state.has_waiting_keys() {

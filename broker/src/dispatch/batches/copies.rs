@@ -16,11 +16,15 @@
 //! never ends by itself and is not counted. It matters only until the next copy, because the client also acknowledges
 //! the whole entry after it has sent its latest copy to the dead letter topic.
 //!
+//! The Go client has the same effect in another way, which [`running`] records.
+//!
 //! Records belong to the consumer's name and are stored, because a client keeps its copies when it reconnects.
 //!
 //! # Limits
 //! A record lasts until the omitted messages are acknowledged. Records that do not fit into the stored text are
 //! summarized as a range, in which each batch is assumed to have one *unknown* copy that omits everything.
+
+mod running;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -62,6 +66,8 @@ struct Received {
     copies: BTreeMap<Vec<u64>, u32>,
     /// The number of acknowledgements of the whole entry. At most one for each copy counts.
     whole_acks: u32,
+    /// The last ack set that covered nothing, and how often it has arrived. This is not stored.
+    fruitless: Option<(Vec<u64>, u32)>,
 }
 
 impl Received {
@@ -74,6 +80,18 @@ impl Received {
     fn count_copies(&self, matches: impl Fn(&[u64]) -> bool) -> u32 {
         let matching = self.copies.iter().filter(|(given, _)| matches(given));
         matching.fold(0, |total, (_, count)| total.saturating_add(*count))
+    }
+
+    fn count_partial_copies(&self) -> u32 {
+        self.count_copies(|given| mask::count(given) < self.batch_size)
+    }
+
+    /// Records an `ack_set` that covers nothing, and returns how often it has arrived.
+    fn count_fruitless(&mut self, ack_set: &[u64]) -> u32 {
+        self.fruitless.take_if(|(last, _)| last != ack_set);
+        let (_, count) = self.fruitless.get_or_insert_with(|| (ack_set.to_vec(), 0));
+        *count = count.saturating_add(1);
+        *count
     }
 
     fn omits_any(&self, unacked: &Selection) -> bool {
@@ -119,7 +137,7 @@ impl Received {
 pub(crate) struct Coverage {
     /// The messages that the acknowledgement leaves unacknowledged.
     pub(crate) spared: Selection,
-    /// Whether the client may have meant more. It then sends nothing further, so the rest must be redelivered.
+    /// Whether the client may have meant more. If it sends nothing further, the rest must be redelivered.
     pub(crate) is_ambiguous: bool,
 }
 
@@ -188,16 +206,27 @@ impl Copies {
         let batch_size = if batch_size > mask::MAX_INDEXES && !omits { 1 } else { batch_size };
         let batch_size = batch_size.min(mask::MAX_INDEXES);
 
+        self.record_of(position, client, batch_size, unacked).add_copy(given.to_mask(batch_size));
+        omits
+    }
+
+    /// Returns the record of `client` for a batch, after making it the batch's latest record.
+    fn record_of(
+        &mut self,
+        position: Position,
+        client: ClientId,
+        batch_size: u32,
+        unacked: &Selection,
+    ) -> &mut Received {
         let has_unknown_copy = batch_size > 1 && self.has_unknown_copy(position, client);
         let records = self.by_position.entry(position).or_default();
         let mut own = match records.iter().position(|record| record.client == client) {
             Some(index) => records.remove(index),
-            None => Received { client, batch_size, copies: BTreeMap::new(), whole_acks: 0 },
+            None => Received { client, batch_size, copies: BTreeMap::new(), whole_acks: 0, fruitless: None },
         };
         if own.copies.is_empty() && has_unknown_copy {
             own.add_copy(Vec::new());
         }
-        own.add_copy(given.to_mask(batch_size));
 
         if records.len() >= MAX_CLIENTS
             && let Some(oldest) = records.iter().position(|record| !record.omits_any(unacked))
@@ -205,7 +234,7 @@ impl Copies {
             records.remove(oldest);
         }
         records.push(own);
-        omits
+        records.last_mut().expect("a record was just added")
     }
 
     /// Records that the copy which was just [recorded](Self::record) has placeholders for all but the `given` messages.
@@ -232,7 +261,16 @@ impl Copies {
                 is_ambiguous = own.copies.keys().any(|given| mask::overlap(given, &spared));
                 spared
             }
-            Some(own) => own.spared_by_ack_set(ack_set),
+            Some(own) => {
+                let mut spared = own.spared_by_ack_set(ack_set);
+                let covers_nothing = mask::count(&mask::union(ack_set, &spared)) >= own.batch_size;
+                if covers_nothing && own.count_fruitless(ack_set) > own.count_partial_copies() {
+                    // A copy sends each ack set once, so one of these came from a copy that omits nothing.
+                    spared.clear();
+                }
+                is_ambiguous = own.copies.keys().any(|given| mask::overlap(given, &spared));
+                spared
+            }
             None if has_unknown_copy => return Coverage { spared: Selection::All, is_ambiguous },
             // An application can acknowledge through one consumer what it has received from another.
             None => records.iter().fold(Vec::new(), |spared, other| {
@@ -285,7 +323,7 @@ impl Copies {
 
         for (position, records) in &self.by_position {
             let length = text.len();
-            for Received { client, batch_size, copies, whole_acks } in records {
+            for Received { client, batch_size, copies, whole_acks, .. } in records {
                 let _infallible = write!(text, " {position},{},{batch_size},{whole_acks}", client.0);
                 for (given, count) in copies {
                     let _infallible = write!(text, ",{count}*{}", mask::Hex(given));
@@ -331,7 +369,7 @@ impl Copies {
             }
 
             parsed.clients |= client.filter_bit();
-            let record = Received { client, batch_size, copies, whole_acks };
+            let record = Received { client, batch_size, copies, whole_acks, fruitless: None };
             parsed.by_position.entry(position).or_default().push(record);
         }
         Some(parsed)

@@ -18,7 +18,7 @@
 
 mod copies;
 pub(super) mod renumber;
-mod rewrite;
+pub(super) mod rewrite;
 mod selection;
 
 use folio_ledger::Position;
@@ -88,6 +88,8 @@ impl DispatchState {
 
         if is_from_snapshot && self.renumbers_for(consumer) {
             self.renumber(consumer, outgoing);
+        } else if let Some(bound) = self.dense_bound(consumer) {
+            self.distinguish_from_dense(bound, outgoing);
         }
     }
 
@@ -122,8 +124,10 @@ impl DispatchState {
                 continue;
             }
 
-            if let Some(holds) = holds.as_mut().filter(|_| consumer.acks_omitted())
-                && holds.copies.record(*position, client, size, &given, &unacked)
+            // Other clients start each copy with all indexes unacknowledged, whatever it omits.
+            let initial = if consumer.acks_omitted() { &given } else { &Selection::All };
+            if let Some(holds) = holds.as_mut().filter(|_| consumer.batch_acks().is_some())
+                && holds.copies.record(*position, client, size, initial, &unacked)
             {
                 outgoing.needs_flush = true;
                 if consumer.batch_acks() == Some(BatchAcks::SkipPlaceholders)

@@ -83,6 +83,7 @@ impl DispatchState {
                 *ack_set = given.to_mask(batch_size(&message.payload));
             } else {
                 ack_set.clear();
+                outgoing.needs_flush |= self.record_dense_copy(message.position);
             }
             message.payload = copy;
         }

@@ -51,7 +51,7 @@ pub(super) fn dense(encoded: &[u8], given: &[u64]) -> Option<Bytes> {
 }
 
 /// Returns the batch with a placeholder after its last message.
-pub(super) fn tagged(encoded: &[u8]) -> Option<Bytes> {
+pub(in crate::dispatch) fn tagged(encoded: &[u8]) -> Option<Bytes> {
     rewrite(encoded, |messages, _| messages.push(placeholder()))
 }
 

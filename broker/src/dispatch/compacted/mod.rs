@@ -3,6 +3,7 @@
 //! The log is trimmed only after the snapshot that covers it has become current. A read of the log is therefore
 //! complete if, when it has ended, the horizon is still not after its start. Otherwise it is dropped.
 
+mod dense;
 mod numbering;
 mod progress;
 mod ranges;
@@ -63,13 +64,18 @@ impl CompactedSource {
     }
 
     pub(super) fn rewind(&mut self) {
-        (self.next, self.reader, self.is_cursor_placed) = (Position::EARLIEST, None, false);
+        self.next = Position::EARLIEST;
+        self.reader = None;
+        self.is_cursor_placed = false;
     }
 
-    /// Returns the position of the next read, and the snapshots if it must use them. Otherwise places the cursor.
+    /// Returns the position of the next read, with the snapshots if that position is before their horizon.
+    ///
+    /// Otherwise the read uses the log, and this moves the cursor to the position.
     pub(super) fn prepare(&mut self, state: &DispatchState) -> (Position, Option<Arc<Snapshots>>) {
         self.next = self.next.max(state.first_unacked_compacted().0);
         let snapshots = state.delivery_limits.snapshots().filter(|snapshots| self.next < snapshots.horizon());
+
         if snapshots.is_none() {
             self.reader = None;
             if !std::mem::replace(&mut self.is_cursor_placed, true) {
@@ -86,7 +92,9 @@ impl CompactedSource {
         bounds: ReadBounds,
     ) -> impl Future<Output = Result<SnapshotRead, CompactionError>> + use<> {
         self.is_cursor_placed = false;
-        let (start, mut reader) = (self.next, self.reader.take());
+        let start = self.next;
+        let mut reader = self.reader.take();
+
         async move {
             let mut was_reopened = false;
             loop {
@@ -94,7 +102,9 @@ impl CompactedSource {
                 let Some(snapshot) = current.filter(|snapshot| start < snapshot.summary.horizon) else {
                     return Ok(SnapshotRead { reader: None, replacements, records: Vec::new(), end: start });
                 };
+
                 let read = async {
+                    // The last reader is of no use once a compaction has replaced its snapshot.
                     let mut reader =
                         match reader.take().filter(|reader| Arc::ptr_eq(&reader.snapshot, &snapshot)) {
                             Some(reader) => reader,
@@ -103,6 +113,7 @@ impl CompactedSource {
                     let (records, end) = take_records(&mut reader, start, bounds).await?;
                     Ok(SnapshotRead { reader: Some(reader), replacements, records, end })
                 };
+
                 match read.await {
                     Err(error) if snapshots.recover(&snapshot, &error) => {
                         // Replacements make progress, but a store that keeps fencing the snapshot does not.
@@ -124,6 +135,7 @@ impl CompactedSource {
         let Some(summary) = reader.as_ref().map(|reader| reader.snapshot.summary) else { return entries };
         let start = std::mem::replace(&mut self.next, end);
         self.reader = reader;
+
         state.update_progress(|progress| {
             // A seek may already have restarted the progress.
             if self.consumer.is_closed() {
@@ -172,7 +184,7 @@ impl CompactedSource {
         horizon <= self.next
     }
 
-    /// Marks `messages` as pending. They remain of a read of the log that has ended before `end`.
+    /// Marks `messages` as pending. They are the deliverable entries of a read of the log up to `end`.
     pub(super) fn accept_log(&mut self, state: &DispatchState, messages: &[Message], end: Position) {
         let start = std::mem::replace(&mut self.next, end);
         let mut tracking = state.tracking();
@@ -200,7 +212,7 @@ impl CompactedSource {
     }
 }
 
-/// Takes the records from `start` on that `bounds` allow. Also returns the position up to which there are no others.
+/// Takes the records from `start` on that `bounds` allow. Also returns the position of the next read.
 async fn take_records(
     reader: &mut SnapshotReader,
     start: Position,
@@ -209,16 +221,21 @@ async fn take_records(
     if !reader.fill(bounds.max_bytes).await? {
         return Ok((Vec::new(), reader.snapshot.summary.horizon));
     }
-    let (mut records, mut bytes, mut end) = (Vec::new(), 0, start);
+
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    let mut end = start;
     while let Some(position) = reader.records.front().map(|record| record.position) {
         end = end.max(position);
         if records.len() >= bounds.max_entries || bytes >= bounds.max_bytes || position > bounds.max_position
         {
             break;
         }
+
         // An acknowledgement or a skip may have moved the start past records that were already read.
         if let Some(record) = reader.records.pop_front().filter(|_| position >= start) {
-            (bytes, end) = (bytes + record.entry.len() as u64, position.next());
+            bytes += record.entry.len() as u64;
+            end = position.next();
             records.push(record);
         }
     }

@@ -24,17 +24,6 @@ impl Tracking {
                 .as_ref()
                 .is_some_and(|progress| progress.uses_ack_sets || progress.partly_acked.contains(&position))
     }
-
-    /// Notes the pending dense copies before the progress is dropped, because clients may still have them.
-    pub(super) fn remember_dense_sizes(&mut self) {
-        let Some(progress) = &self.progress else { return };
-        self.former_dense_sizes.clear();
-        for (position, batch) in &progress.batches {
-            if let Numbering::Dense { given, .. } = &batch.numbering {
-                self.former_dense_sizes.insert(*position, mask::count(given));
-            }
-        }
-    }
 }
 
 impl DispatchState {
@@ -109,21 +98,17 @@ impl DispatchState {
         })
     }
 
-    /// Returns `true` if the `ack_set` of a consumer of the log may be for a dense copy of an earlier consumer.
-    ///
-    /// Refusing it is harmless while the log's copy is whole, because that ends with an acknowledgement of the entry.
-    pub(crate) fn may_be_for_dense_copy(&self, position: Position, ack_set: &[u64]) -> bool {
-        let Some(tracking) = self.compacted.get() else { return false };
-        let dense_size = tracking.lock().former_dense_sizes.get(&position).copied();
-        mask::last(ack_set) < dense_size && self.ack_set(position).is_none()
-    }
-
     /// Returns the original indexes of the last copy of the batch at `position`, if that copy is dense.
     pub(in crate::dispatch) fn dense_indexes(&self, position: Position) -> Option<Indexes> {
         let tracking = self.tracking();
         let batch = tracking.progress.as_ref()?.batches.get(&position)?;
         let Numbering::Dense { given, .. } = &batch.numbering else { return None };
         Some(Indexes { batch_size: batch.size?, mask: given.clone() })
+    }
+
+    /// Returns the size that a pending batch from the snapshot has without renumbering.
+    pub(crate) fn original_size(&self, position: Position) -> Option<u32> {
+        self.compacted.get()?.lock().progress.as_ref()?.batches.get(&position)?.size
     }
 
     /// Returns the size of the last copy of a pending batch from the snapshot.

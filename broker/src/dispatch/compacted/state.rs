@@ -1,10 +1,9 @@
-//! Keeps a subscription's [`Progress`], its cursor and the properties that persist the former in step.
-
-use std::collections::BTreeMap;
+//! Updates a subscription's [`Progress`], and keeps its cursor and the stored progress consistent with it.
 
 use folio_ledger::{Position, Properties};
 use folio_sync::{Mutex, MutexGuard};
 
+use super::dense::DenseCopies;
 use super::progress::Progress;
 use super::stored::PROPERTY;
 use crate::dispatch::batches::{ClientId, Selection};
@@ -34,8 +33,7 @@ pub(crate) struct Tracking {
     pub(super) unstored_from: Option<Position>,
     /// No client whose batches are renumbered has a copy of this or a later entry. A seek does not lower it.
     pub(super) copied_before: Option<Position>,
-    /// The sizes of the dense copies that were pending when the progress was last forgotten.
-    pub(super) former_dense_sizes: BTreeMap<Position, u32>,
+    pub(super) dense: DenseCopies,
     /// The batches that clients have sought by a message ID. The latest is first.
     pub(super) sought: Vec<(Position, ClientId)>,
 }
@@ -67,7 +65,8 @@ impl DispatchState {
     /// Stores the progress if it has changed, and advances the cursor.
     fn sync(&self, tracking: &mut Tracking) {
         let Some(progress) = &mut tracking.progress else { return };
-        let state = (progress.first_unacked(), tracking.is_used);
+        let first_unacked = progress.first_unacked();
+        let state = (first_unacked, tracking.is_used);
         let has_moved = tracking.synced.replace(state) != Some(state);
         let has_new_acks = std::mem::take(&mut progress.has_unstored_acks);
         if !has_moved && !has_new_acks {
@@ -75,7 +74,7 @@ impl DispatchState {
         }
 
         // No other consumer follows a reader, so its cursor need not retain what the snapshot omits.
-        let target = if tracking.is_transient { Some(state.0) } else { progress.cursor_target() };
+        let target = if tracking.is_transient { Some(first_unacked) } else { progress.cursor_target() };
         if !tracking.is_transient {
             self.store_progress(tracking);
         }
@@ -128,7 +127,6 @@ impl DispatchState {
             tracking.is_stored = self.cursor.set_properties_under(PROPERTY, &Properties::new()).is_err();
         }
 
-        tracking.remember_dense_sizes();
         tracking.progress = progress;
         tracking.synced = None;
         tracking.unstored_from = None;
@@ -153,7 +151,9 @@ impl DispatchState {
     ///
     /// Values of the snapshot that are before the cursor are only skipped if `skips_all`.
     pub(crate) fn skip_with<R>(&self, skips_all: bool, skip: impl FnOnce() -> R) -> R {
-        let (before, result) = (self.cursor.first_unacked(), skip());
+        let before = self.cursor.first_unacked();
+        let result = skip();
+
         if self.is_tracked() {
             let horizon = self.delivery_limits.snapshots().and_then(|snapshots| snapshots.peek().0);
             let protected = horizon.map_or(Position::EARLIEST, |summary| summary.horizon).min(before);
@@ -170,12 +170,11 @@ impl DispatchState {
     ///
     /// They read the entries before it from the snapshot. The topic retains the later ones in any case.
     pub(crate) fn protected_from(&self) -> Position {
-        match self
-            .is_read_compacted()
-            .then(|| self.delivery_limits.snapshots())
-            .flatten()
-            .filter(|snapshots| snapshots.is_enabled())
-        {
+        if !self.is_read_compacted() {
+            return Position::LATEST;
+        }
+
+        match self.delivery_limits.snapshots().filter(|snapshots| snapshots.is_enabled()) {
             Some(snapshots) => snapshots.peek().0.map_or(Position::EARLIEST, |summary| summary.horizon),
             None => Position::LATEST,
         }

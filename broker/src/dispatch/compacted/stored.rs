@@ -82,12 +82,15 @@ impl DispatchState {
     /// Loads the progress from the cursor's properties, if it has any.
     pub(crate) fn load_progress(&self) {
         let properties = self.cursor.properties();
-        if !properties.contains_key(PROPERTY) {
-            return;
+        if properties.contains_key(PROPERTY) {
+            self.load_tracking(&properties);
         }
+        self.load_dense_bound(&properties);
+    }
 
+    fn load_tracking(&self, properties: &Properties) {
         let first_unacked = self.cursor.first_unacked();
-        let mut loaded = Tracking::parse(&properties, first_unacked).unwrap_or_else(|| {
+        let mut loaded = Tracking::parse(properties, first_unacked).unwrap_or_else(|| {
             subscription_event!(warn, self, "compacted progress is damaged; all values are redelivered");
             let progress = Progress::requested(Position::EARLIEST, first_unacked);
             Tracking { progress: Some(progress), is_used: true, ..Tracking::default() }

@@ -164,7 +164,7 @@ impl DispatchState {
     /// Returns the `positions` at which an acknowledgement by `consumer` must be [interpreted](Self::interpret_ack).
     #[inline]
     pub(crate) fn tracked_copies(&self, consumer: &ConsumerState, positions: &[Position]) -> Vec<Position> {
-        if !self.has_had_holds() || !consumer.acks_omitted() {
+        if !self.has_had_holds() || consumer.batch_acks().is_none() {
             return Vec::new();
         }
         let client = ClientId::of(consumer);
@@ -180,6 +180,37 @@ impl DispatchState {
         ack_set: &[u64],
     ) -> Coverage {
         self.lock_holds().copies.interpret(position, ClientId::of(consumer), ack_set)
+    }
+
+    /// Records the indexes that remain in a copy after its client has acknowledged a message in a transaction.
+    pub(crate) fn record_running(
+        &self,
+        consumer: &ConsumerState,
+        position: Position,
+        batch_size: u32,
+        remaining: Option<Vec<u64>>,
+    ) {
+        let unacked = |position| self.unacked(position, consumer.is_compacted);
+        let mut holds = self.lock_holds();
+        holds.copies.record_running(
+            position,
+            ClientId::of(consumer),
+            batch_size,
+            remaining,
+            &unacked(position),
+        );
+        holds.copies.prune(unacked);
+
+        // Later deliveries of the batch must be recorded, even if the transaction refuses this acknowledgement.
+        holds.last = holds.last.max(Some(position));
+        self.store_copies(&holds);
+    }
+
+    /// Returns `true` if a transactional acknowledgement of the whole entry may be for only one of its messages.
+    pub(crate) fn may_end_running(&self, consumer: &ConsumerState, position: Position) -> bool {
+        let Some(holds) = self.holds.get().map(|holds| holds.lock()) else { return false };
+        let unacked = self.unacked(position, consumer.is_compacted);
+        holds.copies.may_end_running(position, ClientId::of(consumer), &unacked)
     }
 
     /// Forgets the copies that have become harmless, after messages at `positions` were acknowledged.

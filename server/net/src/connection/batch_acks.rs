@@ -19,26 +19,41 @@ fn complement(ack_set: &[u64], size: u32) -> Vec<u64> {
     (0..size.div_ceil(64)).map(|word| all(word) & !ack_set.get(word as usize).unwrap_or(&0)).collect()
 }
 
-/// What a consumer has acknowledged in transactions of each delivery of a batch.
+/// Returns the index that `named` adds to `earlier`, if it adds just one and lacks none.
+fn added_index(earlier: &[u64], named: &[u64]) -> Option<usize> {
+    let mut added = None;
+    for (at, word) in named.iter().enumerate() {
+        let change = word ^ earlier.get(at).unwrap_or(&0);
+        if change == 0 {
+            continue;
+        }
+        if added.is_some() || !change.is_power_of_two() || change & word == 0 {
+            return None;
+        }
+        added = Some(at * 64 + change.ilog2() as usize);
+    }
+    added
+}
+
+/// One delivery of a batch, of which the consumer has acknowledged a part.
+struct Delivery {
+    position: Position,
+    size: u32,
+    /// The acknowledged indexes, as set bits.
+    named: Vec<u64>,
+}
+
+/// For each delivery of a batch, the messages that a consumer has acknowledged in transactions.
 ///
 /// The Go client sends all indexes that it has acknowledged of one delivery so far, and finally the whole entry. Only
 /// the newest belongs to the transaction. After concurrent acknowledgements, a request can add several indexes, and
 /// the later requests of that delivery need not be for the index that they add.
 #[derive(Default)]
 pub(super) struct Deliveries {
-    /// The entry, its batch size, and the acknowledged indexes as set bits. The oldest is first.
-    named: VecDeque<(Position, u32, Vec<u64>)>,
+    /// The oldest is first.
+    open: VecDeque<Delivery>,
     words: usize,
     sends_ack_sets: bool,
-}
-
-/// Returns the index that `named` adds to `earlier`, if it adds just one and lacks none.
-fn added(earlier: &[u64], named: &[u64]) -> Option<u32> {
-    let changes = || named.iter().enumerate().map(|(at, word)| word ^ earlier.get(at).unwrap_or(&0));
-    let at = changes().position(|change| change != 0)?;
-    let change = changes().nth(at)? & named[at];
-    (changes().map(u64::count_ones).sum::<u32>() == 1 && change != 0)
-        .then(|| u32::try_from(at).map(|at| at * 64 + change.ilog2()).ok())?
 }
 
 impl Deliveries {
@@ -49,73 +64,64 @@ impl Deliveries {
 
     /// Returns the batch size if the consumer has acknowledged a part of the entry at `position`.
     pub(super) fn size(&self, position: Position) -> Option<u32> {
-        self.named.iter().find(|(known, ..)| *known == position).map(|(_, size, _)| *size)
+        self.open.iter().find(|delivery| delivery.position == position).map(|delivery| delivery.size)
     }
 
-    /// Records `ack_set`, and returns one that has only its newest index cleared.
+    /// Records `ack_set`, and returns an ack set that has only its newest index cleared.
     ///
-    /// Returns `None` if that is unknown: the delivery was on another connection, two deliveries fit, or several
+    /// Returns `None` if that index is unknown: the delivery was on another connection, two deliveries fit, or several
     /// indexes are new. Those deliveries are forgotten, so their later acknowledgements have no newest index either.
     pub(super) fn newest(&mut self, position: Position, ack_set: &[u64], size: u32) -> Option<Vec<u64>> {
         self.sends_ack_sets = true;
         let named = complement(ack_set, size);
-        let of_entry = self
-            .named
-            .iter()
-            .enumerate()
-            .filter(|(_, (known, known_size, _))| (*known, *known_size) == (position, size));
-        let fits: Vec<_> =
-            of_entry.filter_map(|(at, (.., earlier))| Some((at, added(earlier, &named)?))).collect();
-        let index = match fits[..] {
-            [] => added(&[], &named)?,
-            [(at, index), ..] if fits.iter().all(|(_, other)| *other == index) => {
+
+        let mut continued = Vec::new();
+        for (at, delivery) in self.open.iter().enumerate() {
+            if delivery.position == position
+                && delivery.size == size
+                && let Some(index) = added_index(&delivery.named, &named)
+            {
+                continued.push((at, index));
+            }
+        }
+
+        let index = match continued[..] {
+            [] => added_index(&[], &named)?,
+            [(at, index), ..] if continued.iter().all(|(_, other)| *other == index) => {
                 self.forget(at);
                 index
             }
             _ => {
-                fits.iter().rev().for_each(|(at, _)| self.forget(*at));
+                // From the back, because each removal shifts the later deliveries.
+                for (at, _) in continued.into_iter().rev() {
+                    self.forget(at);
+                }
                 return None;
             }
         };
+
+        // An acknowledgement of the whole entry ends its delivery.
         if !ack_set.is_empty() {
-            self.words += named.len() + ENTRY_WORDS;
-            self.named.push_back((position, size, named));
-            while self.words > MAX_WORDS {
-                self.forget(0);
-            }
+            self.remember(Delivery { position, size, named });
         }
-        let mut only = complement(&[], size);
-        only[index as usize / 64] &= !(1 << (index % 64));
-        Some(only)
+
+        let mut only_newest = complement(&[], size);
+        only_newest[index / 64] &= !(1 << (index % 64));
+        Some(only_newest)
     }
 
-    /// Returns the `ack_set` of a plain acknowledgement with the indexes set again that belong to transactions.
-    ///
-    /// Returns `None` unless the request can continue a delivery of which a transaction has acknowledged a part.
-    pub(super) fn spare_transactional(&mut self, position: Position, ack_set: &[u64]) -> Option<Vec<u64>> {
-        let mut spared: Option<Vec<u64>> = None;
-        let mut oldest = None;
-        for (at, (known, size, earlier)) in self.named.iter().enumerate() {
-            let is_repeated = || earlier.iter().zip(ack_set).all(|(earlier, unacked)| earlier & unacked == 0);
-            if *known != position || !is_repeated() || *earlier == complement(ack_set, *size) {
-                continue;
-            }
-
-            oldest.get_or_insert(at);
-            let spared = spared.get_or_insert_with(|| ack_set.to_vec());
-            spared.resize(spared.len().max(earlier.len()), 0);
-            spared.iter_mut().zip(earlier).for_each(|(word, earlier)| *word |= earlier);
+    fn remember(&mut self, delivery: Delivery) {
+        self.words += delivery.named.len() + ENTRY_WORDS;
+        self.open.push_back(delivery);
+        while self.words > MAX_WORDS {
+            self.forget(0);
         }
-
-        // An acknowledgement of the whole entry ends a delivery.
-        if let Some(at) = oldest.filter(|_| ack_set.is_empty()) {
-            self.forget(at);
-        }
-        spared
     }
 
     fn forget(&mut self, at: usize) {
-        self.words -= self.named.remove(at).map_or(0, |(.., named)| named.len() + ENTRY_WORDS);
+        if let Some(delivery) = self.open.remove(at) {
+            self.words -= delivery.named.len() + ENTRY_WORDS;
+        }
     }
 }
 

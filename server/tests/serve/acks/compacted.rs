@@ -145,7 +145,7 @@ fn one_transaction_holds_thousands_of_values_with_gaps_between_them() {
 
 #[test]
 fn ack_set_of_a_consumer_with_other_indexes_is_refused() {
-    for is_first_compacted in [true, false] {
+    for (is_first_compacted, unloads) in [(true, false), (true, true), (false, false), (false, true)] {
         let server = compacted_server(true);
         let connect = |is_compacted| {
             Peer::connect(server.address(), Dialect::NativeWithAckSets, TOPIC, |request| {
@@ -155,6 +155,9 @@ fn ack_set_of_a_consumer_with_other_indexes_is_refused() {
         let mut first = connect(is_first_compacted);
         let outdated = drain(&mut first);
         first.close();
+        if unloads {
+            unload(&server);
+        }
 
         let mut second = connect(!is_first_compacted);
         let expected = values(&drain(&mut second));
@@ -162,6 +165,35 @@ fn ack_set_of_a_consumer_with_other_indexes_is_refused() {
         second.redeliver();
         assert_eq!(values(&drain(&mut second)), expected);
     }
+}
+
+#[test]
+fn consumer_of_the_log_tells_its_own_ack_sets_from_those_of_dense_copies() {
+    let server = compacted_server(true);
+    let dense = drain(&mut consumer(&server, Dialect::NativeWithAckSets));
+    let reopen = || {
+        unload(&server);
+        Peer::connect(server.address(), Dialect::NativeWithAckSets, TOPIC, |_| {})
+    };
+
+    let mut log = reopen();
+    let messages = drain(&mut log);
+    log.ack(&messages[..1]);
+
+    // The ack set for a batch's last message could be that of a dense copy, until the batch is redelivered.
+    assert_eq!(log.try_ack(None, &messages[6..7], false), Err(ErrorCode::ServiceNotReady));
+    log.redeliver();
+    let messages = drain(&mut log);
+    log.ack(&messages[5..6]);
+
+    // The first batch is now partial, so its client never acknowledges the whole entry.
+    let mut log = reopen();
+    let mut messages = drain(&mut log);
+    assert_eq!(values(&messages[..3]), "a x b");
+    assert_eq!(log.try_ack(None, &dense[..1], false), Err(ErrorCode::ServiceNotReady));
+    messages[..3].reverse();
+    log.ack(&messages[..2]);
+    assert_eq!(values(&drain(&mut reopen())), "a c x x x e f");
 }
 
 #[test]

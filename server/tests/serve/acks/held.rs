@@ -221,3 +221,48 @@ fn plain_acknowledgements_of_go_spare_the_messages_of_its_transactions() {
     go.ack(&again);
     assert_eq!(backlog(&server), 0);
 }
+
+#[test]
+fn aborted_messages_of_go_survive_the_rest_of_their_copy_after_a_reconnection() {
+    for (is_transactional, unloads) in [(false, false), (false, true), (true, false), (true, true)] {
+        let server = server();
+        let connect = || {
+            Peer::connect(server.address(), Dialect::NativeWithAckSets, TOPIC, |request| {
+                request.consumer_name = Some("go".to_owned());
+                request.set_subscription_type(Shared);
+            })
+        };
+        let mut go = connect();
+        publish(&server, &["a b", "c d e"]);
+        let outdated = go.receive(5);
+
+        let aborted = begin(&server);
+        go.hold(aborted, &outdated[..1]);
+        go.hold(aborted, &outdated[2..3]);
+        end(&server, aborted, false);
+        go.close();
+        if unloads {
+            unload(&server);
+        }
+
+        let mut go = connect();
+        assert_eq!(values(&go.receive(5)), "a b c d e");
+
+        // An application may retry a refused request.
+        let indexes = if is_transactional { &[1, 1, 3, 4][..] } else { &[1, 3, 4] };
+        for &index in indexes {
+            let transaction = is_transactional.then(|| begin(&server));
+            let expected = if is_transactional { Err(ErrorCode::TransactionConflict) } else { Ok(()) };
+            assert_eq!(go.try_ack(transaction, &outdated[index..=index], false), expected);
+        }
+        go.close();
+        assert_eq!(backlog(&server), 2);
+
+        let left = if is_transactional { "a b c d e" } else { "a c" };
+        let mut go = connect();
+        let again = go.receive(left.split(' ').count());
+        assert_eq!(values(&again), left);
+        go.ack(&again);
+        assert_eq!(backlog(&server), 0);
+    }
+}

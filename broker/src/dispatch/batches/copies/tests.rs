@@ -79,6 +79,59 @@ fn acknowledgements_cover_only_processed_messages_and_eventually_all() {
     assert!(spared_acks > 5_000, "{spared_acks}");
 }
 
+/// Every transaction is aborted here, so only plain acknowledgements may take effect.
+#[test]
+fn running_ack_sets_never_let_a_plain_acknowledgement_cover_an_aborted_message() {
+    let client = ClientId(0);
+    let mut spared_acks = 0;
+    for number in 0..20_000 {
+        let seed = &mut Seed::new(number);
+        let copies = Copies::default();
+        let mut world = World { copies, unacked: EVERY_INDEX, processed: 0, open: Vec::new(), spared_acks };
+
+        for _ in 0..24 {
+            let unacked = only(world.unacked);
+            if world.open.is_empty() || seed.happens(100) {
+                world.copies.record(BATCH, client, SIZE, &Selection::All, &unacked);
+                world.open.push((client, EVERY_INDEX));
+            }
+
+            let copy = usize::try_from(seed.below(world.open.len() as u64)).expect("it is an index");
+            let index = 1 << seed.below(SIZE.into());
+            if seed.happens(500) {
+                world.acknowledge(copy, index | 1 << seed.below(SIZE.into()));
+            } else if world.open[copy].1 & index != 0 {
+                world.open[copy].1 &= !index;
+                let remaining = world.open[copy].1;
+                if remaining != 0 {
+                    world.copies.record_running(BATCH, client, SIZE, Some(vec![remaining]), &unacked);
+                }
+            }
+            assert_eq!(world.unacked | world.processed, EVERY_INDEX, "seed {number} has lost a message");
+        }
+        spared_acks = world.spared_acks;
+    }
+    assert!(spared_acks > 10_000, "{spared_acks}");
+}
+
+#[test]
+fn ack_set_that_fits_two_aborted_copies_is_applied_when_it_has_outnumbered_them() {
+    let client = ClientId(1);
+    let mut copies = Copies::default();
+    for remaining in [0b110, 0b101] {
+        copies.record_running(BATCH, client, 3, Some(vec![remaining]), &Selection::All);
+    }
+
+    let mut redeliver_and_acknowledge = || {
+        copies.record(BATCH, client, 3, &Selection::All, &only(0b011));
+        copies.interpret(BATCH, client, &[0b100])
+    };
+    for _ in 0..2 {
+        assert_eq!(redeliver_and_acknowledge(), Coverage { spared: only(0b111), is_ambiguous: true });
+    }
+    assert_eq!(redeliver_and_acknowledge(), Coverage { spared: only(0b100), is_ambiguous: false });
+}
+
 #[test]
 fn repeated_acknowledgement_does_not_cover_what_was_never_given() {
     let mut copies = Copies::default();

@@ -43,19 +43,13 @@ fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u
 }
 
 /// Applies as much of `ack` as possible, and returns the first error.
-fn acknowledge(consumer: &OpenConsumer, ack: &command::Ack) -> Result<(), Refusal> {
-    let OpenConsumer { handle, deliveries, .. } = consumer;
+fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusal> {
     let mut whole = Vec::with_capacity(ack.message_ids.len());
     let mut result = Ok(());
 
     for id in &ack.message_ids {
         let position = position(id);
-        if let Some(deliveries) = deliveries
-            && !ack.is_cumulative
-            && let Some(ack_set) = deliveries.lock().spare_transactional(position, &id.ack_set)
-        {
-            result = result.and(acknowledge_indexes(handle, position, &ack_set));
-        } else if id.ack_set.is_empty() && ack.is_cumulative {
+        if id.ack_set.is_empty() && ack.is_cumulative {
             ignore_missing(handle.acknowledge_up_to(position))?;
         } else if id.ack_set.is_empty() {
             whole.push(position);
@@ -140,7 +134,7 @@ impl Connection {
             if ack.validation_error.is_some() {
                 log_discarded(consumer, ack);
             }
-            let result = acknowledge(consumer, ack);
+            let result = acknowledge(&consumer.handle, ack);
             if let Err(refusal) = &result
                 && ack.request_id.is_none()
             {

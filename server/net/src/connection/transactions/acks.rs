@@ -71,6 +71,9 @@ impl Acknowledger {
         let stated_size = id.batch_size.and_then(|size| u32::try_from(size).ok()).filter(|size| *size > 0);
         let is_exact = stated_size.is_some() || is_cumulative;
         if id.ack_set.is_empty() && (is_exact || !self.deliveries.lock().sends_ack_sets()) {
+            if !is_exact && self.handle()?.may_end_running_ack_sets(position) {
+                return Err(self.refuse_ambiguous(position, ack));
+            }
             return Ok(ack);
         }
 
@@ -90,6 +93,9 @@ impl Acknowledger {
         }
 
         // Go repeats the indexes of its earlier acknowledgements, which may belong to other transactions.
+        if !id.ack_set.is_empty() {
+            self.handle()?.report_running_ack_set(position, &id.ack_set, size);
+        }
         let newest = self.deliveries.lock().newest(position, &id.ack_set, size);
         match newest {
             Some(ack_set) => Ok(ack.batch_indexes(&ack_set, size)),
