@@ -139,7 +139,7 @@ impl Server {
                 arrivals,
                 Arc::clone(&service),
                 consuming.handle.clone(),
-                stop,
+                Box::pin(stop),
             ));
             // In this order, because the consuming connections use the other runtime's timers.
             consuming.join();

@@ -13,6 +13,7 @@ use folio_service::security::Principal;
 use folio_service::security::tls::{self, ServerTls};
 use folio_service::service::Service;
 use folio_service::transport::Client;
+use futures_util::future::LocalBoxFuture;
 use tokio::io::DuplexStream;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
@@ -127,17 +128,29 @@ async fn next(listener: &TcpListener) -> TcpStream {
 /// Serves the binary protocol on `ports` and to `arrivals` until `stop` completes. Consumers run on `consuming`.
 ///
 /// `stop` returns whether the messages in flight can still be stored, so that their receipts are awaited.
-pub async fn serve(
+pub fn serve(
+    ports: Ports,
+    arrivals: mpsc::UnboundedReceiver<Arrival>,
+    service: Arc<Service>,
+    consuming: Handle,
+    stop: LocalBoxFuture<'_, bool>,
+) -> LocalBoxFuture<'_, ()> {
+    // Without the box, all connections would be compiled in the calling crate, which is not optimised for speed.
+    Box::pin(accept_and_drain(ports, arrivals, service, consuming, stop))
+}
+
+async fn accept_and_drain(
     ports: Ports,
     mut arrivals: mpsc::UnboundedReceiver<Arrival>,
     service: Arc<Service>,
     consuming: Handle,
-    stop: impl Future<Output = bool>,
+    mut stop: LocalBoxFuture<'_, bool>,
 ) {
     let buffers = Arc::new(Buffers::new(service.limits.max_buffered_bytes));
     let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::<_, Arc<Mailbox>>::new());
     let mut changes = service.catalog.changes();
-    let (mut stop, mut is_full) = (std::pin::pin!(stop), false);
+    let mut is_full = false;
+
     let can_drain = loop {
         tokio::select! {
             biased;

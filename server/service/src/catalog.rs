@@ -23,6 +23,7 @@ use folio_broker::Broker;
 use folio_broker::ledger::{LedgerFactory, LedgerOpenError};
 use folio_cluster::Cluster;
 use folio_sync::Mutex;
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -201,9 +202,11 @@ impl Catalog {
     ///
     /// If nothing has changed, this costs one read, which concurrent callers share. A failure is temporary
     /// and leaves the copy as it was. Cancel safe.
-    pub async fn refresh(self: &Arc<Self>) -> Result<(), Refusal> {
-        let Some(shared) = self.shared.get().filter(|_| self.is_in_cluster()) else { return Ok(()) };
-        Ok(shared.refresh(self).await?)
+    pub fn refresh(self: &Arc<Self>) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            let Some(shared) = self.shared.get().filter(|_| self.is_in_cluster()) else { return Ok(()) };
+            Ok(shared.refresh(self).await?)
+        })
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
@@ -254,20 +257,31 @@ impl Catalog {
     pub async fn update(
         self: &Arc<Self>,
         key: &Key,
-        change: impl FnOnce(&mut Record) + Clone,
+        change: impl FnOnce(&mut Record) + Clone + Sync,
     ) -> Result<(), Refusal> {
-        let _writing = self.writing.lock().await;
-        let (factory, shared) = self.loaded.get().zip(self.shared.get()).expect("the catalogue is loaded");
-        if self.is_in_cluster() {
-            return shared.update(self, key, change).await;
-        }
-        if self.changed(key, change.clone())?.is_none() {
-            return Ok(());
-        }
-        let marker = marker::open(factory, key).await?;
-        let stored = shared.update(self, key, change).await;
-        marker::close(marker, self.record(key).is_some()).await;
-        stored
+        self.store(key, &|record| change.clone()(record)).await
+    }
+
+    fn store<'a>(
+        self: &'a Arc<Self>,
+        key: &'a Key,
+        change: &'a (dyn Fn(&mut Record) + Sync),
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let _writing = self.writing.lock().await;
+            let (factory, shared) =
+                self.loaded.get().zip(self.shared.get()).expect("the catalogue is loaded");
+            if self.is_in_cluster() {
+                return shared.update(self, key, change).await;
+            }
+            if self.changed(key, change)?.is_none() {
+                return Ok(());
+            }
+            let marker = marker::open(factory, key).await?;
+            let stored = shared.update(self, key, change).await;
+            marker::close(marker, self.record(key).is_some()).await;
+            stored
+        })
     }
 
     /// Stores one field of a record. See [`Record::set`].

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use folio_broker::BrokerBuilder;
 use folio_cluster::{Cluster, JoinOptions, Membership, Ownership, TopicHost};
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::catalog::Catalog;
@@ -107,13 +108,15 @@ impl Member {
     }
 
     /// Returns the owner of a topic or partition, after assigning one if necessary. Waits during a move.
-    pub async fn owner(&self, name: &TopicName) -> Result<Owner, Refusal> {
-        let Some(ownership) = self.ownership() else { return Ok(Owner::This) };
-        let found = ownership.lookup(&name.stored()).await;
-        match found.map_err(|error| Refusal::temporary(format!("cannot look up {name}: {error}")))? {
-            folio_cluster::Owner::Other(address) => Urls::decode(&address).map(Owner::Other),
-            _ => Ok(Owner::This),
-        }
+    pub fn owner<'a>(&'a self, name: &'a TopicName) -> BoxFuture<'a, Result<Owner, Refusal>> {
+        Box::pin(async move {
+            let Some(ownership) = self.ownership() else { return Ok(Owner::This) };
+            let found = ownership.lookup(&name.stored()).await;
+            match found.map_err(|error| Refusal::temporary(format!("cannot look up {name}: {error}")))? {
+                folio_cluster::Owner::Other(address) => Urls::decode(&address).map(Owner::Other),
+                _ => Ok(Owner::This),
+            }
+        })
     }
 
     /// Returns `true` if this broker is known to own a topic or partition. Does not ask etcd.
@@ -137,21 +140,27 @@ impl Member {
     }
 
     /// Moves the bundles of `topics` to the broker with the ID `destination`, or else to the least loaded others.
-    pub async fn transfer(&self, topics: &[TopicName], destination: Option<&str>) -> Result<(), Refusal> {
-        let Some(Clustered { ownership, urls, .. }) = self.clustered() else { return Ok(()) };
-        let failed = |error| match error {
-            folio_cluster::Error::Mismatch(_) => Refusal::permanent(error),
-            _ => Refusal::temporary(format!("cannot move the topics: {error}")),
-        };
-        let mut addresses =
-            ownership.other_brokers().await.map_err(failed)?.into_iter().chain([urls.encode()]);
-        let address = destination.map(|id| {
-            let found =
-                addresses.find(|address| Urls::decode(address).is_ok_and(|urls| urls.id() == Some(id)));
-            found.ok_or_else(|| Refusal::temporary(format!("the broker {id:?} has left the cluster")))
-        });
-        let topics: Vec<_> = topics.iter().map(TopicName::stored).collect();
-        ownership.transfer(&topics, address.transpose()?.as_deref()).await.map_err(failed)
+    pub fn transfer<'a>(
+        &'a self,
+        topics: &'a [TopicName],
+        destination: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let Some(Clustered { ownership, urls, .. }) = self.clustered() else { return Ok(()) };
+            let failed = |error| match error {
+                folio_cluster::Error::Mismatch(_) => Refusal::permanent(error),
+                _ => Refusal::temporary(format!("cannot move the topics: {error}")),
+            };
+            let mut addresses =
+                ownership.other_brokers().await.map_err(failed)?.into_iter().chain([urls.encode()]);
+            let address = destination.map(|id| {
+                let found =
+                    addresses.find(|address| Urls::decode(address).is_ok_and(|urls| urls.id() == Some(id)));
+                found.ok_or_else(|| Refusal::temporary(format!("the broker {id:?} has left the cluster")))
+            });
+            let topics: Vec<_> = topics.iter().map(TopicName::stored).collect();
+            ownership.transfer(&topics, address.transpose()?.as_deref()).await.map_err(failed)
+        })
     }
 
     /// Returns a number that changes soon after topics may have been assigned to this broker.

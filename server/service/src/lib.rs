@@ -1,6 +1,9 @@
 //! The state of the Folio server, and the operations that its connections and its admin API share.
 //!
 //! This crate is an internal part of `folio`, and its API can change in any release.
+//!
+//! Large operations return boxed futures. An `async fn` is compiled in each crate that polls it, together with all that
+//! it awaits, whereas a boxed future is compiled once, here.
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_types, reason = "the server uses real threads and is not model-checked")]
 #![allow(

@@ -28,6 +28,7 @@ use std::time::UNIX_EPOCH;
 use folio_broker::{Broker, BrokerBuilder, ErrorKind, Topic};
 use folio_cluster::Cluster;
 use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::BoxFuture;
 
 use self::admission::Admission;
 use self::blocking::Blocks;
@@ -152,8 +153,14 @@ impl Service {
     ///
     /// `NAME-partition-N` is created only as a partition of `NAME`. Otherwise the clients of a deleted
     /// partitioned topic would bring its partitions back as topics that no new consumer of `NAME` reads.
-    pub(crate) async fn open(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
-        self.open_with(name, if create { IfMissing::Create } else { IfMissing::Fail }).await
+    pub(crate) fn open<'a>(
+        &'a self,
+        name: &'a TopicName,
+        create: bool,
+    ) -> BoxFuture<'a, Result<Topic, Refusal>> {
+        Box::pin(async move {
+            self.open_with(name, if create { IfMissing::Create } else { IfMissing::Fail }).await
+        })
     }
 
     async fn open_with(&self, name: &TopicName, if_missing: IfMissing) -> Result<Topic, Refusal> {
@@ -196,23 +203,27 @@ impl Service {
 }
 
 /// Makes the changes of the catalogue take effect, until the server stops.
-pub async fn follow(service: Arc<Service>) {
-    tokio::join!(changes::follow(Arc::clone(&service)), service.close_unencrypted_producers());
+pub fn follow(service: Arc<Service>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        tokio::join!(changes::follow(Arc::clone(&service)), service.close_unencrypted_producers());
+    })
 }
 
 /// Runs the outgoing replication streams, and keeps the replicated topics open, until the server stops.
-pub async fn replicate(service: Arc<Service>) {
-    service.replication.register_all().await;
-    tokio::spawn(Arc::clone(&service.replication).run_streams());
-    let mut supervisor = Supervisor::default();
-    loop {
-        for partition in supervisor.check(&service.replication).await {
-            if let Err(refusal) = service.open(&partition, false).await
-                && refusal.code != ErrorCode::TopicNotFound
-            {
-                tracing::debug!(topic = %partition, error = refusal.message, "cannot open a replicated partition");
+pub fn replicate(service: Arc<Service>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        service.replication.register_all().await;
+        tokio::spawn(Arc::clone(&service.replication).run_streams());
+        let mut supervisor = Supervisor::default();
+        loop {
+            for partition in supervisor.check(&service.replication).await {
+                if let Err(refusal) = service.open(&partition, false).await
+                    && refusal.code != ErrorCode::TopicNotFound
+                {
+                    tracing::debug!(topic = %partition, error = refusal.message, "cannot open a replicated partition");
+                }
             }
+            tokio::time::sleep(Supervisor::INTERVAL).await;
         }
-        tokio::time::sleep(Supervisor::INTERVAL).await;
-    }
+    })
 }

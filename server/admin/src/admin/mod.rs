@@ -37,6 +37,7 @@ use folio_net::websocket::Gateway;
 use folio_service::security::{Access, tls};
 use folio_service::service::Service;
 use folio_service::transport::Client;
+use futures_util::future::BoxFuture;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
@@ -98,47 +99,52 @@ fn routes() -> Routes {
 }
 
 /// Serves the admin API on `ports` until the runtime stops.
-pub async fn serve(ports: Ports, service: Arc<Service>, entrance: Entrance) {
-    let mut table = routes();
-    if !service.member.is_single() {
-        peers::add_routes(&mut table);
-    }
-    let router = table.into_router(Admin::new(service, entrance));
-    let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
-    http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
-    // The buffer can grow past its limit in one read.
-    http.max_header_size(MAX_HEAD_BYTES);
-    loop {
-        let (socket, tls) = ports.next().await;
-        let (Ok(address), Ok(server_address)) = (socket.peer_addr(), socket.local_addr()) else { continue };
-        #[cfg(target_os = "linux")]
-        let _limited = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
-        let Some(slot) = slots.acquire().await else { return };
-        let client = Arc::new(Client::new(address, server_address, tls.is_some()));
-        let (http, router) = (http.clone(), TowerToHyperService::new(router.clone()));
-        tokio::spawn(async move {
-            let serving = async {
-                let Some((stream, name)) = tls::accept(tls, socket).await else { return };
-                let service =
-                    hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
-                        request.extensions_mut().insert(Arc::clone(&client));
-                        request.extensions_mut().insert(Arc::downgrade(&slot));
-                        if let Some(name) = &name {
-                            request.extensions_mut().insert(name.clone());
-                        }
-                        guard::normalize_path(request.uri_mut());
-                        hyper::service::Service::call(&router, request)
-                    });
-                // An upgrade ends this future, which frees the slot.
-                if let Err(error) = http.serve_connection(TokioIo::new(stream), service).with_upgrades().await
-                {
-                    tracing::debug!(%error, "HTTP connection closed");
-                }
+pub fn serve(ports: Ports, service: Arc<Service>, entrance: Entrance) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut table = routes();
+        if !service.member.is_single() {
+            peers::add_routes(&mut table);
+        }
+        let router = table.into_router(Admin::new(service, entrance));
+        let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
+        http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
+        // The buffer can grow past its limit in one read.
+        http.max_header_size(MAX_HEAD_BYTES);
+        loop {
+            let (socket, tls) = ports.next().await;
+            let (Ok(address), Ok(server_address)) = (socket.peer_addr(), socket.local_addr()) else {
+                continue;
             };
-            tokio::select! {
-                () = serving => {}
-                () = slot.evicted() => tracing::debug!(client = %address, "HTTP connection evicted"),
-            }
-        });
-    }
+            #[cfg(target_os = "linux")]
+            let _limited = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
+            let Some(slot) = slots.acquire().await else { return };
+            let client = Arc::new(Client::new(address, server_address, tls.is_some()));
+            let (http, router) = (http.clone(), TowerToHyperService::new(router.clone()));
+            tokio::spawn(async move {
+                let serving = async {
+                    let Some((stream, name)) = tls::accept(tls, socket).await else { return };
+                    let service =
+                        hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+                            request.extensions_mut().insert(Arc::clone(&client));
+                            request.extensions_mut().insert(Arc::downgrade(&slot));
+                            if let Some(name) = &name {
+                                request.extensions_mut().insert(name.clone());
+                            }
+                            guard::normalize_path(request.uri_mut());
+                            hyper::service::Service::call(&router, request)
+                        });
+                    // An upgrade ends this future, which frees the slot.
+                    if let Err(error) =
+                        http.serve_connection(TokioIo::new(stream), service).with_upgrades().await
+                    {
+                        tracing::debug!(%error, "HTTP connection closed");
+                    }
+                };
+                tokio::select! {
+                    () = serving => {}
+                    () = slot.evicted() => tracing::debug!(client = %address, "HTTP connection evicted"),
+                }
+            });
+        }
+    })
 }

@@ -225,7 +225,7 @@ async fn change_subscription(
     admin: &Admin,
     path: &NamespacePath,
     subscription: String,
-    change: impl FnOnce(&mut BTreeSet<String>) + Clone,
+    change: impl FnOnce(&mut BTreeSet<String>) + Clone + Sync,
 ) -> Result<StatusCode, Failure> {
     let _changing = admin.service.catalog.lock_changes().await?;
     let key = Key::namespace(&namespaces::existing(admin, path).await?);

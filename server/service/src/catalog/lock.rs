@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use folio_cluster::{Lock, LockGuard};
 use folio_sync::Mutex;
+use futures_util::future::BoxFuture;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Catalog;
@@ -98,16 +99,18 @@ impl Catalog {
     ///
     /// Hold the guard from the first check of what exists until the last step. In a cluster, the catalogue is
     /// current when this returns, and the wait is bounded. On a single server, this does not fail.
-    pub async fn lock_changes(self: &Arc<Self>) -> Result<ChangeGuard, Refusal> {
-        let Some(lock) = &self.cluster_lock else {
-            return Ok(ChangeGuard {
-                local: Some(Arc::clone(&self.changing).lock_owned().await),
-                cluster: None,
-            });
-        };
-        let guard = lock.acquire(MAX_WAIT).await?;
-        self.refresh().await?;
-        Ok(ChangeGuard { local: None, cluster: Some(guard) })
+    pub fn lock_changes(self: &Arc<Self>) -> BoxFuture<'_, Result<ChangeGuard, Refusal>> {
+        Box::pin(async move {
+            let Some(lock) = &self.cluster_lock else {
+                return Ok(ChangeGuard {
+                    local: Some(Arc::clone(&self.changing).lock_owned().await),
+                    cluster: None,
+                });
+            };
+            let guard = lock.acquire(MAX_WAIT).await?;
+            self.refresh().await?;
+            Ok(ChangeGuard { local: None, cluster: Some(guard) })
+        })
     }
 
     /// Fails if this broker has a [`ChangeGuard`] whose lease has lapsed, so that its checks may be outdated.

@@ -295,7 +295,7 @@ impl Shared {
         self: &Arc<Self>,
         catalog: &Arc<Catalog>,
         key: &Key,
-        change: impl FnOnce(&mut Record) + Clone,
+        change: &(dyn Fn(&mut Record) + Sync),
     ) -> Result<(), Refusal> {
         for _ in 0..MAX_ATTEMPTS {
             self.refresh(catalog).await?;
@@ -303,7 +303,7 @@ impl Shared {
             let base = self.position.lock().head.clone();
             // Checked after reading the head, so the commit fails if a later holder has changed anything.
             catalog.check_change_lock()?;
-            let Some(record) = catalog.changed(key, change.clone())? else { return Ok(()) };
+            let Some(record) = catalog.changed(key, change)? else { return Ok(()) };
             if self.commit(catalog, &base, key, record).await? {
                 return Ok(());
             }

@@ -3,6 +3,7 @@
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 
 use super::link::{Link, frame};
@@ -34,22 +35,24 @@ async fn ask(link: &Link, topic: &TopicName) -> Result<Option<u32>, String> {
 
 impl Replication {
     /// Returns the number of partitions that each of `topics` has in `cluster`, or `None` if it is missing there.
-    pub async fn remote_partitions(
-        &self,
-        cluster: &str,
-        topics: &[TopicName],
-    ) -> Result<Vec<Option<u32>>, String> {
-        if topics.is_empty() {
-            return Ok(Vec::new());
-        }
+    pub fn remote_partitions<'a>(
+        &'a self,
+        cluster: &'a str,
+        topics: &'a [TopicName],
+    ) -> BoxFuture<'a, Result<Vec<Option<u32>>, String>> {
+        Box::pin(async move {
+            if topics.is_empty() {
+                return Ok(Vec::new());
+            }
 
-        let stored = Cluster::stored(&self.catalog, cluster).ok_or("the cluster does not exist")?;
-        let link = Peer::new(cluster, stored).link(&self.settings).await?;
+            let stored = Cluster::stored(&self.catalog, cluster).ok_or("the cluster does not exist")?;
+            let link = Peer::new(cluster, stored).link(&self.settings).await?;
 
-        let mut counts = Vec::with_capacity(topics.len());
-        for group in topics.chunks(CONCURRENCY) {
-            counts.extend(try_join_all(group.iter().map(|topic| ask(&link, topic))).await?);
-        }
-        Ok(counts)
+            let mut counts = Vec::with_capacity(topics.len());
+            for group in topics.chunks(CONCURRENCY) {
+                counts.extend(try_join_all(group.iter().map(|topic| ask(&link, topic))).await?);
+            }
+            Ok(counts)
+        })
     }
 }

@@ -21,6 +21,7 @@ use folio_broker::ledger::{LedgerFactory, Position};
 use folio_broker::{Broker, Topic};
 use folio_cluster::Cluster;
 use folio_wire::protocol::command;
+use futures_util::future::BoxFuture;
 
 pub(crate) use self::decode::{Decoder, Format};
 pub use self::definition::Definition;
@@ -128,33 +129,35 @@ impl Registry {
     }
 
     /// Checks or registers the schema of a new producer. Returns its version, which is empty without a schema.
-    pub async fn admit_producer(
-        &self,
-        name: &TopicName,
-        schema: Option<&command::Schema>,
-    ) -> Result<Vec<u8>, Refusal> {
-        self.admit(name, definition(schema), Origin::Client).await
+    pub fn admit_producer<'a>(
+        &'a self,
+        name: &'a TopicName,
+        schema: Option<&'a command::Schema>,
+    ) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(async move { self.admit(name, definition(schema), Origin::Client).await })
     }
 
     /// Like [`admit_producer`](Self::admit_producer), for a schema that an open producer adds.
-    pub async fn get_or_create(
-        &self,
-        name: &TopicName,
-        schema: &command::Schema,
+    pub fn get_or_create<'a>(
+        &'a self,
+        name: &'a TopicName,
+        schema: &'a command::Schema,
         origin: Origin,
-    ) -> Result<Vec<u8>, Refusal> {
-        let (definition, is_none) = (definition(Some(schema)), Type(schema.schema_type) == Type::NONE);
-        if is_none && origin == Origin::Client {
-            // The request must have a schema, so clients send `NONE` for a message without one.
-            return self.admit(name, None, origin).await;
-        }
-        match self.admit(name, definition, origin).await {
-            // Bytes can be copied without a version, so they need not stall the stream.
-            Err(refusal) if is_none && refusal.code == command::ErrorCode::IncompatibleSchema => {
-                self.admit(name, None, origin).await
+    ) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(async move {
+            let (definition, is_none) = (definition(Some(schema)), Type(schema.schema_type) == Type::NONE);
+            if is_none && origin == Origin::Client {
+                // The request must have a schema, so clients send `NONE` for a message without one.
+                return self.admit(name, None, origin).await;
             }
-            admitted => admitted,
-        }
+            match self.admit(name, definition, origin).await {
+                // Bytes can be copied without a version, so they need not stall the stream.
+                Err(refusal) if is_none && refusal.code == command::ErrorCode::IncompatibleSchema => {
+                    self.admit(name, None, origin).await
+                }
+                admitted => admitted,
+            }
+        })
     }
 
     async fn admit(
@@ -182,38 +185,41 @@ impl Registry {
     }
 
     /// Checks the schema of a new consumer of `topic`, or registers it if the topic is unused and has none.
-    pub async fn admit_consumer(
-        &self,
-        name: &TopicName,
-        topic: &Topic,
-        schema: Option<&command::Schema>,
-    ) -> Result<(), Refusal> {
-        let Some(definition) = definition(schema) else { return Ok(()) };
-        let (rules, statistics) = (Rules::of(&self.policies, name), topic.statistics());
-        let has_messages = if name.is_persistent {
-            topic.ledger().entries_between(Position::EARLIEST, Position::LATEST) > 0
-        } else {
-            statistics.messages > 0
-        };
-        // A replication stream does not count, because it registers a schema only when it has an entry to send.
-        let is_unused = !has_messages && statistics.producers.iter().all(|(name, _)| is_stream(name));
-        let (schemas, is_raw) = (self.of(name), definition.kind == Type::NONE);
-        let is_checked = schemas.run_with(definition, move |history, store, definition| {
-            if history.is_empty() && is_unused {
-                register(history, store, definition, rules, Origin::Client)?;
+    pub fn admit_consumer<'a>(
+        &'a self,
+        name: &'a TopicName,
+        topic: &'a Topic,
+        schema: Option<&'a command::Schema>,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let Some(definition) = definition(schema) else { return Ok(()) };
+            let (rules, statistics) = (Rules::of(&self.policies, name), topic.statistics());
+            let has_messages = if name.is_persistent {
+                topic.ledger().entries_between(Position::EARLIEST, Position::LATEST) > 0
             } else {
-                history.check(&definition, rules.strategy.for_consumers())?;
+                statistics.messages > 0
+            };
+            // A replication stream does not count, because it registers a schema only when it has an entry to send.
+            let is_unused = !has_messages && statistics.producers.iter().all(|(name, _)| is_stream(name));
+            let (schemas, is_raw) = (self.of(name), definition.kind == Type::NONE);
+            let is_checked = schemas.run_with(definition, move |history, store, definition| {
+                if history.is_empty() && is_unused {
+                    register(history, store, definition, rules, Origin::Client)?;
+                } else {
+                    history.check(&definition, rules.strategy.for_consumers())?;
+                }
+                Ok(!history.is_empty())
+            });
+            if is_checked.await?
+                || is_raw
+                || rules.strategy == Strategy::AlwaysCompatible
+                || name.is_persistent && self.has_older_messages(topic).await?
+            {
+                return Ok(());
             }
-            Ok(!history.is_empty())
-        });
-        if is_checked.await?
-            || is_raw
-            || rules.strategy == Strategy::AlwaysCompatible
-            || name.is_persistent && self.has_older_messages(topic).await?
-        {
-            return Ok(());
-        }
-        Err(Error::incompatible("the topic has messages or producers, but no schema to compare with").into())
+            Err(Error::incompatible("the topic has messages or producers, but no schema to compare with")
+                .into())
+        })
     }
 
     /// Returns the selected topics that have stored schemas, including topics that were never created.

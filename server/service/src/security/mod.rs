@@ -101,11 +101,13 @@ pub enum Attempt {
 }
 
 impl Attempt {
-    pub async fn finish(self) -> Result<Principal, Refusal> {
-        match self {
-            Self::Done(result) => result,
-            Self::Pending(result) => result.await,
-        }
+    pub fn finish(self) -> BoxFuture<'static, Result<Principal, Refusal>> {
+        Box::pin(async move {
+            match self {
+                Self::Done(result) => result,
+                Self::Pending(result) => result.await,
+            }
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folio_sync::Mutex;
+use futures_util::future::BoxFuture;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -53,22 +54,27 @@ pub struct CommonName(pub Option<Arc<str>>);
 /// Performs the server's side of the handshake, if the listener has `tls`.
 ///
 /// Also returns the common name in the client's certificate, if it has presented one.
-pub async fn accept(tls: Option<Arc<ServerTls>>, socket: TcpStream) -> Option<(Stream, Option<CommonName>)> {
-    let Some(tls) = tls else { return Some((Box::new(socket), None)) };
-    let client = socket.peer_addr().ok().map(tracing::field::display);
-    let acceptor = TlsAcceptor::from(Arc::clone(&tls.config.lock()));
-    // Boxed, so that the tasks of plain connections do not reserve space for the handshake.
-    let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket))).await;
-    match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(stream) => {
-            let name = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(common_name);
-            Some((Box::new(stream), name.map(CommonName)))
+pub fn accept(
+    tls: Option<Arc<ServerTls>>,
+    socket: TcpStream,
+) -> BoxFuture<'static, Option<(Stream, Option<CommonName>)>> {
+    Box::pin(async move {
+        let Some(tls) = tls else { return Some((Box::new(socket) as Stream, None)) };
+        let client = socket.peer_addr().ok().map(tracing::field::display);
+        let acceptor = TlsAcceptor::from(Arc::clone(&tls.config.lock()));
+        // Boxed, so that the tasks of plain connections do not reserve space for the handshake.
+        let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket))).await;
+        match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(stream) => {
+                let name = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(common_name);
+                Some((Box::new(stream), name.map(CommonName)))
+            }
+            Err(error) => {
+                tracing::info!(client, %error, "TLS handshake failed");
+                None
+            }
         }
-        Err(error) => {
-            tracing::info!(client, %error, "TLS handshake failed");
-            None
-        }
-    }
+    })
 }
 
 /// Returns the most specific common name in the subject of a verified certificate, if it is a valid role.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use folio_broker::Position;
 use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 pub use self::filter::Filter;
@@ -150,18 +151,24 @@ fn partition_index(name: &TopicName) -> u32 {
 
 impl Service {
     /// Searches `partitions`, which are one persistent topic or at most [`MAX_PARTITIONS`] of its partitions.
-    pub async fn browse(&self, partitions: &[TopicName], search: Search) -> Result<Found, Refusal> {
-        let mut pages = self.scan_on_owners(partitions, search.clone(), partitions.len()).await?;
+    pub fn browse<'a>(
+        &'a self,
+        partitions: &'a [TopicName],
+        search: Search,
+    ) -> BoxFuture<'a, Result<Found, Refusal>> {
+        Box::pin(async move {
+            let mut pages = self.scan_on_owners(partitions, search.clone(), partitions.len()).await?;
 
-        if let Some(name) = &search.subscription
-            && !pages.values().any(|page| page.has_subscription)
-        {
-            let reason = format!("the topic has no subscription {name:?}");
-            return Err(Refusal::new(ErrorCode::SubscriptionNotFound, reason));
-        }
+            if let Some(name) = &search.subscription
+                && !pages.values().any(|page| page.has_subscription)
+            {
+                let reason = format!("the topic has no subscription {name:?}");
+                return Err(Refusal::new(ErrorCode::SubscriptionNotFound, reason));
+            }
 
-        self.continue_exhausted_scans(partitions, &search, &mut pages).await?;
-        Ok(merge(pages, search.limit, search.start.is_backward()))
+            self.continue_exhausted_scans(partitions, &search, &mut pages).await?;
+            Ok(merge(pages, search.limit, search.start.is_backward()))
+        })
     }
 
     /// Gives the shares of the other partitions to the partitions that have used up their share of the limits.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -59,20 +60,22 @@ impl Effect {
         matches!(self, Self::Cluster(_) | Self::Replication(_) | Self::Release)
     }
 
-    async fn apply(&self, service: &Service) -> Result<(), Refusal> {
-        match self {
-            Self::Settings => service.topics.apply_settings()?,
-            Self::Policies(key) if key.kind() == Kind::Topic => {
-                let name = TopicName::parse(key.name())?;
-                service.topics.refresh_policies_of(&name).await?;
-                service.topics.refresh_policies(&Prefix::partitions(&name)).await?;
+    fn apply<'a>(&'a self, service: &'a Service) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            match self {
+                Self::Settings => service.topics.apply_settings()?,
+                Self::Policies(key) if key.kind() == Kind::Topic => {
+                    let name = TopicName::parse(key.name())?;
+                    service.topics.refresh_policies_of(&name).await?;
+                    service.topics.refresh_policies(&Prefix::partitions(&name)).await?;
+                }
+                Self::Policies(key) => service.topics.refresh_policies(&Prefix::of(key.name())).await?,
+                Self::Cluster(name) => service.replication.register(name).await,
+                Self::Replication(key) => service.replication.update(key).await?,
+                Self::Release => service.topics.unload_released().await?,
             }
-            Self::Policies(key) => service.topics.refresh_policies(&Prefix::of(key.name())).await?,
-            Self::Cluster(name) => service.replication.register(name).await,
-            Self::Replication(key) => service.replication.update(key).await?,
-            Self::Release => service.topics.unload_released().await?,
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 
@@ -93,13 +96,15 @@ impl Service {
     ///
     /// Until then, a topic's owner could drop new messages under a TTL or a quota that has been lifted. The wait
     /// is short and a failure is only logged, so that settings can be changed while a broker is down.
-    pub async fn propagate_changes(&self) {
-        if let Err(refusal) = self.notify_brokers(vec![Task::ApplyChanges]).await {
-            tracing::warn!(
-                error = refusal.message,
-                "a broker has not confirmed a change, and applies it when it next reads the catalogue"
-            );
-        }
+    pub fn propagate_changes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(refusal) = self.notify_brokers(vec![Task::ApplyChanges]).await {
+                tracing::warn!(
+                    error = refusal.message,
+                    "a broker has not confirmed a change, and applies it when it next reads the catalogue"
+                );
+            }
+        })
     }
 
     /// Handles [`Task::ApplyChanges`]. Cancel safe, because the changes stay listed for [`follow`].

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use folio_broker::Topic;
 use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::BoxFuture;
 
 use super::admission::limit_reached;
 use super::steps::Step;
@@ -53,16 +54,22 @@ impl Service {
     /// Fails unless the namespace of the missing topic `name` can have `count` more topics or partitions.
     ///
     /// The caller must hold the lock on administrative changes.
-    pub async fn check_new_topic(&self, name: &TopicName, count: u32) -> Result<(), Refusal> {
-        self.check_namespace(&name.namespace).await?;
-        let Some(max) = self.max_topics(name) else { return Ok(()) };
-        let mut topics = self.list_topics(&name.namespace, false).await?;
-        // Those named like its partitions become part of the new topic.
-        topics.retain(|topic| topic.parent().is_none_or(|(parent, _)| parent != *name));
-        if !topics.contains(name) && topics.len() + count as usize > max as usize {
-            return Err(limit_reached(format_args!("the namespace {}", name.namespace), max, "topics"));
-        }
-        Ok(())
+    pub fn check_new_topic<'a>(
+        &'a self,
+        name: &'a TopicName,
+        count: u32,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            self.check_namespace(&name.namespace).await?;
+            let Some(max) = self.max_topics(name) else { return Ok(()) };
+            let mut topics = self.list_topics(&name.namespace, false).await?;
+            // Those named like its partitions become part of the new topic.
+            topics.retain(|topic| topic.parent().is_none_or(|(parent, _)| parent != *name));
+            if !topics.contains(name) && topics.len() + count as usize > max as usize {
+                return Err(limit_reached(format_args!("the namespace {}", name.namespace), max, "topics"));
+            }
+            Ok(())
+        })
     }
 
     /// Fails if the persistent topic `name` is missing, and a client could not create it.
@@ -83,73 +90,90 @@ impl Service {
     ///
     /// Creates a missing topic if it gets partitions. One without is created when it is opened. The caller
     /// must have refreshed the catalogue.
-    pub async fn partitions_on_first_use(&self, name: &TopicName) -> Result<u32, Refusal> {
-        self.check_namespace_of(name).await?;
-        // A client cannot create the partitions of a topic that is deleted after this response.
-        if self.topics.partitions(name) > 0 {
-            self.stats.activity.record(&name.stored(), None);
-        }
-        let creation = self.topic_creation(name);
-        let count = creation.partitions_of(name);
-        if creation.is_allowed && count == 0 {
-            return Ok(self.topics.partitions(name));
-        }
-        if let Some(partitions) = self.existing_partitions(name).await? {
-            return Ok(partitions);
-        }
-        if !creation.is_allowed {
-            return Err(not_allowed(name));
-        }
-        super::partitions::validate(name, count)?;
-        let _changing = self.lock_changes_for_client().await?;
-        match self.topics.partitions(name) {
-            0 => Ok(if self.create_partitioned(name, count).await? { count } else { 0 }),
-            partitions => Ok(partitions),
-        }
+    pub fn partitions_on_first_use<'a>(&'a self, name: &'a TopicName) -> BoxFuture<'a, Result<u32, Refusal>> {
+        Box::pin(async move {
+            self.check_namespace_of(name).await?;
+            // A client cannot create the partitions of a topic that is deleted after this response.
+            if self.topics.partitions(name) > 0 {
+                self.stats.activity.record(&name.stored(), None);
+            }
+            let creation = self.topic_creation(name);
+            let count = creation.partitions_of(name);
+            if creation.is_allowed && count == 0 {
+                return Ok(self.topics.partitions(name));
+            }
+            if let Some(partitions) = self.existing_partitions(name).await? {
+                return Ok(partitions);
+            }
+            if !creation.is_allowed {
+                return Err(not_allowed(name));
+            }
+            super::partitions::validate(name, count)?;
+            let _changing = self.lock_changes_for_client().await?;
+            match self.topics.partitions(name) {
+                0 => Ok(if self.create_partitioned(name, count).await? { count } else { 0 }),
+                partitions => Ok(partitions),
+            }
+        })
     }
 
     /// Prepares a missing topic for its first subscription, as a client's requests would.
     ///
     /// Returns `true` if no policy restricts its creation, which is then left to its owner.
-    pub async fn prepare_first_use(&self, name: &TopicName) -> Result<bool, Refusal> {
-        let partitions = self.partitions_on_first_use(name).await.map_err(|refusal| match refusal.code {
-            ErrorCode::TopicNotFound => Refusal::permanent(refusal.message),
-            _ => refusal,
-        })?;
-        if self.max_topics(name).is_none() {
-            return Ok(self.topic_creation(name).is_allowed);
-        }
-        if partitions == 0 && self.existing_partitions(name).await?.is_none() {
-            let _changing = self.lock_changes_for_client().await?;
-            self.check_new_topic(name, 1).await?;
-            self.on_owners::<()>(std::slice::from_ref(name), Step::Create).await?;
-        }
-        Ok(false)
+    pub fn prepare_first_use<'a>(&'a self, name: &'a TopicName) -> BoxFuture<'a, Result<bool, Refusal>> {
+        Box::pin(async move {
+            let partitions =
+                self.partitions_on_first_use(name).await.map_err(|refusal| match refusal.code {
+                    ErrorCode::TopicNotFound => Refusal::permanent(refusal.message),
+                    _ => refusal,
+                })?;
+            if self.max_topics(name).is_none() {
+                return Ok(self.topic_creation(name).is_allowed);
+            }
+            if partitions == 0 && self.existing_partitions(name).await?.is_none() {
+                let _changing = self.lock_changes_for_client().await?;
+                self.check_new_topic(name, 1).await?;
+                self.on_owners::<()>(std::slice::from_ref(name), Step::Create).await?;
+            }
+            Ok(false)
+        })
     }
 
     /// Opens a topic or partition for a producer or consumer, which may ask to `create` a missing one.
-    pub async fn open_for_client(&self, name: &TopicName, create: bool) -> Result<Topic, Refusal> {
-        match self.open(name, false).await {
-            Err(refusal) if create && refusal.code == ErrorCode::TopicNotFound => {}
-            opened => return opened,
-        }
-        if !self.topic_creation(name).is_allowed {
-            return Err(not_allowed(name));
-        }
-        self.create_within_limit(name, IfMissing::Create).await
+    pub fn open_for_client<'a>(
+        &'a self,
+        name: &'a TopicName,
+        create: bool,
+    ) -> BoxFuture<'a, Result<Topic, Refusal>> {
+        Box::pin(async move {
+            match self.open(name, false).await {
+                Err(refusal) if create && refusal.code == ErrorCode::TopicNotFound => {}
+                opened => return opened,
+            }
+            if !self.topic_creation(name).is_allowed {
+                return Err(not_allowed(name));
+            }
+            self.create_within_limit(name, IfMissing::Create).await
+        })
     }
 
     /// Opens a topic or partition for a replicator, which creates a missing one as an administrator could.
     ///
     /// With `is_any_name`, it also creates a topic without partitions that is named like a partition.
-    pub async fn open_for_stream(&self, name: &TopicName, is_any_name: bool) -> Result<Topic, Refusal> {
-        let if_missing = if is_any_name { IfMissing::CreateAnyName } else { IfMissing::Create };
-        match self.open(name, false).await {
-            Err(refusal) if refusal.code == ErrorCode::TopicNotFound => {
-                self.create_within_limit(name, if_missing).await
+    pub fn open_for_stream<'a>(
+        &'a self,
+        name: &'a TopicName,
+        is_any_name: bool,
+    ) -> BoxFuture<'a, Result<Topic, Refusal>> {
+        Box::pin(async move {
+            let if_missing = if is_any_name { IfMissing::CreateAnyName } else { IfMissing::Create };
+            match self.open(name, false).await {
+                Err(refusal) if refusal.code == ErrorCode::TopicNotFound => {
+                    self.create_within_limit(name, if_missing).await
+                }
+                opened => opened,
             }
-            opened => opened,
-        }
+        })
     }
 
     async fn create_within_limit(&self, name: &TopicName, if_missing: IfMissing) -> Result<Topic, Refusal> {

@@ -1,5 +1,7 @@
 //! Deletes topics.
 
+use futures_util::future::BoxFuture;
+
 use super::Service;
 use super::steps::Step;
 use crate::catalog::{Key, Record};
@@ -14,27 +16,34 @@ impl Service {
     /// deleted if the topic has clients or is replicated.
     ///
     /// The caller must [block](Self::while_blocked) the topic. Other brokers refuse to delete it otherwise.
-    pub async fn delete_topic(&self, name: &TopicName, force: bool) -> Result<(), Refusal> {
-        let _blocked = self.blocks.block(name).await;
-        let (topics, states): (Vec<_>, Vec<_>) =
-            self.inspect(&self.topics.parts(name)).await?.into_iter().unzip();
-        if !force && states.iter().any(|state| state.is_in_use) {
-            let message = format!("{name} has producers or consumers; close them, or pass `force=true`");
-            return Err(Refusal::permanent(message));
-        }
-        if !force && states.iter().any(|state| state.is_replicated) {
-            let message = format!("{name} is replicated to other clusters; stop that, or pass `force=true`");
-            return Err(Refusal::permanent(message));
-        }
-        if self.topics.is_partition(name) {
-            return self.on_owners::<()>(&topics, Step::Delete).await.map(drop);
-        }
-        // Whatever makes the topic exist is removed last, so that an interrupted request can be repeated.
-        // That is the record of a partitioned topic, and the stored data of any other.
-        self.prepare_deletion(name).await?;
-        self.on_owners::<()>(&topics, Step::Delete).await?;
-        // Producers can register schemas until they are closed.
-        self.finish_deletion(name).await
+    pub fn delete_topic<'a>(
+        &'a self,
+        name: &'a TopicName,
+        force: bool,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let _blocked = self.blocks.block(name).await;
+            let (topics, states): (Vec<_>, Vec<_>) =
+                self.inspect(&self.topics.parts(name)).await?.into_iter().unzip();
+            if !force && states.iter().any(|state| state.is_in_use) {
+                let message = format!("{name} has producers or consumers; close them, or pass `force=true`");
+                return Err(Refusal::permanent(message));
+            }
+            if !force && states.iter().any(|state| state.is_replicated) {
+                let message =
+                    format!("{name} is replicated to other clusters; stop that, or pass `force=true`");
+                return Err(Refusal::permanent(message));
+            }
+            if self.topics.is_partition(name) {
+                return self.on_owners::<()>(&topics, Step::Delete).await.map(drop);
+            }
+            // Whatever makes the topic exist is removed last, so that an interrupted request can be repeated.
+            // That is the record of a partitioned topic, and the stored data of any other.
+            self.prepare_deletion(name).await?;
+            self.on_owners::<()>(&topics, Step::Delete).await?;
+            // Producers can register schemas until they are closed.
+            self.finish_deletion(name).await
+        })
     }
 
     /// Deletes what must go before the stored data of `name`. A partitioned topic or a partition has nothing.

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folio_broker::StoredTopic;
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
 use self::watch::{Observed, Watch};
@@ -68,36 +69,41 @@ impl Service {
 }
 
 /// Sweeps at the configured intervals, until the server stops. Without a policy, it does not use the store.
-pub async fn expire(service: Arc<Service>) {
-    let settings = service.settings.expiry;
-    if settings.deletes_topics {
-        tracing::warn!(
-            "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
-             policies and permissions, unless that would lose messages"
-        );
-    }
-    let intervals = [settings.topic_interval, settings.subscription_interval];
-    let mut due = intervals.map(|interval| interval.map(|_| Instant::now()));
-    let (mut sweeper, mut changes) = (Sweeper::new(Arc::clone(&service)), service.catalog.changes());
-    while let Some(next) = due.into_iter().flatten().min() {
-        sleep_until(next).await;
-        let is_due = due.map(|time| time.is_some_and(|time| time <= Instant::now()));
-        changes.mark_unchanged();
-        if service.has_expiry_policy() {
-            let checks = Checks { topics: is_due[0], subscriptions: is_due[1] };
-            if let Err(refusal) = sweeper.sweep(checks).await {
-                tracing::warn!(error = refusal.message, "cannot check for inactive topics and subscriptions");
+pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let settings = service.settings.expiry;
+        if settings.deletes_topics {
+            tracing::warn!(
+                "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
+                 policies and permissions, unless that would lose messages"
+            );
+        }
+        let intervals = [settings.topic_interval, settings.subscription_interval];
+        let mut due = intervals.map(|interval| interval.map(|_| Instant::now()));
+        let (mut sweeper, mut changes) = (Sweeper::new(Arc::clone(&service)), service.catalog.changes());
+        while let Some(next) = due.into_iter().flatten().min() {
+            sleep_until(next).await;
+            let is_due = due.map(|time| time.is_some_and(|time| time <= Instant::now()));
+            changes.mark_unchanged();
+            if service.has_expiry_policy() {
+                let checks = Checks { topics: is_due[0], subscriptions: is_due[1] };
+                if let Err(refusal) = sweeper.sweep(checks).await {
+                    tracing::warn!(
+                        error = refusal.message,
+                        "cannot check for inactive topics and subscriptions"
+                    );
+                }
+            } else {
+                sweeper.watches.clear();
+                service.stats.activity.stop();
+                // This fails only if the catalogue is dropped.
+                drop(changes.changed().await);
             }
-        } else {
-            sweeper.watches.clear();
-            service.stats.activity.stop();
-            // This fails only if the catalogue is dropped.
-            drop(changes.changed().await);
+            for index in (0..due.len()).filter(|index| is_due[*index]) {
+                due[index] = intervals[index].map(|interval| Instant::now() + interval);
+            }
         }
-        for index in (0..due.len()).filter(|index| is_due[*index]) {
-            due[index] = intervals[index].map(|interval| Instant::now() + interval);
-        }
-    }
+    })
 }
 
 struct Sweeper {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::BoxFuture;
+
 use super::Service;
 use super::peers::Task;
 use crate::names::{Prefix, TopicName};
@@ -48,21 +50,26 @@ impl Service {
     }
 
     /// Returns the topics and partitions of `namespace`. A non-persistent topic is listed while it is open.
-    pub async fn all_topics(&self, namespace: &str) -> Result<BTreeSet<TopicName>, Refusal> {
-        self.collect_topics(namespace, true).await
+    pub fn all_topics<'a>(
+        &'a self,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<BTreeSet<TopicName>, Refusal>> {
+        Box::pin(async move { self.collect_topics(namespace, true).await })
     }
 
     /// Like [`all_topics`](Self::all_topics), without the partitions that are still being added.
     ///
     /// A pattern consumer would fail to open such a partition, and never try again.
-    pub async fn list_topics(
-        &self,
-        namespace: &str,
+    pub fn list_topics<'a>(
+        &'a self,
+        namespace: &'a str,
         with_non_persistent: bool,
-    ) -> Result<BTreeSet<TopicName>, Refusal> {
-        let mut topics = self.collect_topics(namespace, with_non_persistent).await?;
-        topics.retain(|name| !self.has_partitioned_parent(name) || self.topics.is_partition(name));
-        Ok(topics)
+    ) -> BoxFuture<'a, Result<BTreeSet<TopicName>, Refusal>> {
+        Box::pin(async move {
+            let mut topics = self.collect_topics(namespace, with_non_persistent).await?;
+            topics.retain(|name| !self.has_partitioned_parent(name) || self.topics.is_partition(name));
+            Ok(topics)
+        })
     }
 
     /// Returns `true` if `name` is that of a present or future partition of a partitioned topic.

@@ -1,5 +1,6 @@
 //! Lists, creates and adds the partitions of a topic.
 
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 
 use super::Service;
@@ -53,19 +54,25 @@ impl Service {
     }
 
     /// Makes `name` a topic with at least `count` partitions. Fails if it exists and is not partitioned.
-    pub async fn ensure_partitions(&self, name: &TopicName, count: u32) -> Result<(), Refusal> {
-        validate(name, count)?;
-        if self.topics.partitions(name) >= count {
-            return Ok(());
-        }
-        let _changing = self.lock_changes_for_client().await?;
-        if self.topics.partitions(name) > 0 {
-            return self.add_partitions(name, count).await;
-        }
-        if self.create_partitioned(name, count).await? {
-            return Ok(());
-        }
-        Err(Refusal::permanent(format!("{name} exists, and is not partitioned")))
+    pub fn ensure_partitions<'a>(
+        &'a self,
+        name: &'a TopicName,
+        count: u32,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            validate(name, count)?;
+            if self.topics.partitions(name) >= count {
+                return Ok(());
+            }
+            let _changing = self.lock_changes_for_client().await?;
+            if self.topics.partitions(name) > 0 {
+                return self.add_partitions(name, count).await;
+            }
+            if self.create_partitioned(name, count).await? {
+                return Ok(());
+            }
+            Err(Refusal::permanent(format!("{name} exists, and is not partitioned")))
+        })
     }
 
     /// Creates `name` with `count` partitions. Returns `false` if it exists without partitions.
@@ -91,44 +98,58 @@ impl Service {
     ///
     /// A partition's own policies could not be read or changed, and removing them could delete its messages.
     /// The caller must [block](Self::while_blocked) `name`.
-    pub async fn partition_conflict(&self, name: &TopicName, count: u32) -> Result<Option<String>, Refusal> {
-        let (prefix, mut adopted) = (Prefix::partitions(name), Vec::new());
-        let existing = if name.is_persistent {
-            self.topics.persistent_topics(&prefix).await?
-        } else {
-            self.non_persistent_topics(&prefix).await?
-        };
-        for topic in existing {
-            let Some((_, index)) = topic.parent().filter(|(parent, _)| parent == name) else { continue };
-            if index >= count {
-                return Ok(Some(format!(
-                    "{topic} exists; delete it, or give {name} more than {index} partitions"
-                )));
+    pub fn partition_conflict<'a>(
+        &'a self,
+        name: &'a TopicName,
+        count: u32,
+    ) -> BoxFuture<'a, Result<Option<String>, Refusal>> {
+        Box::pin(async move {
+            let (prefix, mut adopted) = (Prefix::partitions(name), Vec::new());
+            let existing = if name.is_persistent {
+                self.topics.persistent_topics(&prefix).await?
+            } else {
+                self.non_persistent_topics(&prefix).await?
+            };
+            for topic in existing {
+                let Some((_, index)) = topic.parent().filter(|(parent, _)| parent == name) else { continue };
+                if index >= count {
+                    return Ok(Some(format!(
+                        "{topic} exists; delete it, or give {name} more than {index} partitions"
+                    )));
+                }
+                adopted.push(topic);
             }
-            adopted.push(topic);
-        }
-        let has_settings = |(topic, state): &(TopicName, TopicState)| {
-            state.has_policies || self.catalog.record(&Key::topic(topic)).is_some()
-        };
-        let conflict = self.inspect(&adopted).await?.into_iter().find(has_settings);
-        Ok(conflict.map(|(topic, _)| {
-            format!("{topic} exists and has its own policies, properties or permissions; remove them first")
-        }))
+            let has_settings = |(topic, state): &(TopicName, TopicState)| {
+                state.has_policies || self.catalog.record(&Key::topic(topic)).is_some()
+            };
+            let conflict = self.inspect(&adopted).await?.into_iter().find(has_settings);
+            Ok(conflict.map(|(topic, _)| {
+                format!(
+                    "{topic} exists and has its own policies, properties or permissions; remove them first"
+                )
+            }))
+        })
     }
 
     /// Grows the partitioned topic `name` to at least `count` partitions.
     ///
     /// The caller must hold the lock on administrative changes.
-    pub async fn add_partitions(&self, name: &TopicName, count: u32) -> Result<(), Refusal> {
-        let current = self.topics.partitions(name);
-        if name.is_persistent {
-            // The subscriptions must exist before a producer can find the new partitions.
-            let added: Vec<_> = (current..count).map(|index| name.partition(index)).collect();
-            self.copy_subscriptions(&self.topics.parts(name), &added).await?;
-        }
-        self.catalog
-            .set(&Key::topic(name), PARTITIONS, count.max(current))
-            .await
-            .inspect(|()| self.topic_created(name))
+    pub fn add_partitions<'a>(
+        &'a self,
+        name: &'a TopicName,
+        count: u32,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let current = self.topics.partitions(name);
+            if name.is_persistent {
+                // The subscriptions must exist before a producer can find the new partitions.
+                let added: Vec<_> = (current..count).map(|index| name.partition(index)).collect();
+                self.copy_subscriptions(&self.topics.parts(name), &added).await?;
+            }
+            self.catalog
+                .set(&Key::topic(name), PARTITIONS, count.max(current))
+                .await
+                .inspect(|()| self.topic_created(name))
+        })
     }
 }

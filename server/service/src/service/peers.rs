@@ -13,6 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -237,12 +238,18 @@ impl Service {
     }
 
     /// Like [`on_owners`](Self::on_owners), without converting the results.
-    pub async fn values_from_owners(&self, topics: &[TopicName], step: Step) -> Result<Vec<Value>, Refusal> {
-        if self.member.is_single() {
-            return concurrently(topics.iter().map(|name| self.perform(name, &step)).collect()).await;
-        }
-        let topics = topics.to_vec();
-        self.peers.run(|service| async move { service.distribute(&topics, &step).await }).await
+    pub fn values_from_owners<'a>(
+        &'a self,
+        topics: &'a [TopicName],
+        step: Step,
+    ) -> BoxFuture<'a, Result<Vec<Value>, Refusal>> {
+        Box::pin(async move {
+            if self.member.is_single() {
+                return concurrently(topics.iter().map(|name| self.perform(name, &step)).collect()).await;
+            }
+            let topics = topics.to_vec();
+            self.peers.run(|service| async move { service.distribute(&topics, &step).await }).await
+        })
     }
 
     async fn distribute(&self, topics: &[TopicName], step: &Step) -> Result<Vec<Value>, Refusal> {
@@ -320,17 +327,20 @@ impl Service {
         parse_all(values)
     }
 
-    async fn on_other_brokers(&self, task: Task) -> Result<Vec<Value>, Refusal> {
-        if self.member.is_single() {
-            return Ok(Vec::new());
-        }
+    fn on_other_brokers(&self, task: Task) -> BoxFuture<'_, Result<Vec<Value>, Refusal>> {
+        Box::pin(async move {
+            if self.member.is_single() {
+                return Ok(Vec::new());
+            }
 
-        let replies = self.peers.run(|service| async move {
-            let brokers = service.member.other_brokers().await?;
-            let call = Call::Task(task);
-            concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect()).await
-        });
-        Ok(replies.await?.into_iter().flatten().collect())
+            let replies = self.peers.run(|service| async move {
+                let brokers = service.member.other_brokers().await?;
+                let call = Call::Task(task);
+                concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect())
+                    .await
+            });
+            Ok(replies.await?.into_iter().flatten().collect())
+        })
     }
 
     /// Has all brokers perform `task` at once, so that a delay or a failure on this one does not affect the others.

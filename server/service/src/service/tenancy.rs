@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::BoxFuture;
 
 use crate::catalog::lock::ChangeGuard;
 use crate::catalog::{Key, Kind};
@@ -116,27 +117,29 @@ impl Service {
     ///
     /// Without `force`, returns one of its topics instead, if it has any. With it, a single server lets other
     /// changes run meanwhile, so the caller's earlier checks may be outdated afterwards.
-    pub async fn delete_namespace(
-        &self,
-        namespace: &str,
+    pub fn delete_namespace<'a>(
+        &'a self,
+        namespace: &'a str,
         force: bool,
-        changing: &mut ChangeGuard,
-    ) -> Result<Option<TopicName>, Refusal> {
-        let deletion = async {
-            if !force && let Some(topic) = self.all_topics(namespace).await?.pop_first() {
-                return Ok(Some(topic));
-            }
-            if force && self.member.is_single() {
-                // The second pass finds only what other changes have added during this one.
-                changing.unlocked(self.delete_contents(namespace)).await?;
-            }
-            self.delete_contents(namespace).await?;
-            self.delete_record(Kind::Namespace, namespace).await?;
-            // A program that embeds the server may have created a topic in the meantime.
-            let updated = self.replication.update_namespace(namespace).await;
-            self.topics.refresh_policies(&Prefix::of(namespace)).await.and(updated).map(|()| None)
-        };
-        self.while_blocked(Scope::Namespace(namespace.to_owned()), deletion).await
+        changing: &'a mut ChangeGuard,
+    ) -> BoxFuture<'a, Result<Option<TopicName>, Refusal>> {
+        Box::pin(async move {
+            let deletion = async {
+                if !force && let Some(topic) = self.all_topics(namespace).await?.pop_first() {
+                    return Ok(Some(topic));
+                }
+                if force && self.member.is_single() {
+                    // The second pass finds only what other changes have added during this one.
+                    changing.unlocked(self.delete_contents(namespace)).await?;
+                }
+                self.delete_contents(namespace).await?;
+                self.delete_record(Kind::Namespace, namespace).await?;
+                // A program that embeds the server may have created a topic in the meantime.
+                let updated = self.replication.update_namespace(namespace).await;
+                self.topics.refresh_policies(&Prefix::of(namespace)).await.and(updated).map(|()| None)
+            };
+            self.while_blocked(Scope::Namespace(namespace.to_owned()), deletion).await
+        })
     }
 
     /// Deletes the topics of a blocked namespace. Records go last, so that no partition is orphaned.
@@ -157,8 +160,8 @@ impl Service {
     }
 
     /// Deletes the roles and clusters of a tenant that has no namespaces.
-    pub async fn delete_tenant(&self, tenant: &str) -> Result<(), Refusal> {
-        self.delete_record(Kind::Tenant, tenant).await
+    pub fn delete_tenant<'a>(&'a self, tenant: &'a str) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move { self.delete_record(Kind::Tenant, tenant).await })
     }
 
     async fn delete_record(&self, kind: Kind, name: &str) -> Result<(), Refusal> {

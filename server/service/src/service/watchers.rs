@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use folio_sync::Mutex;
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 use self::announced::Announced;
@@ -223,26 +224,32 @@ impl Service {
     /// Makes `watcher` report the matching topics, and then their changes. `known` is the client's hash.
     ///
     /// Fails if the caller has the only reference to `watcher`, which means that it has been closed.
-    pub async fn start_watcher(&self, watcher: &Arc<Watcher>, known: &str) -> Result<(), Refusal> {
-        let mut state = watcher.namespace.state.lock().await;
-        if Arc::strong_count(watcher) == 1 {
-            return Err(Refusal::temporary("the watcher was closed"));
-        }
-        // The client drops the topics that are not reported, so the listing must be as new as its own.
-        if state.listing <= watcher.earlier_listings {
-            self.resync(&watcher.namespace, &mut state).await?;
-        }
-        let matching = state.topics.iter().filter(|(name, _)| watcher.pattern.matches(name));
-        let matching: Listing = matching.map(|(name, count)| (name.clone(), *count)).collect();
-        let topics = names(&matching);
-        self.check_listing_size(&topics)?;
-        let hash = hash(&topics);
-        if !known.is_empty() && known != hash {
-            self.announce(self.watchers.missed(&matching, known)).await;
-        }
-        (watcher.report)(Report::Initial { topics, hash });
-        state.watchers.push(Arc::downgrade(watcher));
-        Ok(())
+    pub fn start_watcher<'a>(
+        &'a self,
+        watcher: &'a Arc<Watcher>,
+        known: &'a str,
+    ) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            let mut state = watcher.namespace.state.lock().await;
+            if Arc::strong_count(watcher) == 1 {
+                return Err(Refusal::temporary("the watcher was closed"));
+            }
+            // The client drops the topics that are not reported, so the listing must be as new as its own.
+            if state.listing <= watcher.earlier_listings {
+                self.resync(&watcher.namespace, &mut state).await?;
+            }
+            let matching = state.topics.iter().filter(|(name, _)| watcher.pattern.matches(name));
+            let matching: Listing = matching.map(|(name, count)| (name.clone(), *count)).collect();
+            let topics = names(&matching);
+            self.check_listing_size(&topics)?;
+            let hash = hash(&topics);
+            if !known.is_empty() && known != hash {
+                self.announce(self.watchers.missed(&matching, known)).await;
+            }
+            (watcher.report)(Report::Initial { topics, hash });
+            state.watchers.push(Arc::downgrade(watcher));
+            Ok(())
+        })
     }
 
     /// Lists `namespace`, and reports how it differs from `state`.

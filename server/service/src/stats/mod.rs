@@ -21,6 +21,7 @@ mod traffic;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::topics::Topics;
@@ -46,23 +47,25 @@ const PERIODS_PER_MINUTE: u64 = 12;
 
 impl Stats {
     /// Updates the rates and their history, and removes obsolete counters, until the server stops.
-    pub async fn run(self: Arc<Self>, topics: Arc<Topics>) {
-        let (mut started, mut minute_started) = (Instant::now(), Instant::now());
-        for period in 1_u64.. {
-            sleep(RATE_PERIOD).await;
-            let (stats, topics, elapsed) = (Arc::clone(&self), Arc::clone(&topics), started.elapsed());
-            started += elapsed;
-            let minute = (period % PERIODS_PER_MINUTE == 0)
-                .then(|| started - std::mem::replace(&mut minute_started, started));
-            let updated = tokio::task::spawn_blocking(move || {
-                let rates = stats.update_rates(elapsed);
-                stats.history.sample(&topics, rates);
-                if let Some(elapsed) = minute {
-                    stats.update_storage(&topics.broker, elapsed);
-                    stats.prune(topics.brokers());
-                }
-            });
-            let _cancelled_by_shutdown = updated.await;
-        }
+    pub fn run(self: Arc<Self>, topics: Arc<Topics>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (mut started, mut minute_started) = (Instant::now(), Instant::now());
+            for period in 1_u64.. {
+                sleep(RATE_PERIOD).await;
+                let (stats, topics, elapsed) = (Arc::clone(&self), Arc::clone(&topics), started.elapsed());
+                started += elapsed;
+                let minute = (period % PERIODS_PER_MINUTE == 0)
+                    .then(|| started - std::mem::replace(&mut minute_started, started));
+                let updated = tokio::task::spawn_blocking(move || {
+                    let rates = stats.update_rates(elapsed);
+                    stats.history.sample(&topics, rates);
+                    if let Some(elapsed) = minute {
+                        stats.update_storage(&topics.broker, elapsed);
+                        stats.prune(topics.brokers());
+                    }
+                });
+                let _cancelled_by_shutdown = updated.await;
+            }
+        })
     }
 }

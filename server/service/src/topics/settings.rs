@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use folio_broker::{DelayedDelivery, TopicPolicies};
+use futures_util::future::BoxFuture;
 
 use super::Topics;
 use crate::catalog::Key;
@@ -76,15 +77,17 @@ impl Topics {
     }
 
     /// Applies the inherited policies to the open topics that `prefix` selects.
-    pub async fn refresh_policies(&self, prefix: &Prefix) -> Result<(), Refusal> {
-        if let Some(broker) = self.non_persistent_broker() {
-            broker.refresh_policies_with_prefix(&prefix.full(false), |_| true).await?;
-        }
-        let mut result = Ok(());
-        for (start, filter) in prefix.stored() {
-            result = result.and(self.broker.refresh_policies_with_prefix(start, filter).await);
-        }
-        Ok(result?)
+    pub fn refresh_policies<'a>(&'a self, prefix: &'a Prefix) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            if let Some(broker) = self.non_persistent_broker() {
+                broker.refresh_policies_with_prefix(&prefix.full(false), |_| true).await?;
+            }
+            let mut result = Ok(());
+            for (start, filter) in prefix.stored() {
+                result = result.and(self.broker.refresh_policies_with_prefix(start, filter).await);
+            }
+            Ok(result?)
+        })
     }
 
     /// Applies the inherited policies to the topic or partition `name`, if it is open.

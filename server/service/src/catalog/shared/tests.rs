@@ -51,8 +51,8 @@ impl Replica {
         self.catalog.cluster_lock.as_ref().unwrap()
     }
 
-    fn update(&self, key: &Key, change: impl FnOnce(&mut Record) + Clone) -> Result<(), Refusal> {
-        wait(self.shared().update(&self.catalog, key, change))
+    fn update(&self, key: &Key, change: impl FnOnce(&mut Record) + Clone + Sync) -> Result<(), Refusal> {
+        wait(self.shared().update(&self.catalog, key, &|record| change.clone()(record)))
     }
 
     /// Adds 1 to the field `count` of a tenant.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use folio_wire::protocol::command::ErrorCode;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -14,39 +15,41 @@ use crate::service::steps::Step;
 
 impl Service {
     /// Performs a [verified](super::Peers::verify) call, and returns the reply.
-    pub async fn answer_call(&self, body: &[u8]) -> Result<Bytes, Refusal> {
-        let unknown = |error| format!("this broker's version does not know the request: {error}");
-        let call =
-            serde_json::from_slice(body).map_err(|error| Refusal::new(ErrorCode::Unknown, unknown(error)))?;
-        let outcomes = match call {
-            Call::Task(task) => vec![self.perform_task(&task).await.into()],
-            Call::Steps { topics, step, accepts_limit } => {
-                let names: Vec<_> =
-                    topics.iter().map(|name| TopicName::parse(name)).collect::<Result<_, _>>()?;
-                // A commit waits for this step, which depends on no record of the catalogue.
-                if !matches!(step, Step::ResolveTransaction(_)) {
-                    self.catalog.refresh().await?;
-                }
-                // A request that arrives after its sender has given up must not delete a recreated topic.
-                if matches!(step, Step::Delete) && names.iter().any(|name| name.is_persistent) {
-                    let blocked = self.blocked_scope().await?;
-                    if !blocked.is_some_and(|scope| names.iter().all(|name| scope.covers(name))) {
-                        return Err(Refusal::temporary("the deletion was interrupted; repeat it"));
+    pub fn answer_call<'a>(&'a self, body: &'a [u8]) -> BoxFuture<'a, Result<Bytes, Refusal>> {
+        Box::pin(async move {
+            let unknown = |error| format!("this broker's version does not know the request: {error}");
+            let call = serde_json::from_slice(body)
+                .map_err(|error| Refusal::new(ErrorCode::Unknown, unknown(error)))?;
+            let outcomes = match call {
+                Call::Task(task) => vec![self.perform_task(&task).await.into()],
+                Call::Steps { topics, step, accepts_limit } => {
+                    let names: Vec<_> =
+                        topics.iter().map(|name| TopicName::parse(name)).collect::<Result<_, _>>()?;
+                    // A commit waits for this step, which depends on no record of the catalogue.
+                    if !matches!(step, Step::ResolveTransaction(_)) {
+                        self.catalog.refresh().await?;
+                    }
+                    // A request that arrives after its sender has given up must not delete a recreated topic.
+                    if matches!(step, Step::Delete) && names.iter().any(|name| name.is_persistent) {
+                        let blocked = self.blocked_scope().await?;
+                        if !blocked.is_some_and(|scope| names.iter().all(|name| scope.covers(name))) {
+                            return Err(Refusal::temporary("the deletion was interrupted; repeat it"));
+                        }
+                    }
+
+                    let outcomes = self.perform_owned(&names, &step).await;
+                    if accepts_limit {
+                        outcomes
+                    } else {
+                        outcomes.into_iter().map(Outcome::without_limit).collect()
                     }
                 }
-
-                let outcomes = self.perform_owned(&names, &step).await;
-                if accepts_limit {
-                    outcomes
-                } else {
-                    outcomes.into_iter().map(Outcome::without_limit).collect()
-                }
-            }
-        };
-        // Statistics can list many clients.
-        let reply = tokio::task::spawn_blocking(move || serde_json::to_vec(&outcomes)).await;
-        let reply = reply.map_err(|_| stopping())?;
-        reply.map(Bytes::from).map_err(|error| Refusal::new(ErrorCode::Unknown, error))
+            };
+            // Statistics can list many clients.
+            let reply = tokio::task::spawn_blocking(move || serde_json::to_vec(&outcomes)).await;
+            let reply = reply.map_err(|_| stopping())?;
+            reply.map(Bytes::from).map_err(|error| Refusal::new(ErrorCode::Unknown, error))
+        })
     }
 
     /// Performs `step` on those of `topics` that this broker owns.
@@ -77,29 +80,31 @@ impl Service {
         self.within_step_time(performing).await?
     }
 
-    pub(super) async fn perform_task(&self, task: &Task) -> Result<Value, Refusal> {
-        match task {
-            Task::AwaitOpens(scope) => drop(self.block_locally(scope).await?),
-            Task::ListNonPersistent(prefix) => {
-                // A non-persistent topic has a ledger only while it is open.
-                let Some(broker) = self.topics.non_persistent_broker() else { return Ok(json!([])) };
-                return Ok(json!(broker.ledger_factory().names(prefix).await?));
-            }
-            Task::TopicsChanged { sender, topics } => self.on_topics_changed(sender, topics)?,
-            Task::AnnounceTopics(topics) => {
-                for name in topics {
-                    self.watchers.announced.add(TopicName::parse(name)?);
+    pub(super) fn perform_task<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<Value, Refusal>> {
+        Box::pin(async move {
+            match task {
+                Task::AwaitOpens(scope) => drop(self.block_locally(scope).await?),
+                Task::ListNonPersistent(prefix) => {
+                    // A non-persistent topic has a ledger only while it is open.
+                    let Some(broker) = self.topics.non_persistent_broker() else { return Ok(json!([])) };
+                    return Ok(json!(broker.ledger_factory().names(prefix).await?));
+                }
+                Task::TopicsChanged { sender, topics } => self.on_topics_changed(sender, topics)?,
+                Task::AnnounceTopics(topics) => {
+                    for name in topics {
+                        self.watchers.announced.add(TopicName::parse(name)?);
+                    }
+                }
+                Task::HasWatcher(topic) => {
+                    return Ok(self.watchers.covers(&TopicName::parse(topic)?).await.into());
+                }
+                // Boxed, because this large future would become part of every operation that runs a task.
+                Task::ApplyChanges => self.within_step_time(Box::pin(self.apply_stored_changes())).await??,
+                Task::RestartStreams(topic) => {
+                    self.replication.restart_streams(&TopicName::parse(topic)?).await?;
                 }
             }
-            Task::HasWatcher(topic) => {
-                return Ok(self.watchers.covers(&TopicName::parse(topic)?).await.into());
-            }
-            // Boxed, because this large future would become part of every operation that runs a task.
-            Task::ApplyChanges => self.within_step_time(Box::pin(self.apply_stored_changes())).await??,
-            Task::RestartStreams(topic) => {
-                self.replication.restart_streams(&TopicName::parse(topic)?).await?;
-            }
-        }
-        Ok(Value::Null)
+            Ok(Value::Null)
+        })
     }
 }
