@@ -70,12 +70,12 @@ impl MessageId {
             return None;
         }
 
-        let optional = |index: usize| i32::try_from(*numbers.get(index)?).ok();
+        let optional = |index: usize| numbers.get(index).copied().map(i32::try_from).transpose();
         Some(Self {
             ledger: numbers[0],
             entry: numbers[1],
-            partition: optional(2),
-            batch_index: optional(3),
+            partition: optional(2).ok()?,
+            batch_index: optional(3).ok()?,
             ..Self::default()
         })
     }
@@ -161,5 +161,11 @@ mod tests {
             assert_eq!(format_time(parse_time(text).unwrap()), shown);
         }
         assert_eq!(["", "-", "2020-01-02", "2020-01-02T03:04:05"].map(parse_time), [None; 4]);
+    }
+
+    #[test]
+    fn a_printed_id_with_an_index_out_of_range_is_refused() {
+        let ids = ["1:2:-1:3", "1:2:4294967296", "1:2:0:4294967296"];
+        assert_eq!(ids.map(|id| MessageId::parse_printed(id).is_some()), [true, false, false]);
     }
 }

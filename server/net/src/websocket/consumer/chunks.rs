@@ -189,7 +189,7 @@ impl Chunks {
     fn evict_for(&mut self, bytes: usize, max_bytes: usize) {
         // The messages that have not grown for the longest have most likely been abandoned by their producers.
         let mut total_bytes = self.bytes() + bytes;
-        for message in &mut self.incomplete {
+        for message in self.incomplete.iter_mut().filter(|message| message.buffer.bytes() > 0) {
             if total_bytes <= max_bytes {
                 break;
             }
@@ -245,5 +245,15 @@ mod tests {
         }
         assert_eq!(add(&mut chunks, 2, "b", 1, "y").unwrap().unwrap().buffer.into_payload(), b"xxxxy");
         assert!(add(&mut chunks, 3, "a", 1, "y").is_err());
+    }
+
+    #[test]
+    fn a_message_without_a_payload_is_not_evicted() {
+        let mut chunks = Chunks::default();
+        add(&mut chunks, 0, "without a start", 1, "z").unwrap();
+        for (entry, uuid) in [(1, "a"), (2, "b")] {
+            add(&mut chunks, entry, uuid, 0, "xxxx").unwrap();
+        }
+        assert!(add(&mut chunks, 0, "without a start", 1, "z").unwrap().is_none());
     }
 }

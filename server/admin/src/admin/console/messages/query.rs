@@ -122,6 +122,9 @@ impl PrintedId {
         }
 
         // Clients print -1 for a missing partition or batch index.
+        if numbers[2..].iter().any(|number| !(-1..=u32::MAX.into()).contains(number)) {
+            return Err(invalid());
+        }
         let optional = |index: usize| u32::try_from(*numbers.get(index)?).ok();
         let place = Place { ledger: numbers[0], entry: numbers[1], batch_index: optional(3).unwrap_or(0) };
         Ok(Self { place, partition: optional(2) })
@@ -158,5 +161,11 @@ mod tests {
             assert_eq!(PrintedId::parse(&expected.format(true)), Ok(expected));
         }
         assert!(["", "3", "-1:-1", "3:x", "1:2:3:4:5"].iter().all(|text| PrintedId::parse(text).is_err()));
+    }
+
+    #[test]
+    fn an_id_with_an_index_out_of_range_is_refused() {
+        let ids = ["1:2:-1:3", "1:2:-2", "1:2:4294967296", "1:2:0:4294967296"];
+        assert_eq!(ids.map(|id| PrintedId::parse(id).is_ok()), [true, false, false, false]);
     }
 }
