@@ -15,6 +15,7 @@
 //! 6. The record is **deleted** two minutes later, and a missing record means aborted. The record of a commit
 //!    therefore stays until each of its topics has confirmed step 5 with a fenced write.
 
+mod joins;
 mod participants;
 mod record;
 mod records;

@@ -1,35 +1,33 @@
-//! Creates, joins and decides the records of transactions.
+//! Creates and decides the records of transactions.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use folio_ledger::ask;
 use folio_ledger::storage::{Change, Expected, MetadataStore, StoreError};
-use folio_ledger::{Answer, Promise, ask, detach};
 use folio_sync::time::Clock;
 use folio_sync::{Arc, Mutex};
 
+use super::joins::JoinRound;
 use super::record::key;
 use super::retirement::Retirement;
 use super::{NEXT_ID_KEY, Record, TransactionInfo, TransactionState};
 use crate::error::TransactionError;
 use crate::options::TransactionOptions;
 use crate::util::lock::AsyncLock;
-use crate::util::task::spawn;
 use crate::util::time::{millis, unix_millis};
 
 /// The number of IDs that are reserved at a time.
 ///
-/// A block starts at no less than this multiple of the time in milliseconds. IDs are therefore not repeated if a
-/// repair loses the counter, which would hide the messages of a new transaction among the aborted ones.
+/// A block starts at the time in milliseconds multiplied by this size, or later. IDs are therefore not repeated
+/// even if a repair loses the counter. Repeating the ID of an aborted transaction would hide new messages.
 pub(super) const BLOCK_SIZE: u64 = 1_024;
 /// The number of attempts at a write that other brokers compete for.
 const MAX_ATTEMPTS: u32 = 64;
-/// The number of those that a write with an unknown result uses up.
+/// The number of attempts that a write with an unknown result uses up.
 const COST_OF_FAILURE: u32 = MAX_ATTEMPTS / 3;
-
-type Joins = Vec<(String, Promise<(), TransactionError>)>;
 
 /// A broker's access to the records.
 pub(crate) struct Records {
@@ -39,9 +37,10 @@ pub(crate) struct Records {
     /// Whether no other broker uses the stores.
     is_sole_user: bool,
     local: Mutex<Local>,
+    /// Locked while an ID is taken, so that only one task reserves the next block.
     reserving: AsyncLock,
-    /// The topics that wait to be added to each record, or `None` if no task is adding any.
-    joins: Mutex<Option<BTreeMap<u64, Joins>>>,
+    /// The joins that wait for the next round of writes, or `None` if no task is writing joins.
+    pub(super) joins: Mutex<Option<JoinRound>>,
     pub(super) retirement: Mutex<Retirement>,
 }
 
@@ -49,8 +48,9 @@ pub(crate) struct Records {
 #[derive(Default)]
 struct Local {
     unused_ids: Range<u64>,
+    /// The first ID that this process has reserved.
     first_id: Option<u64>,
-    /// The deadline of each one that is not known to have ended.
+    /// The deadline of each transaction that is not known to have ended, by ID.
     open: BTreeMap<u64, u64>,
 }
 
@@ -61,8 +61,16 @@ impl Records {
         options: TransactionOptions,
         is_sole_user: bool,
     ) -> Self {
-        let (local, reserving, joins, retirement) = Default::default();
-        Self { metadata, clock, options, is_sole_user, local, reserving, joins, retirement }
+        Self {
+            metadata,
+            clock,
+            options,
+            is_sole_user,
+            local: Mutex::default(),
+            reserving: AsyncLock::default(),
+            joins: Mutex::default(),
+            retirement: Mutex::default(),
+        }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -71,20 +79,28 @@ impl Records {
 
     /// Returns the number of transactions that this broker has begun, and that it has not seen end.
     pub(crate) fn count_open(&self) -> usize {
-        let (now_ms, open) = (self.now_ms(), &mut self.local.lock().open);
+        let now_ms = self.now_ms();
+        let open = &mut self.local.lock().open;
+
+        // Another broker may have ended a transaction, in which case only its deadline removes it here.
         open.retain(|_, deadline_ms| *deadline_ms > now_ms);
         open.len()
     }
 
-    /// Sets `key`. Returns `false` if it has changed or the result is unknown, and the caller must read it again.
-    async fn write(
+    /// Sets `key` to `value` if it still has the `expected` version.
+    ///
+    /// Returns `false` if the caller must read the key again, because it has changed or the result is unknown.
+    /// Counts each such write in `attempts`, and fails once [`MAX_ATTEMPTS`] are used up.
+    pub(super) async fn try_write(
         &self,
-        (key, expected): (String, Expected),
+        key: String,
+        expected: Expected,
         value: Bytes,
         attempts: &mut u32,
     ) -> Result<bool, StoreError> {
         let changes = vec![Change { key, expected, value: Some(value) }];
         let Err(error) = ask(|done| self.metadata.commit(changes, done)).await else { return Ok(true) };
+
         *attempts += match error {
             StoreError::Conflict { .. } => 1,
             StoreError::Failed(_) | StoreError::Dropped => COST_OF_FAILURE,
@@ -93,24 +109,29 @@ impl Records {
         if *attempts < MAX_ATTEMPTS { Ok(false) } else { Err(error) }
     }
 
+    /// Returns an unused ID, and reserves a new block of IDs if necessary.
     async fn next_id(&self) -> Result<u64, TransactionError> {
-        let (_reserving, mut attempts) = (self.reserving.lock().await, 0);
+        let _reserving = self.reserving.lock().await;
+        let mut attempts = 0;
+
         loop {
             if let Some(id) = self.local.lock().unused_ids.next() {
                 return Ok(id);
             }
-            let (stored, expected) = match ask(|done| self.metadata.get(NEXT_ID_KEY, done)).await? {
-                Some(found) => (
-                    found.value[..].try_into().map_or(0, u64::from_le_bytes),
-                    Expected::Version(found.version),
-                ),
-                None => (0, Expected::Absent),
-            };
+
+            let counter = ask(|done| self.metadata.get(NEXT_ID_KEY, done)).await?;
+            let expected =
+                counter.as_ref().map_or(Expected::Absent, |found| Expected::Version(found.version));
+
+            // Without a valid counter, the clock alone keeps IDs from repeating.
+            let stored =
+                counter.and_then(|found| found.value[..].try_into().ok()).map_or(0, u64::from_le_bytes);
             let first = stored.max(self.now_ms().saturating_mul(BLOCK_SIZE)).max(1);
             let end =
                 first.checked_add(BLOCK_SIZE).ok_or(TransactionError::Malformed(NEXT_ID_KEY.to_owned()))?;
+
             let value = Bytes::copy_from_slice(&end.to_le_bytes());
-            if self.write((NEXT_ID_KEY.to_owned(), expected), value, &mut attempts).await? {
+            if self.try_write(NEXT_ID_KEY.to_owned(), expected, value, &mut attempts).await? {
                 let mut local = self.local.lock();
                 local.unused_ids = first..end;
                 local.first_id.get_or_insert(first);
@@ -118,7 +139,9 @@ impl Records {
         }
     }
 
-    /// Creates a record, and returns its ID. The future must not be dropped.
+    /// Creates the record of an open transaction, and returns its ID.
+    ///
+    /// The future must not be dropped, or a transaction without a record could count towards the limit.
     pub(crate) async fn begin(
         &self,
         timeout: Duration,
@@ -129,18 +152,21 @@ impl Records {
         if millis(timeout) == 0 || timeout > max_timeout {
             return Err(TransactionError::Timeout(max_timeout));
         }
-        let (id, begun_at_ms) = (self.next_id().await?, self.now_ms());
+
+        let id = self.next_id().await?;
         let info = TransactionInfo {
             id,
             state: TransactionState::Open,
             owner,
-            begun_at_ms,
+            begun_at_ms: self.now_ms(),
             timeout,
             topics: Vec::new(),
         };
         let record = Record { info, is_transient, ended_at_ms: 0 };
         let changes =
             vec![Change { key: key(id), expected: Expected::Absent, value: Some(record.encode()?) }];
+
+        // The transaction is counted before the check, so that concurrent calls cannot exceed the limit.
         self.local.lock().open.insert(id, record.deadline_ms());
         let result = if max_open > 0 && self.count_open() > max_open {
             Err(TransactionError::TooManyOpen(max_open))
@@ -155,7 +181,7 @@ impl Records {
     }
 
     /// Returns the record of `id` and its version.
-    async fn read(&self, id: u64) -> Result<(Record, Expected), TransactionError> {
+    pub(super) async fn read(&self, id: u64) -> Result<(Record, Expected), TransactionError> {
         let found =
             ask(|done| self.metadata.get(&key(id), done)).await?.ok_or(TransactionError::NotFound(id))?;
         let record = Record::decode(id, &found.value).ok_or_else(|| TransactionError::Malformed(key(id)))?;
@@ -164,10 +190,14 @@ impl Records {
 
     /// Returns `true` if an open transaction can no longer be committed.
     fn is_abandoned(&self, record: &Record) -> bool {
-        let is_from_earlier_process =
-            || self.local.lock().first_id.is_none_or(|first| record.info.id < first);
-        self.now_ms() >= record.deadline_ms()
-            || record.is_transient && self.is_sole_user && is_from_earlier_process()
+        if self.now_ms() >= record.deadline_ms() {
+            return true;
+        }
+
+        // If no other broker uses the stores, a lower ID is from a process that has exited.
+        record.is_transient
+            && self.is_sole_user
+            && self.local.lock().first_id.is_none_or(|first| record.info.id < first)
     }
 
     /// Returns the record of `id`, after aborting the transaction if it has timed out.
@@ -175,7 +205,9 @@ impl Records {
         self.decide(id, TransactionState::Open).await
     }
 
-    /// Gives an open transaction the state `wanted`, or aborts it if it has timed out. Returns its record.
+    /// Gives an open transaction the state `wanted`, or aborts it if it has timed out.
+    ///
+    /// Returns the record, whose state differs from `wanted` if the transaction has ended otherwise.
     pub(crate) async fn decide(&self, id: u64, wanted: TransactionState) -> Result<Record, TransactionError> {
         let mut attempts = 0;
         loop {
@@ -186,74 +218,16 @@ impl Records {
                 if record.info.state == TransactionState::Open {
                     return Ok(record);
                 }
+
                 record.ended_at_ms = self.now_ms();
-                if !self.write((key(id), version), record.encode()?, &mut attempts).await? {
+                if !self.try_write(key(id), version, record.encode()?, &mut attempts).await? {
+                    // A topic has joined, or the transaction has been decided, possibly by this very write.
                     continue;
                 }
             }
+
             self.local.lock().open.remove(&id);
             return Ok(record);
-        }
-    }
-
-    /// Adds `topic` to the record of an open transaction.
-    ///
-    /// Records are written in rounds, so that on a busy broker the topics of a transaction share one write.
-    pub(crate) fn join(this: &Arc<Self>, id: u64, topic: &str) -> Answer<(), TransactionError> {
-        let ((promise, joined), mut waiting) = (Promise::new(), this.joins.lock());
-        let is_writing = waiting.is_some();
-        waiting.get_or_insert_default().entry(id).or_default().push((topic.to_owned(), promise));
-        drop(waiting);
-        if !is_writing {
-            detach(Self::run_joins(Arc::clone(this)));
-        }
-        joined
-    }
-
-    async fn run_joins(this: Arc<Self>) {
-        while let Some(round) = this.take_joins() {
-            let start = |(id, joins): (u64, Joins)| -> Answer<(), TransactionError> {
-                let this = Arc::clone(&this);
-                spawn(async move {
-                    let result = this.add_topics(id, &joins).await;
-                    for (_, promise) in joins {
-                        promise.complete(result.clone());
-                    }
-                    Ok(())
-                })
-            };
-            let writes: Vec<_> = round.into_iter().map(start).collect();
-            for written in writes {
-                let _reported = written.await;
-            }
-        }
-    }
-
-    fn take_joins(&self) -> Option<BTreeMap<u64, Joins>> {
-        let mut waiting = self.joins.lock();
-        let round = waiting.take().filter(|round| !round.is_empty())?;
-        *waiting = Some(BTreeMap::new());
-        Some(round)
-    }
-
-    async fn add_topics(&self, id: u64, joins: &Joins) -> Result<(), TransactionError> {
-        let mut attempts = 0;
-        loop {
-            let (mut record, version) = self.read(id).await?;
-            if record.info.state != TransactionState::Open {
-                return Err(record.ended());
-            }
-            let (count, topics) = (record.info.topics.len(), &mut record.info.topics);
-            for (topic, _) in joins {
-                if let Err(index) = topics.binary_search(topic) {
-                    topics.insert(index, topic.clone());
-                }
-            }
-            if topics.len() == count
-                || self.write((key(id), version), record.encode()?, &mut attempts).await?
-            {
-                return Ok(());
-            }
         }
     }
 }

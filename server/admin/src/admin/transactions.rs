@@ -33,7 +33,7 @@ struct IdPath {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Selection {
+struct CoordinatorQuery {
     coordinator_id: Option<i64>,
 }
 
@@ -44,6 +44,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{ROOT}/transactionMetadata/{ID}")).get(superuser, metadata);
     routes.at(&format!("{ROOT}/slowTransactions/{{number}}")).get(superuser, slow);
     routes.at(&format!("{ROOT}/abortTransaction/{ID}")).post(superuser, abort);
+
     routes.at(&format!("{ROOT}/transactionBufferStats/{TOPIC}")).get(Access::Consume, buffer_stats);
     routes.at(&format!("{ROOT}/transactionInBufferStats/{TOPIC}/{ID}")).get(Access::Consume, in_buffer);
     routes.at(&format!("{ROOT}/pendingAckStats/{TOPIC}/{{subscription}}")).get(Access::Consume, pending_acks);
@@ -52,6 +53,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .get(Access::Consume, in_pending_acks);
 }
 
+/// Converts an error, with the HTTP statuses for an unknown transaction and for an ended transaction.
 fn failure(refusal: impl Into<Refusal>) -> Failure {
     match refusal.into() {
         Refusal { code: ErrorCode::TransactionNotFound, message, .. } => {
@@ -64,17 +66,15 @@ fn failure(refusal: impl Into<Refusal>) -> Failure {
     }
 }
 
+/// Returns the coordinator. Fails if `id` names another coordinator, or if transactions are disabled.
 fn coordinator(admin: &Admin, id: Option<i64>) -> Result<TransactionCoordinator, Failure> {
     if let Some(id) = id.filter(|id| *id != 0) {
-        return Err(Failure::new(
-            StatusCode::NOT_FOUND,
-            format!("there is no coordinator {id}; the only one is 0"),
-        ));
+        let reason = format!("there is no coordinator {id}; the only one is 0");
+        return Err(Failure::new(StatusCode::NOT_FOUND, reason));
     }
-    admin
-        .service
-        .coordinator()
-        .map_err(|refusal| Failure::new(StatusCode::SERVICE_UNAVAILABLE, refusal.message))
+
+    let coordinator = admin.service.coordinator();
+    coordinator.map_err(|refusal| Failure::new(StatusCode::SERVICE_UNAVAILABLE, refusal.message))
 }
 
 impl IdPath {
@@ -89,58 +89,75 @@ async fn coordinators(
     headers: HeaderMap,
 ) -> Result<Json<Value>, Failure> {
     coordinator(&admin, None)?;
+
+    // Every broker can end every transaction, so each broker names itself.
     let urls = lookup::own_urls(&admin, &client, &headers);
     Ok(Json(json!([{ "id": 0, "brokerServiceUrl": urls.binary.or(urls.binary_tls) }])))
 }
 
 async fn coordinator_stats(
     State(admin): State<Admin>,
-    Query(Selection { coordinator_id }): Query<Selection>,
+    Query(CoordinatorQuery { coordinator_id }): Query<CoordinatorQuery>,
 ) -> Result<Json<Value>, Failure> {
     let open = coordinator(&admin, coordinator_id)?.list_open().await.map_err(failure)?;
     let stats = json!({ "state": "Ready", "ongoingTxnSize": open.len() });
     Ok(Json(if coordinator_id.is_some() { stats } else { json!({ "0": stats }) }))
 }
 
-fn text_id(id: u64) -> String {
+/// Formats a transaction ID as Pulsar does, with the coordinator first.
+fn format_id(id: u64) -> String {
     format!("(0,{id})")
 }
 
+/// Asks the owners of `topics` for their transactions. A topic that is not stored has none.
 async fn participation(admin: &Admin, topics: &[TopicName]) -> Result<Vec<Participation>, Failure> {
     let found: Vec<Option<_>> = admin.service.on_owners(topics, Step::Participation).await?;
     Ok(found.into_iter().map(Option::unwrap_or_default).collect())
 }
 
 fn writer_stats(start: Option<&String>) -> Value {
-    start.map_or_else(
-        || json!({ "aborted": false }),
-        |start| json!({ "startPosition": start, "aborted": false }),
-    )
+    match start {
+        Some(start) => json!({ "startPosition": start, "aborted": false }),
+        None => json!({ "aborted": false }),
+    }
 }
 
 fn holder_stats(cumulative: Option<&String>) -> Value {
-    cumulative.map_or_else(|| json!({}), |position| json!({ "cumulativeAckPosition": position }))
+    match cumulative {
+        Some(position) => json!({ "cumulativeAckPosition": position }),
+        None => json!({}),
+    }
 }
 
+/// Returns the metadata of a transaction, with what it has published and acknowledged on each topic.
 async fn describe(admin: &Admin, info: &TransactionInfo) -> Result<Value, Failure> {
     let topics: Vec<_> = info.topics.iter().filter_map(|stored| TopicName::from_stored(stored)).collect();
-    let (mut produced, mut acked) = (Map::new(), Map::new());
+    let mut produced = Map::new();
+    let mut acked = Map::new();
+
     for (name, found) in topics.iter().zip(participation(admin, &topics).await?) {
-        produced
-            .extend(found.writers.get(&info.id).map(|start| (name.to_string(), writer_stats(Some(start)))));
-        let held = found.holders.iter().filter_map(|(subscription, holders)| {
-            Some((subscription.clone(), holder_stats(holders.get(&info.id)?.as_ref())))
-        });
-        let held: Map<_, _> = held.collect();
-        acked.extend((!held.is_empty()).then(|| (name.to_string(), held.into())));
+        if let Some(start) = found.writers.get(&info.id) {
+            produced.insert(name.to_string(), writer_stats(Some(start)));
+        }
+
+        let mut subscriptions = Map::new();
+        for (subscription, holders) in &found.holders {
+            if let Some(cumulative) = holders.get(&info.id) {
+                subscriptions.insert(subscription.clone(), holder_stats(cumulative.as_ref()));
+            }
+        }
+        if !subscriptions.is_empty() {
+            acked.insert(name.to_string(), subscriptions.into());
+        }
     }
+
     let status = match info.state {
         TransactionState::Open => "OPEN",
         TransactionState::Committed => "COMMITTED",
         _ => "ABORTED",
     };
     let mut described = json!({
-        "txnId": text_id(info.id),
+        "txnId": format_id(info.id),
         "status": status,
         "openTimestamp": info.begun_at_ms,
         // Despite its name, Pulsar reports the duration.
@@ -159,35 +176,39 @@ async fn metadata(State(admin): State<Admin>, Path(path): Path<IdPath>) -> Resul
     Ok(Json(describe(&admin, &info).await?))
 }
 
-/// Returns the transactions that have been open for longer than the given milliseconds.
+/// Returns the transactions that have been open for at least `age_ms` milliseconds.
 async fn slow(
     State(admin): State<Admin>,
     Path(age_ms): Path<u64>,
-    Query(Selection { coordinator_id }): Query<Selection>,
+    Query(CoordinatorQuery { coordinator_id }): Query<CoordinatorQuery>,
 ) -> Result<Json<Map<String, Value>>, Failure> {
-    let (now_ms, mut slow) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_millis(), Map::new());
-    for info in coordinator(&admin, coordinator_id)?.list_open().await.map_err(failure)? {
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    let open = coordinator(&admin, coordinator_id)?.list_open().await.map_err(failure)?;
+
+    let mut slow = Map::new();
+    for info in open {
         if u128::from(info.begun_at_ms) + u128::from(age_ms) <= now_ms {
-            slow.insert(text_id(info.id), describe(&admin, &info).await?);
+            slow.insert(format_id(info.id), describe(&admin, &info).await?);
         }
     }
     Ok(Json(slow))
 }
 
 async fn abort(State(admin): State<Admin>, Path(path): Path<IdPath>) -> Result<StatusCode, Failure> {
-    // Transactions that were begun before they were disabled still withhold messages.
+    // This route works even if transactions are disabled, because open transactions withhold messages.
     admin.service.topics.broker.coordinator().abort(path.id()?).await.map_err(failure)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Returns the transactions of a topic without partitions, or of a partition.
-async fn of_topic(admin: &Admin, path: &TopicPath) -> Result<Participation, Failure> {
+async fn topic_participation(admin: &Admin, path: &TopicPath) -> Result<Participation, Failure> {
     let name = path.name()?;
     coordinator(admin, None)?;
     if existing(admin, &name).await? > 0 {
         let reason = format!("{name} is partitioned; name a partition, such as {}", name.partition(0));
         return Err(Failure::new(StatusCode::NOT_FOUND, reason));
     }
+
     Ok(participation(admin, &[name]).await?.pop().unwrap_or_default())
 }
 
@@ -195,10 +216,14 @@ async fn buffer_stats(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Json<Value>, Failure> {
-    let found = of_topic(&admin, &path).await?;
+    let found = topic_participation(&admin, &path).await?;
+
+    // The position is empty if the topic is not stored.
+    let max_read_position =
+        if found.max_read_position.is_empty() { "-1:-1" } else { &found.max_read_position };
     Ok(Json(json!({
         "state": "Ready",
-        "maxReadPosition": Some(&*found.max_read_position).filter(|text| !text.is_empty()).unwrap_or("-1:-1"),
+        "maxReadPosition": max_read_position,
         "ongoingTxnSize": found.writers.len(),
         "totalAbortedTransactions": found.retained_aborted,
     })))
@@ -209,21 +234,29 @@ async fn in_buffer(
     Path(path): Path<TopicPath>,
     Path(id): Path<IdPath>,
 ) -> Result<Json<Value>, Failure> {
-    let (found, id, stored) = (of_topic(&admin, &path).await?, id.id()?, path.name()?.stored());
+    let found = topic_participation(&admin, &path).await?;
+    let id = id.id()?;
+    let stored = path.name()?.stored();
+
+    // The topic's owner reports only open transactions, so an abort is read from the record.
     let info = coordinator(&admin, None)?.get(id).await;
     if info.is_ok_and(|info| info.state == TransactionState::Aborted && info.topics.contains(&stored)) {
         return Ok(Json(json!({ "aborted": true })));
     }
+
     Ok(Json(writer_stats(found.writers.get(&id))))
 }
 
+/// Returns the transactions that hold messages of a subscription, each with its cumulative position.
 async fn holders(
     admin: &Admin,
     path: &TopicPath,
     subscription: &SubscriptionPath,
 ) -> Result<BTreeMap<u64, Option<String>>, Failure> {
-    let (topic, name) = (path.name()?, subscription.name());
-    of_topic(admin, path).await?.holders.remove(&name).ok_or_else(|| missing(&topic, &name))
+    let topic = path.name()?;
+    let name = subscription.name();
+
+    topic_participation(admin, path).await?.holders.remove(&name).ok_or_else(|| missing(&topic, &name))
 }
 
 async fn pending_acks(
