@@ -16,6 +16,8 @@ from support.cluster.servers import Servers
 class Teapot(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response_only(418)
+        # Without a length, the body would end with the connection, which Python closes without a TLS alert.
+        self.send_header("Content-Length", "0")
         self.end_headers()
 
 
