@@ -239,8 +239,12 @@ async fn in_buffer(
     let stored = path.name()?.stored();
 
     // The topic's owner reports only open transactions, so an abort is read from the record.
-    let info = coordinator(&admin, None)?.get(id).await;
-    if info.is_ok_and(|info| info.state == TransactionState::Aborted && info.topics.contains(&stored)) {
+    let is_aborted = match coordinator(&admin, None)?.get(id).await {
+        Ok(info) => info.state == TransactionState::Aborted && info.topics.contains(&stored),
+        Err(error) if error.kind() == folio_broker::ErrorKind::TransactionNotFound => false,
+        Err(error) => return Err(failure(error)),
+    };
+    if is_aborted {
         return Ok(Json(json!({ "aborted": true })));
     }
 
