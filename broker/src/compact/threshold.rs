@@ -97,7 +97,7 @@ impl Compactor {
 
     /// Starts a run if one is due on a topic without clients. Returns `true` if no run is in progress, so
     /// that the topic can be unloaded.
-    pub(crate) fn is_idle(this: &StdArc<Self>) -> bool {
+    pub(crate) fn prepare_unload(this: &StdArc<Self>) -> bool {
         // Retrying a run that keeps failing would keep the topic open forever.
         let has_failed = this.state.lock().status.last_error.is_some();
         if !has_failed && !this.shared.options.check_interval.is_zero() {

@@ -107,7 +107,7 @@ impl TopicState {
             || self.publisher.registry.lock().is_in_use()
             || self.has_readers()
             || self.features.transactions().is_some_and(|transactions| !transactions.is_idle())
-            || self.features.compactor().is_some_and(|compactor| !Compactor::is_idle(compactor))
+            || self.features.compactor().is_some_and(|compactor| !Compactor::prepare_unload(compactor))
         {
             return false;
         }
