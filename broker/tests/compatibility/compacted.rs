@@ -29,13 +29,15 @@ fn write_ledger(log: &impl LogStorage, group: &str, ledger: i64, entries: impl I
 
 pub(crate) fn write(root: &Path) {
     let (source, path) = (TempDir::new("without-metadata"), root.join(DIRECTORY));
-    let log = open_log(source.path());
+    // With the smallest segments, this many closed ledgers would be archived instead of compacted.
+    let options = FileOptions { segment_bytes: 64 << 10, ..FileOptions::default() };
+    let open = |path: &Path| FileStorage::open(RealDirectory::new(path), options.clone()).unwrap().0;
+    let log = open(source.path());
     (0..LEDGERS).for_each(|ledger| write_ledger(&log, NAME, ledger, [payload(ledger)]));
     drop(log);
     repair(source.path(), &path, drop).unwrap();
 
-    write_ledger(&open_log(&path), "filler", 1_000, vec![Bytes::from(vec![0; 1_000]); 30]);
-    let options = FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() };
+    write_ledger(&open(&path), "filler", 1_000, vec![Bytes::from(vec![0; 1_000]); 60]);
     let (log, mut stepper, _) = FileStorage::open_stepped(RealDirectory::new(path), options).unwrap();
     let deleted = ask(|done| log.delete(1_000, 1, done));
     stepper.step();

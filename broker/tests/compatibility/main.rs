@@ -10,6 +10,7 @@
     reason = "tests run on the standard library only, and a failed unwrap fails the test"
 )]
 
+mod archived;
 mod compacted;
 mod contents;
 mod node;

@@ -34,6 +34,7 @@ fn stores_written_by_this_build_open_whole() {
     crate::write::write_all(directory.path());
     verify_all(directory.path());
     crate::compacted::verify(directory.path());
+    crate::archived::verify(directory.path());
 }
 
 pub(crate) fn archive_path(name: &str) -> PathBuf {

@@ -39,7 +39,7 @@ pub(crate) fn write_stores() {
     archive.into_inner().unwrap().finish().unwrap();
 }
 
-/// Writes the compacted store under `root`, and one store for each [`Shutdown`] from a child process.
+/// Writes the compacted and the archived store under `root`, and one for each [`Shutdown`] from a child process.
 pub(crate) fn write_all(root: &Path) {
     crate::compacted::write(root);
     for shutdown in Shutdown::ALL {
@@ -56,6 +56,7 @@ pub(crate) fn write_all(root: &Path) {
         child.wait().unwrap();
         assert!(is_ready, "the writer of the {shutdown:?} store exited early");
     }
+    crate::archived::write(root);
 }
 
 #[test]

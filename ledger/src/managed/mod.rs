@@ -42,7 +42,7 @@ pub(crate) use self::submit::Appender;
 pub(crate) use self::{
     ids::NEXT_LEDGER_KEY,
     list::{LedgerList, ListedLedger, PAGE_PREFIX},
-    pairing::{PAIRING_KEY, Pairing},
+    pairing::{PAIRING_KEY, Pairing, RECENT_LEDGER_IDS},
     record::{DecodeError, LedgerRecord, Rescued},
 };
 

@@ -27,6 +27,11 @@ pub(crate) const PAIRING_KEY: &str = "folio-store-id";
 /// The maximum number of retries of a failed check. Another factory may be pairing the same stores.
 const RETRIES: u32 = 3;
 
+/// How many ledger IDs before the metadata's next one are checked in a large store.
+///
+/// The ledgers that older metadata does not know have later IDs, or IDs that it had only just reserved.
+pub(crate) const RECENT_LEDGER_IDS: i64 = 4_000;
+
 /// The value under [`PAIRING_KEY`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pairing {
@@ -147,19 +152,33 @@ async fn check_and_pair(
     stores: &Stores,
     ids: &LedgerIdAllocator,
 ) -> Result<Option<Pairing>, LedgerOpenError> {
-    let Some(summary) = ask(|done| stores.log.summary(done)).await? else { return Ok(None) };
+    let Some(summary) = ask(|done| stores.log.summary_from(i64::MAX, done)).await? else { return Ok(None) };
     let found = ask(|done| stores.metadata.get(PAIRING_KEY, done)).await?;
     let decoded = found.map(|found| Pairing::decode(&found.value).ok_or(LedgerOpenError::Damaged));
     let pairing = decoded.transpose()?;
     Pairing::compare(summary.store_id, pairing)?;
 
     let unlisted_below = pairing.map_or(i64::MAX, |pairing| pairing.unlisted_below);
+    let first_ledger = if pairing.is_some() { first_recent_ledger(stores).await? } else { 0 };
+
+    // Damage must fail only the managed ledgers that it affects. Each is checked again when it is opened.
+    let summary = match ask(|done| stores.log.summary_from(first_ledger, done)).await {
+        Err(StoreError::Damaged(_)) if pairing.is_some() => summary,
+        recent => recent?.unwrap_or(summary),
+    };
+
     let mut groups = HashMap::new();
+    let mut next_ledger = 0;
     for name in &summary.groups {
-        let ledgers = check_group(stores, name, unlisted_below).await?;
-        groups.extend(ledgers.iter().map(|info| (info.ledger, name.as_str())));
+        let ledgers = match check_group(stores, name, unlisted_below).await {
+            Err(LedgerOpenError::Storage(StoreError::Damaged(_))) if pairing.is_some() => continue,
+            ledgers => ledgers?,
+        };
+        next_ledger = ledgers.iter().map(|info| info.ledger.saturating_add(1)).fold(next_ledger, i64::max);
+        if pairing.is_none() {
+            groups.extend(ledgers.iter().map(|info| (info.ledger, name.as_str())));
+        }
     }
-    let next_ledger = groups.keys().max().map_or(0, |newest| newest.saturating_add(1));
     // Restored metadata may not know the newest ledgers, if they are empty.
     ids.start_at(next_ledger);
 
@@ -182,6 +201,13 @@ async fn check_and_pair(
         ask(|done| stores.metadata.commit(vec![change], done)).await?;
     }
     Ok(Some(pairing))
+}
+
+/// Returns the ledger ID from which the log must be compared with the metadata.
+async fn first_recent_ledger(stores: &Stores) -> Result<i64, StoreError> {
+    let found = ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?;
+    let next = found.and_then(|found| found.value[..].try_into().ok()).map_or(0, i64::from_le_bytes);
+    Ok(next.saturating_sub(RECENT_LEDGER_IDS))
 }
 
 /// Returns the named record, or an empty one if it does not exist.

@@ -10,7 +10,7 @@ use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
-use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, parse_record_key};
+use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, RECENT_LEDGER_IDS, parse_record_key};
 use crate::position::Position;
 use crate::storage::{METADATA_FILE, MetadataReport};
 
@@ -69,6 +69,7 @@ impl Plan {
     pub(super) fn new(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Self {
         let catalog = usable_metadata(log, catalog, report);
         let (next_id, has_metadata) = (next_ledger_id(log, &catalog), catalog.report.values > 0);
+        let known_ids = ids_known_to(&catalog);
         let Catalog { report: checked, pairing, records, mut cursors, mut other_values, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
         other_values.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
@@ -84,8 +85,11 @@ impl Plan {
             };
             // Returns the number of entries that the log has for one of this record's ledgers.
             let mut claim = |ledger: i64| {
-                let row =
-                    log.table.ledgers.get(&ledger).filter(|row| row.group == name || row.group.is_empty())?;
+                let row = log
+                    .table
+                    .ledgers
+                    .get(&ledger)
+                    .filter(|row| *row.group == name || row.group.is_empty())?;
                 unknown.remove(&ledger).map(|_| row.next_entry)
             };
             for &ledger in &record.garbage {
@@ -120,6 +124,13 @@ impl Plan {
             }
         }
         for (&ledger, row) in unknown {
+            // The log cannot tell whether such a ledger was deleted, but the metadata may.
+            if log.unconfirmed.contains(&ledger)
+                && (known_ids.contains(&ledger) || !log.has_intact_entries(ledger))
+            {
+                continue;
+            }
+
             // An empty ledger matters only as evidence that a managed ledger exists.
             if row.next_entry > 0 || !(row.group.is_empty() || deleted.contains(&*row.group)) {
                 plan.adopt(log, &row.group, ledger, row.next_entry);
@@ -245,11 +256,23 @@ fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairRe
     }
 }
 
+fn first_unreserved_id(catalog: &Catalog) -> Option<i64> {
+    let value = catalog.other_values.get(NEXT_LEDGER_KEY)?.as_ref()?;
+    Some(i64::from_le_bytes(*value.first_chunk()?))
+}
+
+/// Returns the IDs for which the metadata lists every existing ledger, even if it is an older copy.
+fn ids_known_to(catalog: &Catalog) -> Range<i64> {
+    match catalog.pairing.zip(first_unreserved_id(catalog)) {
+        Some((pairing, next)) if catalog.report.damages.is_empty() => {
+            pairing.unlisted_below..next.saturating_sub(RECENT_LEDGER_IDS)
+        }
+        _ => 0..0,
+    }
+}
+
 fn next_ledger_id(log: &Source, catalog: &Catalog) -> i64 {
-    let counter = catalog
-        .other_values
-        .get(NEXT_LEDGER_KEY)
-        .and_then(|value| Some(i64::from_le_bytes(*value.as_ref()?.first_chunk()?)));
+    let counter = first_unreserved_id(catalog);
     let epoch = |epoch: u64| i64::try_from(epoch).unwrap_or(0);
     let rows = log.table.ledgers.iter().flat_map(|(&ledger, row)| [ledger, epoch(row.epoch)]);
     let records = catalog.records.values();

@@ -43,7 +43,9 @@ pub enum StoreError {
         /// The maximum size, in bytes.
         most: usize,
     },
-    /// The store has reached its maximum number of ledgers.
+    /// The store has reached its maximum number of ledgers. Nothing was stored.
+    ///
+    /// A file store has a maximum only while it cannot write its archive, and logs the cause of that.
     #[error("the store has reached its maximum number of ledgers")]
     TooManyLedgers,
     /// The request is invalid for the given reason.

@@ -91,6 +91,20 @@ pub trait LogStorage: Send + Sync + 'static {
         done.complete(Ok(None));
     }
 
+    /// Like [`summary`](Self::summary), but may omit the groups whose ledger IDs are all below `first_ledger`.
+    ///
+    /// This lets a factory check a large store quickly. The default omits nothing.
+    fn summary_from(&self, _first_ledger: i64, done: Done<Option<LogSummary>>) {
+        self.summary(done);
+    }
+
+    /// Returns the error with which the store is refusing writes, such as a full disk, for health checks.
+    ///
+    /// Must not block. The default returns `None`.
+    fn write_refusal(&self) -> Option<StoreError> {
+        None
+    }
+
     /// Durably sets the store ID unless one is already set, and returns the ID in effect.
     fn pair(&self, _store_id: u64, done: Done<u64>) {
         done.complete(Err(StoreError::Invalid("the log store does not support pairing")));
@@ -140,6 +154,14 @@ impl<S: LogStorage + ?Sized> LogStorage for Arc<S> {
 
     fn summary(&self, done: Done<Option<LogSummary>>) {
         (**self).summary(done);
+    }
+
+    fn summary_from(&self, first_ledger: i64, done: Done<Option<LogSummary>>) {
+        (**self).summary_from(first_ledger, done);
+    }
+
+    fn write_refusal(&self) -> Option<StoreError> {
+        (**self).write_refusal()
     }
 
     fn pair(&self, store_id: u64, done: Done<u64>) {

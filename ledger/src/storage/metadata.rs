@@ -65,6 +65,13 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn limits(&self) -> MetadataLimits {
         MetadataLimits::UNLIMITED
     }
+
+    /// Returns the error with which the store is refusing commits, such as a full disk, for health checks.
+    ///
+    /// Must not block. The default returns `None`.
+    fn write_refusal(&self) -> Option<StoreError> {
+        None
+    }
 }
 
 impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
@@ -86,6 +93,10 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn limits(&self) -> MetadataLimits {
         (**self).limits()
+    }
+
+    fn write_refusal(&self) -> Option<StoreError> {
+        (**self).write_refusal()
     }
 }
 

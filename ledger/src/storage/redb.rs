@@ -33,11 +33,13 @@ mod uninitialized;
 use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use error::{GuardedDatabase, RedbError, catch_redb_panic};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
+use folio_sync::time::{Clock, Instant, SystemClock};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
 use format::{
@@ -64,6 +66,9 @@ pub(crate) use salvage::salvage;
 /// The damage description for an empty or uninitialized file.
 const EMPTY_FILE_MESSAGE: &str =
     "the first start was interrupted or the file was truncated: there is no data";
+
+/// How long a refused commit is reported, unless another succeeds.
+const REFUSAL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Options for opening a [`RedbMetadata`].
 #[derive(Clone, Debug)]
@@ -102,6 +107,9 @@ struct Shared {
     file_name: String,
     inbox: Inbox<CommitRequest>,
     failure: Mutex<Option<StoreError>>,
+    /// The error of the last transaction, if it failed, and its time.
+    refusal: Mutex<Option<(StoreError, Instant)>>,
+    clock: SystemClock,
 }
 
 /// Holds the open database. It is empty after a failure, until the next request reopens the file.
@@ -207,13 +215,15 @@ impl RedbMetadata {
         // The file may be new, and redb syncs its contents but not its directory entry.
         directory.sync()?;
         check_format_version(&mut database, &file_name)?;
-        if repaired || !are_keys_intact(&database) {
+        let mut has_digest = !repaired && are_keys_intact(&database);
+        if !has_digest {
             let report = inspect(&mut database, &file_name, |_, _| ());
             if !report.damages.is_empty() {
                 return Err(OpenError::Damaged(report.damages));
             }
+            has_digest = report.are_keys_intact;
         }
-        catch_redb_panic(|| create_or_upgrade_tables(&database))
+        catch_redb_panic(|| create_or_upgrade_tables(&database, has_digest))
             .map_err(|error| error.into_open_error(&file_name))?;
         let limits = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
         let database = Mutex::new(DatabaseSlot { database: Some(Arc::new(database)), generation: 0 });
@@ -223,6 +233,8 @@ impl RedbMetadata {
             file_name,
             inbox: Inbox::new(limits),
             failure: Mutex::new(None),
+            refusal: Mutex::new(None),
+            clock: SystemClock::new(),
         });
         let writer = Arc::clone(&shared);
         let thread =
@@ -340,6 +352,7 @@ impl Shared {
         while self.inbox.recv_all(&mut commits) {
             let failure = self.failure.lock().clone();
             let outcome = failure.map_or_else(|| self.commit_batch(&commits), Err);
+            *self.refusal.lock() = outcome.as_ref().err().map(|error| (error.clone(), self.clock.now()));
             match outcome {
                 Ok(results) => {
                     for (commit, result) in commits.drain(..).zip(results) {
@@ -544,6 +557,13 @@ impl MetadataStore for RedbMetadata {
 
     fn commit_expendable(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         self.shared.enqueue(CommitRequest { changes, is_expendable: true, done });
+    }
+
+    fn write_refusal(&self) -> Option<StoreError> {
+        let (error, time) = self.shared.refusal.lock().clone()?;
+        let is_current =
+            matches!(error, StoreError::Failed(_)) || self.shared.clock.now().since(time) < REFUSAL_PERIOD;
+        is_current.then_some(error)
     }
 }
 

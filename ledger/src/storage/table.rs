@@ -1,6 +1,6 @@
 //! The table of ledgers and group epochs against which the log stores validate requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::error::StoreError;
 use super::log::{Append, Capabilities, LedgerInfo};
@@ -13,7 +13,7 @@ pub(crate) const ENTRY_OVERHEAD: usize = 64;
 /// The state of one ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LedgerRow {
-    pub(crate) group: String,
+    pub(crate) group: Box<str>,
     /// The epoch in which the ledger was created.
     pub(crate) epoch: u64,
     /// The ID of the next entry to append.
@@ -35,9 +35,17 @@ pub(crate) struct LedgerGroup {
     pub(crate) epoch: u64,
     /// The ledger IDs in ascending order. The group is removed with its last ledger.
     pub(crate) ledgers: VecDeque<i64>,
+    /// The number of further ledgers, which a file store has only in its archive.
+    pub(crate) evicted: u64,
+    /// Whether the group stays after its last ledger is deleted, to hide its state in the archive.
+    pub(crate) overrides_archive: bool,
 }
 
 impl LedgerGroup {
+    pub(crate) fn ledger_count(&self) -> u64 {
+        self.ledgers.len() as u64 + self.evicted
+    }
+
     pub(crate) fn add(&mut self, ledger: i64) {
         // Most groups have only one ledger.
         if self.ledgers.is_empty() {
@@ -56,15 +64,21 @@ pub(crate) enum CloseCheck {
     AlreadyApplied(i64),
 }
 
-/// All ledgers and groups of a store.
+/// The ledgers and groups that a store has in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LedgerTable {
     pub(crate) ledgers: BTreeMap<i64, LedgerRow>,
-    pub(crate) groups: BTreeMap<String, LedgerGroup>,
+    pub(crate) groups: BTreeMap<Box<str>, LedgerGroup>,
     /// The total length of all group names, in bytes.
     pub(crate) group_name_bytes: usize,
     /// The ID shared with the metadata, once the log is paired.
     pub(crate) store_id: Option<u64>,
+    /// The IDs of the deleted ledgers that a file store may still have in its archive.
+    pub(crate) tombstones: BTreeSet<i64>,
+    /// The number of further ledgers, which are only in that archive.
+    pub(crate) evicted: u64,
+    /// Identifies the version of that archive, or is 0 if there is none.
+    pub(crate) checkpoint: u64,
 }
 
 impl LedgerTable {
@@ -168,7 +182,7 @@ impl LedgerTable {
         if !self.groups.contains_key(group) {
             self.group_name_bytes += group.len();
         }
-        let group = group.to_owned();
+        let group = Box::<str>::from(group);
         let group_state = self.groups.entry(group.clone()).or_default();
         group_state.epoch = group_state.epoch.max(epoch);
         group_state.add(ledger);
@@ -202,10 +216,18 @@ impl LedgerTable {
             if let Ok(index) = group.ledgers.binary_search(&ledger) {
                 group.ledgers.remove(index);
             }
-            if group.ledgers.is_empty() {
-                self.group_name_bytes -= row.group.len();
-                self.groups.remove(&row.group);
+            if group.ledger_count() == 0 {
+                group.epoch = 0;
+                if !group.overrides_archive {
+                    self.remove_group(&row.group);
+                }
             }
+        }
+    }
+
+    pub(crate) fn remove_group(&mut self, name: &str) {
+        if self.groups.remove(name).is_some() {
+            self.group_name_bytes -= name.len();
         }
     }
 

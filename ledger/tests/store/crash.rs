@@ -10,8 +10,8 @@ use bytes::Bytes;
 use folio_ledger::storage::conformance::{Answer, ask};
 use folio_ledger::storage::layer::{Directory, Op, SimDirectory};
 use folio_ledger::storage::{
-    Append, Appended, Durability, FileOptions, FileStorage, LedgerInfo, LogStorage, OpenError, ReadLimits,
-    Seed, Stepper, StoreError, inspect_log,
+    Append, Appended, Done, Durability, FileOptions, FileStorage, LedgerInfo, LogStorage, OpenError,
+    ReadLimits, Seed, Stepper, StoreError, inspect_log,
 };
 use folio_test_support::count;
 
@@ -55,6 +55,7 @@ struct Counts {
     clean_reopens: u64,
     reused: u64,
     compactions: u64,
+    archive_jobs: u64,
     removed: u64,
     /// Entries acknowledged from memory that were not known to be written at a crash.
     forgotten: u64,
@@ -70,6 +71,8 @@ struct Run {
     epochs: [u64; 3],
     next: i64,
     attempt: u64,
+    /// Whether sealed segments and idle ledgers are archived.
+    archives: bool,
     counts: Counts,
 }
 
@@ -85,6 +88,15 @@ fn has_unknown_outcome(error: &StoreError) -> bool {
     matches!(error, StoreError::Failed(_) | StoreError::Dropped)
 }
 
+/// Repeats a query until no injected read failure hits it.
+fn retrying<T: Send + 'static>(query: impl Fn(Done<T>)) -> T {
+    let mut results = (0..100).map(|_| ask(&query).wait());
+    results
+        .find(|result| !matches!(result, Err(StoreError::ReadFailed(_))))
+        .expect("reads keep failing")
+        .unwrap()
+}
+
 impl Run {
     fn new(seed: u64, durability: Durability) -> Self {
         let options = FileOptions { segment_bytes: 32 * 1024, durability, ..FileOptions::default() };
@@ -97,6 +109,7 @@ impl Run {
             epochs: [1; 3],
             next: 0,
             attempt: 0,
+            archives: seed % 3 == 2,
             counts: Counts::default(),
         };
         run.open();
@@ -171,7 +184,7 @@ impl Run {
 
     fn list_ledgers(&self) -> BTreeMap<i64, LedgerInfo> {
         let (store, _) = self.store.as_ref().unwrap();
-        let list = |group| ask(|done| store.list(&format!("group {group}"), done)).wait().unwrap();
+        let list = |group| retrying(|done| store.list(&format!("group {group}"), done));
         (0..3).flat_map(list).map(|info| (info.ledger, info)).collect()
     }
 
@@ -254,7 +267,7 @@ impl Run {
                 Request::Create(ledger, answer) => match answer.wait() {
                     Ok(()) => self.ledgers.get_mut(&ledger).unwrap().exists = Existence::Yes,
                     Err(error) if has_unknown_outcome(&error) => self.counts.failed += 1,
-                    Err(StoreError::Full | StoreError::TooManyFiles) => drop(self.ledgers.remove(&ledger)),
+                    Err(error) if error.is_retryable() => drop(self.ledgers.remove(&ledger)),
                     Err(other) => panic!("{other}"),
                 },
                 Request::Append(ledger, first, entries, answer) => {
@@ -275,7 +288,7 @@ impl Run {
                             self.counts.failed += 1;
                             model.uncertain.extend(entries);
                         }
-                        Err(StoreError::Full | StoreError::TooManyFiles) => self.counts.full += 1,
+                        Err(error) if error.is_retryable() => self.counts.full += 1,
                         Err(StoreError::LedgerClosed { .. }) => assert!(model.closed || model.maybe_closed),
                         Err(StoreError::Fenced { .. } | StoreError::Invalid(_)) => assert!(fenced),
                         Err(StoreError::OutOfOrder { expected }) => assert_ne!(expected, first),
@@ -299,12 +312,8 @@ impl Run {
                             model.exists = Existence::Maybe;
                         }
                     }
-                    Err(
-                        StoreError::Full
-                        | StoreError::TooManyFiles
-                        | StoreError::NoSuchLedger(_)
-                        | StoreError::Fenced { .. },
-                    ) => {}
+                    Err(error) if error.is_retryable() => {}
+                    Err(StoreError::NoSuchLedger(_) | StoreError::Fenced { .. }) => {}
                     Err(other) => panic!("{other}"),
                 },
             }
@@ -349,15 +358,11 @@ impl Run {
             let mut read = Vec::new();
             while read.len() < count {
                 let first = i64::try_from(read.len()).unwrap();
-                match ask(|done| store.read(*ledger, first, ALL, done)).wait() {
-                    // An injected read failure can be retried.
-                    Err(StoreError::ReadFailed(_)) => {}
-                    some => read.extend(some.unwrap()),
-                }
+                read.extend(retrying(|done| store.read(*ledger, first, ALL, done)));
             }
             assert_eq!(read, all, "ledger {ledger}");
             let bytes = all.iter().map(|entry| entry.len() as u64).sum();
-            assert_eq!(ask(|done| store.payload_bytes(*ledger, done)).wait(), Ok(Some(bytes)));
+            assert_eq!(retrying(|done| store.payload_bytes(*ledger, done)), Some(bytes));
             assert!(info.closed || !model.closed, "ledger {ledger} is open again");
             assert!(!info.closed || model.closed || model.maybe_closed, "ledger {ledger} was never closed");
             (model.confirmed, model.closed, model.maybe_closed) = (all, info.closed, false);
@@ -413,6 +418,9 @@ impl Run {
         self.check_results(requests);
         for _ in 0..self.below(3) {
             self.counts.compactions += u64::from(self.store.as_mut().unwrap().1.compact());
+            if self.archives {
+                self.counts.archive_jobs += u64::from(self.store.as_mut().unwrap().1.archive());
+            }
         }
         let failed_after_ack = self.options.durability == Durability::Memory && self.is_failed();
         if failed_after_ack {
@@ -474,6 +482,7 @@ impl std::ops::AddAssign for Counts {
         self.clean_reopens += other.clean_reopens;
         self.reused += other.reused;
         self.compactions += other.compactions;
+        self.archive_jobs += other.archive_jobs;
         self.removed += other.removed;
         self.forgotten += other.forgotten;
     }
@@ -537,6 +546,7 @@ fn synced_entries_survive_power_loss() {
             (counts.clean_reopens, 200),
             (counts.reused, 20),
             (counts.compactions, 500),
+            (counts.archive_jobs, 300),
             (counts.removed, 200),
         ]
     });

@@ -25,8 +25,8 @@ fn a_newer_format_is_refused_with_both_versions() {
     directory.put("segment-00000000", bytes);
     for options in [small(), read_only()] {
         let error = FileStorage::open(directory.clone(), options).unwrap_err();
-        assert!(matches!(error, OpenError::Format { found: 9, supported: 4, .. }), "{error}");
-        assert_eq!(error.to_string(), "the directory has format 9, but this release supports format 4");
+        assert!(matches!(error, OpenError::Format { found: 9, supported: 5, .. }), "{error}");
+        assert_eq!(error.to_string(), "the directory has format 9, but this release supports format 5");
     }
 }
 

@@ -3,6 +3,9 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests run on real threads")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+// These run no unsafe code, and their repairs use redb.
+#[cfg(not(any(tsan, asan)))]
+mod archive;
 mod blocked_disk;
 mod compaction;
 // Too slow under AddressSanitizer, and these histories run no unsafe code.

@@ -51,21 +51,24 @@ fn fill(store: &FileStorage<SimDirectory>, directory: &SimDirectory, count: usiz
 
 #[test]
 fn writes_reads_recovery_and_inspection_respect_max_open_files() {
+    // A job of the archive reads one file and writes another.
+    let limit = MAX_OPEN + 2;
+    let options = || FileOptions { max_open_files: limit, ..small() };
     let directory = SimDirectory::new();
-    let store = open(&directory, few_files());
+    let store = open(&directory, options());
     let count = fill(&store, &directory, 300);
     // The extra file is an index being written.
-    assert!(directory.most_open_files() <= MAX_OPEN + 1);
+    assert!(directory.most_open_files() <= limit + 1);
     let mut seed = Seed::new(1);
     for _ in 0..400 {
         assert_large_entry(&store, seed.below(count.unsigned_abs()).cast_signed());
     }
-    assert!(directory.most_open_files() <= MAX_OPEN, "reads exceeded the limit");
+    assert!(directory.most_open_files() <= limit, "reads exceeded the limit");
     drop(store);
     assert_eq!(directory.open_files(), 0);
     directory.most_open_files();
-    let store = open(&directory, few_files());
-    assert!(directory.most_open_files() <= MAX_OPEN + 1, "recovery exceeded the limit");
+    let store = open(&directory, options());
+    assert!(directory.most_open_files() <= limit + 1, "recovery exceeded the limit");
     (0..count).for_each(|entry| assert_large_entry(&store, entry));
     append_large(&store, count).unwrap();
     drop(store);

@@ -1,10 +1,10 @@
-//! Tests that reusing segments and ledger IDs never brings back old data, and of the limit on ledgers.
+//! Tests that reusing segments and ledger IDs never brings back old data, and of the number of ledgers.
 
 use crate::support::{append, assert_entries, create, delete, open, small};
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, SimDirectory};
-use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, OpenError, StoreError};
+use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, OpenError};
 
 #[test]
 fn reused_segments_do_not_bring_back_deleted_ledgers() {
@@ -104,31 +104,19 @@ fn recreated_ledger_has_no_old_entries() {
 }
 
 #[test]
-fn number_of_ledgers_is_limited_by_the_segment_size() {
+fn store_holds_more_open_ledgers_than_a_snapshot() {
     let directory = SimDirectory::new();
     let store = open(&directory, small());
-    let mut created = 0;
-    let error = loop {
-        match ask(|done| store.create("g", created, 1, done)).wait() {
-            Ok(()) => created += 1,
-            Err(error) => break error,
-        }
-    };
-    assert_eq!(error, StoreError::TooManyLedgers);
-    assert!(created > 100, "{created}");
-    for ledger in 0..created {
-        append(&store, ledger, 0, 1);
-    }
+    // A snapshot has space for 109.
+    (0..500).for_each(|ledger| create(&store, ledger));
+    (0..500).for_each(|ledger| append(&store, ledger, 0, 1));
     delete(&store, 0);
     create(&store, 0);
     drop(store);
-    let store = open(&directory, FileOptions { segment_bytes: 64 * 1024, ..small() });
-    (created..2 * created).for_each(|ledger| create(&store, ledger));
-    drop(store);
-    let error = FileStorage::open(directory.clone(), small()).unwrap_err();
-    assert!(matches!(error, OpenError::Options(_)), "{error}");
-    let store = open(&directory, FileOptions { segment_bytes: 64 * 1024, ..small() });
-    (1..created).for_each(|ledger| assert_entries(&store, ledger, 1));
+
+    let store = open(&directory, small());
+    assert_entries(&store, 0, 0);
+    (1..500).for_each(|ledger| assert_entries(&store, ledger, 1));
 }
 
 /// A segment must have space for the deletion records of all ledgers.

@@ -119,6 +119,15 @@ impl LogStorage for Detachable<dyn LogStorage> {
         self.call(done, LogStorage::summary);
     }
 
+    fn summary_from(&self, first_ledger: i64, done: Done<Option<LogSummary>>) {
+        self.call(done, |log, done| log.summary_from(first_ledger, done));
+    }
+
+    fn write_refusal(&self) -> Option<StoreError> {
+        let handle = self.handles.local().lock().clone();
+        handle.map_or(Some(StoreError::Shut), |handle| handle.0.write_refusal())
+    }
+
     fn pair(&self, store_id: u64, done: Done<u64>) {
         self.call(done, |log, done| log.pair(store_id, done));
     }
@@ -139,6 +148,11 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
 
     fn commit_expendable(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
         self.call(done, |metadata, done| metadata.commit_expendable(changes, done));
+    }
+
+    fn write_refusal(&self) -> Option<StoreError> {
+        let handle = self.handles.local().lock().clone();
+        handle.map_or(Some(StoreError::Shut), |handle| handle.0.write_refusal())
     }
 
     fn limits(&self) -> MetadataLimits {

@@ -72,7 +72,12 @@ impl LedgerWriter {
         match result {
             Ok(()) if !is_draining => BatchOutcome::Confirm,
             Err(StoreError::Busy) if !is_draining && self.waits_out_outages() => BatchOutcome::ResendLater,
-            Err(error @ (StoreError::Full | StoreError::Busy | StoreError::TooManyFiles)) => {
+            Err(
+                error @ (StoreError::Full
+                | StoreError::Busy
+                | StoreError::TooManyFiles
+                | StoreError::TooManyLedgers),
+            ) => {
                 if error == StoreError::Full {
                     self.on_store_full();
                 }

@@ -194,6 +194,8 @@ fn record(
         RecordKind::Delete => ("deletion", &CONTROL),
         RecordKind::Snapshot => ("snapshot", &CONTROL),
         RecordKind::Pair => ("pairing", &CONTROL),
+        RecordKind::Load => ("load", &CONTROL),
+        RecordKind::Checkpoint => ("checkpoint", &CONTROL),
         RecordKind::SyncMarker => ("sync marker", &CONTROL),
     };
     let mut splitter = FieldSplitter::new(structure, file, at, rows, newest);

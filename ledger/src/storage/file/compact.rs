@@ -18,6 +18,7 @@ use super::files::read_error;
 use super::locations::SegmentUsage;
 use super::record::{ALIGN, DecodeError, Record};
 use super::segment::{DATA_OFFSET, Segment, candidate_offsets};
+use super::segment_pool::Reserve;
 use super::writer::LogWriter;
 use super::{FileOptions, snapshot};
 use crate::storage::error::StoreError;
@@ -101,9 +102,8 @@ impl<D: Directory> LogWriter<D> {
         if due > now {
             return Some(due.since(now));
         }
-        match self
-            .compact_step(generation, appended_bytes.saturating_mul(2).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES))
-        {
+        let step = appended_bytes.saturating_mul(2).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES);
+        match self.with_reserve(Reserve::AllButOne, |writer| writer.compact_step(generation, step)) {
             Ok(_) => {}
             Err(error @ StoreError::ReadFailed(_)) => {
                 tracing::warn!(%error, "cannot compact a segment now");
@@ -165,6 +165,8 @@ impl<D: Directory> LogWriter<D> {
     fn is_sparse(&self, generation: u64, usage: &SegmentUsage) -> bool {
         usage.live_bytes < self.sparse_threshold(usage.segment.size)
             && !self.compaction.immovable.contains(&generation)
+            && generation > self.schedule.wanted_generation
+            && !self.archiver.is_archiving(generation)
     }
 
     fn refresh_compaction_queue(&mut self, now: Instant) {

@@ -23,7 +23,8 @@ use std::io;
 use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, Mutex};
 
-use super::segment::{Segment, file_name, index_name};
+use super::archive::{ArchiveFiles, NewFile};
+use super::segment::{FileId, FileKind, Segment, index_name};
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, Mode, StoreFile, is_too_many_files};
 
@@ -35,7 +36,7 @@ pub(super) struct SegmentFiles<D: Directory> {
 }
 
 struct FileCache<F> {
-    open: HashMap<u32, CachedFile<F>>,
+    open: HashMap<FileId, CachedFile<F>>,
     /// The number of files that are being opened. They count towards the limit.
     pending_opens: usize,
     /// A logical clock that advances on each access.
@@ -50,7 +51,7 @@ struct CachedFile<F> {
 
 impl<F> FileCache<F> {
     /// Returns the cached file for `slot`, if any, and marks it as most recently used.
-    fn get_and_touch(&mut self, slot: u32) -> Option<Arc<F>> {
+    fn get_and_touch(&mut self, slot: FileId) -> Option<Arc<F>> {
         let cached = self.open.get_mut(&slot)?;
         self.access_counter += 1;
         cached.last_access = self.access_counter;
@@ -58,7 +59,7 @@ impl<F> FileCache<F> {
     }
 
     /// Caches the file for a slot that is not cached yet.
-    fn insert(&mut self, slot: u32, file: &Arc<F>) {
+    fn insert(&mut self, slot: FileId, file: &Arc<F>) {
         self.access_counter += 1;
         self.open.insert(slot, CachedFile { file: Arc::clone(file), last_access: self.access_counter });
     }
@@ -79,7 +80,7 @@ impl<D: Directory> SegmentFiles<D> {
 
     /// Returns the file of an existing segment, opening it if it is not cached.
     pub(super) fn get_or_open(&self, segment: &Segment) -> io::Result<Arc<D::File>> {
-        let slot = segment.slot;
+        let slot = segment.id();
         if let Some(file) = self.get_or_reserve(Some(slot)) {
             return Ok(file);
         }
@@ -104,8 +105,9 @@ impl<D: Directory> SegmentFiles<D> {
     pub(super) fn remove(&self, segment: &Segment) {
         // Relaxed: `evict` takes the lock under which `get_or_open` reads the flag.
         segment.is_removed.store(true, Ordering::Relaxed);
-        self.evict(segment.slot);
-        for name in [&index_name(segment.slot), &segment.name] {
+        self.evict(segment.id());
+        let index = (segment.kind == FileKind::Log).then(|| index_name(segment.slot));
+        for name in index.iter().chain([&segment.name]) {
             if let Err(error) = self.directory.remove(name)
                 && error.kind() != io::ErrorKind::NotFound
             {
@@ -116,9 +118,13 @@ impl<D: Directory> SegmentFiles<D> {
 
     /// Returns the contents of a segment's index file, or `None` if it is missing or unreadable.
     pub(super) fn read_index(&self, slot: u32) -> Option<Vec<u8>> {
-        let file = self.open_uncached(&index_name(slot), Mode::Read).ok()?;
-        let mut bytes = vec![0; usize::try_from(file.size().ok()?).ok()?];
-        file.read_at(0, &mut bytes).ok().map(|()| bytes)
+        self.read_whole(&index_name(slot)).ok()
+    }
+
+    pub(super) fn read_whole(&self, name: &str) -> io::Result<Vec<u8>> {
+        let file = self.open_uncached(name, Mode::Read)?;
+        let mut bytes = vec![0; usize::try_from(file.size()?).map_err(io::Error::other)?];
+        file.read_at(0, &mut bytes).map(|()| bytes)
     }
 
     /// Writes a segment's index without syncing it. A missing or torn index is rebuilt from the segment.
@@ -131,23 +137,30 @@ impl<D: Directory> SegmentFiles<D> {
 
     /// Creates a zeroed segment file, syncs it and the directory, and returns the segment and its open file.
     pub(super) fn allocate(&self, slot: u32, bytes: u32) -> io::Result<(Arc<Segment>, Arc<D::File>)> {
-        let name = file_name(slot);
-        // A cached handle would refer to the file that is being replaced.
-        self.evict(slot);
-        self.get_or_reserve(None);
-        let result = self.open_uncached(&name, Mode::Create);
-        let mut cache = self.cache.lock();
-        cache.pending_opens -= 1;
-        let file = Arc::new(result?);
-        cache.insert(slot, &file);
-        drop(cache);
+        let name = FileKind::Log.name(slot);
+        let id = (FileKind::Log, slot);
+        let file = self.create_cached(id, &name)?;
         let result = file.preallocate(u64::from(bytes)).and_then(|()| file.sync());
         result.and_then(|()| self.retry_with_eviction(|| self.directory.sync())).inspect_err(|_| {
-            self.evict(slot);
+            self.evict(id);
             // If the removal fails, the next allocation of this slot replaces the file.
             drop(self.directory.remove(&name));
         })?;
         Ok((Arc::new(Segment::new(slot, bytes.into())), file))
+    }
+
+    /// Creates or truncates a file, and counts it towards the limit.
+    fn create_cached(&self, id: FileId, name: &str) -> io::Result<Arc<D::File>> {
+        // A cached handle would refer to the file that is being replaced.
+        self.evict(id);
+        self.get_or_reserve(None);
+        let result = self.open_uncached(name, Mode::Create);
+
+        let mut cache = self.cache.lock();
+        cache.pending_opens -= 1;
+        let file = Arc::new(result?);
+        cache.insert(id, &file);
+        Ok(file)
     }
 
     /// Finishes the allocation of an unused file of the right length, without giving up its space.
@@ -167,7 +180,7 @@ impl<D: Directory> SegmentFiles<D> {
     /// Returns the cached file for `slot`, or reserves capacity for one more file and returns `None`.
     ///
     /// After `None`, the caller must decrement `pending_opens`.
-    fn get_or_reserve(&self, slot: Option<u32>) -> Option<Arc<D::File>> {
+    fn get_or_reserve(&self, slot: Option<FileId>) -> Option<Arc<D::File>> {
         loop {
             let mut cache = self.cache.lock();
             if let Some(file) = slot.and_then(|slot| cache.get_and_touch(slot)) {
@@ -183,7 +196,7 @@ impl<D: Directory> SegmentFiles<D> {
         }
     }
 
-    fn evict(&self, slot: u32) {
+    fn evict(&self, slot: FileId) {
         let evicted = self.cache.lock().open.remove(&slot);
         drop(evicted);
     }
@@ -208,6 +221,30 @@ impl<D: Directory> SegmentFiles<D> {
                 result => return result,
             }
         }
+    }
+}
+
+impl<D: Directory> ArchiveFiles for SegmentFiles<D> {
+    fn read_at(&self, file: &Segment, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.get_or_open(file)?.read_at(offset, buffer)
+    }
+
+    fn drop_cache(&self, file: &Segment) {
+        if let Ok(file) = self.get_or_open(file) {
+            file.drop_cache();
+        }
+    }
+
+    fn create(&self, file: &Segment) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(self.create_cached(file.id(), &file.name)?))
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        self.retry_with_eviction(|| self.directory.sync())
+    }
+
+    fn discard(&self, file: &Segment) {
+        self.remove(file);
     }
 }
 

@@ -1,11 +1,12 @@
 //! The sparse index of the entries in one segment, and the format of index files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use super::codec::ByteReader;
+use crate::encoding::{put_varint, read_varint, read_varint_i64};
 
-/// The minimum distance between the seek points that are added to a run. About one fully packed record.
+/// The distance between the seek points of a contiguous run. About one fully packed record.
 const POINT_INTERVAL_BYTES: u32 = 32 * 1024;
 const MAGIC: [u8; 8] = *b"FOLIOID4";
 /// Marks an index of format 3, whose runs have no sizes.
@@ -52,7 +53,7 @@ pub(crate) struct EntryRun {
     /// The total size of the entries' payloads.
     pub(crate) payload_bytes: u32,
     /// Some entries, including the first, each with a record boundary at or shortly before its record.
-    seek_points: Vec<(i64, u32)>,
+    seek_points: VecDeque<(i64, u32)>,
 }
 
 impl EntryRun {
@@ -69,15 +70,26 @@ impl EntryRun {
             end_offset,
             record_bytes: end_offset - offset,
             payload_bytes,
-            seek_points: vec![(first_entry, offset)],
+            seek_points: [(first_entry, offset)].into(),
         }
     }
 
     /// Adds the record that holds the next entries.
     pub(crate) fn push(&mut self, record: &RecordExtent) {
-        if self.seek_points.last().is_none_or(|&(_, last)| record.offset - last >= POINT_INTERVAL_BYTES) {
-            self.seek_points.push((self.next_entry, record.offset));
-        }
+        // A read scans from a seek point, so this bounds the share of other ledgers' records that it reads.
+        let follows_gap = record.offset.saturating_sub(self.end_offset) > record.end - record.offset;
+        let is_far =
+            self.seek_points.back().is_none_or(|&(_, last)| record.offset - last >= POINT_INTERVAL_BYTES);
+        if follows_gap || is_far { self.push_with_seek_point(record) } else { self.extend(record) }
+    }
+
+    /// Like [`push`](Self::push), but always lets a read start at the record.
+    pub(crate) fn push_with_seek_point(&mut self, record: &RecordExtent) {
+        self.seek_points.push_back((self.next_entry, record.offset));
+        self.extend(record);
+    }
+
+    fn extend(&mut self, record: &RecordExtent) {
         (self.next_entry, self.end_offset) = (record.entries.end, record.end);
         self.add_size(record);
     }
@@ -93,7 +105,7 @@ impl EntryRun {
         self.record_bytes = self.record_bytes.saturating_sub(copy.end - copy.offset);
         self.payload_bytes = self.payload_bytes.saturating_sub(copy.payload_bytes);
         if self.seek_points.get(1).is_some_and(|&(entry, _)| entry == self.first_entry) {
-            self.seek_points.remove(0);
+            self.seek_points.pop_front();
         } else {
             self.seek_points[0] = (self.first_entry, end);
         }
@@ -105,7 +117,7 @@ impl EntryRun {
         if (first_entry, next_entry) == (self.first_entry, self.next_entry) {
             return self.clone();
         }
-        let mut seek_points = vec![(first_entry, self.seek_offset(first_entry))];
+        let mut seek_points = VecDeque::from([(first_entry, self.seek_offset(first_entry))]);
         seek_points.extend(
             self.seek_points.iter().filter(|(entry, _)| (first_entry + 1..next_entry).contains(entry)),
         );
@@ -129,7 +141,7 @@ impl EntryRun {
     pub(crate) fn seek_points_after(&self, entry: i64, count: usize) -> Vec<(i64, u32)> {
         let end = entry.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         let from = self.seek_points.partition_point(|&(point_entry, _)| point_entry <= entry);
-        self.seek_points[from..].iter().copied().take_while(|&(point_entry, _)| point_entry < end).collect()
+        self.seek_points.range(from..).copied().take_while(|&(point_entry, _)| point_entry < end).collect()
     }
 
     /// Returns `true` if the ledger's record at `offset`, which starts with `entry`, belongs to this run.
@@ -141,6 +153,50 @@ impl EntryRun {
     /// Returns the offset from which to scan for the run's first entry.
     pub(crate) fn start_offset(&self) -> u32 {
         self.seek_points[0].1
+    }
+
+    /// Returns an offset at or after the end of the record that holds `entry`.
+    pub(crate) fn offset_after(&self, entry: i64) -> u32 {
+        let after = self.seek_points.partition_point(|&(point_entry, _)| point_entry <= entry);
+        self.seek_points.get(after).map_or(self.end_offset, |&(_, offset)| offset)
+    }
+
+    pub(crate) fn seek_point_count(&self) -> usize {
+        self.seek_points.len()
+    }
+
+    /// Encodes the run for the archive: its two sizes, and then each seek point and its end.
+    ///
+    /// Those are pairs of an entry and an offset, each relative to the previous pair.
+    pub(crate) fn encode_varints(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.record_bytes.into());
+        put_varint(out, self.payload_bytes.into());
+
+        let mut previous = (0, 0);
+        for &(entry, offset) in self.seek_points.iter().chain([&(self.next_entry, self.end_offset)]) {
+            put_varint(out, (entry - previous.0).cast_unsigned());
+            put_varint(out, (offset - previous.1).into());
+            previous = (entry, offset);
+        }
+    }
+
+    pub(crate) fn decode_varints(input: &mut &[u8]) -> Option<Self> {
+        let read_u32 = |input: &mut &[u8]| u32::try_from(read_varint(input)?).ok();
+        let record_bytes = read_u32(input)?;
+        let payload_bytes = read_u32(input)?;
+
+        let mut seek_points = VecDeque::<(i64, u32)>::with_capacity(input.len() / 3);
+        while !input.is_empty() {
+            let (entry, offset) = seek_points.back().copied().unwrap_or_default();
+            seek_points.push_back((
+                entry.checked_add(read_varint_i64(input)?)?,
+                offset.checked_add(read_u32(input)?)?,
+            ));
+        }
+
+        let (next_entry, end_offset) = seek_points.pop_back()?;
+        let &(first_entry, _) = seek_points.front()?;
+        Some(Self { first_entry, next_entry, end_offset, record_bytes, payload_bytes, seek_points })
     }
 }
 
@@ -241,7 +297,7 @@ pub(crate) fn decode(bytes: &[u8], generation: u64) -> Option<(SegmentIndex, u32
             end_offset,
             record_bytes,
             payload_bytes,
-            seek_points,
+            seek_points: seek_points.into(),
         });
     }
     reader.0.is_empty().then_some((runs, segment_end))
@@ -259,9 +315,9 @@ mod tests {
 
     fn runs() -> SegmentIndex {
         let mut runs = SegmentIndex::default();
-        for n in 0..3000 {
+        for n in 0..2000 {
             let offset = 8192 + u32::try_from(n).unwrap() * 200;
-            runs.push(n % 3, &record(10 + n / 3, offset));
+            runs.push(n % 2, &record(10 + n / 2, offset));
         }
         runs
     }
@@ -272,7 +328,7 @@ mod tests {
         let [run] = &runs.0[&1][..] else { panic!("expected exactly one run") };
         assert_eq!((run.first_entry, run.next_entry, run.start_offset()), (10, 1010, 8392));
         for entry in 10..1010 {
-            let offset = 8192 + u32::try_from((entry - 10) * 3 + 1).unwrap() * 200;
+            let offset = 8192 + u32::try_from((entry - 10) * 2 + 1).unwrap() * 200;
             let found = run.seek_offset(entry);
             assert!(found <= offset && offset - found < POINT_INTERVAL_BYTES + 600, "{entry}");
         }
@@ -282,6 +338,17 @@ mod tests {
         assert_eq!(run.seek_points_after(seek_points[0].0 - 1, 2), seek_points[..1]);
         assert_eq!(run.seek_points_after(seek_points[0].0 - 1, 1), []);
         assert!(run.seek_points.len() < 20, "the index must be sparse");
+    }
+
+    #[test]
+    fn record_after_a_larger_gap_gets_a_seek_point() {
+        let mut run = EntryRun::new(&record(0, 8192));
+        run.push(&record(1, 8600));
+        assert_eq!((run.seek_offset(1), run.offset_after(0), run.offset_after(1)), (8600, 8600, 8800));
+
+        let mut encoded = Vec::new();
+        run.encode_varints(&mut encoded);
+        assert_eq!(EntryRun::decode_varints(&mut encoded.as_slice()), Some(run));
     }
 
     #[test]

@@ -4,12 +4,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use folio_sync::Arc;
+
+use super::archive::ArchiveReader;
 use super::locations::SegmentUsage;
 use super::record::Record;
-use super::segment::{self, DATA_OFFSET, SegmentHeader, find_record, find_record_synced_past, read_all};
-use super::{FileStorage, pack};
+use super::segment::{
+    self, DATA_OFFSET, FileKind, SegmentHeader, find_record, find_record_synced_past, read_all,
+};
+use super::{FileStorage, VisibleState, pack};
 use crate::position::Position;
-use crate::storage::error::Damage;
+use crate::storage::error::{Damage, StoreError};
 use crate::storage::layer::{Directory, StoreFile};
 use crate::storage::log::LedgerInfo;
 use crate::storage::table::LedgerRow;
@@ -116,21 +121,55 @@ impl LogScan {
     }
 }
 
+impl VisibleState {
+    /// Adds the archived ledgers and their runs to the table and the index. After an error, adds what it can.
+    fn load_archive(&mut self, archive: ArchiveReader<'_>) -> Result<(), StoreError> {
+        let mut result = archive.verify();
+        let visited = archive.visit_ledgers(0, &mut |ledger, row| {
+            if self.table.is_deleted(ledger) {
+                return;
+            }
+            self.table.insert_missing(ledger, &row);
+            if self.table.ledgers[&ledger].created_at != row.created_at {
+                return;
+            }
+
+            match archive.locations(ledger) {
+                Ok(locations) => {
+                    for location in locations {
+                        self.index.insert(ledger, location);
+                    }
+                }
+                Err(error) => result = Err(error),
+            }
+        });
+        result.and(visited)
+    }
+}
+
 impl<D: Directory> FileStorage<D> {
-    /// Checks every record of the segments that hold entries.
+    /// Checks the archive's tables, and every record of the segments that hold entries.
     ///
-    /// Holds the state lock, so the store must be idle.
-    pub(crate) fn check_records(&self) -> io::Result<LogScan> {
+    /// The store must be read-only.
+    pub(crate) fn check_records(self) -> io::Result<LogScan> {
         let mut scan = LogScan::default();
-        let state = self.shared.state.lock();
+        let mut state = self.shared.state.lock();
+        let newest = state.index.segments.last_key_value().map_or(0, |(&generation, _)| generation);
+
+        let archive = Arc::clone(&state.archive);
+        match state.load_archive(archive.reader(&self.shared.files)) {
+            Ok(()) => {}
+            Err(StoreError::Damaged(damage)) => scan.damages.push((0, damage)),
+            Err(error) => return Err(io::Error::other(error)),
+        }
+
         scan.store_id = state.table.store_id;
         for (&ledger, LedgerRow { group, epoch, next_entry, closed, .. }) in &state.table.ledgers {
             let info = LedgerInfo::new(ledger, *epoch, next_entry - 1, *closed);
-            let group = group.clone();
+            let group = group.to_string();
             let ledger_scan = LedgerScan { group, info, entries: 0, bytes: 0, spans: Vec::new() };
             scan.ledgers.insert(ledger, ledger_scan);
         }
-        let newest = state.index.segments.last_key_value().map_or(0, |(&generation, _)| generation);
         for (&generation, SegmentUsage { segment, .. }) in &state.index.segments {
             let end = state
                 .index
@@ -138,7 +177,11 @@ impl<D: Directory> FileStorage<D> {
                 .map(|(_, run)| run.end_offset)
                 .max()
                 .unwrap_or(DATA_OFFSET);
-            let file = self.shared.files.get_or_open(segment)?;
+            let file = match self.shared.files.get_or_open(segment) {
+                // Opening the store has reported the file, and its entries appear as gaps.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => file?,
+            };
             let size = u32::try_from(file.size()?).unwrap_or(u32::MAX);
             let bytes = read_all(&*file, size)?;
             // A crash can tear one header copy of the newest segment. Opening the store rewrites it.
@@ -147,6 +190,8 @@ impl<D: Directory> FileStorage<D> {
                 scan.add_damage(generation, &segment.name, 0, None, "corrupt segment header (one copy)");
             }
             let mut at = DATA_OFFSET as usize;
+            // A sorted segment has records up to its end.
+            let is_sorted = segment.kind == FileKind::Sorted;
             // Whether a later record proves that this offset was synced.
             let was_synced = |at: usize| {
                 let offset = u32::try_from(at).expect("segment offsets fit in u32");
@@ -166,7 +211,7 @@ impl<D: Directory> FileStorage<D> {
                         }
                         at += size;
                     }
-                    Err(error) if at < end as usize || was_synced(at) => {
+                    Err(error) if at < end as usize || was_synced(at) || is_sorted && at < bytes.len() => {
                         let lost = error
                             .lost_record()
                             .map(|(record, _)| record)

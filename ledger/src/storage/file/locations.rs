@@ -1,4 +1,4 @@
-//! The in-memory index of live entries, by ledger and by segment.
+//! The in-memory index of the live entries that are not archived, by ledger and by segment.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -9,6 +9,11 @@ use super::index::{EntryRun, RecordExtent, SegmentIndex};
 use super::record::Record;
 use super::segment::Segment;
 use crate::storage::table::LedgerTable;
+
+/// A segment is scattered if it has fewer live bytes than this for each seek that sorting would save.
+const MIN_BYTES_PER_SEEK: usize = 8 << 10;
+/// Fewer seeks than this cost too little to matter.
+const MIN_SCATTERED_SEEKS: usize = 256;
 
 /// A run and the segment that holds it.
 pub(super) struct RunLocation {
@@ -24,6 +29,16 @@ pub(super) struct SegmentUsage {
     pub(super) live_bytes: usize,
     /// The ledger and the first entry of each run.
     runs: BTreeSet<(i64, i64)>,
+    /// The total number of seek points in the runs.
+    seek_points: usize,
+}
+
+impl SegmentUsage {
+    /// Returns `true` if the records of each ledger are mostly small and apart.
+    pub(super) fn is_scattered(&self) -> bool {
+        let avoidable_seeks = self.seek_points - self.runs.len();
+        avoidable_seeks >= MIN_SCATTERED_SEEKS.max(self.live_bytes / MIN_BYTES_PER_SEEK)
+    }
 }
 
 /// A segment that lost its last live entry, with its generation.
@@ -46,6 +61,10 @@ impl LocationIndex {
     /// Returns a ledger's runs in entry order.
     pub(super) fn ledger_runs(&self, ledger: i64) -> impl Iterator<Item = &RunLocation> {
         self.ledgers.get(&ledger).into_iter().flatten()
+    }
+
+    pub(super) fn has_runs(&self, ledger: i64) -> bool {
+        self.ledger_runs(ledger).next().is_some()
     }
 
     /// Returns the run that holds `entry`, or else the next run.
@@ -128,7 +147,9 @@ impl LocationIndex {
             && (previous.generation, previous.run.next_entry) == (generation, first)
             && let Some(usage) = self.segments.get_mut(&generation)
         {
+            usage.seek_points -= previous.run.seek_point_count();
             previous.run.push(record);
+            usage.seek_points += previous.run.seek_point_count();
             usage.live_bytes += (record.end - record.offset) as usize;
         } else {
             self.insert(
@@ -163,11 +184,29 @@ impl LocationIndex {
         runs.iter().filter_map(|location| self.subtract_usage(ledger, location)).collect()
     }
 
-    fn insert(&mut self, ledger: i64, location: RunLocation) {
-        let empty =
-            || SegmentUsage { segment: Arc::clone(&location.segment), live_bytes: 0, runs: BTreeSet::new() };
+    /// Removes all runs of a segment.
+    pub(super) fn remove_segment(&mut self, generation: u64) {
+        let Some(usage) = self.segments.remove(&generation) else { return };
+        for (ledger, first_entry) in usage.runs {
+            let runs = self.ledgers.get_mut(&ledger).expect("a segment lists only indexed runs");
+            runs.remove(search_runs(runs, first_entry));
+            if runs.is_empty() {
+                self.ledgers.remove(&ledger);
+            }
+        }
+    }
+
+    /// Adds a run, which must not overlap another.
+    pub(super) fn insert(&mut self, ledger: i64, location: RunLocation) {
+        let empty = || SegmentUsage {
+            segment: Arc::clone(&location.segment),
+            live_bytes: 0,
+            runs: BTreeSet::new(),
+            seek_points: 0,
+        };
         let usage = self.segments.entry(location.generation).or_insert_with(empty);
         usage.live_bytes += location.run.record_bytes as usize;
+        usage.seek_points += location.run.seek_point_count();
         usage.runs.insert((ledger, location.run.first_entry));
         // Most ledgers have one run.
         let runs = self.ledgers.entry(ledger).or_insert_with(|| VecDeque::with_capacity(1));
@@ -182,6 +221,7 @@ impl LocationIndex {
     ) -> Option<EmptiedSegment> {
         let usage = self.segments.get_mut(generation)?;
         usage.live_bytes -= run.record_bytes as usize;
+        usage.seek_points -= run.seek_point_count();
         usage.runs.remove(&(ledger, run.first_entry));
         if !usage.runs.is_empty() {
             return None;

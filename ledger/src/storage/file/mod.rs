@@ -11,15 +11,16 @@
 //!
 //! The writer thread uses group commit: it takes all queued requests, writes them together, syncs once, makes
 //! them visible, and completes them in order. The next batch accumulates during the sync. Reads run on an I/O
-//! pool (`read_pool`) and locate their records through an in-memory index.
+//! pool (`read_pool`) and locate their records through an in-memory index, or through the archive.
 //!
 //! With `Durability::Memory`, appends are acknowledged before they are written and are served from memory
 //! until then. All other changes are written and synced before they complete, at every durability level.
 //!
 //! # Segments
 //!
-//! Each segment starts with a snapshot of the ledger table, so recovery replays only the newest segment and
-//! loads the index files of the others. A segment is fully synced (sealed) before the next one is activated.
+//! Each segment starts with a snapshot of the resident ledger table, so recovery replays only the newest
+//! segment and loads the index files of the other recent ones. A segment is fully synced (sealed) before the
+//! next one is activated.
 //! A segment without live entries is reused or removed once the deletions that emptied it are durable
 //! (`segment_pool`). The live entries of a sparse segment are moved to the active one (`compact`).
 //!
@@ -28,6 +29,12 @@
 //! as zeros. Syncs to a new file are slower, because each must also record which extents have been written.
 //! Zero-filling the file would avoid that but delay other I/O, so it is done only on file systems that cannot
 //! preallocate.
+//!
+//! # The archive
+//!
+//! Only recent segments are indexed in memory, and only recently changed ledgers are resident (`residency`).
+//! A background job moves the others to the `archive` on disk, and sorts the segments in which many ledgers
+//! are interleaved. Memory, and the work to roll a segment or open the store, thus follow the active ledgers.
 //!
 //! # Recovery
 //!
@@ -50,19 +57,24 @@
 //!   entries are identified if its header is intact or if later entries of the same ledger exist.
 //! - A group's epoch is discarded when its last ledger is deleted.
 //! - As the disk fills, appends are rejected first, then ledger creation, then recoveries and closes. Space
-//!   to delete every ledger is always reserved.
+//!   to delete every resident ledger is always reserved, and two segments to delete archived ones.
 //! - Only a bounded number of segment files is kept open. At the operating system's open-file limit, a
 //!   request that needs another file is rejected and can be retried.
 
 mod allocator;
+mod archive;
+mod archiver;
 #[cfg(test)]
 mod bit_flip_tests;
 mod codec;
 mod compact;
+mod control;
 mod files;
 mod index;
 mod inspect;
+mod listing;
 mod locations;
+mod lookup;
 mod opening;
 mod options;
 pub(crate) mod pacer;
@@ -71,14 +83,19 @@ mod read;
 mod read_pool;
 mod record;
 mod recovery;
+mod refusal;
 mod replay;
 mod request;
+mod residency;
 mod roll;
 mod salvage;
 mod scan;
+mod schedule;
 mod segment;
 mod segment_pool;
 mod snapshot;
+#[cfg(feature = "test-util")]
+mod stepper;
 mod writer;
 
 use std::collections::HashMap;
@@ -86,6 +103,7 @@ use std::fmt;
 use std::time::Duration;
 
 use allocator::SegmentAllocator;
+use archive::Archive;
 use bytes::Bytes;
 use files::SegmentFiles;
 use folio_sync::thread::{Builder, JoinHandle, ThreadId};
@@ -106,11 +124,14 @@ use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, LogSumm
 use super::table::{LedgerTable, MAX_GROUP_BYTES};
 
 pub(crate) use inspect::LedgerScan;
+pub(crate) use listing::is_ignored_file;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
 #[cfg(feature = "test-util")]
 pub(crate) use record::{check_record_round_trip, mutate_record};
-pub(crate) use recovery::{is_ignored_file, peek_store_id};
+pub(crate) use recovery::peek_store_id;
 pub(crate) use salvage::SalvageReader;
+#[cfg(feature = "test-util")]
+pub use stepper::Stepper;
 pub(crate) use writer::capacity_error;
 
 /// The name of the store's lock file.
@@ -185,11 +206,14 @@ impl<D: Directory> Shared<D> {
 struct VisibleState {
     table: LedgerTable,
     index: LocationIndex,
+    archive: Arc<Archive>,
     /// Entries that are acknowledged but not yet indexed, from at most one write.
     ///
     /// Maps a ledger ID to the ID of the first such entry and the payloads in order.
     unwritten: HashMap<i64, (i64, Vec<Bytes>)>,
     failure: Option<StoreError>,
+    /// Why writes are refused for now, if they are.
+    refusal: Option<StoreError>,
 }
 
 impl VisibleState {
@@ -262,6 +286,31 @@ impl<D: Directory> FileStorage<D> {
         Ok((Self { shared, writer_thread: None, read_pool: None }, Stepper(writer), report))
     }
 
+    /// Runs a read on the I/O pool, or on the calling thread in a stepped store.
+    fn submit_read<T: 'static>(
+        &self,
+        read: impl FnOnce(&Shared<D>) -> Result<T, StoreError> + Send + 'static,
+        done: Done<T>,
+    ) {
+        match &self.read_pool {
+            Some(read_pool) => read_pool.submit(read, done),
+            None => done.complete(read(&self.shared)),
+        }
+    }
+
+    /// Runs a query of the ledger table, on the calling thread if the whole table is in memory.
+    fn submit_query<T: 'static>(
+        &self,
+        query: impl FnOnce(&Shared<D>) -> Result<T, StoreError> + Send + 'static,
+        done: Done<T>,
+    ) {
+        if self.has_archive() { self.submit_read(query, done) } else { done.complete(query(&self.shared)) }
+    }
+
+    fn has_archive(&self) -> bool {
+        self.shared.state.lock().archive.exists()
+    }
+
     fn submit(&self, request: WriteRequest) {
         let (request, error) = if self.shared.options.read_only {
             (request, StoreError::ReadOnly)
@@ -284,9 +333,7 @@ fn run_writer<D: Directory>(mut writer: LogWriter<D>, interval: Duration) {
         let (clock, mut appended_bytes) = (SystemClock::new(), 0);
         let mut pacer = pacer::CommitPacer::for_store(&writer.shared().options, interval);
         loop {
-            let now = clock.now();
-            let delays = [writer.compact_if_due(now, appended_bytes), writer.trim_free_segments(now)];
-            let is_open = match delays.into_iter().flatten().min() {
+            let is_open = match writer.maintain(clock.now(), appended_bytes) {
                 Some(delay) => writer.shared().inbox.recv_all_timeout(&mut requests, delay),
                 None => writer.shared().inbox.recv_all(&mut requests),
             };
@@ -368,15 +415,15 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        match &self.read_pool {
-            Some(read_pool) => read_pool.submit(ledger, first, limits, done),
-            None => done.complete(self.shared.read(ledger, first, limits)),
-        }
+        self.submit_read(move |shared| shared.read(ledger, first, limits), done);
     }
 
     fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        let last = self.shared.state.lock().table.row(ledger).map(|row| row.next_entry - 1);
-        done.complete(last);
+        let resident = self.shared.state.lock().table.ledgers.get(&ledger).map(|row| row.next_entry - 1);
+        match resident {
+            Some(last) => done.complete(Ok(last)),
+            None => self.submit_query(move |shared| shared.last_confirmed(ledger), done),
+        }
     }
 
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
@@ -392,64 +439,32 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        let list = self.shared.state.lock().table.list(group);
-        done.complete(Ok(list));
+        let group = group.to_owned();
+        self.submit_query(move |shared| shared.list(&group), done);
     }
 
     fn payload_bytes(&self, ledger: i64, done: Done<Option<u64>>) {
-        let state = self.shared.state.lock();
-        let written = state.index.ledger_runs(ledger).map(|location| u64::from(location.run.payload_bytes));
-        let unwritten = state.unwritten.get(&ledger).into_iter().flat_map(|(_, entries)| entries);
-        let bytes = written.chain(unwritten.map(|entry| entry.len() as u64)).sum();
-        let bytes = state.table.row(ledger).map(|_| Some(bytes));
-        drop(state);
-        done.complete(bytes);
+        self.submit_query(move |shared| shared.payload_bytes(ledger).map(Some), done);
     }
 
     fn summary(&self, done: Done<Option<LogSummary>>) {
+        self.submit_query(|shared| shared.summary().map(Some), done);
+    }
+
+    fn summary_from(&self, first_ledger: i64, done: Done<Option<LogSummary>>) {
+        // A store without an archive is small enough to be checked whole.
+        if first_ledger <= 0 || !self.has_archive() {
+            return self.summary(done);
+        }
+        self.submit_query(move |shared| shared.summary_from(first_ledger).map(Some), done);
+    }
+
+    fn write_refusal(&self) -> Option<StoreError> {
         let state = self.shared.state.lock();
-        let summary = LogSummary::new(state.table.store_id, state.table.groups.keys().cloned().collect());
-        drop(state);
-        done.complete(Ok(Some(summary)));
+        state.failure.as_ref().or(state.refusal.as_ref()).cloned()
     }
 
     fn pair(&self, store_id: u64, done: Done<u64>) {
         self.submit(WriteRequest::Pair { store_id, done });
-    }
-}
-
-/// Drives the writer of a store opened with [`FileStorage::open_stepped`], for deterministic tests.
-#[cfg(feature = "test-util")]
-pub struct Stepper<D: Directory>(Option<LogWriter<D>>);
-
-#[cfg(feature = "test-util")]
-impl<D: Directory> Stepper<D> {
-    /// Processes and completes all queued requests.
-    pub fn step(&mut self) {
-        let Some(writer) = &mut self.0 else { return };
-        let mut requests = Vec::new();
-        writer.shared().inbox.try_recv_all(&mut requests);
-        writer.process_requests(&mut requests, || false);
-        writer.remove_free_segments(1);
-    }
-
-    /// Runs one step of compaction without the usual delay. Returns `true` if it moved entries.
-    pub fn compact(&mut self) -> bool {
-        self.0.as_mut().is_some_and(LogWriter::compact_now)
-    }
-
-    /// Processes the queued requests, then shuts the writer down cleanly, as dropping a normal store does.
-    pub fn finish(mut self) {
-        self.step();
-        if let Some(writer) = &mut self.0 {
-            writer.shutdown();
-        }
-    }
-}
-
-#[cfg(feature = "test-util")]
-impl<D: Directory> fmt::Debug for Stepper<D> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stepper").finish_non_exhaustive()
     }
 }

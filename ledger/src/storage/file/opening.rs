@@ -1,18 +1,20 @@
 //! Opening a store: locking the directory, recovering the log, and preparing it for writes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 
 use folio_sync::{Arc, Mutex};
 
+use super::archive::Archive;
+use super::archiver::Archiver;
 use super::files::SegmentFiles;
 use super::options::{FileOptions, OpenError, OpenReport};
 use super::record::{self, MARKER_REOPENED, Record};
 use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
 use super::roll::{ActiveSegment, activate_segment};
 use super::scan::ReadAheadCache;
-use super::segment::{self, next_generation, write_zeros};
-use super::segment_pool::SegmentPool;
+use super::segment::{self, Segment, next_generation, write_zeros};
+use super::segment_pool::{RESERVED_SEGMENTS, SegmentPool};
 use super::writer::{LogWriter, deletion_reserve};
 use super::{LOCK_FILE, Shared, VisibleState, snapshot};
 use crate::storage::inbox::{Inbox, InboxLimits};
@@ -48,6 +50,8 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     let RecoveredLog {
         table,
         index,
+        archive,
+        archive_files,
         mut active,
         tail,
         mut free_segments,
@@ -61,7 +65,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         if !report.damages.is_empty() {
             return Err(OpenError::Damaged(report.damages));
         }
-        if snapshot::encoded_len(&table) > options.max_snapshot_bytes()
+        if snapshot::rows_len(&table) + 8 * table.tombstones.len() > options.max_snapshot_bytes()
             || deletion_reserve(table.ledgers.len()) > options.max_deletion_reserve()
         {
             return Err(OpenError::Options(
@@ -81,13 +85,21 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
                 &table,
             )?);
         }
-        if let Some(segment) =
-            unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes))
-        {
+        // The checkpoint is durable now, so no other version of the archive can come back.
+        remove_other_versions(&files, &archive, &archive_files);
+
+        for _ in 0..=if archive.exists() { RESERVED_SEGMENTS } else { 0 } {
+            let unused =
+                unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes));
+            let Some(segment) = unused else { break };
             unused_slots.pop();
             free_segments.push((0, segment));
         }
     }
+
+    let archive = Arc::new(archive);
+    let archiver =
+        Archiver::new(Arc::clone(&archive), archive_files.iter().map(|file| file.slot).max().unwrap_or(0));
     let limits = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
     let shared = Arc::new(Shared {
         files,
@@ -96,16 +108,23 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         state: Mutex::new(VisibleState {
             table: table.clone(),
             index,
+            archive,
             unwritten: HashMap::new(),
             failure: None,
+            refusal: None,
         }),
         read_ahead: ReadAheadCache::default(),
         _lock: lock,
         options,
     });
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
-        let mut writer =
-            LogWriter::new(Arc::clone(&shared), table, active, SegmentPool::new(unused_slots, next_slot));
+        let mut writer = LogWriter::new(
+            Arc::clone(&shared),
+            table,
+            active,
+            SegmentPool::new(unused_slots, next_slot),
+            archiver,
+        );
         // Never reuse a generation, even one whose segment failed to activate.
         writer.last_generation = last_generation.max(writer.last_generation);
         for (generation, segment) in free_segments {
@@ -114,6 +133,14 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         writer
     });
     Ok((shared, writer, report))
+}
+
+/// Removes the files of jobs that were not installed, and of versions that were replaced just before a crash.
+fn remove_other_versions<D: Directory>(files: &SegmentFiles<D>, current: &Archive, found: &[Segment]) {
+    let needed: HashSet<_> = current.files().map(|file| file.id()).collect();
+    for file in found.iter().filter(|file| !needed.contains(&file.id())) {
+        files.remove(file);
+    }
 }
 
 /// Makes the recovered log durable and ensures that only zeros follow its end.
@@ -152,5 +179,8 @@ fn persist_tail<F: StoreFile>(
     }
     file.sync()?;
     active.synced_offset = active.write_offset;
+
+    // Recovery has read the whole file, and small writes follow.
+    file.drop_cache();
     Ok(())
 }

@@ -25,9 +25,9 @@ pub struct FileOptions {
     ///
     /// Must be at least 32 KiB and a multiple of 4 KiB. Defaults to 64 MiB.
     ///
-    /// A batch is limited to a quarter of this size, an entry to an eighth, and the snapshot of the ledger
-    /// table to a quarter. The store holds at most about one ledger per 300 bytes of segment size. A store
-    /// can be reopened with a different size if its ledgers are within the new limits.
+    /// A batch is limited to a quarter of this size, and an entry to an eighth. At most about one ledger per 300
+    /// bytes of segment size is kept in memory, and the others are looked up on disk. A store can be reopened
+    /// with a different size if the ledgers that it had in memory are within the new limit.
     pub segment_bytes: u32,
     /// The maximum size of an entry in bytes.
     ///
@@ -61,7 +61,7 @@ pub struct FileOptions {
     /// as its total throughput stays within 10%. That saves CPU time and raises the median latency. Any other
     /// value, such as 1 ns, turns pacing off. So does a queue limit below its default.
     pub linger: Duration,
-    /// The maximum number of open segment files.
+    /// The maximum number of open segments and tables.
     ///
     /// Must be at least 4. Defaults to 256.
     ///

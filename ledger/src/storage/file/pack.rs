@@ -52,10 +52,7 @@ pub(crate) fn encode(
         record.entry_count = u16::try_from(record_entries.len()).expect("a record's entry count fits in u16");
         record.encode_with(buffer, |buffer| {
             for entry in record_entries {
-                let length = u32::try_from(entry.len()).expect("an entry length fits in u32");
-                buffer.extend_from_slice(&length.to_le_bytes());
-                buffer.extend_from_slice(entry);
-                payload += length;
+                payload += push_entry(buffer, entry);
             }
         });
         record.entry += i64::from(record.entry_count);
@@ -65,6 +62,14 @@ pub(crate) fn encode(
             payload,
         ));
     }
+}
+
+/// Appends an entry to a record's payload, and returns its length.
+pub(crate) fn push_entry(payload: &mut Vec<u8>, entry: &[u8]) -> u32 {
+    let length = u32::try_from(entry.len()).expect("an entry length fits in u32");
+    payload.extend_from_slice(&length.to_le_bytes());
+    payload.extend_from_slice(entry);
+    length
 }
 
 /// Returns the entries in a record's payload, stopping at the first truncated one.

@@ -1,15 +1,21 @@
-//! Reading entries while ledgers are deleted and compacted concurrently.
+//! Reading entries while ledgers are deleted, compacted and archived concurrently.
 
 use bytes::Bytes;
+use folio_sync::Arc;
 use folio_sync::unwind::drop_all;
 
 use super::Shared;
+use super::archive::ArchiveReader;
 use super::files::read_error;
 use super::scan::{ReadBatch, RunScan};
 use crate::position::Position;
 use crate::storage::error::{Damage, StoreError};
 use crate::storage::layer::{Directory, StoreFile};
 use crate::storage::log::ReadLimits;
+use crate::storage::table::LedgerRow;
+
+/// The scan for a batch's next entry, if it needs one, and the ledger's `created_at`.
+type Located = (Option<RunScan>, (u64, u64));
 
 impl<D: Directory> Shared<D> {
     /// Reads entries on the calling thread.
@@ -21,20 +27,20 @@ impl<D: Directory> Shared<D> {
         let (mut next, created_at) = self.read_unwritten_or_locate(&mut batch, None)?;
         while let Some(scan) = next {
             let read = self.read_run(&scan, &mut batch);
-            // The segment may have been reused or removed since the index was consulted.
-            let state = self.state.lock();
-            let exists = state.table.row(ledger).is_ok_and(|row| row.created_at == created_at);
-            let location = state.index.run_at_or_after(ledger, batch.next_entry);
-            let was_moved = location.is_some_and(|location| location.generation != scan.generation);
-            drop(state);
-            if !exists {
+            if self.was_deleted(ledger, created_at) {
                 drop_all(batch.entries);
                 return Err(StoreError::NoSuchLedger(ledger));
             }
+            if batch.is_full() {
+                break;
+            }
+
+            // The segment may have been reused or removed since the index was consulted.
+            let lookup = self.read_unwritten_or_locate(&mut batch, Some(created_at));
+            let was_moved = !matches!(&lookup, Ok((Some(next), _)) if next.generation == scan.generation);
             let lookup = match read {
                 Err(error) if !was_moved => Err(error),
-                _ if batch.is_full() => break,
-                _ => self.read_unwritten_or_locate(&mut batch, Some(created_at)),
+                _ => lookup,
             };
             match lookup {
                 Ok((scan, _)) => next = scan,
@@ -44,6 +50,15 @@ impl<D: Directory> Shared<D> {
             }
         }
         Ok(batch.entries)
+    }
+
+    /// Returns `true` if the resident table shows that a ledger has been deleted.
+    fn was_deleted(&self, ledger: i64, created_at: (u64, u64)) -> bool {
+        let state = self.state.lock();
+        match state.table.ledgers.get(&ledger) {
+            Some(row) => row.created_at != created_at,
+            None => state.table.is_deleted(ledger) || created_at >= state.archive.log_end,
+        }
     }
 
     fn read_run(&self, scan: &RunScan, batch: &mut ReadBatch) -> Result<(), StoreError> {
@@ -65,35 +80,77 @@ impl<D: Directory> Shared<D> {
         &self,
         batch: &mut ReadBatch,
         expected: Option<(u64, u64)>,
-    ) -> Result<(Option<RunScan>, (u64, u64)), StoreError> {
+    ) -> Result<Located, StoreError> {
         let position @ Position { ledger, entry } = batch.position();
-        let state = self.state.lock();
-        let row = state.table.row(ledger)?;
-        if expected.is_some_and(|created_at| created_at != row.created_at) {
-            return Err(StoreError::NoSuchLedger(ledger));
-        }
-        if entry < 0 || entry >= row.next_entry {
-            return Err(StoreError::NoSuchEntry(position));
-        }
-        if let Some((first, unwritten)) = state.unwritten.get(&ledger)
-            && let Ok(skip) = usize::try_from(entry - first)
-        {
-            batch.extend(unwritten.get(skip..).unwrap_or_default());
-            return Ok((None, row.created_at));
-        }
-        let missing = |file: String, offset: u32| {
-            let what = "missing entry";
-            let (position, offset) = (Some(position), offset.into());
-            Err(StoreError::Damaged(Damage { position, key: None, file, offset, what }))
-        };
-        match state.index.run_at_or_after(ledger, entry) {
-            Some(location) if location.run.first_entry <= entry => {
-                Ok((Some(RunScan::new(location, batch)), row.created_at))
+        loop {
+            let state = self.state.lock();
+            let mut missing = Damage::new("", "missing entry").with_position(position);
+            let mut resident = None;
+            if state.table.overrides(ledger) {
+                let row = state.table.row(ledger)?;
+                check_row(row, batch, expected)?;
+                if let Some((first, unwritten)) = state.unwritten.get(&ledger)
+                    && let Ok(skip) = usize::try_from(entry - first)
+                {
+                    batch.extend(unwritten.get(skip..).unwrap_or_default());
+                    return Ok((None, row.created_at));
+                }
+
+                if let Some(location) = state.index.run_at_or_after(ledger, entry) {
+                    if location.run.first_entry <= entry {
+                        return Ok((Some(RunScan::new(location, batch)), row.created_at));
+                    }
+                    missing.file.clone_from(&location.segment.name);
+                    missing.offset = location.run.start_offset().into();
+                }
+                resident = Some(row.created_at);
             }
-            Some(following) => missing(following.segment.name.clone(), following.run.start_offset()),
-            None => missing(String::new(), 0),
+
+            let archive = Arc::clone(&state.archive);
+            drop(state);
+            match locate_in_archive(archive.reader(&self.files), batch, resident, expected) {
+                Ok(Some(located)) => return Ok(located),
+                Ok(None) => return Err(StoreError::Damaged(missing)),
+                // The files of a replaced version may be gone.
+                Err(_) if !Arc::ptr_eq(&archive, &self.state.lock().archive) => {}
+                Err(error) => return Err(error),
+            }
         }
     }
+}
+
+/// Checks that a row is the `expected` ledger and has the batch's next entry, and ends the batch at its last.
+fn check_row(row: &LedgerRow, batch: &mut ReadBatch, expected: Option<(u64, u64)>) -> Result<(), StoreError> {
+    let position = batch.position();
+    if expected.is_some_and(|created_at| created_at != row.created_at) {
+        return Err(StoreError::NoSuchLedger(position.ledger));
+    }
+    if !(0..row.next_entry).contains(&position.entry) {
+        return Err(StoreError::NoSuchEntry(position));
+    }
+    batch.stop_at(row.next_entry);
+    Ok(())
+}
+
+/// Returns `None` if the archive lacks the batch's next entry. `resident` is the `created_at` of a resident row.
+fn locate_in_archive(
+    archive: ArchiveReader<'_>,
+    batch: &mut ReadBatch,
+    resident: Option<(u64, u64)>,
+    expected: Option<(u64, u64)>,
+) -> Result<Option<Located>, StoreError> {
+    let Position { ledger, entry } = batch.position();
+    let archived = if let Some(created_at) = resident {
+        let Some(archived) = archive.ledger_created_at(ledger, created_at)? else { return Ok(None) };
+        archived
+    } else {
+        let archived = archive.ledger(ledger)?.ok_or(StoreError::NoSuchLedger(ledger))?;
+        check_row(&archived.row, batch, expected)?;
+        archived
+    };
+
+    let location = archive.locate(ledger, entry)?;
+    Ok(location.map(|location| (Some(RunScan::new(&location, batch)), archived.row.created_at)))
 }
 
 #[cfg(test)]
@@ -102,12 +159,39 @@ mod tests {
 
     use std::sync::mpsc;
 
-    use folio_sync::Arc;
-
     use super::*;
     use crate::storage::conformance::ask;
+    use crate::storage::file::record::RecordKind;
     use crate::storage::layer::SimDirectory;
-    use crate::storage::{Append, Done, Durability, FileOptions, FileStorage, LogStorage};
+    use crate::storage::{Append, Done, Durability, FileOptions, FileStorage, LogStorage, inspect_log};
+
+    /// The format allows this for truncating a ledger's suffix.
+    #[test]
+    fn close_before_the_last_stored_entry_discards_the_later_ones() {
+        let directory = SimDirectory::new();
+        let options = FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() };
+        let (store, mut stepper, _) = FileStorage::open_stepped(directory.clone(), options.clone()).unwrap();
+        store.create("g", 1, 1, Done::new(drop));
+        store.append(
+            Append { ledger: 1, epoch: 1, first: 0, entries: vec!["a".into(), "b".into()] },
+            Done::new(drop),
+        );
+        stepper.step();
+
+        let writer = stepper.0.as_mut().unwrap();
+        writer.stage_control_record(RecordKind::Close, 1, 0, 1, &[]).unwrap();
+        writer.commit().unwrap();
+
+        // The second round reads from the archive.
+        for _ in 0..2 {
+            directory.kill();
+            assert!(inspect_log(directory.clone()).unwrap().is_sound());
+            let (store, mut stepper, _) =
+                FileStorage::open_stepped(directory.clone(), options.clone()).unwrap();
+            assert_eq!(store.shared.read(1, 0, ReadLimits { entries: 9, bytes: 9 }).unwrap(), ["a"]);
+            stepper.archive_all().unwrap();
+        }
+    }
 
     /// A ledger can be deleted and its ID reused between two scans of one read.
     #[test]

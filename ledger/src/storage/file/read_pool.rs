@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use folio_sync::thread::{self, Builder, JoinHandle, Thread};
 use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Mutex};
@@ -11,19 +10,14 @@ use super::Shared;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::Directory;
-use crate::storage::log::ReadLimits;
 
 /// Threads are started on demand, up to this number.
 const MAX_THREADS: usize = 8;
 /// Reads beyond this number fail with [`StoreError::Busy`].
 const MAX_QUEUED: usize = 65_536;
 
-struct ReadRequest {
-    ledger: i64,
-    first: i64,
-    limits: ReadLimits,
-    done: Done<Vec<Bytes>>,
-}
+/// Runs a read and completes it.
+type ReadRequest = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct ReadQueue {
@@ -45,13 +39,18 @@ impl<D: Directory> ReadPool<D> {
         Self { shared, queue: Arc::default() }
     }
 
-    pub(super) fn submit(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
+    pub(super) fn submit<T: 'static>(
+        &self,
+        read: impl FnOnce(&Shared<D>) -> Result<T, StoreError> + Send + 'static,
+        done: Done<T>,
+    ) {
+        let shared = Arc::clone(&self.shared);
         let mut queue = self.queue.lock();
         if let Err(error) = self.admit(&mut queue) {
             drop(queue);
             return done.complete(Err(error));
         }
-        queue.reads.push_back(ReadRequest { ledger, first, limits, done });
+        queue.reads.push_back(Box::new(move || done.complete(read(&shared))));
         let idle = queue.idle_threads.pop();
         drop(queue);
         if let Some(idle) = idle {
@@ -65,8 +64,8 @@ impl<D: Directory> ReadPool<D> {
             return Err(StoreError::Busy);
         }
         if queue.idle_threads.is_empty() && queue.threads.len() < MAX_THREADS {
-            let (shared, reads) = (Arc::clone(&self.shared), Arc::clone(&self.queue));
-            match Builder::new().name("folio-read".to_owned()).spawn(move || run_reader(&shared, &reads)) {
+            let reads = Arc::clone(&self.queue);
+            match Builder::new().name("folio-read".to_owned()).spawn(move || run_reader(&reads)) {
                 Ok(thread) => queue.threads.push(thread),
                 Err(error) if queue.threads.is_empty() => {
                     return Err(StoreError::read_failed("could not start an I/O thread", &error));
@@ -79,15 +78,15 @@ impl<D: Directory> ReadPool<D> {
     }
 }
 
-fn run_reader<D: Directory>(shared: &Shared<D>, queue: &Mutex<ReadQueue>) {
+fn run_reader(queue: &Mutex<ReadQueue>) {
     let current = thread::current();
     loop {
         let mut queue = queue.lock();
         // The thread is still listed after a spurious wake-up.
         queue.idle_threads.retain(|idle| idle.id() != current.id());
-        if let Some(ReadRequest { ledger, first, limits, done }) = queue.reads.pop_front() {
+        if let Some(read) = queue.reads.pop_front() {
             drop(queue);
-            contained(|| done.complete(shared.read(ledger, first, limits)));
+            contained(read);
         } else if queue.is_closed {
             return;
         } else {

@@ -52,20 +52,24 @@ pub(crate) enum RecordKind {
     Create = 2,
     /// A ledger was recovered, which closes it and fences its group with the record's epoch.
     Recover = 3,
-    /// A ledger was closed.
+    /// A ledger was closed. The entry field is its last entry, and any stored entries after that are discarded.
     Close = 4,
-    /// A ledger was deleted.
+    /// A ledger was deleted. The entry field is 1 if it leaves a tombstone.
     Delete = 5,
-    /// The ledger table as of the start of the segment.
+    /// The resident ledger table as of the start of the segment, or the rows of a sorted segment.
     Snapshot = 6,
     /// Proof that all earlier records were synced.
     ///
     /// The entry field is [`MARKER_SHUTDOWN`] or [`MARKER_REOPENED`].
     SyncMarker = 7,
-    /// A copy of a record of entries, made by compaction. It replaces the copies in older segments.
+    /// A copy of a record of entries, made by compaction or sorting. It replaces the copies in older segments.
     Moved = 8,
     /// The log was paired with its metadata. The epoch field holds the store ID.
     Pair = 9,
+    /// An archived ledger or group became resident. The payload is a snapshot of it.
+    Load = 10,
+    /// A new version of the archive was installed. The epoch field identifies its manifest.
+    Checkpoint = 11,
 }
 
 /// The entry field of a sync marker that was written when the store was reopened.
@@ -85,6 +89,8 @@ impl RecordKind {
             Self::SyncMarker,
             Self::Moved,
             Self::Pair,
+            Self::Load,
+            Self::Checkpoint,
         ]
         .into_iter()
         .find(|&kind| kind as u16 == raw)
@@ -173,6 +179,11 @@ impl<'a> Record<'a> {
             synced_offset: offset,
             payload: &[],
         }
+    }
+
+    /// Creates the record of an encoded snapshot.
+    pub(crate) const fn snapshot(generation: u64, payload: &'a [u8]) -> Self {
+        Self { kind: RecordKind::Snapshot, payload, ..Self::sync_marker(generation, 0, 0) }
     }
 
     /// Appends the encoded record to `buffer`.

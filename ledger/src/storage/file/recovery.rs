@@ -1,49 +1,35 @@
 //! Recovery: rebuilding the ledger table and the index from a store's files, and finding the end of the log.
 
+use std::collections::HashSet;
 use std::io;
 
 use folio_sync::Arc;
 
+use super::archive::Archive;
 use super::files::SegmentFiles;
 use super::index::{self, SegmentIndex};
-use super::locations::LocationIndex;
+use super::listing::{Listing, SegmentScan, UsedSegment, adopted_slots};
+use super::locations::{LocationIndex, RunLocation};
 use super::options::{Cut, OpenError, OpenReport};
 use super::record::{DecodeError, HEADER_BYTES, MARKER_SHUTDOWN, Record, RecordKind, matches_generation};
 use super::replay::{SegmentRole, apply_record, segment_damage, walk_records};
 use super::roll::ActiveSegment;
 use super::segment::{
-    self, DATA_OFFSET, FORMAT_VERSION, Segment, SegmentHeader, candidate_offsets, find_record,
-    find_record_synced_past, parse_slot, read_all,
+    self, DATA_OFFSET, FileKind, Segment, candidate_offsets, find_record, find_record_synced_past, read_all,
 };
-use super::{LOCK_FILE, snapshot};
+use super::snapshot;
 use crate::position::Position;
-use crate::storage::error::Damage;
+use crate::storage::error::{Damage, StoreError};
 use crate::storage::layer::{Directory, Mode, StoreFile};
-use crate::storage::table::LedgerTable;
-
-/// A segment with a valid header.
-struct UsedSegment {
-    segment: Arc<Segment>,
-    generation: u64,
-    size: u32,
-}
-
-/// The classified files of a store's directory.
-struct DirectoryScan {
-    /// The segments with a valid header, newest first.
-    used: Vec<UsedSegment>,
-    /// The slots whose files exist but were never used.
-    unused_slots: Vec<u32>,
-    /// The slot after the highest one that has a file.
-    next_slot: u32,
-    /// The name of a file that does not belong to a store, if there is one.
-    foreign_file: Option<String>,
-}
+use crate::storage::table::{LedgerRow, LedgerTable};
 
 /// The state recovered from a store's segments.
 pub(super) struct RecoveredLog<F> {
     pub(super) table: LedgerTable,
     pub(super) index: LocationIndex,
+    pub(super) archive: Archive,
+    /// The sorted segments, tables and manifests in the directory, of any version of the archive.
+    pub(super) archive_files: Vec<Segment>,
     /// The newest segment, positioned at the end of the log. `None` if no segment has a valid snapshot.
     pub(super) active: Option<ActiveSegment<F>>,
     pub(super) tail: UnsyncedTail,
@@ -73,75 +59,29 @@ pub(super) struct UnsyncedTail {
 
 /// Reads a store's files and returns the recovered state. Damage is listed in its report and is not an error.
 pub(super) fn recover_log<D: Directory>(files: &SegmentFiles<D>) -> Result<RecoveredLog<D::File>, OpenError> {
-    let mut report = OpenReport::default();
-    let scan = scan_directory(files, &mut report.damages)?;
-    if scan.used.is_empty() && report.damages.is_empty() {
+    let mut listing = Listing::read(&files.directory)?;
+    listing.read_manifests(files)?;
+
+    // Skipping the adopted segments keeps the time to open a store independent of its size.
+    let skipped = listing.slots_adopted_by_all();
+    let scan = listing.scan_segments(files, &skipped)?;
+    if scan.used.is_empty() && scan.damages.is_empty() && listing.archive_files().next().is_none() {
         if files.mode == Mode::Read {
             return Err(OpenError::NotFound { path: String::new() });
         }
-        if let Some(file) = scan.foreign_file {
+        if let Some(file) = listing.foreign_file {
             return Err(OpenError::NotAStore { path: String::new(), file });
         }
     }
-    Ok(RecoveredLog::recover(files, scan, report)?)
-}
 
-fn scan_directory<D: Directory>(
-    files: &SegmentFiles<D>,
-    damages: &mut Vec<Damage>,
-) -> Result<DirectoryScan, OpenError> {
-    let mut scan =
-        DirectoryScan { used: Vec::new(), unused_slots: Vec::new(), next_slot: 0, foreign_file: None };
-    for name in files.directory.list()? {
-        let Some(slot) = parse_slot(&name) else {
-            // The metadata store may share the directory.
-            if name != LOCK_FILE
-                && !name.starts_with("index-")
-                && !name.starts_with("metadata")
-                && !is_ignored_file(&name)
-            {
-                scan.foreign_file = Some(name);
-            }
-            continue;
-        };
-        scan.next_slot = scan.next_slot.max(slot + 1);
-        let mut segment = Segment::new(slot, 0);
-        let file = files.get_or_open(&segment)?;
-        segment.size = file.size()?;
-        match segment::read_header(&*file)? {
-            SegmentHeader::Used { size, .. } if segment.size < size.into() => {
-                damages.push(segment_damage(&segment, segment.size, "unexpected end of file"));
-            }
-            SegmentHeader::Used { generation, size } => {
-                scan.used.push(UsedSegment { segment: Arc::new(segment), generation, size });
-            }
-            SegmentHeader::Unused => scan.unused_slots.push(slot),
-            SegmentHeader::UnsupportedVersion(version) => {
-                return Err(OpenError::Format {
-                    path: String::new(),
-                    found: version,
-                    supported: FORMAT_VERSION,
-                });
-            }
-            SegmentHeader::Damaged => {
-                damages.push(segment_damage(&segment, 0, "corrupt segment header (both copies)"));
-            }
-        }
+    let log = RecoveredLog::recover(files, &listing, scan)?;
+    if skipped.is_subset(&adopted_slots(&log.archive)) {
+        return Ok(log);
     }
-    scan.used.sort_by_key(|used| std::cmp::Reverse(used.generation));
-    for pair in scan.used.windows(2) {
-        if pair[0].generation == pair[1].generation {
-            damages.push(segment_damage(&pair[1].segment, 0, "duplicate segment generation"));
-        }
-    }
-    Ok(scan)
-}
 
-/// Returns `true` for files that operating systems and tools put into otherwise empty directories.
-pub(crate) fn is_ignored_file(name: &str) -> bool {
-    const IGNORED_NAMES: [&str; 5] =
-        ["lost+found", "System Volume Information", "$RECYCLE.BIN", "desktop.ini", "Thumbs.db"];
-    name.starts_with('.') || IGNORED_NAMES.contains(&name)
+    // None of the manifests is in effect, so any of the skipped segments may be needed.
+    drop(log);
+    Ok(RecoveredLog::recover(files, &listing, listing.scan_segments(files, &HashSet::new())?)?)
 }
 
 /// Returns the store ID of the log in `directory`, or `None` if there is no readable, paired log.
@@ -149,8 +89,8 @@ pub(crate) fn is_ignored_file(name: &str) -> bool {
 /// Takes no lock.
 pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
     let files = SegmentFiles::new(directory, Mode::Read, 1);
-    let UsedSegment { segment, generation, size } =
-        scan_directory(&files, &mut Vec::new()).ok()?.used.into_iter().next()?;
+    let scan = Listing::read(&files.directory).ok()?.scan_segments(&files, &HashSet::new()).ok()?;
+    let UsedSegment { segment, generation, size } = scan.used.into_iter().next()?;
     let file = files.get_or_open(&segment).ok()?;
     // Reads one record at a time, because each new store is checked here, and its segment is nearly empty.
     let (mut bytes, mut offset, mut store_id) = (Vec::new(), DATA_OFFSET as usize, None);
@@ -178,20 +118,22 @@ pub(crate) fn peek_store_id(directory: impl Directory) -> Option<u64> {
 impl<F: StoreFile> RecoveredLog<F> {
     fn recover<D: Directory<File = F>>(
         files: &SegmentFiles<D>,
-        scan: DirectoryScan,
-        report: OpenReport,
+        listing: &Listing,
+        scan: SegmentScan,
     ) -> io::Result<Self> {
         let mut log = Self {
             table: LedgerTable::default(),
             index: LocationIndex::default(),
+            archive: Archive::default(),
+            archive_files: listing.archive_files().collect(),
             active: None,
             tail: UnsyncedTail::default(),
             free_segments: Vec::new(),
             unused_slots: scan.unused_slots,
-            next_slot: scan.next_slot,
+            next_slot: listing.slots(FileKind::Log).next_back().map_or(0, |last| last + 1),
             last_generation: scan.used.first().map_or(0, |used| used.generation),
             sealed_damage: Vec::new(),
-            report,
+            report: OpenReport { damages: scan.damages, ..OpenReport::default() },
         };
         let mut segments = scan.used.iter();
         // Replay the newest segment that has a snapshot. Any newer one is damaged or was still being
@@ -209,17 +151,44 @@ impl<F: StoreFile> RecoveredLog<F> {
                 break;
             }
         }
-        for used in segments {
+
+        log.open_archive(listing);
+        let adopted = adopted_slots(&log.archive);
+        log.unused_slots.retain(|slot| !adopted.contains(slot));
+        for used in segments.filter(|used| !adopted.contains(&used.segment.slot)) {
+            if used.generation <= log.archive.last_generation {
+                log.free_segments.push((used.generation, Arc::clone(&used.segment)));
+                continue;
+            }
             let runs = match load_index(files, used) {
                 Some((runs, end)) => upgrade_index(files, used, runs, end)?,
                 None => log.scan_sealed(files, used)?,
             };
             log.index_segment(files, used, runs)?;
         }
-        log.report_gaps();
-        log.report.ledgers = log.table.ledgers.len();
-        log.report.segments = log.index.segments.len();
+        log.report_gaps(files)?;
+        log.report.ledgers = log.table.ledgers.len() + usize::try_from(log.table.evicted).unwrap_or(0);
+        log.report.segments = log.index.segments.len() + log.archive.segments.len();
         Ok(log)
+    }
+
+    /// Selects the version of the archive that the newest segment refers to, and checks that its files exist.
+    fn open_archive(&mut self, listing: &Listing) {
+        let damages = &mut self.report.damages;
+        if damages.is_empty() {
+            damages.extend(
+                listing.detect_missing_log(self.active.as_ref().map_or(0, |active| active.generation)),
+            );
+        }
+
+        match listing.archive(self.table.checkpoint) {
+            Ok(archive) => self.archive = archive,
+            Err(damage) => {
+                self.archive.unreadable = Some(damage.clone());
+                damages.push(damage);
+            }
+        }
+        damages.extend(listing.missing_files(&self.archive));
     }
 
     /// Replays a segment as the newest, makes it the active segment, and returns its runs.
@@ -325,7 +294,9 @@ impl<F: StoreFile> RecoveredLog<F> {
                 | RecordKind::Close
                 | RecordKind::Snapshot
                 | RecordKind::SyncMarker
-                | RecordKind::Pair => {}
+                | RecordKind::Pair
+                | RecordKind::Load
+                | RecordKind::Checkpoint => {}
             },
         );
         self.report.scanned += 1;
@@ -356,13 +327,48 @@ impl<F: StoreFile> RecoveredLog<F> {
         Ok(())
     }
 
-    /// Reports damage for each range of a ledger's entries that is missing from the index.
-    fn report_gaps(&mut self) {
+    /// Returns a resident ledger's archived runs, or `None` if its totals show that no entry is missing.
+    fn archived_runs_to_check<D: Directory<File = F>>(
+        &self,
+        files: &SegmentFiles<D>,
+        ledger: i64,
+        row: &LedgerRow,
+    ) -> Result<Option<Vec<RunLocation>>, StoreError> {
+        let gaps = self.index.gaps(ledger, 0..row.next_entry);
+        if gaps.is_empty() {
+            return Ok(None);
+        }
+
+        let archive = self.archive.reader(files);
+        match archive.ledger_created_at(ledger, row.created_at)? {
+            None => Ok(Some(Vec::new())),
+            Some(archived) if archived.entries == gaps.iter().map(|gap| gap.end - gap.start).sum::<i64>() => {
+                Ok(None)
+            }
+            Some(_) => archive.locations(ledger).map(Some),
+        }
+    }
+
+    /// Reports damage for each range of a resident ledger's entries that is neither indexed nor archived.
+    fn report_gaps<D: Directory<File = F>>(&mut self, files: &SegmentFiles<D>) -> io::Result<()> {
         for (&ledger, row) in &self.table.ledgers {
+            let archived = match self.archived_runs_to_check(files, ledger, row) {
+                Ok(Some(archived)) => archived,
+                Ok(None) => continue,
+                Err(StoreError::Damaged(damage)) => {
+                    if !self.report.damages.contains(&damage) {
+                        self.report.damages.push(damage);
+                    }
+                    break;
+                }
+                Err(error) => return Err(io::Error::other(error)),
+            };
+            let mut locations: Vec<_> = self.index.ledger_runs(ledger).chain(&archived).collect();
+            locations.sort_by_key(|location| location.run.first_entry);
+
             let mut expected = 0;
             let mut before = (String::new(), 0);
-            let locations = self.index.ledger_runs(ledger);
-            let bounds = locations.map(|location| {
+            let bounds = locations.into_iter().map(|location| {
                 (
                     location.run.first_entry,
                     location.run.next_entry,
@@ -374,7 +380,7 @@ impl<F: StoreFile> RecoveredLog<F> {
             for (first_entry, next_entry, name, end) in
                 bounds.chain([(row.next_entry, row.next_entry, &no_file, 0)])
             {
-                if first_entry != expected {
+                if expected < first_entry.min(row.next_entry) {
                     let position = Some(Position { ledger, entry: expected });
                     report_missing_entries(
                         &mut self.report.damages,
@@ -388,6 +394,7 @@ impl<F: StoreFile> RecoveredLog<F> {
                 before = (name.clone(), end);
             }
         }
+        Ok(())
     }
 }
 

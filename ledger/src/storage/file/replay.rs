@@ -3,6 +3,7 @@
 use super::index::SegmentIndex;
 use super::record::{Record, RecordKind};
 use super::segment::{Segment, find_record};
+use super::snapshot;
 use crate::position::Position;
 use crate::storage::error::Damage;
 use crate::storage::table::LedgerTable;
@@ -97,7 +98,7 @@ pub(super) fn apply_record(
             if kind == RecordKind::Close { table.close(ledger) } else { table.recover(ledger, epoch) }
         }
         RecordKind::Delete => {
-            table.delete(ledger);
+            table.delete_resident(ledger, entry != 0);
             runs.remove_ledger(ledger);
         }
         RecordKind::Moved => {
@@ -106,6 +107,8 @@ pub(super) fn apply_record(
             }
         }
         RecordKind::Pair => table.store_id = Some(epoch),
+        RecordKind::Load => table.load(&snapshot::decode(payload).unwrap_or_default()),
+        RecordKind::Checkpoint => table.checkpoint = epoch,
         RecordKind::Snapshot | RecordKind::SyncMarker => {}
     }
 }

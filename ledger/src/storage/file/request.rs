@@ -7,6 +7,7 @@ use super::index::RecordExtent;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::log::{Append, Appended, Durability};
+use crate::storage::table::LedgerTable;
 
 /// A request that modifies the store.
 #[derive(Debug)]
@@ -70,6 +71,7 @@ pub(super) enum Effect {
     },
     Delete {
         ledger: i64,
+        leaves_tombstone: bool,
     },
     /// The first record of a run, which ends at `source_end`, was copied to the active segment.
     Move {
@@ -80,6 +82,8 @@ pub(super) enum Effect {
     Pair {
         store_id: u64,
     },
+    Load(Box<LedgerTable>),
+    Checkpoint(u64),
 }
 
 impl Effect {

@@ -4,7 +4,7 @@ use std::io;
 
 use folio_sync::Arc;
 
-use super::record::{Record, RecordKind};
+use super::record::Record;
 use super::segment::{self, DATA_OFFSET, Segment, next_generation};
 use super::writer::{LogWriter, capacity_error};
 use super::{index, snapshot};
@@ -34,19 +34,8 @@ pub(super) fn activate_segment<F: StoreFile>(
     table: &LedgerTable,
 ) -> io::Result<ActiveSegment<F>> {
     segment::write_header(&*file, generation, size)?;
-    let payload = snapshot::encode(table);
-    let snapshot = Record {
-        kind: RecordKind::Snapshot,
-        generation,
-        ledger: 0,
-        entry: 0,
-        entry_count: 0,
-        epoch: 0,
-        synced_offset: 0,
-        payload: &payload,
-    };
     let mut record = Vec::new();
-    snapshot.encode(&mut record);
+    Record::snapshot(generation, &snapshot::encode(table)).encode(&mut record);
     file.write_at(DATA_OFFSET.into(), &record)?;
     segment::sync(&*file)?;
     let offset = DATA_OFFSET + u32::try_from(record.len()).expect("snapshot sizes fit in u32");
@@ -72,6 +61,8 @@ impl<D: Directory> LogWriter<D> {
         }
         self.last_generation = next_generation(self.last_generation)
             .map_err(|error| self.fail("could not activate a segment", &error))?;
+        // Nothing more is written to the old segment, even if the activation fails.
+        self.evict_archived_rows();
         match activate_segment((Arc::clone(&segment), file), self.last_generation, size, &self.table) {
             Ok(active) => {
                 // Written only now, so that an index proves that a newer segment exists.
@@ -79,6 +70,8 @@ impl<D: Directory> LogWriter<D> {
                 let old = std::mem::replace(&mut self.active, active);
                 (self.segment_pool.is_next_requested, self.must_roll) = (false, false);
                 self.compaction.is_queue_stale = true;
+                self.schedule.is_stale = true;
+                self.schedule.has_rolled = true;
                 self.segment_pool.unrecorded_rolls += 1;
                 if !self.shared.state.lock().index.segments.contains_key(&old.generation) {
                     self.add_free_segment(old.generation, old.segment);

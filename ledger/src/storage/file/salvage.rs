@@ -2,6 +2,9 @@
 //!
 //! Unlike recovery, this scans all segments, ignores their indexes, and continues past any damage.
 
+mod archived;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
@@ -10,6 +13,7 @@ use folio_sync::Arc;
 
 use super::files::{SegmentFiles, read_error};
 use super::index::SegmentIndex;
+use super::listing::Listing;
 use super::locations::LocationIndex;
 use super::options::OpenError;
 use super::record::{ALIGN, Record, RecordKind};
@@ -17,13 +21,13 @@ use super::recovery::detect_missing_successor;
 use super::replay::{SegmentRole, apply_record, segment_damage, walk_records};
 use super::scan::{ReadBatch, ReadWindow, RunScan};
 use super::segment::{
-    self, DATA_OFFSET, FORMAT_VERSION, Segment, SegmentHeader, candidate_offsets, parse_slot, read_or_zero,
+    self, DATA_OFFSET, FORMAT_VERSION, FileKind, Segment, SegmentHeader, candidate_offsets, read_or_zero,
 };
 use super::{opening, snapshot};
 use crate::storage::error::{Damage, StoreError};
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
 use crate::storage::log::ReadLimits;
-use crate::storage::table::LedgerTable;
+use crate::storage::table::{LedgerRow, LedgerTable};
 
 /// A log that is open for salvage. Nothing is written to it.
 pub(crate) struct SalvageReader<D: Directory> {
@@ -31,6 +35,12 @@ pub(crate) struct SalvageReader<D: Directory> {
     index: LocationIndex,
     /// A ledger whose creation record is lost has an empty group name.
     pub(crate) table: LedgerTable,
+    /// The ledgers in the table that may have been deleted, because the archive could not confirm them.
+    pub(crate) unconfirmed: BTreeSet<i64>,
+    /// The last known rows of the ledgers that may have been evicted from the table.
+    evicted: BTreeMap<i64, LedgerRow>,
+    /// The generation of the segment from whose snapshot the table stems, or 0.
+    snapshot_generation: u64,
     /// Damage after the last intact snapshot, which may hide entries that are missing from the table.
     pub(crate) unattributed_damage: Vec<Damage>,
     /// The size of the largest segment.
@@ -48,35 +58,70 @@ impl<D: Directory> SalvageReader<D> {
             files: SegmentFiles::new(directory, Mode::Read, 16),
             index: LocationIndex::default(),
             table: LedgerTable::default(),
+            unconfirmed: BTreeSet::new(),
+            evicted: BTreeMap::new(),
+            snapshot_generation: 0,
             unattributed_damage: Vec::new(),
             segment_bytes: 0,
             largest_entry_bytes: 0,
         };
-        let segments = log.find_segments()?;
+        let mut listing = Listing::read(&log.files.directory)?;
+        // An unreadable manifest is reported like a missing one.
+        drop(listing.read_manifests(&log.files));
+
+        // A sorted segment may be unfinished. The rows show whether it has lost any entries.
+        let sorted = log.find_segments(&listing, FileKind::Sorted)?;
+        log.unattributed_damage.clear();
+        let segments = log.find_segments(&listing, FileKind::Log)?;
+        if segments.is_empty() && sorted.is_empty() && log.unattributed_damage.is_empty() {
+            return Err(OpenError::NotFound { path: String::new() });
+        }
+
         let unreadable = std::mem::take(&mut log.unattributed_damage);
+        let total = (sorted.len() + segments.len()) as u64;
+        let mut found_sorted = Vec::new();
+        for (generation, segment) in &sorted {
+            found_sorted.push(log.scan_sorted(*generation, segment)?);
+            progress(found_sorted.len() as u64, total);
+        }
         let mut found = Vec::new();
         for (generation, segment) in &segments {
             found.push(log.replay_segment(*generation, segment)?);
-            progress(found.len() as u64, segments.len() as u64);
+            progress((sorted.len() + found.len()) as u64, total);
         }
+
+        let newest = segments.last();
+        let missing_successor =
+            newest.and_then(|(generation, file)| detect_missing_successor(&log.files, file, *generation));
+        let has_newest_snapshot = missing_successor.is_none()
+            && unreadable.is_empty()
+            && newest.is_some_and(|&(generation, _)| generation == log.snapshot_generation);
+        log.restore_evicted(&listing, has_newest_snapshot);
+
         for ((generation, segment), runs) in segments.iter().zip(found).rev() {
             let runs = log.index.live_runs(&log.table, *generation, runs);
             log.index.add_runs(segment, *generation, runs);
         }
-        log.unattributed_damage.extend(unreadable);
-        if let Some((generation, newest)) = segments.last() {
-            log.unattributed_damage.extend(detect_missing_successor(&log.files, newest, *generation));
+        for ((generation, segment), scan) in sorted.iter().zip(found_sorted) {
+            log.index_sorted(*generation, segment, scan);
         }
+
+        log.unattributed_damage.extend(unreadable);
+        log.unattributed_damage.extend(missing_successor);
         Ok(log)
     }
 
-    /// Returns the used segments and their generations, oldest first.
-    fn find_segments(&mut self) -> Result<Vec<(u64, Arc<Segment>)>, OpenError> {
+    /// Returns the used segments of one kind, and their generations, in that order.
+    fn find_segments(
+        &mut self,
+        listing: &Listing,
+        kind: FileKind,
+    ) -> Result<Vec<(u64, Arc<Segment>)>, OpenError> {
         let mut segments = Vec::new();
-        for slot in self.files.directory.list()?.iter().filter_map(|name| parse_slot(name)) {
-            let file = self.files.get_or_open(&Segment::new(slot, 0))?;
+        for slot in listing.slots(kind) {
+            let file = self.files.get_or_open(&Segment::with_kind(kind, slot, 0))?;
             let size = u32::try_from(file.size()?).unwrap_or(u32::MAX);
-            let segment = Segment::new(slot, size.into());
+            let segment = Segment::with_kind(kind, slot, size.into());
             let header = segment::read_header(&*file).unwrap_or(SegmentHeader::Damaged);
             let (generation, size) = match header {
                 SegmentHeader::Used { generation, size } => (Some(generation), size),
@@ -87,7 +132,9 @@ impl<D: Directory> SalvageReader<D> {
                     (first_generation(&self.read_segment(&segment)?), size)
                 }
             };
-            self.segment_bytes = self.segment_bytes.max(size);
+            if kind == FileKind::Log {
+                self.segment_bytes = self.segment_bytes.max(size);
+            }
             if segment.size < size.into() {
                 self.unattributed_damage.push(segment_damage(
                     &segment,
@@ -102,9 +149,6 @@ impl<D: Directory> SalvageReader<D> {
                 ));
             }
             segments.extend(generation.map(|generation| (generation, Arc::new(segment))));
-        }
-        if segments.is_empty() && self.unattributed_damage.is_empty() {
-            return Err(OpenError::NotFound { path: String::new() });
         }
         segments.sort_by_key(|&(generation, _)| generation);
         Ok(segments)
@@ -131,7 +175,7 @@ impl<D: Directory> SalvageReader<D> {
             |start, end, record| {
                 if let Some(extent) = record.extent(start, end) {
                     if self.table.row(record.ledger).is_err() {
-                        self.table.create("", record.ledger, record.epoch, (0, 0));
+                        self.table.create("", record.ledger, record.epoch, archived::INFERRED);
                     }
                     let next = self.table.row(record.ledger).map_or(0, |row| row.next_entry);
                     self.table.set_next_entry(record.ledger, next.max(extent.entries.end));
@@ -141,9 +185,19 @@ impl<D: Directory> SalvageReader<D> {
                         self.largest_entry_bytes = self.largest_entry_bytes.max(record.payload.len());
                     }
                 } else if record.kind != RecordKind::Snapshot {
+                    let is_older = |row: &LedgerRow| row.created_at < (generation, start.into());
+                    if record.kind == RecordKind::Delete
+                        && self.evicted.get(&record.ledger).is_some_and(is_older)
+                    {
+                        self.evicted.remove(&record.ledger);
+                    }
                     apply_record(&mut self.table, &mut runs, (generation, start), end, record);
                 } else if let Some(table) = snapshot::decode(record.payload) {
-                    self.table = table;
+                    let previous = std::mem::replace(&mut self.table, table);
+                    self.snapshot_generation = generation;
+                    if self.table.checkpoint != 0 {
+                        self.remember_rows(previous);
+                    }
                     self.unattributed_damage.clear();
                 }
             },
@@ -157,6 +211,10 @@ impl<D: Directory> SalvageReader<D> {
             ));
         }
         Ok(runs)
+    }
+
+    pub(crate) fn has_intact_entries(&self, ledger: i64) -> bool {
+        self.index.has_runs(ledger)
     }
 
     /// Returns the ranges among a ledger's first `entries` that cannot be read.

@@ -11,7 +11,7 @@ use super::locations::RunLocation;
 use super::pack;
 use super::record::{DecodeError, Record};
 use super::replay::segment_damage;
-use super::segment::{Segment, find_record};
+use super::segment::{FileKind, Segment, find_record};
 use crate::position::Position;
 use crate::storage::error::{Damage, StoreError};
 use crate::storage::log::ReadLimits;
@@ -83,10 +83,46 @@ pub(super) struct RunScan {
     start_offset: u32,
     seek_points: Vec<(i64, u32)>,
     end_offset: u32,
+    read_size: ReadSize,
+}
+
+/// How much of the file one system call reads.
+enum ReadSize {
+    /// Up to this offset, where the wanted entries end. A sorted segment has a seek point at each record.
+    UpTo(usize),
+    /// At least this many bytes, and twice as many each time while reading stays sequential.
+    Growing(usize),
+}
+
+impl ReadSize {
+    fn new(RunLocation { segment, run, .. }: &RunLocation, batch: &ReadBatch) -> Self {
+        if segment.kind == FileKind::Sorted {
+            let wanted = i64::try_from(batch.limits.entries - batch.entries.len()).unwrap_or(i64::MAX);
+            let by_entries = run.offset_after(batch.next_entry.saturating_add(wanted - 1)) as usize;
+            let by_bytes = (run.offset_after(batch.next_entry) as usize).saturating_add(batch.limits.bytes);
+            return Self::UpTo(by_entries.min(by_bytes));
+        }
+
+        // Reading ahead in a thinly spread run would fetch mostly the records of other ledgers.
+        let is_dense = run.end_offset - run.start_offset() <= run.record_bytes.saturating_mul(4);
+        let bytes_per_point = (run.record_bytes as usize).div_ceil(run.seek_point_count());
+        Self::Growing(if is_dense || bytes_per_point == 0 { MIN_WINDOW_BYTES } else { bytes_per_point })
+    }
+
+    /// Returns the size of the read at `offset`, after a read of `previous` bytes.
+    fn at(&self, offset: usize, previous: usize) -> usize {
+        let bytes = match *self {
+            Self::UpTo(end) if offset < end => end - offset,
+            Self::UpTo(_) => MIN_WINDOW_BYTES,
+            Self::Growing(min) => min.max(2 * previous),
+        };
+        bytes.min(MAX_WINDOW_BYTES)
+    }
 }
 
 impl RunScan {
-    pub(super) fn new(RunLocation { segment, generation, run }: &RunLocation, batch: &ReadBatch) -> Self {
+    pub(super) fn new(location: &RunLocation, batch: &ReadBatch) -> Self {
+        let RunLocation { segment, generation, run } = location;
         Self {
             segment: Arc::clone(segment),
             generation: *generation,
@@ -94,6 +130,7 @@ impl RunScan {
             start_offset: run.seek_offset(batch.next_entry),
             seek_points: run.seek_points_after(batch.next_entry, batch.limits.entries),
             end_offset: run.end_offset,
+            read_size: ReadSize::new(location, batch),
         }
     }
 
@@ -110,8 +147,15 @@ impl RunScan {
             let length = length.min(self.end_offset.saturating_sub(window.offset) as usize);
             window.bytes.reserve_exact(length.saturating_sub(window.bytes.len()));
             window.bytes.resize(length, 0);
-            read_at(window.offset.into(), &mut window.bytes)
-                .map_err(|error| read_error(&self.segment.name, &error))
+            read_at(window.offset.into(), &mut window.bytes).map_err(|error| match error.kind() {
+                // Opening a store does not check the lengths of archived segments.
+                io::ErrorKind::UnexpectedEof => StoreError::Damaged(segment_damage(
+                    &self.segment,
+                    window.offset.into(),
+                    "unexpected end of file",
+                )),
+                _ => read_error(&self.segment.name, &error),
+            })
         };
         let mut points = self.seek_points.iter().peekable();
         window.skip_to(self.start_offset);
@@ -132,10 +176,7 @@ impl RunScan {
                 Err(DecodeError::Incomplete(needed))
                     if record_offset + needed <= self.end_offset as usize =>
                 {
-                    fill(
-                        window,
-                        (window.bytes.len() * 2).clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES).max(needed),
-                    )?;
+                    fill(window, self.read_size.at(record_offset, window.bytes.len()).max(needed))?;
                 }
                 // The damaged record may belong to another ledger.
                 Err(_) => {
@@ -171,6 +212,12 @@ impl ReadBatch {
     /// Returns the position of the next entry to read.
     pub(super) fn position(&self) -> Position {
         Position { ledger: self.ledger, entry: self.next_entry }
+    }
+
+    /// Ends the batch before the entry `end`, which is after the next one. Later entries may have been discarded.
+    pub(super) fn stop_at(&mut self, end: i64) {
+        let remaining = usize::try_from(end - self.next_entry).unwrap_or(usize::MAX);
+        self.limits.entries = self.limits.entries.min(self.entries.len().saturating_add(remaining));
     }
 
     /// Returns the index of the next entry within `record`, or `None` if the record does not contain it.

@@ -17,10 +17,10 @@ use super::record::{ALIGN, Record};
 use crate::storage::layer::StoreFile;
 
 /// The format version written to segment headers.
-pub(crate) const FORMAT_VERSION: u32 = 4;
+pub(crate) const FORMAT_VERSION: u32 = 5;
 /// The oldest readable format.
 ///
-/// Format 4 only adds record kinds and the store ID, so segments need no conversion.
+/// Later formats only add record kinds, fields of the snapshot and files, so segments need no conversion.
 const MIN_FORMAT_VERSION: u32 = 3;
 /// The offset of a segment's first record.
 pub(crate) const DATA_OFFSET: u32 = 8192;
@@ -32,9 +32,37 @@ pub(crate) const HEADER_BYTES: usize = 32;
 pub(crate) const FIELDS: [(&str, usize); 6] =
     [("magic", 8), ("format", 4), ("generation", 8), ("length", 4), ("zeros", 4), ("checksum", 4)];
 
-/// Identifies a segment file without keeping it open.
+/// The kinds of numbered files. All but `Log` are written by the archive, and share one sequence of numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum FileKind {
+    Log,
+    Sorted,
+    Table,
+    Manifest,
+}
+
+/// A file's kind, and the number in its name.
+pub(crate) type FileId = (FileKind, u32);
+
+impl FileKind {
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Log => "segment-",
+            Self::Sorted => "sorted-",
+            Self::Table => "table-",
+            Self::Manifest => "manifest-",
+        }
+    }
+
+    pub(crate) fn name(self, slot: u32) -> String {
+        format!("{}{slot:08}", self.prefix())
+    }
+}
+
+/// Identifies a segment, or another numbered file, without keeping it open.
 #[derive(Debug)]
 pub(crate) struct Segment {
+    pub(crate) kind: FileKind,
     pub(crate) slot: u32,
     pub(crate) name: String,
     /// The length of the file in bytes.
@@ -45,7 +73,15 @@ pub(crate) struct Segment {
 
 impl Segment {
     pub(crate) fn new(slot: u32, size: u64) -> Self {
-        Self { slot, name: file_name(slot), size, is_removed: AtomicBool::new(false) }
+        Self::with_kind(FileKind::Log, slot, size)
+    }
+
+    pub(crate) fn with_kind(kind: FileKind, slot: u32, size: u64) -> Self {
+        Self { kind, slot, name: kind.name(slot), size, is_removed: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn id(&self) -> FileId {
+        (self.kind, self.slot)
     }
 }
 
@@ -67,22 +103,24 @@ pub(crate) enum SegmentHeader {
     Damaged,
 }
 
-/// Returns the name of the segment file in `slot`.
-pub(crate) fn file_name(slot: u32) -> String {
-    format!("segment-{slot:08}")
-}
-
 /// Returns the name of the index file for the segment in `slot`.
 pub(crate) fn index_name(slot: u32) -> String {
     format!("index-{slot:08}")
 }
 
-/// Returns the slot in a segment's file name, or `None` for any other name.
+/// Returns the kind and the number in a file's name, or `None` for any other name.
 ///
 /// Rejects `u32::MAX`, so that `slot + 1` cannot overflow.
-pub(crate) fn parse_slot(name: &str) -> Option<u32> {
-    let slot = name.strip_prefix("segment-")?.parse().ok()?;
-    (slot < u32::MAX && file_name(slot) == name).then_some(slot)
+pub(crate) fn parse_name(name: &str) -> Option<FileId> {
+    [FileKind::Log, FileKind::Sorted, FileKind::Table, FileKind::Manifest].into_iter().find_map(|kind| {
+        let slot = name.strip_prefix(kind.prefix())?.parse().ok()?;
+        (slot < u32::MAX && kind.name(slot) == name).then_some((kind, slot))
+    })
+}
+
+/// Returns an unpredictable number other than 0.
+pub(crate) fn random_id() -> u64 {
+    RandomState::new().hash_one(MAGIC).max(1)
 }
 
 /// The number of random low bits in a generation. The remaining bits are a counter.
@@ -105,7 +143,7 @@ pub(crate) fn next_generation(last: u64) -> io::Result<u64> {
     })
 }
 
-fn encode_header(generation: u64, size: u32) -> [u8; HEADER_BYTES] {
+pub(crate) fn encode_header(generation: u64, size: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -305,11 +343,11 @@ mod tests {
 
     #[test]
     fn only_segment_file_names_are_parsed() {
-        assert_eq!(parse_slot(&file_name(12)), Some(12));
+        assert_eq!(parse_name(&FileKind::Log.name(12)), Some((FileKind::Log, 12)));
         for name in
             ["segment-12", "segment-0000001x", "index-00000001", "segment-", "LOCK", "segment-4294967295"]
         {
-            assert_eq!(parse_slot(name), None);
+            assert_eq!(parse_name(name), None);
         }
     }
 

@@ -16,6 +16,20 @@ use crate::storage::layer::Directory;
 const BUSY_PERIOD: Duration = Duration::from_secs(1);
 /// A busy store keeps as many free segments as it filled in this time.
 const ROLL_HISTORY: Duration = Duration::from_secs(10);
+/// The number of free segments that a store with an archive reserves, so that it can free space on a full disk.
+///
+/// One takes the records of deletions, and the other yields its space to the job that applies them.
+pub(super) const RESERVED_SEGMENTS: usize = 2;
+
+/// The reserved segments to which a change may roll.
+#[derive(Clone, Copy)]
+pub(super) enum Reserve {
+    None,
+    /// For compaction, which soon returns a segment, and for what consumers need in order to open a topic.
+    AllButOne,
+    /// For deletions.
+    All,
+}
 
 /// The segments that hold no live entries.
 pub(super) struct SegmentPool<D: Directory> {
@@ -33,6 +47,8 @@ pub(super) struct SegmentPool<D: Directory> {
     pub(super) is_next_requested: bool,
     /// Whether the last allocation failed and no segment was freed since.
     pub(super) is_exhausted: bool,
+    /// What the change that is being staged may use.
+    usable_reserve: Reserve,
     /// The number of rolls that are not yet in `roll_times`.
     pub(super) unrecorded_rolls: usize,
     /// The times of the rolls within [`ROLL_HISTORY`].
@@ -50,6 +66,7 @@ impl<D: Directory> SegmentPool<D> {
             allocator: None,
             is_next_requested: false,
             is_exhausted: false,
+            usable_reserve: Reserve::None,
             unrecorded_rolls: 0,
             roll_times: VecDeque::new(),
         }
@@ -74,9 +91,11 @@ impl<D: Directory> LogWriter<D> {
 
     /// Requests the next segment in the background, once, when a quarter of the active one is written.
     pub(super) fn preallocate_if_due(&mut self) {
+        let reserved = self.reserved_segments();
         let pool = &mut self.segment_pool;
         if pool.is_next_requested
-            || !pool.free.is_empty()
+            || pool.free.len() > reserved
+            || self.archiver.is_borrowing_space()
             || self.active.write_offset < DATA_OFFSET + self.active.size / 4
         {
             return;
@@ -88,10 +107,52 @@ impl<D: Directory> LogWriter<D> {
         }
     }
 
-    /// Allocates a segment unless one is free.
+    pub(super) fn reserved_segments(&self) -> usize {
+        if self.archiver.current.exists() { RESERVED_SEGMENTS } else { 0 }
+    }
+
+    /// Stages a change that helps to free space.
+    pub(super) fn with_reserve<T>(&mut self, reserve: Reserve, stage: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut self.segment_pool.usable_reserve, reserve);
+        let staged = stage(self);
+        self.segment_pool.usable_reserve = before;
+        staged
+    }
+
+    /// Returns the space of a free segment to the file system at once, if there is such a segment.
+    pub(super) fn release_reserved_segment(&mut self) {
+        // The last one stays for the records of deletions, unless the active segment has plenty of space for them.
+        if self.segment_pool.free.len() < RESERVED_SEGMENTS && !self.fits(self.active.size as usize / 2, 0) {
+            return;
+        }
+
+        let free = &mut self.segment_pool.free;
+        // A segment that failed to start must stay, as in `remove_free_segments`.
+        if free.first().is_some_and(|&(generation, _)| generation < self.active.generation) {
+            self.shared.files.remove(&free.remove(0).1);
+        }
+    }
+
+    /// Allocates segments until the next roll has one.
     pub(super) fn ensure_free_segment(&mut self) -> Result<(), StoreError> {
-        if !self.segment_pool.free.is_empty() {
-            return Ok(());
+        let reserved = match self.segment_pool.usable_reserve {
+            Reserve::None => self.reserved_segments(),
+            Reserve::AllButOne => self.reserved_segments().min(1),
+            Reserve::All => 0,
+        };
+        self.ensure_free_segments(reserved + 1)
+    }
+
+    pub(super) fn ensure_free_segments(&mut self, count: usize) -> Result<(), StoreError> {
+        while self.segment_pool.free.len() < count {
+            self.allocate_free_segment()?;
+        }
+        Ok(())
+    }
+
+    fn allocate_free_segment(&mut self) -> Result<(), StoreError> {
+        if self.archiver.is_borrowing_space() {
+            return Err(StoreError::Full);
         }
         let (slot, result) =
             match self.segment_pool.allocator.as_mut().and_then(SegmentAllocator::wait_and_take) {
@@ -123,6 +184,7 @@ impl<D: Directory> LogWriter<D> {
 
     fn on_allocation_failure(&mut self, slot: u32, error: &std::io::Error) -> StoreError {
         self.segment_pool.unallocated_slots.push(slot);
+        self.schedule.is_stale |= !self.segment_pool.is_exhausted;
         self.segment_pool.is_exhausted = true;
         capacity_error(error).unwrap_or_else(|| self.fail("could not allocate a segment", error))
     }
@@ -153,17 +215,21 @@ impl<D: Directory> LogWriter<D> {
         let busy_for = roll_times.back().and_then(|&time| BUSY_PERIOD.checked_sub(now.since(time)));
         let retain_count = if busy_for.is_some() { roll_times.len() } else { 1 };
         self.remove_free_segments(retain_count);
-        busy_for.filter(|_| self.segment_pool.free.len() > 1)
+        busy_for.filter(|_| self.segment_pool.free.len() > self.reserved_segments() + 1)
     }
 
-    /// Removes the files of all free segments except the `retain_count` most recently used.
+    /// Removes the files of all free segments except the reserve and the `retain_count` most recently used.
     pub(super) fn remove_free_segments(&mut self, retain_count: usize) {
         if self.failure.is_some() {
             return;
         }
+        let reserved = self.reserved_segments();
+        // The first job has allocated the reserve for the archive that it creates.
+        let retain_count =
+            retain_count + if self.archiver.pending_job().is_some() { RESERVED_SEGMENTS } else { reserved };
         let SegmentPool { free, obsolete, unallocated_slots, allocator, .. } = &mut self.segment_pool;
         let mut surplus = Vec::new();
-        if !free.is_empty() {
+        if free.len() > reserved {
             unallocated_slots
                 .extend(allocator.as_mut().and_then(SegmentAllocator::wait_and_take).map(|(slot, _)| slot));
             surplus.extend(unallocated_slots.drain(..).map(|slot| Arc::new(Segment::new(slot, 0))));
@@ -177,10 +243,15 @@ impl<D: Directory> LogWriter<D> {
             );
         }
         for segment in surplus {
-            match allocator {
-                Some(allocator) => allocator.request_removal(segment),
-                None => self.shared.files.remove(&segment),
-            }
+            self.remove_file(segment);
+        }
+    }
+
+    /// Removes a file, in the background unless the store is stepped.
+    pub(super) fn remove_file(&self, file: Arc<Segment>) {
+        match &self.segment_pool.allocator {
+            Some(allocator) => allocator.request_removal(file),
+            None => self.shared.files.remove(&file),
         }
     }
 }

@@ -2,36 +2,50 @@
 
 use std::io;
 use std::mem::take;
+use std::time::Duration;
 
 use folio_executor::inline;
 use folio_sync::Arc;
+use folio_sync::time::Instant;
 use folio_sync::unwind::drop_all;
 
+use super::archiver::Archiver;
 use super::compact::CompactionState;
+use super::control::Staged;
 use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
+use super::refusal::Refusal;
 use super::request::{Completion, Effect, WriteRequest};
+use super::residency::Pinned;
 use super::roll::ActiveSegment;
-use super::segment_pool::SegmentPool;
-use super::{Shared, segment, snapshot};
+use super::schedule::Schedule;
+use super::segment_pool::{Reserve, SegmentPool};
+use super::{Shared, segment};
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
 use crate::storage::log::{Append, Appended, Durability};
-use crate::storage::table::{CloseCheck, LedgerTable};
+use crate::storage::table::LedgerTable;
+
+/// The space that other records leave for checkpoints in a store with an archive.
+const CHECKPOINT_RESERVE: usize = 8 * record::encoded_len(0);
 
 /// The state owned by the writer thread.
 pub(super) struct LogWriter<D: Directory> {
     pub(super) shared: Arc<Shared<D>>,
-    /// The ledger table, including staged changes that readers cannot see yet.
+    /// The resident ledger table, including staged changes that readers cannot see yet.
     pub(super) table: LedgerTable,
     pub(super) active: ActiveSegment<D::File>,
     pub(super) segment_pool: SegmentPool<D>,
     pub(super) compaction: CompactionState,
+    pub(super) archiver: Archiver,
+    pub(super) schedule: Schedule,
+    pub(super) pinned: Pinned,
     /// The highest generation assigned to a segment, even if its activation failed.
     pub(super) last_generation: u64,
     pub(super) failure: Option<StoreError>,
+    pub(super) refusal: Option<Refusal>,
     /// Set when activating the next segment hit a capacity error. Nothing is staged until a roll succeeds.
     pub(super) must_roll: bool,
     /// The number of bytes after the write offset that must still be zeroed to undo a failed write.
@@ -69,16 +83,22 @@ impl<D: Directory> LogWriter<D> {
         table: LedgerTable,
         active: ActiveSegment<D::File>,
         segment_pool: SegmentPool<D>,
+        archiver: Archiver,
     ) -> Self {
         let last_generation = active.generation;
+        let schedule = Schedule::new(!table.tombstones.is_empty(), table.ledgers.len());
         Self {
             shared,
             table,
             active,
             segment_pool,
             compaction: CompactionState::default(),
+            archiver,
+            schedule,
+            pinned: Pinned::default(),
             last_generation,
             failure: None,
+            refusal: None,
             must_roll: false,
             rollback_bytes: 0,
             batch: WriteBatch::default(),
@@ -105,6 +125,22 @@ impl<D: Directory> LogWriter<D> {
         }
         // `commit_then` reports any error to the staged requests.
         let _reported = self.commit_then(has_time);
+    }
+
+    /// Does the background work that is due after a batch of `appended_bytes`. Returns the time until more is.
+    pub(super) fn maintain(&mut self, now: Instant, appended_bytes: usize) -> Option<Duration> {
+        if appended_bytes > 0 {
+            self.archiver.control.note_appends();
+        }
+
+        // Archiving precedes compaction, which leaves the segments alone that are about to be sorted.
+        let delays = [
+            self.probe_if_refusing(now),
+            self.archive_if_due(now),
+            self.compact_if_due(now, appended_bytes),
+            self.trim_free_segments(now),
+        ];
+        delays.into_iter().flatten().min()
     }
 
     /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
@@ -138,58 +174,43 @@ impl<D: Directory> LogWriter<D> {
         match request {
             WriteRequest::Append { append, weight, done } => self.stage_append(append, weight, done),
             WriteRequest::Create { group, ledger, epoch, done } => {
-                let created = self.stage_create(group, ledger, epoch);
-                let created = created.map(|effect| (Some(effect), ()));
+                let created =
+                    self.stage_create(group, ledger, epoch).inspect_err(|error| self.note_refusal(error, 0));
                 self.stage_result(created, |result| Completion::Unit(done, result));
             }
             WriteRequest::Close { ledger, epoch, done } => {
-                let closed = self.table.check_close(ledger, epoch).and_then(|check| match check {
-                    CloseCheck::AlreadyApplied(last) => Ok((None, last)),
-                    CloseCheck::Required(last) => {
-                        self.stage_control_record(RecordKind::Close, ledger, last, epoch, &[])?;
-                        self.table.close(ledger);
-                        Ok((Some(Effect::Close { ledger }), last))
-                    }
-                });
+                let closed =
+                    self.with_reserve(Reserve::AllButOne, |writer| writer.stage_close(ledger, epoch));
                 self.stage_result(closed, |result| Completion::LastEntry(done, result));
             }
             WriteRequest::Recover { ledger, epoch, done } => {
-                let recovered = self.table.check_recover(ledger, epoch).and_then(|check| match check {
-                    CloseCheck::AlreadyApplied(last) => Ok((None, last)),
-                    CloseCheck::Required(last) => {
-                        self.stage_control_record(RecordKind::Recover, ledger, last, epoch, &[])?;
-                        self.table.recover(ledger, epoch);
-                        Ok((Some(Effect::Recover { ledger, epoch }), last))
-                    }
-                });
+                let recovered =
+                    self.with_reserve(Reserve::AllButOne, |writer| writer.stage_recover(ledger, epoch));
                 self.stage_result(recovered, |result| Completion::LastEntry(done, result));
             }
             WriteRequest::Delete { ledger, epoch, done } => {
-                let deleted = self.table.check_delete(ledger, epoch).and_then(|()| {
-                    self.stage_control_record(RecordKind::Delete, ledger, 0, epoch, &[])?;
-                    self.table.delete(ledger);
-                    Ok((Some(Effect::Delete { ledger }), ()))
-                });
+                let deleted = self.with_reserve(Reserve::All, |writer| writer.stage_delete(ledger, epoch));
                 self.stage_result(deleted, |result| Completion::Unit(done, result));
             }
             WriteRequest::Pair { store_id, done } => {
-                let paired = match self.table.store_id {
-                    Some(existing) => Ok((None, existing)),
-                    None => self.stage_control_record(RecordKind::Pair, 0, 0, store_id, &[]).map(|_| {
-                        self.table.store_id = Some(store_id);
-                        (Some(Effect::Pair { store_id }), store_id)
-                    }),
-                };
+                let paired = self.stage_pair(store_id);
                 self.stage_result(paired, |result| Completion::Paired(done, result));
             }
         }
         // Set this last, because staging the request may have committed the batch and started a new one.
         self.batch.has_non_appends |= !is_append;
+        self.pinned = Pinned::default();
+    }
+
+    /// Adds the effect of a record that belongs to no request.
+    pub(super) fn stage_effect(&mut self, effect: Effect) {
+        self.batch.effects.push(effect);
+        self.batch.has_non_appends = true;
     }
 
     fn stage_result<T>(
         &mut self,
-        result: Result<(Option<Effect>, T), StoreError>,
+        result: Staged<T>,
         make_completion: impl FnOnce(Result<T, StoreError>) -> Completion,
     ) {
         let result = result.map(|(effect, value)| {
@@ -200,7 +221,7 @@ impl<D: Directory> LogWriter<D> {
     }
 
     /// Returns `true` if appends are acknowledged before they are written.
-    fn acks_before_write(&self) -> bool {
+    pub(super) fn acks_before_write(&self) -> bool {
         self.shared.options.durability == Durability::Memory
     }
 
@@ -217,6 +238,7 @@ impl<D: Directory> LogWriter<D> {
         let staged = match next_entry {
             Ok(next_entry) => Ok((Some(self.stage_entries(append, next_entry)), next_entry - 1)),
             Err(error) => {
+                self.note_refusal(&error, weight);
                 drop_all(append.entries);
                 Err(error)
             }
@@ -242,7 +264,20 @@ impl<D: Directory> LogWriter<D> {
     ///
     /// Validates the append first, so that an invalid one never causes a roll.
     fn admit_append(&mut self, append: &Append, weight: usize) -> Result<(), StoreError> {
+        // On a full disk, the loads of refused appends would use up the space for recoveries.
+        if self.refusal.is_some() && self.archiver.current.exists() && !self.table.overrides(append.ledger) {
+            self.admit_entries(weight)?;
+        }
+
+        self.load_ledger(append.ledger)?;
         self.table.check_append(append)?;
+        self.admit_entries(weight)
+    }
+
+    /// Ensures that the active segment has space for `weight` bytes of entries.
+    pub(super) fn admit_entries(&mut self, weight: usize) -> Result<(), StoreError> {
+        // Freed space refills the reserve first.
+        self.ensure_free_segments(self.reserved_segments())?;
         match self.ensure_entry_capacity(weight) {
             Err(StoreError::Full) if self.segment_pool.is_exhausted => {
                 self.commit()?;
@@ -281,22 +316,8 @@ impl<D: Directory> LogWriter<D> {
         Ok(())
     }
 
-    fn stage_create(&mut self, group: String, ledger: i64, epoch: u64) -> Result<Effect, StoreError> {
-        self.table.check_create(&group, ledger, epoch)?;
-        let options = &self.shared.options;
-        if snapshot::encoded_len(&self.table) + snapshot::MAX_BYTES_PER_LEDGER > options.max_snapshot_bytes()
-            || deletion_reserve(self.table.ledgers.len() + 1) > options.max_deletion_reserve()
-        {
-            return Err(StoreError::TooManyLedgers);
-        }
-        let offset = self.stage_control_record(RecordKind::Create, ledger, 0, epoch, group.as_bytes())?;
-        let created_at = (self.active.generation, offset.into());
-        self.table.create(&group, ledger, epoch, created_at);
-        Ok(Effect::Create { group, ledger, epoch, created_at })
-    }
-
     /// Stages a record that holds no entries, and returns its offset.
-    fn stage_control_record(
+    pub(super) fn stage_control_record(
         &mut self,
         kind: RecordKind,
         ledger: i64,
@@ -309,12 +330,21 @@ impl<D: Directory> LogWriter<D> {
         let reserve = match kind {
             RecordKind::Delete => 0,
             RecordKind::Create => self.shared.options.min_reserve(ledgers + 1),
+            RecordKind::Load => deletion_reserve(ledgers + 1),
             _ => deletion_reserve(ledgers),
         };
+
+        // The deletion of an archived ledger frees nothing until a checkpoint follows.
+        let needs_checkpoints =
+            self.archiver.current.exists() && !matches!(kind, RecordKind::Delete | RecordKind::Checkpoint);
+        let reserve = reserve + if needs_checkpoints { CHECKPOINT_RESERVE } else { 0 };
         self.ensure_capacity(record::encoded_len(payload.len()), reserve)?;
+
         let offset = self.next_offset();
         self.encode_record(kind, ledger, entry, epoch, payload);
-        self.batch.needs_sync = true;
+
+        // A load changes nothing by itself, and is synced with the records that follow it.
+        self.batch.needs_sync |= kind != RecordKind::Load;
         Ok(offset)
     }
 
@@ -389,7 +419,10 @@ impl<D: Directory> LogWriter<D> {
         }
         match &result {
             Ok(()) => self.apply_effects(&effects, &record_sizes),
-            Err(_) => self.table = self.shared.state.lock().table.clone(),
+            Err(error) => {
+                self.table = self.shared.state.lock().table.clone();
+                self.note_refusal(error, 0);
+            }
         }
         inline::scope(has_time, || complete_all(&mut completions, durability, result.as_ref().err()));
         buffer.clear();
@@ -482,8 +515,10 @@ impl<D: Directory> LogWriter<D> {
                 }
                 Effect::Close { ledger } => state.table.close(ledger),
                 Effect::Recover { ledger, epoch } => state.table.recover(ledger, epoch),
-                Effect::Delete { ledger } => {
-                    state.table.delete(ledger);
+                Effect::Delete { ledger, leaves_tombstone } => {
+                    state.table.delete_resident(ledger, leaves_tombstone);
+                    self.schedule.has_tombstones |= leaves_tombstone;
+                    self.schedule.is_stale = true;
                     emptied.extend(state.index.remove_ledger(ledger));
                     self.compaction.is_queue_stale = true;
                 }
@@ -492,11 +527,13 @@ impl<D: Directory> LogWriter<D> {
                     state.index.add_record(ledger, &self.active.segment, self.active.generation, copy);
                 }
                 Effect::Pair { store_id } => state.table.store_id = Some(store_id),
+                Effect::Load(ref loaded) => state.table.load(loaded),
+                Effect::Checkpoint(checkpoint) => state.table.checkpoint = checkpoint,
             }
         }
         drop(state);
         for (generation, segment) in emptied {
-            if generation != self.active.generation {
+            if generation != self.active.generation && !self.archiver.is_archiving(generation) {
                 self.add_free_segment(generation, segment);
             }
         }

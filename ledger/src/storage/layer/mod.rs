@@ -130,6 +130,12 @@ pub trait StoreFile: Send + Sync + 'static {
     /// # Errors
     /// Returns the underlying I/O error.
     fn size(&self) -> io::Result<u64>;
+
+    /// Hints that the operating system should drop its cached copy of the file. The default does nothing.
+    ///
+    /// After large reads or writes, Linux caches a file in units of up to 2 MiB. Each small synced write then
+    /// dirties a whole unit.
+    fn drop_cache(&self) {}
 }
 
 /// The access mode for [`Directory::open`].
@@ -275,6 +281,11 @@ impl StoreFile for RealFile {
 
     fn size(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_cache(&self) {
+        let _only_a_hint = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
     }
 }
 

@@ -61,6 +61,7 @@ struct SimState {
     scheduled_faults: Vec<(Op, u64, ErrorKind)>,
     op_counters: [u64; 7],
     bytes_read: u64,
+    bytes_written: u64,
 }
 
 /// A summary of the data lost in a simulated crash.
@@ -221,6 +222,11 @@ impl SimDirectory {
         self.0.lock().bytes_read
     }
 
+    /// Returns the total number of bytes written.
+    pub fn bytes_written(&self) -> u64 {
+        self.0.lock().bytes_written
+    }
+
     /// Returns the contents of a file, or an empty vector if it does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let sim = self.0.lock();
@@ -345,6 +351,7 @@ impl StoreFile for SimFile {
             }
             Err(_) => &[],
         };
+        sim.bytes_written += written.len() as u64;
         let inode = &mut sim.inodes[self.inode];
         if !written.is_empty() {
             Inode::write(&mut inode.cached, offset, written);

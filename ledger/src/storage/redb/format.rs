@@ -81,7 +81,9 @@ pub(super) fn are_keys_intact(database: &Database) -> bool {
 }
 
 /// Creates the tables, or upgrades them from format 1, in one transaction. The file must have been checked.
-pub(super) fn create_or_upgrade_tables(database: &Database) -> Result<(), RedbError> {
+///
+/// `has_digest` says that the stored digest is known to match the keys, which saves a scan of all of them.
+pub(super) fn create_or_upgrade_tables(database: &Database, has_digest: bool) -> Result<(), RedbError> {
     let write = begin_write(database)?;
     {
         let mut store = write.open_table(STORE_TABLE)?;
@@ -89,7 +91,9 @@ pub(super) fn create_or_upgrade_tables(database: &Database) -> Result<(), RedbEr
 
         let format = store.get(FORMAT_KEY)?.map_or(0, |format| format.value());
         store.insert(FORMAT_KEY, format.max(INITIAL_FORMAT.into()))?;
-        store.insert(DIGEST_SUM_KEY, sum_key_digests(&values)?)?;
+        if !has_digest {
+            store.insert(DIGEST_SUM_KEY, sum_key_digests(&values)?)?;
+        }
     }
     write.commit()?;
     Ok(())

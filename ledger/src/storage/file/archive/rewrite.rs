@@ -1,0 +1,133 @@
+//! Copying the live entries of segments to sorted segments.
+
+use super::ArchiveFiles;
+use super::job::{JobFailure, RecentSegment};
+use super::output::{Output, STEP_BYTES};
+use super::reader::inconsistent;
+use super::sorted::SortedWriter;
+use crate::position::Position;
+use crate::storage::error::StoreError;
+use crate::storage::file::files::read_error;
+use crate::storage::file::locations::RunLocation;
+use crate::storage::file::pack;
+use crate::storage::file::record::{self, ALIGN, Record};
+use crate::storage::file::replay::segment_damage;
+use crate::storage::file::scan::{ReadBatch, ReadWindow, RunScan};
+use crate::storage::file::segment::candidate_offsets;
+use crate::storage::log::ReadLimits;
+use crate::storage::table::LedgerTable;
+
+/// The place of a verified record of entries in its segment.
+#[derive(Clone)]
+struct FoundRecord {
+    first_entry: i64,
+    offset: u32,
+    payload_length: u32,
+}
+
+/// Copies the runs of a log segment in ledger order.
+///
+/// The segment is read into memory in one pass, because the records of each run can be anywhere in it.
+pub(super) fn sort_segment(
+    source: &RecentSegment,
+    table: &LedgerTable,
+    files: &dyn ArchiveFiles,
+    output: &Output<'_>,
+    writer: &mut SortedWriter<'_>,
+) -> Result<(), JobFailure> {
+    let unreadable = |error| JobFailure::of_source(source.generation, error);
+    let end = source.runs.iter().map(|(_, run)| run.end_offset).max().unwrap_or(0);
+    let mut bytes = vec![0; end as usize];
+    for (step, offset) in bytes.chunks_mut(STEP_BYTES).zip((0..).step_by(STEP_BYTES)) {
+        let read = files.read_at(&source.file, offset, step);
+        read.map_err(|error| unreadable(read_error(&source.file.name, &error)))?;
+        output.pace()?;
+    }
+
+    for ((ledger, run), records) in source.runs.iter().zip(find_records(source, &bytes, output)?) {
+        writer.start_ledger(*ledger, table.ledgers.get(ledger).ok_or_else(inconsistent)?.clone())?;
+
+        let mut next_entry = run.first_entry;
+        for FoundRecord { first_entry, offset, payload_length } in records {
+            if first_entry != next_entry {
+                break;
+            }
+            let payload = &bytes[offset as usize + record::HEADER_BYTES..][..payload_length as usize];
+            for entry in pack::decode_entries(payload) {
+                writer.push(next_entry, entry)?;
+                next_entry += 1;
+            }
+        }
+
+        // A copy without the damaged record would also lose the intact ones after it.
+        if next_entry != run.next_entry {
+            let damage = segment_damage(&source.file, 0, "checksum mismatch");
+            let position = Position { ledger: *ledger, entry: next_entry };
+            return Err(unreadable(StoreError::Damaged(damage.with_position(position))));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the intact records of each of the source's runs, in file order.
+fn find_records(
+    source: &RecentSegment,
+    bytes: &[u8],
+    output: &Output<'_>,
+) -> Result<Vec<Vec<FoundRecord>>, StoreError> {
+    let to_u32 = |value: usize| u32::try_from(value).expect("segment offsets fit in u32");
+    let mut found = vec![Vec::new(); source.runs.len()];
+    let mut at = source.runs.iter().map(|(_, run)| run.start_offset()).min().unwrap_or(0) as usize;
+
+    while at < bytes.len() {
+        let Ok((record, size)) = Record::decode(&bytes[at..], source.generation) else {
+            // The damaged record may be garbage.
+            at = candidate_offsets(bytes, source.generation, at + ALIGN).next().unwrap_or(bytes.len());
+            continue;
+        };
+
+        let offset = to_u32(at);
+        let index = source
+            .runs
+            .partition_point(|(ledger, run)| (*ledger, run.next_entry) <= (record.ledger, record.entry));
+        if let Some((ledger, run)) = source.runs.get(index)
+            && record.kind.has_entries()
+            && *ledger == record.ledger
+            && run.contains(record.entry, offset)
+        {
+            let payload_length = to_u32(record.payload.len());
+            found[index].push(FoundRecord { first_entry: record.entry, offset, payload_length });
+        }
+
+        if at % STEP_BYTES + size >= STEP_BYTES {
+            output.pace()?;
+        }
+        at += size;
+    }
+    Ok(found)
+}
+
+/// Copies an archived run of the writer's current ledger.
+pub(super) fn copy_run(
+    ledger: i64,
+    location: &RunLocation,
+    files: &dyn ArchiveFiles,
+    writer: &mut SortedWriter<'_>,
+) -> Result<(), JobFailure> {
+    const LIMITS: ReadLimits = ReadLimits { entries: 4096, bytes: STEP_BYTES };
+    let read_at = |offset, buffer: &mut [u8]| files.read_at(&location.segment, offset, buffer);
+    let mut window = ReadWindow::default();
+    let mut next_entry = location.run.first_entry;
+
+    while next_entry < location.run.next_entry {
+        let mut batch = ReadBatch::new(ledger, next_entry, LIMITS);
+        let read = RunScan::new(location, &batch).read(read_at, &mut window, &mut batch);
+        read.map_err(|error| JobFailure::of_source(location.generation, error))?;
+
+        for entry in batch.entries {
+            writer.push(next_entry, &entry)?;
+            next_entry += 1;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Freeing archived entries, also on a full disk.
+
+use std::time::Duration;
+
+use folio_ledger::storage::{LogStorage, StoreError};
+
+use super::{Store, files, messages, with_segments};
+
+const SEGMENT_BYTES: u64 = 128 << 10;
+
+/// Writes sets of 20 interleaved ledgers until the disk stays full. Returns the number of complete ledgers.
+fn fill(store: &mut Store, entries: i64) -> i64 {
+    let write_set = |store: &mut Store, first: i64| {
+        for ledger in first..first + 20 {
+            store.call(|log, done| log.create("g", ledger, 1, done))?;
+        }
+        for entry in 0..entries {
+            for ledger in first..first + 20 {
+                store.call(|log, done| log.append(messages(ledger, entry..entry + 1), done))?;
+            }
+        }
+        (first..first + 20)
+            .try_for_each(|ledger| store.call(|log, done| log.close(ledger, 1, done)).map(drop))
+    };
+
+    let mut ledgers = 0;
+    loop {
+        store.pass(Duration::from_secs(10));
+        match write_set(store, ledgers) {
+            Ok(()) => ledgers += 20,
+            Err(StoreError::Full) => return ledgers,
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+#[test]
+fn deletions_free_a_full_disk_although_every_segment_stays_partly_live() {
+    // With one entry in each ledger, the records of the deletions alone fill several segments.
+    for (entries, must_restart) in [(1, false), (1, true), (30, false), (30, true)] {
+        let mut store = Store::new(with_segments(128));
+        store.directory.set_room(Some(14 * SEGMENT_BYTES));
+        let ledgers = fill(&mut store, entries);
+        assert!(!files(&store.directory, "sorted-").is_empty());
+        assert_eq!(store.log.write_refusal(), Some(StoreError::Full));
+
+        // Another process takes the last bytes.
+        store.directory.set_room(Some(store.directory.used()));
+        if must_restart {
+            store.restart();
+        }
+
+        // Consumers must be able to open their topics first. With default segments, these would be 25,000.
+        for ledger in 0..50 {
+            assert_eq!(store.call(|log, done| log.recover(ledger, 1, done)), Ok(entries - 1), "{ledger}");
+        }
+        for ledger in (0..ledgers).filter(|ledger| ledger % 3 != 0) {
+            assert_eq!(store.call(|log, done| log.delete(ledger, 1, done)), Ok(()), "{ledger} of {ledgers}");
+            if ledger % 50 == 0 {
+                store.pass(Duration::from_secs(1));
+            }
+        }
+        store.settle();
+
+        assert_eq!(store.log.write_refusal(), None);
+        store.interleave(100_000..100_010, 60);
+        (0..ledgers).step_by(3).for_each(|ledger| store.assert_messages(ledger, entries));
+    }
+}
+
+#[test]
+fn deleting_every_ledger_empties_the_archive() {
+    let mut store = Store::new(with_segments(128));
+    store.interleave(0..40, 100);
+    store.settle();
+    assert!(store.directory.used() > 9 * SEGMENT_BYTES);
+
+    store.call_each(0..40, |log, ledger, done| log.delete(ledger, 1, done));
+    store.restart();
+    store.settle();
+    assert_eq!(files(&store.directory, "sorted-"), [""; 0]);
+    assert!(store.directory.used() < 5 * SEGMENT_BYTES);
+}
+
+#[test]
+fn refusal_is_reported_until_there_is_space_even_without_further_writes() {
+    let mut store = Store::new(with_segments(128));
+    store.directory.set_room(Some(SEGMENT_BYTES));
+    assert_eq!(store.log.write_refusal(), None);
+
+    fill(&mut store, 30);
+    store.settle();
+    assert_eq!(store.log.write_refusal(), Some(StoreError::Full));
+
+    store.directory.set_room(None);
+    store.pass(Duration::from_secs(3));
+    assert_eq!(store.log.write_refusal(), None);
+}
