@@ -167,6 +167,10 @@ impl Broker {
     ///
     /// The slot exists before ownership is checked, so a broker that gives up the topic finds and unloads it.
     fn open_topic(&self, name: String, create: bool) {
+        if let Some(housekeeping) = &self.0.housekeeping {
+            housekeeping.sweep.lock().note_opened(&name);
+        }
+
         let (broker, opened) = (self.clone(), name.clone());
         let done = Done::new(move |result: Result<Topic, _>| broker.on_opened(&opened, create, result));
         let Some(check) = self.ownership_check() else {

@@ -4,8 +4,13 @@
 //! TTL or the retention time, has passed since the previous sweep. The topic then stays open until it is
 //! unloaded as idle.
 //!
-//! Brokers that share their stores each sweep all topics, and the ownership check lets one of them open each.
+//! A scan of all topics fills a [`Calendar`] with the nearest deadlines. Until those are used up, a sweep reads
+//! only the topics that are due or that have been open, so closed topics cost nothing.
+//!
+//! Brokers that share their stores each scan all topics, and the ownership check lets one of them open each.
 //! The others keep a due topic in mind until it has been dealt with, because they may become its owner.
+
+mod calendar;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,6 +18,7 @@ use std::time::Duration;
 use folio_ledger::{LedgerOpenError, StoredLedger, ask, detach};
 use folio_sync::time::Instant;
 
+use self::calendar::Calendar;
 use super::Broker;
 use super::catalog::is_topic;
 use crate::error::TopicError;
@@ -20,8 +26,12 @@ use crate::options::{TopicOptions, TopicPolicies};
 use crate::topic::TopicState;
 use crate::util::time::{millis, unix_millis};
 
-/// The minimum time between two sweeps, each of which reads the metadata of all topics.
+/// The minimum time between two sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// The maximum time between two scans, which also find the changes that were not made through this broker.
+const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The maximum number of names in the calendar, and of opened topics that are remembered.
+const MAX_TRACKED_TOPICS: usize = 100_000;
 
 #[derive(Default)]
 pub(super) struct Sweep {
@@ -31,28 +41,49 @@ pub(super) struct Sweep {
     swept_until_ms: u64,
     /// The topics that were due, but were open or could not be opened.
     postponed: BTreeSet<String>,
+    /// The topics that have been open since the last sweep started, unless the next one must scan all topics.
+    opened: Option<BTreeSet<String>>,
+    calendar: Calendar,
+}
+
+/// One sweep, while it selects the topics to open.
+struct Selection {
+    period_ms: (u64, u64),
+    postponed: BTreeSet<String>,
+    calendar: Calendar,
+    /// Each selected topic, and whether it has any deadline in the past.
+    due: Vec<(String, bool)>,
 }
 
 impl Sweep {
+    /// Makes the next sweep read a topic, whose deadlines can change while it is open.
+    pub(super) fn note_opened(&mut self, name: &str) {
+        self.opened.take_if(|opened| opened.len() >= MAX_TRACKED_TOPICS);
+        if let Some(opened) = &mut self.opened {
+            opened.insert(name.to_owned());
+        }
+    }
+
     /// Makes the next sweep consider all past deadlines, which new options may have moved.
     pub(super) fn restart(&mut self) {
         self.swept_until_ms = 0;
+        self.opened = None;
     }
 }
 
-/// Returns `true` if the topic has a deadline after `from_ms` and not after `until_ms`.
-fn is_due(stored: &StoredLedger, defaults: &TopicOptions, (from_ms, until_ms): (u64, u64)) -> bool {
+/// Returns the topic's TTL and retention time in milliseconds, where they apply.
+fn expiry_periods(stored: &StoredLedger, defaults: &TopicOptions) -> Vec<u64> {
     let options = TopicPolicies::stored(&stored.name, &stored.properties).apply_to(defaults);
     let is_retained = |time: &Duration| !time.is_zero() && options.ledger.retention_bytes != Some(0);
-    let mut periods =
-        [options.message_ttl, options.ledger.retention_time.filter(is_retained)].into_iter().flatten();
-    periods.any(|period| {
-        let mut deadlines =
-            stored.closed_at_ms.iter().map(|closed_at| closed_at.saturating_add(millis(period)));
-        // After a crash, the age of the last ledger's messages is unknown until the topic is opened.
-        stored.has_open_ledger && from_ms == 0
-            || deadlines.any(|deadline| from_ms < deadline && deadline <= until_ms)
-    })
+    let periods = [options.message_ttl, options.ledger.retention_time.filter(is_retained)];
+    periods.into_iter().flatten().map(millis).collect()
+}
+
+/// Returns the topic's first deadline after `from_ms`.
+fn next_deadline(stored: &StoredLedger, periods: &[u64], from_ms: u64) -> Option<u64> {
+    let deadlines =
+        |period| stored.closed_at_ms.iter().map(move |closed_at| closed_at.saturating_add(period));
+    periods.iter().copied().flat_map(deadlines).filter(|&deadline| deadline > from_ms).min()
 }
 
 impl Broker {
@@ -68,16 +99,35 @@ impl Broker {
         }
         (sweep.is_running, sweep.started_at) = (true, Some(now));
         let from_ms = std::mem::replace(&mut sweep.swept_until_ms, now_ms);
-        let (broker, postponed) = (self.clone(), std::mem::take(&mut sweep.postponed));
+        let mut selection = Selection {
+            period_ms: (from_ms, now_ms),
+            postponed: std::mem::take(&mut sweep.postponed),
+            calendar: std::mem::take(&mut sweep.calendar),
+            due: Vec::new(),
+        };
+        let opened =
+            std::mem::replace(&mut sweep.opened, self.ownership_check().is_none().then(BTreeSet::new));
         drop(sweep);
+
+        // A topic that closes before this listing has stored its state, which this sweep then reads.
+        let open = self.0.registry.lock().names("");
+        for name in open {
+            housekeeping.sweep.lock().note_opened(&name);
+        }
+
+        let broker = self.clone();
         detach(async move {
-            let result = broker.sweep((from_ms, now_ms), &postponed).await;
+            let result = match broker.select_due(&mut selection, opened).await {
+                Ok(()) => Ok(broker.maintain_due(selection.due).await),
+                Err(error) => Err(error),
+            };
             let Some(housekeeping) = &broker.0.housekeeping else { return };
             if let (Err(error), false) = (&result, broker.0.registry.lock().is_draining) {
                 tracing::warn!(%error, "failed to list the topics for expiry");
             }
             let mut sweep = housekeeping.sweep.lock();
             sweep.is_running = false;
+            sweep.calendar = selection.calendar;
             match result {
                 Ok(postponed) => sweep.postponed = postponed,
                 Err(_) => sweep.restart(),
@@ -85,41 +135,82 @@ impl Broker {
         });
     }
 
-    /// Opens and maintains the due topics, one at a time. Returns those that must be considered again.
-    async fn sweep(
+    /// Reads the topics that may be due: the `opened` ones and those in the calendar, or else all.
+    async fn select_due(
         &self,
-        period_ms: (u64, u64),
-        postponed: &BTreeSet<String>,
-    ) -> Result<BTreeSet<String>, LedgerOpenError> {
-        let mut remaining = BTreeSet::new();
-        for stored in self.0.context.factory.list().await?.into_iter().filter(|stored| is_topic(&stored.name))
-        {
-            let defaults = self.topic_defaults(&stored.name).topic;
-            let is_overdue = is_due(&stored, &defaults, (1, period_ms.1));
-            let is_wanted = if self.ownership_check().is_some() {
-                // Another broker can crash at any time, and so leave a ledger open.
-                is_due(
-                    &stored,
-                    &defaults,
-                    (if stored.has_open_ledger { 0 } else { period_ms.0 }, period_ms.1),
-                ) || is_overdue && postponed.contains(&stored.name)
-            } else {
-                is_due(&stored, &defaults, period_ms) || postponed.contains(&stored.name)
-            };
-            if !is_wanted {
-                continue;
-            }
-            if self.0.registry.lock().contains(&stored.name) {
-                // The topic may be unloaded before its maintenance has caught up.
-                remaining.extend(is_overdue.then_some(stored.name));
-                continue;
-            }
-            match ask(|done| self.get_topic(&stored.name, false, done)).await {
-                Ok(topic) => TopicState::run_maintenance(&topic.0),
-                Err(TopicError::Shut) => break,
-                Err(_) => drop(remaining.insert(stored.name)),
+        selection: &mut Selection,
+        opened: Option<BTreeSet<String>>,
+    ) -> Result<(), LedgerOpenError> {
+        let factory = &self.0.context.factory;
+        let (from_ms, now_ms) = selection.period_ms;
+
+        // If the clock has been set back, the deadlines that have been taken from the calendar come again.
+        let due = selection.calendar.take_due(now_ms).filter(|_| from_ms <= now_ms);
+        let Some((mut names, due)) = opened.zip(due) else {
+            // Catch up on the deadlines that the calendar may have lacked.
+            selection.period_ms.0 = from_ms.min(selection.calendar.scanned_at_ms);
+            selection.calendar =
+                Calendar::new(now_ms, now_ms.saturating_add(millis(SCAN_INTERVAL)), MAX_TRACKED_TOPICS);
+            return factory.visit_stored("", |stored| self.consider(selection, stored)).await;
+        };
+
+        names.extend(due);
+        names.extend(selection.postponed.iter().cloned());
+        for name in names {
+            if let Some(stored) = factory.find(&name).await? {
+                self.consider(selection, stored);
             }
         }
-        Ok(remaining)
+        Ok(())
+    }
+
+    /// Selects a topic if it is due, and enters its next deadline in the calendar.
+    fn consider(&self, selection: &mut Selection, stored: StoredLedger) {
+        if !is_topic(&stored.name) {
+            return;
+        }
+        let (from_ms, now_ms) = selection.period_ms;
+        let periods = expiry_periods(&stored, &self.topic_defaults(&stored.name).topic);
+        let is_due_since =
+            |from_ms| next_deadline(&stored, &periods, from_ms).is_some_and(|next| next <= now_ms);
+        let is_overdue = is_due_since(1);
+        let is_postponed = selection.postponed.contains(&stored.name);
+
+        // After a crash, the age of the last ledger's messages is unknown until the topic is opened.
+        let has_unknown_deadline = stored.has_open_ledger && !periods.is_empty();
+        let is_wanted = if self.ownership_check().is_some() {
+            // Another broker can crash at any time, and so leave a ledger open.
+            has_unknown_deadline || is_overdue && is_postponed
+        } else {
+            if let Some(deadline) = next_deadline(&stored, &periods, now_ms) {
+                selection.calendar.insert(deadline, &stored.name);
+            }
+            has_unknown_deadline && from_ms == 0 || is_postponed
+        };
+
+        if is_wanted || is_due_since(from_ms) {
+            selection.due.push((stored.name, is_overdue));
+        }
+    }
+
+    /// Opens and maintains the due topics, one at a time. Returns those that must be considered again.
+    async fn maintain_due(&self, due: Vec<(String, bool)>) -> BTreeSet<String> {
+        let mut remaining = BTreeSet::new();
+        for (name, is_overdue) in due {
+            if self.0.registry.lock().contains(&name) {
+                // The topic may be unloaded before its maintenance has caught up.
+                if is_overdue {
+                    remaining.insert(name);
+                }
+                continue;
+            }
+
+            match ask(|done| self.get_topic(&name, false, done)).await {
+                Ok(topic) => TopicState::run_maintenance(&topic.0),
+                Err(TopicError::Shut) => break,
+                Err(_) => drop(remaining.insert(name)),
+            }
+        }
+        remaining
     }
 }

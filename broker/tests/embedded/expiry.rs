@@ -126,6 +126,30 @@ fn unopened_topics_expire_after_a_clean_stop_or_a_crash() {
 }
 
 #[test]
+fn closed_topics_are_not_read_until_they_are_due() {
+    let node = broker();
+    // The first sweep scans all topics, and these are created after it.
+    node.pass(10 * MINUTE, MINUTE);
+    let topics = [("hours", 5 * HOUR), ("days", 30 * HOUR)];
+    for (topic, time) in topics {
+        node.ok(node.broker.set_policies(topic, TopicPolicies::new().retention(time, u64::MAX)));
+        node.send_numbers(&node.ok(node.broker.producer(topic)), 0..10);
+        node.ok(node.broker.unload_topic(topic));
+    }
+    node.pass(HOUR, MINUTE);
+
+    let stored = || topics.map(|(topic, _)| node.stored_entries(topic));
+    let reads = *node.metadata_reads.lock();
+    node.pass(3 * HOUR, MINUTE);
+    assert_eq!((stored(), *node.metadata_reads.lock()), ([10, 10], reads));
+
+    node.pass(HOUR + 10 * MINUTE, MINUTE);
+    assert_eq!(stored(), [0, 10]);
+    node.pass(25 * HOUR, MINUTE);
+    assert_eq!(stored(), [0, 0]);
+}
+
+#[test]
 fn the_ttl_does_not_hide_retained_messages_from_a_reader() {
     let node = TestNode::built(ten_minutes());
     node.ok(node.broker.set_policies("orders", TopicPolicies::new().retain_all()));

@@ -294,6 +294,8 @@ pub(crate) struct TestNode {
     metadata: Arc<MemoryMetadata>,
     /// The number of metadata commits that this broker may still make.
     pub(crate) commits_left: Arc<Mutex<usize>>,
+    /// The number of metadata values that this broker has read.
+    pub(crate) metadata_reads: Arc<Mutex<usize>>,
     cache_bytes: u64,
     /// Set if the builder started the broker.
     compaction: Option<CompactionOptions>,
@@ -357,7 +359,12 @@ impl TestNode {
         let [hooked_worker, hooked_dispatcher] = [&worker, &dispatcher].map(HookedExecutor::new);
         let workers = Workers::one(hooked_worker.clone());
         let commits_left = Arc::new(Mutex::new(usize::MAX));
-        let limited = LimitedMetadata(Arc::clone(&metadata), Arc::clone(&commits_left));
+        let metadata_reads = Arc::default();
+        let limited = LimitedMetadata {
+            store: Arc::clone(&metadata),
+            commits_left: Arc::clone(&commits_left),
+            reads: Arc::clone(&metadata_reads),
+        };
         let parts = FactoryParts::new(storage.clone(), limited, &cache, timers.clone(), workers);
         let factory =
             LedgerFactory::new(LedgerOptions::default(), parts).expect("the options should be valid");
@@ -385,6 +392,7 @@ impl TestNode {
             broker,
             metadata,
             commits_left,
+            metadata_reads,
             cache_bytes,
             compaction,
             cache,

@@ -34,15 +34,35 @@ impl LedgerFactory {
     /// # Cancel safety
     /// This method is cancel safe: it changes nothing.
     pub async fn list(&self) -> Result<Vec<StoredLedger>, LedgerOpenError> {
+        let mut listed = Vec::new();
+        self.visit_stored("", |stored| listed.push(stored)).await?;
+        Ok(listed)
+    }
+
+    /// Calls `visit` with each element of [`list`](Self::list) whose name starts with `prefix`, in order.
+    ///
+    /// Only the names are all in memory at once.
+    ///
+    /// # Errors
+    /// Fails if the metadata store fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn visit_stored(
+        &self,
+        prefix: &str,
+        mut visit: impl FnMut(StoredLedger),
+    ) -> Result<(), LedgerOpenError> {
         let stores = self.stores();
-        let mut reads = Pipeline::new(stores.list_names("").await?, |name: &String| {
+        let mut reads = Pipeline::new(self.names(prefix).await?, |name: &String| {
             spawn(read_stored(stores.clone(), name.clone()))
         });
-        let mut listed = Vec::new();
         while let Some((_, stored)) = reads.next().await {
-            listed.extend(stored?);
+            if let Some(stored) = stored? {
+                visit(stored);
+            }
         }
-        Ok(listed)
+        Ok(())
     }
 
     /// Returns the sorted names of the managed ledgers that start with `prefix`. Reads only their keys.
