@@ -23,7 +23,8 @@ impl Record {
 
 /// Migrates the records, if there are any. Changes nothing if one is damaged.
 pub(super) async fn migrate(factory: &LedgerFactory, is_valid: FieldCheck) -> Result<(), Error> {
-    let ledgers = factory.list().await.map_err(Error::Catalog)?;
+    let mut ledgers = Vec::new();
+    factory.visit_stored(marker::PREFIX, |ledger| ledgers.push(ledger)).await.map_err(Error::Catalog)?;
     for name in factory.names(marker::PREFIX).await.map_err(Error::Catalog)? {
         let is_listed = ledgers.binary_search_by(|ledger| ledger.name.cmp(&name)).is_ok();
         // Applying it could bring back a TTL or a permission that the operator has since removed.
@@ -50,16 +51,10 @@ pub(super) async fn migrate(factory: &LedgerFactory, is_valid: FieldCheck) -> Re
     Ok(())
 }
 
-/// Returns the record in the properties of `ledger`, if any. Only logs a damaged topic or schema, which fails
-/// alone.
+/// Returns the record in the properties of `ledger`, if any. A damaged schema or snapshot fails alone.
 fn read_record(ledger: StoredLedger, is_valid: FieldCheck) -> Result<Option<(Key, Record)>, Error> {
     let StoredLedger { name, properties, error, .. } = ledger;
-    let Some(key) = marker::key(&name) else {
-        if let Some(error) = error {
-            tracing::error!(name, %error, "unreadable ledger; run `folio inspect` and `folio repair`");
-        }
-        return Ok(None);
-    };
+    let Some(key) = marker::key(&name) else { return Ok(None) };
     let record = Record::from_properties(properties);
     let cause = match error {
         Some(error @ LedgerOpenError::Version { .. }) => return Err(Error::Catalog(error)),

@@ -3,8 +3,10 @@
 //! In a cluster, each broker does that for its own topics, and looks for more whenever topics may have moved.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use folio_broker::ledger::StoredLedger;
 use tokio::sync::watch;
 
 use super::Replication;
@@ -32,11 +34,11 @@ impl Supervisor {
     ///
     /// Returns the partitions that the caller must open, and create if necessary: the last of each topic,
     /// whose stream announces the number of partitions.
-    pub(crate) async fn check(&mut self, replication: &Replication) -> Vec<TopicName> {
+    pub(crate) async fn check(&mut self, replication: &Arc<Replication>) -> Vec<TopicName> {
         let (member, reported) = (&replication.topics.member, std::mem::take(&mut self.failed));
         let (mut topics, generation) = (reported.clone(), Some(member.ownership_generation()));
         if self.listed != generation && member.has_lease() {
-            match replication.stored_topics().await {
+            match replication.stored_topics(self.listed.is_none()).await {
                 Ok(stored) => {
                     topics.extend(stored);
                     self.listed = generation;
@@ -79,13 +81,32 @@ impl Replication {
         namespaces.chain(topics).filter_map(replicated).collect()
     }
 
-    /// Returns the stored topics that have or need remotes.
-    async fn stored_topics(&self) -> Result<Vec<String>, Refusal> {
-        let stored = self.topics.broker.ledger_factory().list().await?.into_iter().filter(|stored| {
-            !managed(&stored.properties).is_empty()
-                || TopicName::from_stored(&stored.name).is_some_and(|name| self.has_destinations(&name))
-        });
-        Ok(stored.map(|stored| stored.name).collect())
+    /// Returns the stored topics that have or need remotes. The first listing also logs the unreadable ledgers.
+    async fn stored_topics(self: &Arc<Self>, is_first_listing: bool) -> Result<Vec<String>, Refusal> {
+        let replication = Arc::clone(self);
+        let list = async move {
+            let mut names = Vec::new();
+            let visit = |stored: StoredLedger| {
+                if let Some(error) = stored.error.as_ref().filter(|_| is_first_listing) {
+                    let name = &stored.name;
+                    tracing::error!(name, %error, "unreadable ledger; run `folio inspect` and `folio repair`");
+                }
+                if !managed(&stored.properties).is_empty()
+                    || TopicName::from_stored(&stored.name)
+                        .is_some_and(|name| replication.has_destinations(&name))
+                {
+                    names.push(stored.name);
+                }
+            };
+            replication.topics.broker.ledger_factory().visit_stored("", visit).await?;
+            Ok(names)
+        };
+
+        // A store on disk is read on the calling thread. A cluster's can wait indefinitely, and would block a stop.
+        if !self.topics.member.is_single() {
+            return list.await;
+        }
+        tokio::task::spawn_blocking(|| folio_broker::wait(list)).await.map_err(Refusal::temporary)?
     }
 
     /// Returns the replicated topics that are closed, and the open ones that were not opened through [`attach`](Self::attach).
