@@ -54,7 +54,7 @@ async fn status(State(admin): State<Admin>) -> Result<&'static str, Failure> {
     Ok("OK")
 }
 
-/// Checks that the metadata can be read and that the log has not failed, without changing either.
+/// Checks that the metadata can be read and that the store accepts writes, without changing it.
 ///
 /// A broker of a cluster must instead be a member, reach etcd, and not be stuck on a write.
 async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure> {
@@ -80,6 +80,13 @@ async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure
         Err(error) => Err(error),
     };
     read.and(written).map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+
+    if let Some(error) = admin.service.topics.write_refusal() {
+        return Err(Failure::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("this server cannot store messages: {error}"),
+        ));
+    }
     Ok(bare("ok"))
 }
 

@@ -1,6 +1,7 @@
 //! Sends every route of the table a request with each kind of token.
 
 mod costs;
+mod full_disk;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

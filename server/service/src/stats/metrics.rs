@@ -43,6 +43,7 @@ const SERVER: &[Definition<ServerSnapshot>] = &[
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.read_rate))),
     ("pulsar_broker_msg_backlog", "Backlog of all subscriptions and remotes.", |s| sum(s, backlog)),
     ("folio_stored_topics_read_errors", "Errors from reading unopened topics.", |s| count(s.errors.len())),
+    ("folio_store_refusing_writes", "1 while the store refuses writes.", |s| s.write_refusal.is_some().into()),
 ];
 
 #[rustfmt::skip]
@@ -354,7 +355,14 @@ b_total{x="\\\"\n"} 3
             stats.update_storage(&broker, std::time::Duration::from_secs(4));
             let topics = vec![TopicSnapshot::open(&stats, TopicName::parse("t").unwrap(), &topic)];
             let (cluster, errors, mut text) = ("c".to_owned(), Vec::new(), Vec::new());
-            let server = ServerSnapshot { cluster, membership: None, connections: 0, topics, errors };
+            let server = ServerSnapshot {
+                cluster,
+                membership: None,
+                connections: 0,
+                topics,
+                errors,
+                write_refusal: None,
+            };
             write_metrics(&server, &mut text).unwrap();
             let sample = |line: &str| {
                 let name = line.strip_prefix("pulsar_")?.split_once('{')?.0.to_owned();
@@ -395,6 +403,7 @@ b_total{x="\\\"\n"} 3
             connections: 0,
             topics: vec![topic],
             errors: Vec::new(),
+            write_refusal: None,
         };
         write_metrics(&server, &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();

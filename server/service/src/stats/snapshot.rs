@@ -326,6 +326,8 @@ pub struct ServerSnapshot {
     pub topics: Vec<TopicSnapshot>,
     /// Why topics are missing: an error for each unreadable topic, or one if none could be listed.
     pub errors: Vec<String>,
+    /// Why the store is refusing writes, if it is.
+    pub write_refusal: Option<String>,
 }
 
 impl ServerSnapshot {
@@ -360,6 +362,10 @@ impl ServerSnapshot {
             }
         }
         let (cluster, connections) = (source.settings.cluster.clone(), stats.connections.get());
-        Self { cluster, membership, connections, topics, errors }
+        let write_refusal = match member.cluster() {
+            Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
+            None => source.write_refusal().map(|error| error.to_string()),
+        };
+        Self { cluster, membership, connections, topics, errors, write_refusal }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use folio_broker::ledger::storage::StoreError;
 use folio_broker::ledger::{HELD_PROPERTY, StoredLedger};
 
 use super::Topics;
@@ -16,6 +17,12 @@ pub fn release_record() -> Key {
 }
 
 impl Topics {
+    /// Returns the error with which the log or the metadata store is refusing writes, if one is.
+    pub fn write_refusal(&self) -> Option<StoreError> {
+        let parts = self.broker.ledger_factory().parts();
+        parts.log.write_refusal().or_else(|| parts.metadata.write_refusal())
+    }
+
     /// Returns the selected persistent topics that have a key, even if they are half created or half deleted.
     async fn candidates(&self, prefix: &Prefix) -> Result<BTreeSet<TopicName>, Refusal> {
         let mut topics = BTreeSet::new();

@@ -47,6 +47,9 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
     ];
 
     html! {
+        @if let Some(cause) = &server.write_refusal {
+            p.card.bad role="alert" { "This server cannot store messages: " bdi { (cause) } }
+        }
         (tiles(&figures))
         @for error in server.errors.iter().take(MAX_ERRORS) { p.card.bad role="alert" { bdi { (error) } } }
     }
