@@ -132,6 +132,7 @@ const CLUSTER_OPERATIONS: &[(&str, usize, Operation)] = &[
 
 const DIRECTORY_OPERATIONS: &[(&str, usize, Operation)] = &[
     ("repair", 2, lifecycle::repair),
+    ("archive", 1, lifecycle::archive),
     ("damage a record", 1, lifecycle::damage_record),
     ("back up", 2, lifecycle::back_up),
     ("restore", 2, lifecycle::restore),

@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::Path;
 
+use folio_broker::ledger::storage::layer::RealDirectory;
+use folio_broker::ledger::storage::{FileOptions, FileStorage};
 use serde_json::Value;
 
 use super::process::{folio, serve};
@@ -44,6 +46,23 @@ pub(super) fn stop(world: &mut World) -> Option<()> {
 
 pub(super) fn crash(world: &mut World) -> Option<()> {
     shut_down(world, false);
+    start(world);
+    Some(())
+}
+
+/// Moves every ledger to the store's archive, as happens by itself in a much larger store.
+pub(super) fn archive(world: &mut World) -> Option<()> {
+    let is_clean = world.random.one_in(2);
+    shut_down(world, is_clean);
+    world.note("archive every ledger");
+
+    let directory = RealDirectory::new(world.path("data"));
+    let (log, mut stepper, _) = FileStorage::open_stepped(directory, FileOptions::default()).unwrap();
+    stepper.archive_all().unwrap();
+    assert_eq!(stepper.resident_items(), 0);
+    stepper.finish();
+    drop(log);
+
     start(world);
     Some(())
 }
