@@ -13,6 +13,7 @@ from harness.frames import CONNECT, field, frame
 
 CONNECTED, SUBSCRIBE, PRODUCER, SEND, SEND_RECEIPT, SEND_ERROR, MESSAGE, ACK, FLOW = 3, 4, 5, 6, 7, 8, 9, 10, 11
 SUCCESS, ERROR, CLOSE_PRODUCER, CLOSE_CONSUMER, PRODUCER_SUCCESS, PING, PONG = 13, 14, 15, 16, 17, 18, 19
+LOOKUP, LOOKUP_RESPONSE = 23, 24
 SUBSCRIPTION_TYPES = {"Exclusive": 0, "Shared": 1, "Failover": 2, "Key_Shared": 3}
 # The number of requests in flight.
 WINDOW = 100
@@ -37,6 +38,10 @@ def subscribe(topic: str, index: int, kind: str = "Exclusive") -> bytes:
     names = field(1, topic.encode()), field(2, b"subscription")
     ids = field(4, index), field(5, index)
     return frame(SUBSCRIBE, *names, field(3, SUBSCRIPTION_TYPES[kind]), *ids, field(13, 1))
+
+
+def lookup(topic: str, index: int) -> bytes:
+    return frame(LOOKUP, field(1, topic.encode()), field(2, index))
 
 
 def producer(topic: str, index: int) -> bytes:
@@ -66,6 +71,14 @@ class Connection:
 
     def expect(self, kind: int) -> tuple[dict[int, int | bytes], int]:
         """Skips to the next command of type `kind`, and returns its fields and the size of its frame."""
+        data = self.next_frame(kind)
+        body = fields(data[4 : 4 + int.from_bytes(data[:4], "big")]).get(kind)
+        if not isinstance(body, bytes):
+            raise RunError(f"a command of type {kind} has no body")
+        return fields(body), len(data)
+
+    def next_frame(self, kind: int) -> bytes:
+        """Skips to the next command of type `kind`, and returns its frame without decoding it."""
         while True:
             data = self.input.read(int.from_bytes(self.input.read(4), "big"))
             command = data[4 : 4 + int.from_bytes(data[:4], "big")]
@@ -73,8 +86,8 @@ class Connection:
                 raise RunError(f"expected a command of type {kind}: {command or 'the connection is closed'!r}")
             if command[1] == PING:
                 self.output.sendall(frame(PONG))
-            if command[1] == kind and isinstance(body := fields(command).get(kind), bytes):
-                return fields(body), len(data)
+            if command[1] == kind:
+                return data
 
     def request_all(self, requests: Iterable[bytes], response: int, window: int = WINDOW) -> None:
         """Sends `window` requests at a time, and waits for a command of type `response` for each."""

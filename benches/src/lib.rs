@@ -10,6 +10,7 @@
 //! cargo run --release -p folio-benches -- ratios --smoke        # short run; checks allocations only
 //! cargo run --release -p folio-benches -- open-large --dir DIR  # recovery of 1 GiB and 10 GiB logs
 //! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads
+//! cargo run --release -p folio-benches -- ledgers --dir DIR     # a log with 10 million ledgers
 //! cargo run --release -p folio-benches -- callgrind             # instruction counts against baselines
 //! cargo bench                                                   # Criterion benchmarks, without targets
 //! cargo bench -- cache                                          # those whose name contains "cache"
@@ -28,6 +29,7 @@
 pub mod callgrind;
 pub mod cold_read;
 pub mod groups;
+pub mod many_ledgers;
 pub mod open_large;
 pub mod runner;
 pub mod selftest;

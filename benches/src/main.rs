@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use folio_benches::runner::{self, Effort, Group, Judged, Settings, Verdict, Watchdog};
 use folio_benches::selftest::{self, Planted};
-use folio_benches::{callgrind, cold_read, groups, open_large};
+use folio_benches::{callgrind, cold_read, groups, many_ledgers, open_large};
 use folio_sync::test_util::alloc::Counting;
 use mimalloc::MiMalloc;
 
@@ -52,6 +52,15 @@ enum Command {
         /// Existing directory in which to create the temporary store.
         #[arg(long)]
         dir: PathBuf,
+    },
+    /// Measure the memory, the time to open and the time to read as a log grows to millions of ledgers.
+    Ledgers {
+        /// Existing directory in which to create the temporary log.
+        #[arg(long)]
+        dir: PathBuf,
+        /// Final number of ledgers, in millions.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+        millions: u16,
     },
     /// Write a log until killed (child process of `open-large`).
     #[command(hide = true)]
@@ -104,6 +113,7 @@ fn main() -> ExitCode {
         Command::Callgrind { bless } => callgrind::run(bless),
         Command::OpenLarge { dir, gib } => open_large::run(&dir, &gib),
         Command::ColdRead { dir } => cold_read::run(&dir),
+        Command::Ledgers { dir, millions } => many_ledgers::run(&dir, millions),
         Command::WriteLog { gib, dir } => open_large::write_log(&dir, gib),
         Command::OpenLog { last, dir } => open_large::open_log(&dir, last),
         Command::Kernel { name, operations } => callgrind::run_kernel(&name, operations),

@@ -145,7 +145,7 @@ fn open_in_child(folder: &Path, last: i64) -> io::Result<Opened> {
 }
 
 /// Asks the kernel to evict the files in `folder` from the page cache.
-fn forget_files(folder: &Path) -> io::Result<()> {
+pub(crate) fn forget_files(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let file = File::open(entry?.path())?;
         // Dirty pages cannot be evicted.
@@ -241,7 +241,7 @@ pub fn open_log(folder: &Path, last: i64) -> ExitCode {
 }
 
 /// Returns the peak resident set size of this process in KiB, if `/proc` reports it.
-fn peak_kib() -> Option<u64> {
+pub(crate) fn peak_kib() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     line.split_whitespace().next()?.parse().ok()
