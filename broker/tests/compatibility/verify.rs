@@ -27,6 +27,15 @@ fn stores_written_by_65eb1ac_open_whole() {
     crate::compacted::verify(directory.path());
 }
 
+/// Log format 5, metadata format 2.
+#[test]
+fn stores_written_by_c6f72f61_open_whole() {
+    let directory = unpack("c6f72f61");
+    verify_all(directory.path());
+    crate::compacted::verify(directory.path());
+    crate::archived::verify(directory.path());
+}
+
 /// Keeps the writer working for the next format version.
 #[test]
 fn stores_written_by_this_build_open_whole() {
