@@ -1,6 +1,7 @@
 //! Rows that change while a job stores them.
 
-use folio_ledger::storage::StoreError;
+use folio_ledger::storage::conformance::ask;
+use folio_ledger::storage::{LogStorage, StoreError};
 
 use super::{Store, messages, with_segments};
 
@@ -49,7 +50,7 @@ fn group_stays_while_a_job_stores_another_count_of_its_ledgers() {
 
     create_and_delete_around_a_job(&mut store, 2);
     delete(&mut store, 1);
-    assert_eq!(store.call(|log, done| log.summary(done)).unwrap().unwrap().groups, ["filler"]);
+    assert_eq!(ask(|done| store.log.summary(done)).wait().unwrap().unwrap().groups, ["filler"]);
 }
 
 #[test]
