@@ -1,4 +1,4 @@
-//! Derives the commands that get, set and remove policies from the [table](folio_service::policy::table).
+//! Derives the commands that get, set and remove policies from the [table].
 
 use folio_service::policy::command::kinds::FLAG;
 use folio_service::policy::command::{Command, Opt, Spelling};
