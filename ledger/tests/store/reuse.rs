@@ -96,6 +96,7 @@ fn recreated_ledger_has_no_old_entries() {
     drop(store);
     let store = open(&directory, small());
     assert_entries(&store, 1, 0);
+    assert_eq!(ask(|done| store.payload_bytes(1, done)).wait(), Ok(Some(0)));
     append(&store, 1, 0, 2);
     drop(store);
     let store = open(&directory, small());
