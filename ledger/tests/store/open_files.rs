@@ -9,7 +9,7 @@ use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
 use folio_ledger::storage::{
-    Append, FileOptions, FileStorage, LogStorage, ReadLimits, Seed, StoreError, inspect_log,
+    Append, Done, FileOptions, FileStorage, LogStorage, ReadLimits, Seed, StoreError, inspect_log,
 };
 
 /// The lowest allowed `max_open_files`.
@@ -51,24 +51,36 @@ fn fill(store: &FileStorage<SimDirectory>, directory: &SimDirectory, count: usiz
 
 #[test]
 fn writes_reads_recovery_and_inspection_respect_max_open_files() {
-    // A job of the archive reads one file and writes another.
-    let limit = MAX_OPEN + 2;
-    let options = || FileOptions { max_open_files: limit, ..small() };
+    // The store has no threads, each of which could be closing a file while another thread opens one.
     let directory = SimDirectory::new();
-    let store = open(&directory, options());
-    let count = fill(&store, &directory, 300);
+    let (store, mut stepper, _) = FileStorage::open_stepped(directory.clone(), few_files()).unwrap();
+    store.create("g", 1, 1, Done::new(drop));
+
+    let mut count = 0;
+    while segments(&directory) < 300 {
+        let append = Append { ledger: 1, epoch: 1, first: count, entries: vec![large(count)] };
+        let appended = ask(|done| store.append(append, done));
+        stepper.step();
+        count = appended.wait().unwrap().last + 1;
+        stepper.maintain(folio_sync::time::Instant::ORIGIN);
+    }
     // The extra file is an index being written.
-    assert!(directory.most_open_files() <= limit + 1);
+    assert!(directory.most_open_files() <= MAX_OPEN + 1);
+
     let mut seed = Seed::new(1);
     for _ in 0..400 {
         assert_large_entry(&store, seed.below(count.unsigned_abs()).cast_signed());
     }
-    assert!(directory.most_open_files() <= limit, "reads exceeded the limit");
+    assert!(directory.most_open_files() <= MAX_OPEN, "reads exceeded the limit");
+    stepper.finish();
     drop(store);
     assert_eq!(directory.open_files(), 0);
+
     directory.most_open_files();
-    let store = open(&directory, options());
-    assert!(directory.most_open_files() <= limit + 1, "recovery exceeded the limit");
+    drop(FileStorage::open_stepped(directory.clone(), few_files()).unwrap());
+    assert!(directory.most_open_files() <= MAX_OPEN + 1, "recovery exceeded the limit");
+
+    let store = open(&directory, few_files());
     (0..count).for_each(|entry| assert_large_entry(&store, entry));
     append_large(&store, count).unwrap();
     drop(store);
