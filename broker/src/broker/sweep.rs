@@ -144,7 +144,7 @@ impl Broker {
         let factory = &self.0.context.factory;
         let (from_ms, now_ms) = selection.period_ms;
 
-        // If the clock has been set back, the deadlines that have been taken from the calendar come again.
+        // If the clock has been set back, the calendar lacks deadlines that now lie in the future.
         let due = selection.calendar.take_due(now_ms).filter(|_| from_ms <= now_ms);
         let Some((mut names, due)) = opened.zip(due) else {
             // Catch up on the deadlines that the calendar may have lacked.
