@@ -42,6 +42,9 @@ pub(super) struct Archiver {
     full_at: Option<Instant>,
     /// Whether the next job needs the space of a reserved segment.
     must_borrow_space: bool,
+    pub(super) may_have_ballast: bool,
+    /// The size of the tables whose merge may fit on the disk. Each job that fills the disk halves it.
+    max_merge_bytes: u64,
     /// The generations of the segments that could not be read, and when to try each again.
     unreadable: HashMap<u64, Instant>,
 }
@@ -79,12 +82,14 @@ impl Archiver {
     pub(super) fn new(current: Arc<Archive>, last_file: u32) -> Self {
         Self {
             log_end: current.log_end,
+            may_have_ballast: current.exists(),
             current,
             stored: Arc::default(),
             control: Arc::new(JobControl::new(last_file)),
             pending: None,
             full_at: None,
             must_borrow_space: false,
+            max_merge_bytes: u64::MAX,
             unreadable: HashMap::new(),
         }
     }
@@ -141,7 +146,12 @@ impl<D: Directory> LogWriter<D> {
 
     pub(super) fn rewrite_policy(&mut self) -> RewritePolicy {
         self.archiver.unreadable.retain(|_, until| *until > self.schedule.now);
+        if !self.was_full_within(NO_MERGE_PERIOD) {
+            self.archiver.max_merge_bytes = u64::MAX;
+        }
+
         RewritePolicy {
+            max_merge_bytes: self.archiver.max_merge_bytes,
             segment_bytes: self.shared.options.segment_bytes.into(),
             is_short_of_space: self.is_short_of_space(),
             may_merge: self.may_merge(),
@@ -172,7 +182,7 @@ impl<D: Directory> LogWriter<D> {
             // Without a reserve, nothing could be removed from the archive on a full disk.
             self.ensure_free_segments(RESERVED_SEGMENTS)?;
         } else if self.archiver.must_borrow_space {
-            self.release_reserved_segment();
+            self.lend_reserve();
         }
 
         let mut policy = self.rewrite_policy();
@@ -277,7 +287,7 @@ impl<D: Directory> LogWriter<D> {
 
         self.archiver.current = Arc::clone(archive);
         self.archiver.stored = Arc::clone(stored);
-        self.archiver.must_borrow_space = false;
+        let has_borrowed = std::mem::take(&mut self.archiver.must_borrow_space);
 
         for source in job.segments.iter().filter(|source| source.must_sort) {
             self.add_free_segment(source.generation, Arc::clone(&source.file));
@@ -292,7 +302,16 @@ impl<D: Directory> LogWriter<D> {
         for file in
             job.base.files().filter(|file| file.kind != FileKind::Log && !retained.contains(&file.id()))
         {
-            self.remove_file(file);
+            if has_borrowed {
+                // The reserve needs this space now.
+                self.shared.files.remove(&file);
+            } else {
+                self.remove_file(file);
+            }
+        }
+
+        if has_borrowed {
+            self.retake_reserve();
         }
     }
 
@@ -307,6 +326,12 @@ impl<D: Directory> LogWriter<D> {
             }
         }
 
+        // The next job first tries without borrowing, because appends cannot allocate while it borrows.
+        let has_borrowed = std::mem::take(&mut self.archiver.must_borrow_space);
+        if has_borrowed {
+            self.retake_reserve();
+        }
+
         let JobFailure { error, unreadable } = failure;
         let archiver = &mut self.archiver;
         if let Some(generation) = unreadable {
@@ -319,7 +344,12 @@ impl<D: Directory> LogWriter<D> {
             return Err(error);
         }
         archiver.full_at = Some(self.schedule.now);
-        if archiver.must_borrow_space || !archiver.current.exists() {
+        if !job.policy.is_short_of_space {
+            let table_bytes =
+                job.base.files().filter(|file| file.kind == FileKind::Table).map(|file| file.size);
+            archiver.max_merge_bytes = archiver.max_merge_bytes.min(table_bytes.sum()) / 2;
+        }
+        if has_borrowed || !archiver.current.exists() {
             return Err(error);
         }
 

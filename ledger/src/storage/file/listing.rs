@@ -7,6 +7,7 @@ use folio_sync::Arc;
 
 use super::LOCK_FILE;
 use super::archive::{Archive, manifest_number};
+use super::ballast::BALLAST_FILE;
 use super::files::SegmentFiles;
 use super::options::OpenError;
 use super::replay::segment_damage;
@@ -57,7 +58,9 @@ impl Listing {
         let mut listing = Self { files: BTreeSet::new(), manifests: Vec::new(), foreign_file: None };
         for name in directory.list()? {
             // The metadata store may share the directory.
-            let is_expected = name == LOCK_FILE || name.starts_with("index-") || name.starts_with("metadata");
+            let is_expected = [LOCK_FILE, BALLAST_FILE].contains(&name.as_str())
+                || name.starts_with("index-")
+                || name.starts_with("metadata");
             if let Some(id) = segment::parse_name(&name) {
                 listing.files.insert(id);
             } else if !is_expected && !is_ignored_file(&name) {

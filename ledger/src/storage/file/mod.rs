@@ -64,6 +64,7 @@
 mod allocator;
 mod archive;
 mod archiver;
+mod ballast;
 #[cfg(test)]
 mod bit_flip_tests;
 mod codec;

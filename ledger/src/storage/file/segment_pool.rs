@@ -84,9 +84,14 @@ impl<D: Directory> LogWriter<D> {
     /// Adds a free segment. The deletions or moves that emptied it must be durable.
     pub(super) fn add_free_segment(&mut self, generation: u64, segment: Arc<Segment>) {
         let SegmentPool { free, obsolete, is_exhausted, .. } = &mut self.segment_pool;
-        let list = if segment.size == u64::from(self.shared.options.segment_bytes) { free } else { obsolete };
+        let list =
+            if segment.size == u64::from(self.shared.options.segment_bytes) { &mut *free } else { obsolete };
         list.insert(list.partition_point(|&(older, _)| older < generation), (generation, segment));
         *is_exhausted = false;
+
+        if free.len() >= RESERVED_SEGMENTS {
+            self.remove_ballast();
+        }
     }
 
     /// Requests the next segment in the background, once, when a quarter of the active one is written.
@@ -108,7 +113,12 @@ impl<D: Directory> LogWriter<D> {
     }
 
     pub(super) fn reserved_segments(&self) -> usize {
-        if self.archiver.current.exists() { RESERVED_SEGMENTS } else { 0 }
+        // The first job has allocated the reserve for the archive that it creates.
+        if self.archiver.current.exists() || self.archiver.pending_job().is_some() {
+            RESERVED_SEGMENTS
+        } else {
+            0
+        }
     }
 
     /// Stages a change that helps to free space.
@@ -224,9 +234,7 @@ impl<D: Directory> LogWriter<D> {
             return;
         }
         let reserved = self.reserved_segments();
-        // The first job has allocated the reserve for the archive that it creates.
-        let retain_count =
-            retain_count + if self.archiver.pending_job().is_some() { RESERVED_SEGMENTS } else { reserved };
+        let retain_count = retain_count + reserved;
         let SegmentPool { free, obsolete, unallocated_slots, allocator, .. } = &mut self.segment_pool;
         let mut surplus = Vec::new();
         if free.len() > reserved {

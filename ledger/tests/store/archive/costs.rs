@@ -108,3 +108,21 @@ fn cost_of_opening_does_not_grow_with_closed_ledgers() {
     assert!(bytes_to_open[1] < bytes_to_open[0] * 3 / 2, "{bytes_to_open:?}");
     (0..6_000).step_by(7).for_each(|ledger| store.assert_messages(ledger, 1));
 }
+
+#[test]
+fn summary_finds_the_ledger_after_one_whose_runs_it_skips() {
+    let mut store = Store::new(with_segments(64));
+    store.interleave(0..2, 0);
+
+    // Each job adds a run to both ledgers.
+    for entry in 0..100 {
+        store.call_each(0..2, |log, ledger, done| log.append(messages(ledger, entry..entry + 1), done));
+        store.stepper.archive_all().unwrap();
+    }
+    store.call_each(0..2, |log, ledger, done| log.close(ledger, 1, done));
+    store.stepper.archive_all().unwrap();
+    store.restart();
+
+    let summary = store.call(|log, done| log.summary_from(0, done)).unwrap().unwrap();
+    assert_eq!(summary.groups, ["topic-0", "topic-1"]);
+}

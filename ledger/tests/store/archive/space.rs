@@ -69,6 +69,48 @@ fn deletions_free_a_full_disk_although_every_segment_stays_partly_live() {
 }
 
 #[test]
+fn reserve_outlasts_a_program_that_keeps_filling_the_disk() {
+    let mut store = Store::new(with_segments(128));
+    store.directory.set_room(Some(14 * SEGMENT_BYTES));
+    let ledgers = fill(&mut store, 30);
+
+    // None of these deletions frees a segment, but each needs a job.
+    let first_deleted = [0, 20, 40, 60];
+    for ledger in first_deleted {
+        store.directory.set_room(Some(store.directory.used()));
+        store.call(|log, done| log.delete(ledger, 1, done)).unwrap();
+        store.settle();
+    }
+    store.directory.set_room(Some(store.directory.used()));
+    store.restart();
+
+    for ledger in (0..ledgers).filter(|ledger| !first_deleted.contains(ledger)) {
+        store.call(|log, done| log.delete(ledger, 1, done)).unwrap();
+    }
+    store.settle();
+
+    store.interleave(100_000..100_010, 60);
+    assert_eq!(files(&store.directory, "sorted-"), [""; 0]);
+    assert_eq!(files(&store.directory, "ballast"), [""; 0]);
+}
+
+#[test]
+fn archiving_continues_if_a_merge_of_all_tables_does_not_fit() {
+    let mut store = Store::new(with_segments(64));
+    let name = |ledger: i64| format!("{ledger:08}").repeat(30);
+
+    for first in (0..6_000).step_by(30) {
+        store.directory.set_room(Some(store.directory.used() + (400 << 10)));
+        store.call_each(first..first + 30, |log, ledger, done| log.create(&name(ledger), ledger, 1, done));
+        store.call_each(first..first + 30, |log, ledger, done| log.close(ledger, 1, done));
+        store.settle();
+    }
+
+    let tables = files(&store.directory, "table-").len();
+    assert!(tables < 40, "{tables} tables");
+}
+
+#[test]
 fn deleting_every_ledger_empties_the_archive() {
     let mut store = Store::new(with_segments(128));
     store.interleave(0..40, 100);

@@ -30,6 +30,8 @@ pub(crate) struct RewritePolicy {
     pub(crate) is_short_of_space: bool,
     /// Whether there is time and space for merges, which only speed up reads.
     pub(crate) may_merge: bool,
+    /// The size of the tables whose merge may fit on the disk.
+    pub(crate) max_merge_bytes: u64,
     /// The generations of the segments that could not be read.
     pub(crate) unreadable: Vec<u64>,
 }
@@ -52,7 +54,7 @@ impl RewritePolicy {
         if self.is_short_of_space {
             self.segment_bytes / 8
         } else if self.may_merge || archive.tables.len() >= MAX_TABLES {
-            u64::MAX
+            self.max_merge_bytes.max(self.segment_bytes)
         } else {
             self.segment_bytes
         }

@@ -19,6 +19,9 @@ pub(crate) struct ArchiveReader<'a> {
     pub(super) files: &'a dyn ArchiveFiles,
 }
 
+/// A scan of the rows seeks past a ledger's runs once it has met this many.
+const MAX_SKIPPED_RUNS: usize = 64;
+
 /// Returns the error for items that pass their checksums, but are invalid or contradict each other.
 pub(super) fn inconsistent() -> StoreError {
     StoreError::Damaged(Damage::new("the archive's tables", "inconsistent contents"))
@@ -67,14 +70,25 @@ impl ArchiveReader<'_> {
             return self.check_manifest();
         }
 
-        self.scan(schema::LEDGERS, &schema::ledger_key(first.max(0)), |mut key, value| {
-            let ledger = read_id(&mut key)?;
-            // The longer keys are those of runs.
-            if key.is_empty() {
-                visit(ledger, ArchivedLedger::decode(value)?.row);
-            }
-            Some(Continue(()))
-        })
+        let mut next = Some(first.max(0));
+        while let Some(start) = next.take() {
+            let mut skipped_runs = 0;
+            self.scan(schema::LEDGERS, &schema::ledger_key(start), |mut key, value| {
+                let ledger = read_id(&mut key)?;
+                // The longer keys are those of runs.
+                if key.is_empty() {
+                    visit(ledger, ArchivedLedger::decode(value)?.row);
+                    skipped_runs = 0;
+                } else if skipped_runs < MAX_SKIPPED_RUNS {
+                    skipped_runs += 1;
+                } else {
+                    next = ledger.checked_add(1);
+                    return Some(Break(()));
+                }
+                Some(Continue(()))
+            })?;
+        }
+        Ok(())
     }
 
     /// Returns the run that holds `entry`, if there is one.
