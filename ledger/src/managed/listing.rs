@@ -7,6 +7,9 @@ use crate::encoding::Properties;
 use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
 use crate::storage::StoreError;
 
+/// The number of names that a scan has in memory at once.
+const PAGE_NAMES: usize = 1_024;
+
 /// A summary of a stored managed ledger, returned by [`LedgerFactory::list`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -41,7 +44,8 @@ impl LedgerFactory {
 
     /// Calls `visit` with each element of [`list`](Self::list) whose name starts with `prefix`, in order.
     ///
-    /// Only the names are all in memory at once.
+    /// This takes little memory if the store [lists in pages](crate::storage::MetadataStore::list_page). A managed
+    /// ledger that is created or deleted during the call may or may not be visited.
     ///
     /// # Errors
     /// Fails if the metadata store fails.
@@ -54,12 +58,19 @@ impl LedgerFactory {
         mut visit: impl FnMut(StoredLedger),
     ) -> Result<(), LedgerOpenError> {
         let stores = self.stores();
-        let mut reads = Pipeline::new(self.names(prefix).await?, |name: &String| {
-            spawn(read_stored(stores.clone(), name.clone()))
-        });
-        while let Some((_, stored)) = reads.next().await {
-            if let Some(stored) = stored? {
-                visit(stored);
+        let mut next = (prefix.len() <= MAX_NAME_BYTES).then(String::new);
+        while let Some(from) = next.take() {
+            let mut names = stores.page_of_names(prefix, &from, PAGE_NAMES).await?;
+            if names.len() == PAGE_NAMES {
+                next = names.pop();
+            }
+
+            let mut reads =
+                Pipeline::new(names, |name: &String| spawn(read_stored(stores.clone(), name.clone())));
+            while let Some((_, stored)) = reads.next().await {
+                if let Some(stored) = stored? {
+                    visit(stored);
+                }
             }
         }
         Ok(())
@@ -79,6 +90,21 @@ impl LedgerFactory {
             return Ok(Vec::new());
         }
         Ok(self.stores().list_names(prefix).await?)
+    }
+
+    /// Returns the first `limit` of the [`names`](Self::names) that are not less than `from`.
+    ///
+    /// Each call lists all names, unless the store [lists in pages](crate::storage::MetadataStore::list_page).
+    ///
+    /// # Errors
+    /// Fails if the metadata store fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn names_from(&self, from: &str, limit: usize) -> Result<Vec<String>, LedgerOpenError> {
+        let mut names = self.stores().page_of_names("", from, limit).await?;
+        names.truncate(limit);
+        Ok(names)
     }
 
     /// Returns the element of [`list`](Self::list) for `name`, if there is one. Reads only that record.

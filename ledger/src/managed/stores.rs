@@ -34,7 +34,18 @@ pub(super) struct Stores {
 impl Stores {
     /// Returns the names of the stored managed ledgers that start with `prefix`, in order.
     pub(super) async fn list_names(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
-        let keys = ask(|done| self.metadata.list(&record_key(prefix), done)).await?;
+        self.page_of_names(prefix, "", usize::MAX).await
+    }
+
+    /// Like [`list_names`](Self::list_names), but returns one [page](MetadataStore::list_page).
+    pub(super) async fn page_of_names(
+        &self,
+        prefix: &str,
+        from: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, StoreError> {
+        let keys =
+            ask(|done| self.metadata.list_page(&record_key(prefix), &record_key(from), limit, done)).await?;
         Ok(keys.into_iter().filter_map(|(key, _)| parse_record_key(&key).map(str::to_owned)).collect())
     }
 

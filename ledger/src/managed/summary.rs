@@ -13,7 +13,7 @@ use super::span::{LedgerSpan, LedgerSpans};
 use super::stores::Stores;
 use crate::cursor::parse_cursor_key;
 use crate::encoding::Properties;
-use crate::error::LedgerOpenError;
+use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
 use crate::future::ask;
 use crate::storage::StoreError;
 
@@ -56,6 +56,20 @@ impl LedgerFactory {
             summaries.extend(summary.transpose().map(|summary| (name, summary)));
         }
         Ok(summaries)
+    }
+
+    /// Like [`summarize`](Self::summarize), but reads only the managed ledger `name`, if it exists.
+    ///
+    /// # Errors
+    /// Fails if the managed ledger cannot be read.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn summary(&self, name: &str) -> Result<Option<LedgerSummary>, LedgerOpenError> {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Ok(None);
+        }
+        summarize(&self.stores(), name).await
     }
 }
 

@@ -271,8 +271,12 @@ impl MetadataStore for MemoryMetadata {
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
+        self.list_page(prefix, "", usize::MAX, done);
+    }
+
+    fn list_page(&self, prefix: &str, from: &str, limit: usize, done: Done<Vec<(String, u64)>>) {
         let state = self.state.lock();
-        let range = state.values.range(prefix.to_owned()..);
+        let range = state.values.range(prefix.max(from).to_owned()..).take(limit);
         let keys = range.take_while(|(key, _)| key.starts_with(prefix));
         let list = keys.map(|(key, value)| (key.clone(), value.version)).collect();
         drop(state);

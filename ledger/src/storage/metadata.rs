@@ -44,6 +44,20 @@ pub trait MetadataStore: Send + Sync + 'static {
     /// Returns the keys that start with `prefix` and their versions, in key order, from a single snapshot.
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>);
 
+    /// Like [`list`](Self::list), but omits the keys before `from`, and may stop after `limit` keys.
+    ///
+    /// This lets a scan of many keys use little memory. A result with any other length than `limit` is complete.
+    /// The default calls `list` and ignores `limit`, so that a scan does not list all keys once for each page.
+    fn list_page(&self, prefix: &str, from: &str, limit: usize, done: Done<Vec<(String, u64)>>) {
+        let _ = limit;
+        let from = from.to_owned();
+        let skip = move |mut keys: Vec<(String, u64)>| {
+            keys.retain(|(key, _)| *key >= from);
+            keys
+        };
+        self.list(prefix, Done::new(move |keys: Result<_, _>| done.complete(keys.map(skip))));
+    }
+
     /// Applies `changes` atomically and completes once they are durable.
     ///
     /// Returns the new version for each change in order, or `None` for a deletion. Each key may appear only
@@ -81,6 +95,10 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
         (**self).list(prefix, done);
+    }
+
+    fn list_page(&self, prefix: &str, from: &str, limit: usize, done: Done<Vec<(String, u64)>>) {
+        (**self).list_page(prefix, from, limit, done);
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {

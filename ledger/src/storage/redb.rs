@@ -45,7 +45,7 @@ use folio_sync::{Arc, Mutex};
 use format::{
     DIGEST_SUM_KEY, FORMAT_KEY, FORMAT_VERSION, LAST_VERSION_KEY, STORE_TABLE, VALUES_TABLE, are_keys_intact,
     begin_write, check_format_version, create_or_upgrade_tables, decode_value, encode_value, file_damage,
-    inspect, key_digest,
+    inspect, key_digest, verify,
 };
 use headroom::HeadroomBackend;
 use overlay::OverlayBackend;
@@ -215,15 +215,10 @@ impl RedbMetadata {
         // The file may be new, and redb syncs its contents but not its directory entry.
         directory.sync()?;
         check_format_version(&mut database, &file_name)?;
-        let mut has_digest = !repaired && are_keys_intact(&database);
-        if !has_digest {
-            let report = inspect(&mut database, &file_name, |_, _| ());
-            if !report.damages.is_empty() {
-                return Err(OpenError::Damaged(report.damages));
-            }
-            has_digest = report.are_keys_intact;
-        }
-        catch_redb_panic(|| create_or_upgrade_tables(&database, has_digest))
+
+        let is_trusted = !repaired && are_keys_intact(&database);
+        let digest_sum = if is_trusted { None } else { Some(verify(&mut database, &file_name)?) };
+        catch_redb_panic(|| create_or_upgrade_tables(&database, digest_sum))
             .map_err(|error| error.into_open_error(&file_name))?;
         let limits = InboxLimits { max_items: options.max_queued, max_weight: options.max_queued_bytes };
         let database = Mutex::new(DatabaseSlot { database: Some(Arc::new(database)), generation: 0 });
@@ -536,9 +531,13 @@ impl MetadataStore for RedbMetadata {
     }
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
+        self.list_page(prefix, "", usize::MAX, done);
+    }
+
+    fn list_page(&self, prefix: &str, from: &str, limit: usize, done: Done<Vec<(String, u64)>>) {
         let list = self.shared.read(|values| {
             let mut list = Vec::new();
-            for pair in values.range(prefix..)? {
+            for pair in values.range(prefix.max(from)..)?.take(limit) {
                 let (key, stored) = pair?;
                 if !key.value().starts_with(prefix) {
                     break;

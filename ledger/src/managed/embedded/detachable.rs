@@ -35,14 +35,18 @@ impl Detachable<dyn LogStorage> {
         Self {
             capabilities: Some(store.capabilities()),
             limits: MetadataLimits::UNLIMITED,
-            handles: Self::shard(Arc::new(store)),
+            handles: Self::shard(folio_sync::arc_dyn!(store => dyn LogStorage)),
         }
     }
 }
 
 impl Detachable<dyn MetadataStore> {
     pub(super) fn metadata(store: impl MetadataStore) -> Self {
-        Self { capabilities: None, limits: store.limits(), handles: Self::shard(Arc::new(store)) }
+        Self {
+            capabilities: None,
+            limits: store.limits(),
+            handles: Self::shard(folio_sync::arc_dyn!(store => dyn MetadataStore)),
+        }
     }
 }
 
@@ -140,6 +144,10 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
 
     fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
         self.call(done, |metadata, done| metadata.list(prefix, done));
+    }
+
+    fn list_page(&self, prefix: &str, from: &str, limit: usize, done: Done<Vec<(String, u64)>>) {
+        self.call(done, |metadata, done| metadata.list_page(prefix, from, limit, done));
     }
 
     fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {

@@ -18,6 +18,7 @@ pub fn metadata_store<S: MetadataStore>(make: &dyn Fn() -> S) {
     a_version_never_comes_again(&make());
     changes_are_made_together_or_not_at_all(&make());
     keys_are_listed_in_order(&make());
+    a_page_is_full_or_has_all_remaining_keys(&make());
     what_is_too_large_is_refused(&make());
     counting_by_compare_and_set(&Arc::new(make()));
 }
@@ -108,6 +109,22 @@ fn keys_are_listed_in_order(store: &impl MetadataStore) {
     assert_eq!(keys("d"), [""; 0]);
     get(|done| store.commit(vec![delete("b/10", Expected::Any)], done));
     assert_eq!(keys("b/"), ["b/1", "b/2"]);
+}
+
+fn a_page_is_full_or_has_all_remaining_keys(store: &impl MetadataStore) {
+    for key in ["a", "b/1", "b/2", "b/3", "b/4", "c"] {
+        set(store, put(key, Expected::Absent, key));
+    }
+
+    let all = get(|done| store.list("b/", done));
+    for (from, skipped) in [("", 0), ("a", 0), ("b/2", 1), ("b/25", 2), ("b/4", 3), ("c", 4)] {
+        let page = get(|done| store.list_page("b/", from, 2, done));
+        let remaining = &all[skipped..];
+        assert!(
+            page == remaining || page.len() == 2 && remaining.starts_with(&page),
+            "from {from:?}: {page:?}"
+        );
+    }
 }
 
 fn what_is_too_large_is_refused(store: &impl MetadataStore) {

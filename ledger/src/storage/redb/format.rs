@@ -82,17 +82,20 @@ pub(super) fn are_keys_intact(database: &Database) -> bool {
 
 /// Creates the tables, or upgrades them from format 1, in one transaction. The file must have been checked.
 ///
-/// `has_digest` says that the stored digest is known to match the keys, which saves a scan of all of them.
-pub(super) fn create_or_upgrade_tables(database: &Database, has_digest: bool) -> Result<(), RedbError> {
+/// `digest_sum` replaces the stored sum, and is needed unless that is known to match the keys.
+pub(super) fn create_or_upgrade_tables(
+    database: &Database,
+    digest_sum: Option<u64>,
+) -> Result<(), RedbError> {
     let write = begin_write(database)?;
     {
         let mut store = write.open_table(STORE_TABLE)?;
-        let values = write.open_table(VALUES_TABLE)?;
+        write.open_table(VALUES_TABLE)?;
 
         let format = store.get(FORMAT_KEY)?.map_or(0, |format| format.value());
         store.insert(FORMAT_KEY, format.max(INITIAL_FORMAT.into()))?;
-        if !has_digest {
-            store.insert(DIGEST_SUM_KEY, sum_key_digests(&values)?)?;
+        if let Some(digest_sum) = digest_sum {
+            store.insert(DIGEST_SUM_KEY, digest_sum)?;
         }
     }
     write.commit()?;
@@ -134,14 +137,32 @@ fn scan_values(database: &Database, mut visit: impl FnMut(&str, &[u8])) -> Resul
     forwards
 }
 
-/// Checks every value and redb's own structure. Passes each value to `visit`, or `None` for a damaged one.
+/// Fails if the file has any damage, and otherwise returns the value for [`DIGEST_SUM_KEY`].
+///
+/// Unlike [`inspect`], this does not look up each key, because the integrity check covers the branch pages.
+pub(super) fn verify(database: &mut Database, file: &str) -> Result<u64, OpenError> {
+    let mut digest_sum = 0_u64;
+    let report = find_damage(database, file, |key, _| digest_sum = digest_sum.wrapping_add(key_digest(key)));
+    if report.damages.is_empty() { Ok(digest_sum) } else { Err(OpenError::Damaged(report.damages)) }
+}
+
+/// Like [`find_damage`], but also reports whether any key is lost.
 pub(super) fn inspect(
+    database: &mut Database,
+    file: &str,
+    visit: impl FnMut(&str, Option<Bytes>),
+) -> MetadataReport {
+    let are_keys_intact = are_keys_intact(database);
+    MetadataReport { are_keys_intact, ..find_damage(database, file, visit) }
+}
+
+/// Checks every value and redb's own structure. Passes each value to `visit`, or `None` for a damaged one.
+fn find_damage(
     database: &mut Database,
     file: &str,
     mut visit: impl FnMut(&str, Option<Bytes>),
 ) -> MetadataReport {
-    let mut report =
-        MetadataReport { are_keys_intact: are_keys_intact(database), ..MetadataReport::default() };
+    let mut report = MetadataReport::default();
     // Values come first: the integrity check repairs or invalidates what it finds damaged.
     let read = scan_values(database, |key, stored| visit(key, check_value(&mut report, file, key, stored)));
     let integrity = catch_redb_panic(|| Ok(database.check_integrity()?));
