@@ -124,7 +124,7 @@ pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position
 
 #[cfg(not(any(loom, shuttle)))]
 pub use broker::BrokerBuilder;
-pub use broker::{Broker, BrokerParts, StoredTopic, TransactionCoordinator};
+pub use broker::{Broker, BrokerParts, StoredTopic, TopicChanges, TransactionCoordinator};
 pub use compact::CompactionStatus;
 pub use consumer::{Batch, BatchAcks, Consumer, Filter, Filtered, Message, WriteStatus};
 pub use dispatch::Acknowledgement;

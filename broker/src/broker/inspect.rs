@@ -82,4 +82,18 @@ impl Broker {
             .map(|(name, summary)| (name, summary.map(StoredTopic::new).map_err(Error::from)))
             .collect())
     }
+
+    /// Like [`stored_topics`](Self::stored_topics), but reads only the topic `name`, if it exists.
+    ///
+    /// # Errors
+    /// Fails if the topic cannot be read.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn stored_topic(&self, name: &str) -> Result<Option<StoredTopic>, Error> {
+        if !is_topic(name) {
+            return Ok(None);
+        }
+        Ok(self.0.context.factory.summary(name).await?.map(StoredTopic::new))
+    }
 }

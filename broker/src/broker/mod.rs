@@ -3,6 +3,7 @@
 #[cfg(not(any(loom, shuttle)))]
 mod builder;
 mod catalog;
+mod changes;
 mod connector;
 mod inherited;
 mod inspect;
@@ -43,6 +44,7 @@ use crate::util::serial::SerialQueue;
 
 #[cfg(not(any(loom, shuttle)))]
 pub use self::builder::BrokerBuilder;
+pub use self::changes::TopicChanges;
 pub use self::inspect::StoredTopic;
 pub use self::parts::BrokerParts;
 pub(crate) use self::senders::{ActiveSenders, SenderGuard};

@@ -8,6 +8,7 @@ use folio_ledger::{Done, LedgerError, LedgerOpenError, ask, detach};
 use folio_sync::time::Instant;
 
 use super::Broker;
+use super::changes::Trackers;
 use crate::error::TopicError;
 use crate::topic::Topic;
 use crate::util::StdArc;
@@ -54,6 +55,8 @@ pub(super) struct TopicRegistry {
     pub(super) is_maintenance_scheduled: bool,
     /// When maintenance first found each topic idle. A request for the topic removes its entry.
     pub(super) idle_since: BTreeMap<String, Instant>,
+    /// Notified whenever a slot stops being `Opening` or `Closing`, unless the topic was not found.
+    pub(super) trackers: Trackers,
 }
 
 impl TopicRegistry {
@@ -167,10 +170,6 @@ impl Broker {
     ///
     /// The slot exists before ownership is checked, so a broker that gives up the topic finds and unloads it.
     fn open_topic(&self, name: String, create: bool) {
-        if let Some(housekeeping) = &self.0.housekeeping {
-            housekeeping.sweep.lock().note_opened(&name);
-        }
-
         let (broker, opened) = (self.clone(), name.clone());
         let done = Done::new(move |result: Result<Topic, _>| broker.on_opened(&opened, create, result));
         let Some(check) = self.ownership_check() else {
@@ -194,6 +193,9 @@ impl Broker {
             Err(error) => tracing::warn!(topic = name, %error, "topic could not be opened"),
         }
         let mut registry = self.0.registry.lock();
+        if !is_missing {
+            registry.trackers.record(name);
+        }
         let waiters = match registry.by_name.remove(name) {
             Some(TopicSlot::Opening(waiters)) => waiters,
             _ => Vec::new(),
@@ -277,6 +279,8 @@ impl Broker {
         else {
             return;
         };
+        registry.trackers.record(name);
+
         let should_reopen = !waiters.is_empty() && !registry.is_shut_down;
         let (create, mut rejected) = (waiters.iter().any(|request| request.create), Vec::new());
         if should_reopen {

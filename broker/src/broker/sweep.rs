@@ -19,8 +19,8 @@ use folio_ledger::{LedgerOpenError, StoredLedger, ask, detach};
 use folio_sync::time::Instant;
 
 use self::calendar::Calendar;
-use super::Broker;
 use super::catalog::is_topic;
+use super::{Broker, TopicChanges};
 use crate::error::TopicError;
 use crate::options::{TopicOptions, TopicPolicies};
 use crate::topic::TopicState;
@@ -30,7 +30,7 @@ use crate::util::time::{millis, unix_millis};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum time between two scans, which also find the changes that were not made through this broker.
 const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The maximum number of names in the calendar, and of opened topics that are remembered.
+/// The maximum number of names in the calendar.
 const MAX_TRACKED_TOPICS: usize = 100_000;
 
 #[derive(Default)]
@@ -41,8 +41,8 @@ pub(super) struct Sweep {
     swept_until_ms: u64,
     /// The topics that were due, but were open or could not be opened.
     postponed: BTreeSet<String>,
-    /// The topics that have been open since the last sweep started, unless the next one must scan all topics.
-    opened: Option<BTreeSet<String>>,
+    /// `None` if the next sweep must scan all topics.
+    changes: Option<TopicChanges>,
     calendar: Calendar,
 }
 
@@ -56,18 +56,10 @@ struct Selection {
 }
 
 impl Sweep {
-    /// Makes the next sweep read a topic, whose deadlines can change while it is open.
-    pub(super) fn note_opened(&mut self, name: &str) {
-        self.opened.take_if(|opened| opened.len() >= MAX_TRACKED_TOPICS);
-        if let Some(opened) = &mut self.opened {
-            opened.insert(name.to_owned());
-        }
-    }
-
     /// Makes the next sweep consider all past deadlines, which new options may have moved.
     pub(super) fn restart(&mut self) {
         self.swept_until_ms = 0;
-        self.opened = None;
+        self.changes = None;
     }
 }
 
@@ -105,15 +97,8 @@ impl Broker {
             calendar: std::mem::take(&mut sweep.calendar),
             due: Vec::new(),
         };
-        let opened =
-            std::mem::replace(&mut sweep.opened, self.ownership_check().is_none().then(BTreeSet::new));
+        let opened = self.recently_open_topics(&mut sweep);
         drop(sweep);
-
-        // A topic that closes before this listing has stored its state, which this sweep then reads.
-        let open = self.0.registry.lock().names("");
-        for name in open {
-            housekeeping.sweep.lock().note_opened(&name);
-        }
 
         let broker = self.clone();
         detach(async move {
@@ -133,6 +118,19 @@ impl Broker {
                 Err(_) => sweep.restart(),
             }
         });
+    }
+
+    /// Returns the topics that have been open since the last sweep, or `None` if any topic may have changed.
+    fn recently_open_topics(&self, sweep: &mut Sweep) -> Option<BTreeSet<String>> {
+        if self.ownership_check().is_some() {
+            return None;
+        }
+
+        // In this order, a topic that closes between the two steps is in both results.
+        let open = self.0.registry.lock().names("");
+        let mut names = sweep.changes.get_or_insert_with(|| self.track_topics()).take()?;
+        names.extend(open);
+        Some(names)
     }
 
     /// Reads the topics that may be due: the `opened` ones and those in the calendar, or else all.

@@ -264,3 +264,18 @@ fn a_topic_that_withholds_entries_is_not_unloaded() {
     node.pass(HOUR, MINUTE);
     assert_eq!(node.broker.open_topics(), ["orders"]);
 }
+
+#[test]
+fn a_listing_of_several_pages_has_each_topic_once() {
+    let broker = Broker::in_memory().unwrap();
+    let mut names = Vec::new();
+
+    // These counts are just below, at and above the size of a page.
+    for count in [1_023, 1_024, 1_025] {
+        for index in names.len()..count {
+            names.push(format!("topic-{index:04}"));
+            wait(broker.create_topic(&names[index])).unwrap();
+        }
+        assert_eq!(wait(broker.topics()).unwrap(), names);
+    }
+}

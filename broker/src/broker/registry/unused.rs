@@ -30,6 +30,7 @@ impl Drop for Withdrawn<'_> {
             }
         };
         *slot = TopicSlot::Open(topic.clone());
+        registry.trackers.record(topic.name());
         drop(registry);
         for request in requests {
             broker.request_topic(topic.name(), request);
