@@ -2,12 +2,14 @@
 //!
 //! A periodic *sweep* updates a [`Watch`] for each topic that has such a policy and is assigned to this
 //! broker. It reads a closed topic's metadata without opening it, and reuses the result. A client that comes
-//! and goes between two sweeps is found in the [`Activity`](crate::stats::Stats::activity).
+//! and goes between two sweeps is found in the [`Activity`](crate::stats::Stats::activity). A single server
+//! knows which topics change, so its sweeps [skip](dormant) the others.
 //!
 //! The times are only in memory, so they start again after a restart, when topics may have moved between
 //! brokers, and after an error. What a sweep finds due is checked again as it is [deleted](delete).
 
 mod delete;
+mod dormant;
 mod patterns;
 mod safeguards;
 #[cfg(test)]
@@ -22,10 +24,11 @@ use folio_broker::StoredTopic;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
+use self::dormant::Dormant;
 use self::watch::{Observed, Watch};
 use super::Service;
 use crate::catalog::{Key, Kind};
-use crate::names::TopicName;
+use crate::names::{Prefix, TopicName};
 use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics, SUBSCRIPTION_EXPIRY};
 use crate::refusal::Refusal;
 
@@ -45,6 +48,33 @@ impl Service {
 
     fn topic_limit(&self, name: &TopicName) -> Option<(DeleteMode, Duration)> {
         self.policies.get(&INACTIVE_TOPICS, name)?.limit()
+    }
+
+    fn inherited_retention(&self, name: &TopicName) -> Duration {
+        if !name.is_persistent {
+            return Duration::ZERO;
+        }
+        let inherited = self.policies.inherited(name).or(self.topics.default_policies());
+        inherited.retention.map_or(Duration::MAX, |(time, _)| time)
+    }
+
+    fn run_clocks(&self, name: &TopicName, watch: &mut Watch) {
+        watch.run_clocks(
+            self.topic_limit(name).map(|(mode, _)| mode),
+            self.subscription_limit(name).is_some(),
+        );
+    }
+
+    async fn has_stored_partition(&self, name: &TopicName) -> Result<bool, Refusal> {
+        let prefix = Prefix::partitions(name);
+        let stored = if name.is_persistent {
+            self.topics.persistent_topics(&prefix).await?
+        } else {
+            self.non_persistent_topics(&prefix).await?
+        };
+
+        // The prefix also selects topics such as `NAME-partition-0-DLQ`.
+        Ok(stored.iter().any(|topic| topic.parent().is_some_and(|(parent, _)| parent == *name)))
     }
 
     /// Returns `true` if this broker must track the inactive times of `name`.
@@ -94,7 +124,7 @@ pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
                     );
                 }
             } else {
-                sweeper.watches.clear();
+                sweeper = Sweeper::new(Arc::clone(&service));
                 service.stats.activity.stop();
                 // This fails only if the catalogue is dropped.
                 drop(changes.changed().await);
@@ -106,17 +136,21 @@ pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
     })
 }
 
+type Watches = BTreeMap<TopicName, Watch>;
+
 struct Sweeper {
     service: Arc<Service>,
     /// The [ownership generation](crate::cluster::Member::ownership_generation) that `watches` belong to.
     generation: u64,
-    watches: BTreeMap<TopicName, Watch>,
+    watches: Watches,
+    /// The other watches. `None` in a cluster, before the first sweep, and after an error.
+    dormant: Option<Dormant>,
 }
 
 /// The stored persistent topics.
 #[derive(Default)]
 struct Listing {
-    /// The watched ones, each with its metadata if that was read.
+    /// The watched ones that are not dormant, each with its metadata if that was read.
     watched: BTreeMap<TopicName, Option<StoredTopic>>,
     /// The partitioned topics that have a stored partition, on any broker.
     with_partitions: BTreeSet<TopicName>,
@@ -124,7 +158,7 @@ struct Listing {
 
 impl Sweeper {
     fn new(service: Arc<Service>) -> Self {
-        Self { service, generation: 0, watches: BTreeMap::new() }
+        Self { service, generation: 0, watches: Watches::new(), dormant: None }
     }
 
     /// Returns `false` if another broker may have served a watched topic.
@@ -142,13 +176,27 @@ impl Sweeper {
         for (name, mut watch) in std::mem::take(&mut self.watches) {
             match self.delete_due(&name, &mut watch, checks, started).await {
                 Ok(true) => {}
-                Ok(false) => drop(self.watches.insert(name, watch)),
+                Ok(false) => self.keep(name, watch),
                 Err(refusal) => {
                     tracing::warn!(topic = %name, error = refusal.message, "cannot delete what is inactive");
                 }
             }
         }
+
+        // A watch may have become dormant under a policy that was set during this sweep, and is gone by the next.
+        if let Some(dormant) = &mut self.dormant {
+            dormant.follow_policies(&self.service, &mut self.watches);
+        }
         Ok(())
+    }
+
+    /// Keeps a watch for later sweeps.
+    fn keep(&mut self, name: TopicName, watch: Watch) {
+        let is_closed_topic = watch.is_reusable() && self.service.topics.partitions(&name) == 0;
+        match &mut self.dormant {
+            Some(dormant) if is_closed_topic => dormant.insert(&self.service, name, watch),
+            _ => drop(self.watches.insert(name, watch)),
+        }
     }
 
     /// Updates the watches. Removes all of them if it fails.
@@ -159,11 +207,19 @@ impl Sweeper {
             previous.clear();
         }
         self.generation = generation;
+
+        let mut dormant =
+            self.dormant.take().or_else(|| service.member.is_single().then(|| Dormant::new(&service)));
         for (stored, used) in service.stats.activity.take() {
-            if let Some(watch) = TopicName::from_stored(&stored).and_then(|name| previous.get_mut(&name)) {
+            let Some(name) = TopicName::from_stored(&stored) else { continue };
+            if let Some(dormant) = &mut dormant {
+                dormant.wake(name.clone(), &mut previous);
+            }
+            if let Some(watch) = previous.get_mut(&name) {
                 watch.restart(&used);
             }
         }
+
         let mut open = BTreeMap::new();
         for broker in service.topics.brokers() {
             broker.visit_open_topics(|topic| {
@@ -175,8 +231,15 @@ impl Sweeper {
                 }
             });
         }
-        let unchanged = previous.iter().filter(|(_, watch)| watch.is_reusable()).map(|(name, _)| name);
-        let listing = self.list(unchanged.chain(open.keys()).cloned().collect()).await?;
+
+        let listing = if let Some(dormant) = &mut dormant {
+            dormant.list(&service, open.keys().cloned().collect(), &mut previous).await?
+        } else {
+            let unchanged = previous.iter().filter(|(_, watch)| watch.is_reusable()).map(|(name, _)| name);
+            self.list(unchanged.chain(open.keys()).cloned().collect()).await?
+        };
+        self.dormant = dormant;
+
         let closed = listing.watched.into_iter().map(|(name, stored)| (name, stored.map(Observed::closed)));
         let mut found: BTreeMap<_, _> = closed.collect();
         found.extend(open.into_iter().map(|(name, observed)| (name, Some(observed))));
@@ -194,42 +257,32 @@ impl Sweeper {
             if let Some(observed) = observed {
                 watch.update(observed);
             }
-            watch.run_clocks(
-                service.topic_limit(&name).map(|(mode, _)| mode),
-                service.subscription_limit(&name).is_some(),
-            );
+            service.run_clocks(&name, &mut watch);
             self.watches.insert(name, watch);
         }
         Ok(())
     }
 
-    /// Lists the stored topics, and reads the metadata of the watched ones other than `known`.
+    /// Lists the stored topics of a cluster, and reads the metadata of the watched ones other than `known`.
     ///
     /// Omits a topic whose metadata cannot be read.
     async fn list(&self, known: BTreeSet<TopicName>) -> Result<Listing, Refusal> {
-        let service = Arc::clone(&self.service);
-        let list = async move {
-            let mut listing = Listing::default();
-            let is_wanted = |stored: &str| {
-                let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else {
-                    return false;
-                };
-                listing.with_partitions.extend(name.parent().map(|(parent, _)| parent));
-                if known.contains(&name) && service.is_watched(&name) {
-                    listing.watched.insert(name, None);
-                    return false;
-                }
-                service.is_watched(&name)
+        let service = &*self.service;
+        let mut listing = Listing::default();
+        let is_wanted = |stored: &str| {
+            let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else {
+                return false;
             };
-            for (stored, topic) in service.topics.broker.stored_topics(is_wanted).await? {
-                listing.watched.extend(TopicName::from_stored(&stored).zip(topic.ok().map(Some)));
+            listing.with_partitions.extend(name.parent().map(|(parent, _)| parent));
+            if known.contains(&name) && service.is_watched(&name) {
+                listing.watched.insert(name, None);
+                return false;
             }
-            Ok(listing)
+            service.is_watched(&name)
         };
-        // A store on disk is read on the calling thread. A cluster's can wait indefinitely, and would block a stop.
-        if !self.service.member.is_single() {
-            return list.await;
+        for (stored, topic) in service.topics.broker.stored_topics(is_wanted).await? {
+            listing.watched.extend(TopicName::from_stored(&stored).zip(topic.ok().map(Some)));
         }
-        tokio::task::spawn_blocking(|| folio_broker::wait(list)).await.map_err(Refusal::temporary)?
+        Ok(listing)
     }
 }

@@ -1,7 +1,6 @@
 //! Deletes what a sweep has found due, after checking it against the open topic and the current policies.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use folio_broker::ledger::{CursorError, ask};
 use folio_broker::{SubscribeError, Topic};
@@ -10,7 +9,7 @@ use tokio::time::Instant;
 
 use super::watch::{Observed, Watch};
 use super::{Checks, Sweeper};
-use crate::names::{Prefix, TopicName};
+use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::service::exclusion::Scope;
 
@@ -66,13 +65,7 @@ impl Sweeper {
 
     pub(super) fn is_due(&self, name: &TopicName, watch: &Watch, time: Instant) -> bool {
         let service = &*self.service;
-        let retention = || {
-            if !name.is_persistent {
-                return Duration::ZERO;
-            }
-            let inherited = service.policies.inherited(name).or(service.topics.default_policies());
-            inherited.retention.map_or(Duration::MAX, |(time, _)| time)
-        };
+        let retention = || service.inherited_retention(name);
         service.topic_limit(name).is_some_and(|limit| watch.is_due(limit, retention, time))
             && self.is_current()
             && !service.stats.activity.contains(&name.stored(), None)
@@ -160,19 +153,12 @@ impl Sweeper {
     ///
     /// The caller must hold the lock on administrative changes, and block the topic.
     async fn delete_partitioned(&self, name: &TopicName) -> Result<(), Refusal> {
-        let (service, prefix) = (&*self.service, Prefix::partitions(name));
+        let service = &*self.service;
         if !self.may_delete_partitioned(name) {
             return Ok(());
         }
-        let stored = if name.is_persistent {
-            service.topics.persistent_topics(&prefix).await?
-        } else {
-            service.non_persistent_topics(&prefix).await?
-        };
 
-        // The prefix also selects topics such as `NAME-partition-0-DLQ`.
-        let is_partition = |topic: &TopicName| topic.parent().is_some_and(|(parent, _)| parent == *name);
-        if !stored.iter().any(is_partition) && self.may_delete_partitioned(name) {
+        if !service.has_stored_partition(name).await? && self.may_delete_partitioned(name) {
             service.finish_deletion(name).await?;
             tracing::info!(topic = %name, "inactive partitioned topic deleted");
         }

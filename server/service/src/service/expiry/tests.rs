@@ -1,10 +1,12 @@
 //! Runs single sweeps on a paused clock.
 
 use folio_broker::ledger::ask;
-use folio_broker::{BrokerBuilder, Position, Topic, TopicPolicies};
+use folio_broker::ledger::storage::MemoryStorage;
+use folio_broker::{Broker, BrokerBuilder, Error, Position, Topic, TopicPolicies};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::catalog::test_store::TestStore;
 use crate::config::Config;
 use crate::security::Security;
 use crate::service::steps::{Destination, Selection, Step};
@@ -27,12 +29,16 @@ fn inactive(mode: &str, minutes: u32) -> Value {
 
 impl Fixture {
     fn new(settings: &[(&str, &str)]) -> Self {
+        Self::start(settings, BrokerBuilder::in_memory)
+    }
+
+    fn start(settings: &[(&str, &str)], open: impl FnOnce(BrokerBuilder) -> Result<Broker, Error>) -> Self {
         let mut config = Config::default();
         for (key, value) in settings {
             config.set(key, value).unwrap();
         }
         let security = Security::new(&config.settings.security, false).unwrap();
-        let service = Service::start(config.settings, security, None, BrokerBuilder::in_memory).unwrap();
+        let service = Service::start(config.settings, security, None, open).unwrap();
         service.peers.enable(&service);
         Self(Sweeper::new(service))
     }
@@ -295,4 +301,67 @@ async fn a_non_persistent_topic_is_deleted_with_its_policies() {
         assert_eq!(fixture.service().is_stored(&topic).await.unwrap(), is_stored);
     }
     assert!(!fixture.service().has_expiry_policy());
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_topics_are_not_read_until_they_change_or_are_due() {
+    let store = Arc::new(TestStore::default());
+    let mut fixture = Fixture::start(&[("subscriptionExpirationTimeMinutes", "600")], |builder| {
+        builder.with_stores(MemoryStorage::new(), Arc::clone(&store))
+    });
+    for topic in ["a", "b", "c", "d", "e"] {
+        fixture.create(topic, &["s"], true).await;
+    }
+    fixture.unload_all().await;
+    fixture.after(0).await;
+
+    store.take_reads();
+    tokio::time::advance(Duration::from_secs(300 * 60)).await;
+    fixture.0.sweep(Checks { topics: true, subscriptions: true }).await.unwrap();
+    assert_eq!(store.take_reads(), [""; 0]);
+    assert!(fixture.0.watches.is_empty());
+
+    fixture.create("b", &["new"], false).await;
+    fixture.create("f", &["s"], false).await;
+    fixture.unload_all().await;
+    fixture.service().stats.activity.record("c", Some("s"));
+    fixture.set(Key::topic(&name("d")), "subscriptionExpirationTime", json!(100)).await;
+    assert_eq!(fixture.after(1).await, ["a s", "b new s", "c s", "d", "e s", "f s"]);
+    assert_eq!(fixture.after(299).await, ["a", "b new", "c s", "d", "e", "f s"]);
+    assert_eq!(fixture.after(301).await, ["a", "b", "c", "d", "e", "f"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_topic_does_not_count_the_time_without_a_policy() {
+    for key in [Key::namespace(NAMESPACE), Key::topic(&name("orders"))] {
+        let mut fixture = Fixture::new(&[]);
+        // This policy keeps the watch while there is none for subscriptions.
+        let keeps_watch = inactive("subscriptions_caught_up", 1_000);
+        fixture.set(Key::namespace(NAMESPACE), "inactiveTopicPolicies", keeps_watch).await;
+        fixture.create("orders", &["s"], false).await;
+        fixture.unload_all().await;
+        fixture.after(0).await;
+
+        for minutes in [0, 10, 0, 10] {
+            fixture.set(key.clone(), "subscriptionExpirationTime", json!(minutes)).await;
+            fixture.after(0).await;
+            assert_eq!(fixture.after(9).await, ["orders s"]);
+        }
+        assert_eq!(fixture.after(1).await, ["orders"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shorter_retention_reaches_a_closed_topic() {
+    let mut fixture = Fixture::deleting("no_subscriptions").await;
+    let forever = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+    fixture.set(Key::namespace(NAMESPACE), "retention", forever).await;
+    fixture.create("orders", &[], true).await;
+    fixture.unload_all().await;
+    fixture.after(0).await;
+    assert_eq!(fixture.after(30).await, ["orders"]);
+
+    let retention = json!({ "retentionTimeInMinutes": 20, "retentionSizeInMB": -1 });
+    fixture.set(Key::namespace(NAMESPACE), "retention", retention).await;
+    assert_eq!(fixture.after(1).await, [""; 0]);
 }

@@ -14,6 +14,8 @@ use crate::stats::Use;
 
 /// How long what is known of a closed topic is reused. It may have been opened briefly between two sweeps.
 const REUSE_TIME: Duration = Duration::from_secs(60 * 60);
+/// Stands for an infinite retention, which cannot be added to an [`Instant`].
+const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The ledger epoch of an open topic, and a counter that starts at 0 when it is opened.
 ///
@@ -181,6 +183,39 @@ impl Watch {
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or_else(Instant::now));
     }
 
+    /// Prepares the watch to miss sweeps. Returns the first time at which it needs one while nothing changes.
+    ///
+    /// The watch must be [updated](Self::update) before it is used again.
+    pub(super) fn suspend(
+        &mut self,
+        topic_limit: Option<Duration>,
+        inherited_retention: impl FnOnce() -> Duration,
+        subscription_limit: Option<Duration>,
+    ) -> Option<Instant> {
+        // Without a limit, each sweep restarts these times. A later policy must not count the missed sweeps.
+        if subscription_limit.is_none() {
+            self.subscriptions_since.clear();
+        }
+
+        let inactive = self.inactive_since.zip(topic_limit).filter(|_| self.is_deletable());
+        let topic = inactive.map(|(since, limit)| (since, limit.max(self.retention(inherited_retention))));
+
+        let oldest = self.subscriptions_since.values().min().copied();
+        let subscription = oldest.zip(subscription_limit).filter(|_| !self.own().is_protected);
+
+        let own = self.own.map(|(_, since)| (since, REUSE_TIME));
+        [topic, subscription, own].into_iter().flatten().map(|(since, time)| since + time.min(NEVER)).min()
+    }
+
+    fn is_deletable(&self) -> bool {
+        !self.own().is_protected && !self.own().is_compacted && !self.own().has_safeguards
+    }
+
+    /// Returns the time for which the topic's messages keep it, which is zero if it has none.
+    fn retention(&self, inherited: impl FnOnce() -> Duration) -> Duration {
+        if self.last.bytes == 0 { Duration::ZERO } else { self.own().retention.unwrap_or_else(inherited) }
+    }
+
     fn is_inactive(&self, mode: DeleteMode) -> bool {
         let is_caught_up = |state: &SubscriptionState| !state.is_unreadable && !state.has_backlog;
         let mut subscriptions = self.last.subscriptions.values();
@@ -209,10 +244,8 @@ impl Watch {
         let has_passed = |limit| self.inactive_since.is_some_and(|since| has_passed(since, limit, time));
         has_passed(limit)
             && self.is_inactive(mode)
-            && !self.own().is_protected
-            && !self.own().is_compacted
-            && !self.own().has_safeguards
-            && (self.last.bytes == 0 || has_passed(self.own().retention.unwrap_or_else(inherited_retention)))
+            && self.is_deletable()
+            && has_passed(self.retention(inherited_retention))
     }
 
     /// Returns the subscriptions that had been without a consumer for `limit` at `time`.

@@ -1,0 +1,241 @@
+//! Sets the watches of a single server's closed topics aside, so that they cost a sweep nothing.
+//!
+//! Such a watch is *dormant*. It wakes when something of its topic may be due, when the topic is opened, and when the
+//! topic's own policies change. A *scan* reads the watched topics of a namespace whose policies have changed. The first
+//! scan, and one a day for the changes that nothing reports, reads all. A watch that wakes late only delays a deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use folio_broker::{Error, StoredTopic, TopicChanges, wait};
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use super::watch::{Observed, Watch};
+use super::{Listing, Watches};
+use crate::catalog::{Key, Kind};
+use crate::names::TopicName;
+use crate::policy::table::RETENTION;
+use crate::policy::table::expiry::{INACTIVE_TOPICS, SUBSCRIPTION_EXPIRY};
+use crate::refusal::Refusal;
+use crate::service::Service;
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The number of topics that a scan reads at once.
+const PAGE_NAMES: usize = if cfg!(test) { 3 } else { 1_024 };
+
+/// The stored policies that decide when something is due, by record.
+type Policies = BTreeMap<Key, [Option<Value>; 3]>;
+
+pub(super) struct Dormant {
+    changes: TopicChanges,
+    scanned_at: Instant,
+    policies: Policies,
+    /// The namespaces whose policies have changed since the last scan.
+    stale_namespaces: BTreeSet<String>,
+    /// Each watch, and the time at which it wakes.
+    watches: BTreeMap<TopicName, (Watch, Instant)>,
+    deadlines: BTreeSet<(Instant, TopicName)>,
+    /// The topics that the next sweep must observe, even if it has lost their watches to an error.
+    awake: BTreeSet<TopicName>,
+    /// The partitioned topics that have a stored partition.
+    with_partitions: BTreeSet<TopicName>,
+}
+
+impl Dormant {
+    pub(super) fn new(service: &Service) -> Self {
+        Self {
+            changes: service.topics.broker.track_topics(),
+            scanned_at: Instant::now(),
+            policies: Policies::new(),
+            stale_namespaces: BTreeSet::new(),
+            watches: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            awake: BTreeSet::new(),
+            with_partitions: BTreeSet::new(),
+        }
+    }
+
+    /// Takes over the watch of a closed topic. Drops it if only a change can make anything due.
+    pub(super) fn insert(&mut self, service: &Service, name: TopicName, mut watch: Watch) {
+        self.awake.remove(&name);
+
+        // A limit whose check is disabled would leave the watch overdue, and wake it for every sweep.
+        let checks = service.settings.expiry;
+        let topic_limit = checks.topic_interval.and(service.topic_limit(&name)).map(|(_, limit)| limit);
+        let subscription_limit = checks.subscription_interval.and(service.subscription_limit(&name));
+
+        let retention = || service.inherited_retention(&name);
+        if let Some(deadline) = watch.suspend(topic_limit, retention, subscription_limit) {
+            self.deadlines.insert((deadline, name.clone()));
+            self.watches.insert(name, (watch, deadline));
+        }
+    }
+
+    /// Makes the next listing include a topic, and moves its watch to `active` if that is dormant.
+    pub(super) fn wake(&mut self, name: TopicName, active: &mut Watches) {
+        if let Some((watch, deadline)) = self.watches.remove(&name) {
+            self.deadlines.remove(&(deadline, name.clone()));
+            active.insert(name.clone(), watch);
+        }
+        if name.is_persistent {
+            self.awake.insert(name);
+        }
+    }
+
+    /// Wakes the topics that are `open`, have changed or may be due, and reads the closed ones among them.
+    pub(super) async fn list(
+        &mut self,
+        service: &Service,
+        open: BTreeSet<TopicName>,
+        active: &mut Watches,
+    ) -> Result<Listing, Refusal> {
+        for name in &open {
+            self.wake(name.clone(), active);
+        }
+
+        let changed = self.changes.take();
+        self.follow_policies(service, active);
+        let namespaces = std::mem::take(&mut self.stale_namespaces);
+        if changed.is_none() || self.scanned_at.elapsed() >= SCAN_INTERVAL {
+            self.scanned_at = Instant::now();
+            self.scan(service, |_| true).await?;
+        } else if !namespaces.is_empty() {
+            self.scan(service, |name| namespaces.contains(&name.namespace)).await?;
+        }
+
+        let changed: Vec<_> =
+            changed.iter().flatten().filter_map(|name| TopicName::from_stored(name)).collect();
+        self.follow_partitions(service, &changed).await?;
+
+        let now = Instant::now();
+        let due =
+            self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, name)| name.clone());
+        for name in due.chain(changed).collect::<Vec<_>>() {
+            self.wake(name, active);
+        }
+
+        self.awake.retain(|name| service.is_watched(name));
+        let closed = self.read(service, self.awake.difference(&open).cloned().collect()).await?;
+        let watched = closed.into_iter().map(|(name, stored)| (name, Some(stored))).collect();
+        Ok(Listing { watched, with_partitions: self.with_partitions.clone() })
+    }
+
+    /// Wakes the topics whose own policies have changed, and marks such namespaces for a scan.
+    pub(super) fn follow_policies(&mut self, service: &Service, active: &mut Watches) {
+        let old = std::mem::take(&mut self.policies);
+        let new = stored_policies(service);
+
+        for key in old.keys().chain(new.keys()).filter(|key| old.get(key) != new.get(key)) {
+            if key.kind() == Kind::Namespace {
+                self.stale_namespaces.insert(key.name().to_owned());
+            } else if let Ok(name) = TopicName::parse(key.name()) {
+                for index in 0..service.topics.partitions(&name) {
+                    self.wake(name.partition(index), active);
+                }
+                self.wake(name, active);
+            }
+        }
+
+        self.policies = new;
+    }
+
+    /// Updates `with_partitions` for the partitions among `changed`, which may have been created or deleted.
+    async fn follow_partitions(&mut self, service: &Service, changed: &[TopicName]) -> Result<(), Refusal> {
+        if !service.settings.expiry.deletes_partitioned {
+            return Ok(());
+        }
+
+        let by_parent: BTreeMap<_, _> =
+            changed.iter().filter_map(|name| Some((name.parent()?.0, name))).collect();
+        for (parent, partition) in by_parent {
+            // The first check usually saves the second, which reads every partition.
+            if service.is_stored(partition).await? || service.has_stored_partition(&parent).await? {
+                self.with_partitions.insert(parent);
+            } else {
+                self.with_partitions.remove(&parent);
+            }
+        }
+        Ok(())
+    }
+
+    /// Renews the dormant watches of the selected topics: each that is watched and not awake gets one.
+    async fn scan(
+        &mut self,
+        service: &Service,
+        is_selected: impl Fn(&TopicName) -> bool,
+    ) -> Result<(), Refusal> {
+        self.with_partitions.clear();
+        self.deadlines.retain(|(_, name)| !is_selected(name));
+        let (mut previous, others): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.watches).into_iter().partition(|(name, _)| is_selected(name));
+        self.watches = others;
+
+        let mut next = Some(String::new());
+        while let Some(from) = next.take() {
+            let mut page = service.topics.broker.ledger_factory().names_from(&from, PAGE_NAMES).await?;
+            if page.len() == PAGE_NAMES {
+                next = page.pop();
+            }
+
+            let mut names: Vec<_> = page.iter().filter_map(|name| TopicName::from_stored(name)).collect();
+            if service.settings.expiry.deletes_partitioned {
+                self.with_partitions.extend(names.iter().filter_map(TopicName::parent).map(|(name, _)| name));
+            }
+            names.retain(|name| {
+                name.is_persistent
+                    && is_selected(name)
+                    && service.is_watched(name)
+                    && !self.awake.contains(name)
+            });
+
+            for (name, stored) in self.read(service, names).await? {
+                let mut watch = previous.remove(&name).map(|(watch, _)| watch).unwrap_or_default();
+                watch.update(Observed::closed(stored));
+                service.run_clocks(&name, &mut watch);
+                self.insert(service, name, watch);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads closed topics. Forgets those that do not exist, and keeps the unreadable ones awake to try again.
+    async fn read(
+        &mut self,
+        service: &Service,
+        names: Vec<TopicName>,
+    ) -> Result<Vec<(TopicName, StoredTopic)>, Refusal> {
+        // A store on disk is read on the calling thread.
+        let broker = service.topics.broker.clone();
+        let results = spawn_blocking(move || -> Vec<(Result<_, Error>, _)> {
+            names.into_iter().map(|name| (wait(broker.stored_topic(&name.stored())), name)).collect()
+        });
+
+        let mut found = Vec::new();
+        for (result, name) in results.await.map_err(Refusal::temporary)? {
+            match result {
+                Ok(Some(stored)) => found.push((name, stored)),
+                Ok(None) => drop(self.awake.remove(&name)),
+                Err(_) => drop(self.awake.insert(name)),
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn stored_policies(service: &Service) -> Policies {
+    let fields = [INACTIVE_TOPICS.name(), SUBSCRIPTION_EXPIRY.name(), RETENTION.name()];
+
+    let mut policies = Policies::new();
+    for kind in [Kind::Namespace, Kind::Topic] {
+        for name in service.catalog.names(kind, "") {
+            let key = Key::new(kind, &name);
+            let values = fields.map(|field| service.catalog.get(&key, field));
+            if values.iter().any(Option::is_some) {
+                policies.insert(key, values);
+            }
+        }
+    }
+    policies
+}
