@@ -148,8 +148,6 @@ fn backlog_chart_includes_topics_that_are_not_open() {
     server.shutdown().unwrap();
     let server = Server::builder().open(directory.path()).unwrap();
     let points = || page(&server, "/").all("<polyline class=\"backlog\" points=\"", "\"").remove(0);
-    // Loading the overview would tell the history about the topic, so the first sample must come before that.
-    std::thread::sleep(std::time::Duration::from_millis(5_500));
     folio_test_support::wait_until("the first sample is taken", || !points().is_empty());
     // The top of the chart is a backlog of 1.
     assert!(points().split_whitespace().all(|point| point.ends_with(",0.0")), "{}", points());

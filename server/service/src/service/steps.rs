@@ -229,7 +229,6 @@ impl Service {
                 let _blocked = self.blocks.block(name).await;
                 self.stats.activity.record_deletion(&name.stored());
                 ignore_missing(self.topics.broker_of(name)?.force_delete_topic(&name.stored()).await)?;
-                self.stats.history.forget(&name.stored());
             }
             Step::Subscribe { subscription, start: (ledger, entry), requested_topic } => {
                 // A partition is created only while its partitioned topic exists.

@@ -29,20 +29,24 @@ fn sum(server: &ServerSnapshot, value: impl Fn(&TopicSnapshot) -> f64) -> f64 {
 const SERVER: &[Definition<ServerSnapshot>] = &[
     ("pulsar_active_connections", "Open connections of the binary protocol.", |s| count(s.connections)),
     ("pulsar_broker_topics_count", "Open topics.", |s| sum(s, |t| t.ledger.is_some().into())),
-    ("pulsar_broker_subscriptions_count", "Subscriptions.", |s| sum(s, |t| count(t.subscriptions.len()))),
+    ("pulsar_broker_subscriptions_count", "Subscriptions.",
+        |s| sum(s, |t| count(t.subscriptions.len())) + float(s.omitted.subscriptions)),
     ("pulsar_broker_producers_count", "Connected producers.", |s| sum(s, |t| count(t.producers.len()))),
     ("pulsar_broker_consumers_count", "Connected consumers.", |s| sum(s, |t| count(t.consumers()))),
     ("pulsar_broker_rate_in", "Messages received per second.", |s| sum(s, |t| t.inbound.message_rate)),
     ("pulsar_broker_rate_out", "Messages delivered per second.", |s| sum(s, |t| t.outbound.message_rate)),
     ("pulsar_broker_throughput_in", "Bytes received per second.", |s| sum(s, |t| t.inbound.byte_rate)),
     ("pulsar_broker_throughput_out", "Bytes delivered per second.", |s| sum(s, |t| t.outbound.byte_rate)),
-    ("pulsar_broker_storage_size", "Stored bytes.", |s| sum(s, storage_bytes)),
+    ("pulsar_broker_storage_size", "Stored bytes.", |s| sum(s, storage_bytes) + float(s.omitted.storage_bytes)),
     ("pulsar_broker_storage_write_rate", "Entries stored per second.",
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.write_rate))),
     ("pulsar_broker_storage_read_rate", "Entries read from the store per second.",
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.read_rate))),
-    ("pulsar_broker_msg_backlog", "Backlog of all subscriptions and remotes.", |s| sum(s, backlog)),
-    ("folio_stored_topics_read_errors", "Errors from reading unopened topics.", |s| count(s.errors.len())),
+    ("pulsar_broker_msg_backlog", "Backlog of all subscriptions and remotes.",
+        |s| sum(s, backlog) + float(s.omitted.backlog + s.omitted.remote_backlog)),
+    ("folio_stored_topics_omitted", "Closed topics that count only in the sums.", |s| float(s.omitted.topics)),
+    ("folio_stored_topics_read_errors", "Errors from reading closed topics.",
+        |s| count(s.errors.len()) + float(s.omitted.unreadable)),
     ("folio_store_refusing_writes", "1 while the store refuses writes.", |s| s.write_refusal.is_some().into()),
 ];
 
@@ -323,7 +327,7 @@ mod tests {
 
     use super::*;
     use crate::names::TopicName;
-    use crate::stats::Stats;
+    use crate::stats::{Stats, Totals};
 
     #[test]
     fn samples_are_grouped_by_metric_and_their_labels_are_escaped() {
@@ -354,15 +358,8 @@ b_total{x="\\\"\n"} 3
             }
             stats.update_storage(&broker, std::time::Duration::from_secs(4));
             let topics = vec![TopicSnapshot::open(&stats, TopicName::parse("t").unwrap(), &topic)];
-            let (cluster, errors, mut text) = ("c".to_owned(), Vec::new(), Vec::new());
-            let server = ServerSnapshot {
-                cluster,
-                membership: None,
-                connections: 0,
-                topics,
-                errors,
-                write_refusal: None,
-            };
+            let server = ServerSnapshot { topics, ..ServerSnapshot::default() };
+            let mut text = Vec::new();
             write_metrics(&server, &mut text).unwrap();
             let sample = |line: &str| {
                 let name = line.strip_prefix("pulsar_")?.split_once('{')?.0.to_owned();
@@ -388,6 +385,30 @@ b_total{x="\\\"\n"} 3
     }
 
     #[test]
+    fn the_sums_include_the_omitted_topics() {
+        let omitted = Totals {
+            topics: 2,
+            subscriptions: 4,
+            backlog: 8,
+            remote_backlog: 16,
+            backlog_bytes: 32,
+            storage_bytes: 64,
+            unreadable: 1,
+        };
+        let server = ServerSnapshot { omitted, ..ServerSnapshot::default() };
+
+        let values = SERVER.iter().map(|(name, _, value)| format!("{name} {}", value(&server)));
+        let expected = [
+            "pulsar_broker_subscriptions_count 4",
+            "pulsar_broker_storage_size 64",
+            "pulsar_broker_msg_backlog 24",
+            "folio_stored_topics_omitted 2",
+            "folio_stored_topics_read_errors 1",
+        ];
+        assert_eq!(values.filter(|line| !line.ends_with(" 0")).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
     fn storage_failures_are_reported_by_operation() {
         let broker = Broker::in_memory().unwrap();
         let topic = wait(broker.create_topic("t")).unwrap();
@@ -396,15 +417,8 @@ b_total{x="\\\"\n"} 3
         (ledger.state, ledger.failed_batches, ledger.failed_creations) = (LedgerState::WriteFailed, 2, 4);
         (ledger.failed_reads, ledger.failed_cursor_writes) = (8, 16);
         (ledger.failed_trims, ledger.failed_deletions) = (32, 64);
-        let (cluster, mut text) = ("c".to_owned(), Vec::new());
-        let server = ServerSnapshot {
-            cluster,
-            membership: None,
-            connections: 0,
-            topics: vec![topic],
-            errors: Vec::new(),
-            write_refusal: None,
-        };
+        let server = ServerSnapshot { topics: vec![topic], ..ServerSnapshot::default() };
+        let mut text = Vec::new();
         write_metrics(&server, &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
         let samples = text.lines().filter_map(|line| {

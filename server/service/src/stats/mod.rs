@@ -5,6 +5,7 @@
 
 mod activity;
 mod clients;
+mod closed;
 mod compaction;
 pub mod history;
 mod json;
@@ -28,6 +29,7 @@ use crate::topics::Topics;
 
 pub(crate) use self::activity::Use;
 pub use self::clients::{ConsumerDetails, type_name};
+pub use self::closed::Totals;
 pub use self::json::{JsonOptions, write_open_topics};
 pub use self::metrics::write_metrics;
 pub use self::registry::{ConsumerStats, ProducerStats, Stats};
@@ -58,7 +60,7 @@ impl Stats {
                     .then(|| started - std::mem::replace(&mut minute_started, started));
                 let updated = tokio::task::spawn_blocking(move || {
                     let rates = stats.update_rates(elapsed);
-                    stats.history.sample(&topics, rates);
+                    stats.history.sample(&topics, &stats.closed, rates);
                     if let Some(elapsed) = minute {
                         stats.update_storage(&topics.broker, elapsed);
                         stats.prune(topics.brokers());

@@ -28,6 +28,7 @@ pub struct Stats {
     pub connections: Total,
     pub activity: Activity,
     pub history: super::history::History,
+    pub(super) closed: super::closed::ClosedTopics,
 }
 
 /// The values of its maps are boxed, because a map allocates space for eleven with the first.

@@ -11,12 +11,16 @@ use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 
 use super::Stats;
 use super::clients::Peer;
+use super::closed::{ReportLimit, Totals};
 use super::registry::TopicEntry;
 use super::stalls::{self, Keys, Stall};
 use super::storage::StorageActivity;
 use super::traffic::Traffic;
 use crate::names::TopicName;
 use crate::topics::Topics;
+
+/// Each listed topic takes kilobytes of memory and of the response, so a report cannot list a million.
+const CLOSED_TOPICS: ReportLimit = ReportLimit { all_up_to: 250_000, otherwise: 10_000 };
 
 #[derive(Clone)]
 pub struct ProducerSnapshot {
@@ -315,15 +319,18 @@ pub struct Membership {
     pub live_brokers: usize,
 }
 
-/// All topics that clients can name, whether or not they are open.
+/// The topics that clients can name: the open ones, and the closed ones up to a limit.
 ///
 /// In a cluster, only those that are open on this broker.
+#[derive(Default)]
 pub struct ServerSnapshot {
     pub cluster: String,
     /// `None` if the server is on its own.
     pub membership: Option<Membership>,
     pub(crate) connections: usize,
     pub topics: Vec<TopicSnapshot>,
+    /// The closed topics that `topics` omits, because the server has too many.
+    pub omitted: Totals,
     /// Why topics are missing: an error for each unreadable topic, or one if none could be listed.
     pub errors: Vec<String>,
     /// Why the store is refusing writes, if it is.
@@ -335,6 +342,11 @@ impl ServerSnapshot {
     ///
     /// In a cluster it reads only memory, so that it works during an outage and does not load etcd.
     pub fn take(stats: &Stats, source: &Topics) -> Self {
+        // Any long wait for the closed topics must come first, or the open ones would be out of date by its end.
+        if source.member.is_single() {
+            stats.closed.totals(&source.broker);
+        }
+
         let (mut topics, mut errors, mut open) = (Vec::new(), Vec::new(), HashSet::new());
         let mut visit = |topic: &Topic| {
             open.insert(topic.name().to_owned());
@@ -342,30 +354,29 @@ impl ServerSnapshot {
             topics.extend(name.map(|name| TopicSnapshot::open(stats, name, topic)));
         };
         source.brokers().for_each(|broker| broker.visit_open_topics(&mut visit));
-        let is_wanted = |name: &str| !open.contains(name) && TopicName::from_stored(name).is_some();
+
         let member = &source.member;
         let membership = (!member.is_single())
             .then(|| Membership { is_member: member.has_lease(), live_brokers: member.live_brokers() });
-        let stored = match membership {
-            Some(_) => Ok(Vec::new()),
-            None => folio_broker::wait(source.broker.stored_topics(is_wanted)),
-        };
-        let stored = stored.unwrap_or_else(|error| {
-            errors.push(format!("cannot list the stored topics: {error}"));
-            Vec::new()
-        });
-        for (name, stored) in stored {
-            let Some(name) = TopicName::from_stored(&name) else { continue };
-            match stored {
-                Ok(stored) => topics.push(TopicSnapshot::stored(name, stored)),
-                Err(error) => errors.push(format!("cannot read {name}: {error}")),
+
+        let mut omitted = Totals::default();
+        if membership.is_none() {
+            let reported =
+                stats.closed.report(&source.broker, &open, CLOSED_TOPICS, |name, stored| match stored {
+                    Ok(stored) => topics.push(TopicSnapshot::stored(name, stored)),
+                    Err(error) => errors.push(format!("cannot read {name}: {error}")),
+                });
+            match reported {
+                Ok(totals) => omitted = totals,
+                Err(error) => errors.push(format!("cannot list the stored topics: {error}")),
             }
         }
+
         let (cluster, connections) = (source.settings.cluster.clone(), stats.connections.get());
         let write_refusal = match member.cluster() {
             Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
             None => source.write_refusal().map(|error| error.to_string()),
         };
-        Self { cluster, membership, connections, topics, errors, write_refusal }
+        Self { cluster, membership, connections, topics, omitted, errors, write_refusal }
     }
 }

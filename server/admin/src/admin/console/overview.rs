@@ -30,16 +30,20 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
 
     let total = |value: fn(&TopicSnapshot) -> u64| server.topics.iter().map(value).sum::<u64>();
     let open_topics = groups.iter().filter(|group| group.is_open()).count();
-    let backlog_bytes = total(|topic| topic.backlog_bytes);
-    let stored_bytes = total(|topic| if topic.name.is_persistent { topic.storage_bytes } else { 0 });
+    let omitted = server.omitted;
+    let backlog = omitted.backlog + total(TopicSnapshot::backlog);
+    let backlog_bytes = omitted.backlog_bytes + total(|topic| topic.backlog_bytes);
+    let stored_bytes =
+        omitted.storage_bytes + total(|topic| if topic.name.is_persistent { topic.storage_bytes } else { 0 });
     let consumers = total(|topic| topic.consumers() as u64);
-    let subscriptions = total(|topic| topic.subscriptions.len() as u64);
+    let subscriptions = omitted.subscriptions + total(|topic| topic.subscriptions.len() as u64);
 
     let figures = [
-        Tile::new("Topics", number(groups.len())).with_detail(format!("{} open", number(open_topics))),
+        Tile::new(if omitted.topics > 0 { "Listed topics" } else { "Topics" }, number(groups.len()))
+            .with_detail(format!("{} open", number(open_topics))),
         Tile::traffic("Messages in", inbound.message_rate, inbound.byte_rate),
         Tile::traffic("Messages out", outbound.message_rate, outbound.byte_rate),
-        Tile::new("Backlog", number(total(TopicSnapshot::backlog))).with_detail(size(float(backlog_bytes))),
+        Tile::new("Backlog", number(backlog)).with_detail(size(float(backlog_bytes))),
         Tile::new("Storage", size(float(stored_bytes))),
         Tile::new("Producers", number(total(|topic| topic.producers.len() as u64))),
         Tile::new("Consumers", number(consumers))
@@ -51,6 +55,12 @@ fn summary(server: &ServerSnapshot, groups: &[Group<'_>]) -> Markup {
             p.card.bad role="alert" { "This server cannot store messages: " bdi { (cause) } }
         }
         (tiles(&figures))
+        @if omitted.topics > 0 {
+            p.card {
+                "Another " (number(omitted.topics)) " closed topics and partitions are not listed or searched. "
+                "They count only towards the total backlog, storage and subscriptions."
+            }
+        }
         @for error in server.errors.iter().take(MAX_ERRORS) { p.card.bad role="alert" { bdi { (error) } } }
     }
 }
@@ -113,7 +123,6 @@ fn replication(server: &ServerSnapshot) -> Markup {
 }
 
 pub(super) fn page(service: &Service, server: &ServerSnapshot, selection: &Selection) -> Markup {
-    service.stats.history.correct(server);
     let groups = groups::group_topics(server, &service.topics);
 
     let main = html! {
