@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use folio_executor::{BatchingExecutor, OrderedExecutor, Worker, WouldDeadlock, inline};
 use folio_sync::test_util::idled;
 use folio_sync::time::{Clock, Instant};
-use folio_sync::{Arc, Executor, Job, SerialExecutor, unwind};
+use folio_sync::{Arc, Executor, Job, Mutex, SerialExecutor, unwind};
 
 use crate::support::wait_until;
 
@@ -42,21 +42,26 @@ fn parked(allow_inline: bool) -> (OrderedExecutor, Worker, Worker) {
 }
 
 /// Collects the number of each job that has run, and whether it ran on the test's thread.
-struct Runs(mpsc::Sender<(u32, bool)>, mpsc::Receiver<(u32, bool)>);
+struct Runs(Arc<Mutex<Vec<(u32, bool)>>>);
 
 impl Runs {
     fn new() -> Self {
-        let (sender, receiver) = mpsc::channel();
-        Self(sender, receiver)
+        Self(Arc::new(Mutex::new(Vec::new())))
     }
 
     fn job(&self, number: u32) -> Job {
-        let (sender, here) = (self.0.clone(), thread::current().id());
-        Job::new(move || sender.send((number, thread::current().id() == here)).unwrap())
+        let runs = Arc::clone(&self.0);
+        let here = thread::current().id();
+        Job::new(move || runs.lock().push((number, thread::current().id() == here)))
     }
 
     fn take(&self, count: usize) -> Vec<(u32, bool)> {
-        self.1.iter().take(count).collect()
+        wait_until("the jobs have run", || self.0.lock().len() >= count);
+        self.0.lock().drain(..count).collect()
+    }
+
+    fn take_finished(&self) -> Vec<(u32, bool)> {
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
@@ -72,10 +77,10 @@ fn jobs_and_the_jobs_they_submit_run_inline_after_the_body() {
         first.submit(runs.job(1)).unwrap();
         first.submit(chained).unwrap();
         inline::defer(runs.job(2));
-        assert!(runs.1.try_recv().is_err());
+        assert_eq!(runs.take_finished(), []);
     };
     inline::scope(|| true, body);
-    assert_eq!(runs.1.try_iter().collect::<Vec<_>>(), [(1, true), (2, true), (3, true)]);
+    assert_eq!(runs.take_finished(), [(1, true), (2, true), (3, true)]);
     assert!(!first.is_current());
     assert_eq!((first.jobs(), first.depth()), (2, 0));
 }
@@ -102,7 +107,7 @@ fn scope_out_of_time_wakes_the_workers_and_drops_deferred_jobs() {
         inline::scope(|| false, || inline::defer(runs.job(3)));
         inline::defer(runs.job(4));
         pool.join().unwrap();
-        assert!(runs.1.try_recv().is_err());
+        assert_eq!(runs.take_finished(), []);
     }
 }
 
@@ -111,7 +116,7 @@ fn nested_scope_leaves_its_jobs_to_the_outer_scope() {
     let ((_pool, worker, _), runs) = (parked(true), Runs::new());
     let body = || {
         inline::scope(|| true, || worker.submit(runs.job(1)).unwrap());
-        assert!(runs.1.try_recv().is_err());
+        assert_eq!(runs.take_finished(), []);
     };
     inline::scope(|| true, body);
     assert_eq!(runs.take(1), [(1, true)]);
