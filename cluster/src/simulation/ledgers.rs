@@ -262,7 +262,11 @@ fn check_space(engines: &MemoryEngines, number: u64) {
     let mut left: BTreeMap<String, usize> = BTreeMap::new();
     for name in engines.objects.contents().into_keys() {
         assert!(!name.contains(".pack"), "seed {number}: {name} is left");
-        *left.entry(name[..16].to_owned()).or_default() += 1;
+
+        // A writer's one record of deletions can arrive late too, and does not count towards its limit on uploads.
+        if !name.ends_with("/deleted") {
+            *left.entry(name[..16].to_owned()).or_default() += 1;
+        }
     }
     assert!(left.values().all(|objects| *objects <= 16), "seed {number}: {left:?}");
 }

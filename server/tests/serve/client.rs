@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Instant;
 
 use folio::{Limits, Server};
 use folio_test_support::HANG_TIMEOUT;
@@ -145,12 +146,20 @@ impl Client {
     /// Answers pings until another command arrives. The server pings a client that is in the way of another.
     #[track_caller]
     pub(crate) fn response_after_pings(&mut self) -> Command {
-        loop {
-            match self.response() {
-                Command::Ping(empty) => self.write(&frame(&Command::Pong(empty), &[])),
-                response => return response,
+        self.read_after_pings().0
+    }
+
+    #[track_caller]
+    fn read_after_pings(&mut self) -> (Command, Vec<u8>) {
+        // Pings keep the socket's timeout from detecting a hang.
+        let started = Instant::now();
+        while started.elapsed() < HANG_TIMEOUT {
+            match self.read().expect("the server closed the connection") {
+                (Command::Ping(empty), _) => self.write(&frame(&Command::Pong(empty), &[])),
+                other => return other,
             }
         }
+        panic!("the server sends only pings");
     }
 
     #[track_caller]
@@ -179,7 +188,7 @@ impl Client {
     /// Reads the receipt for `sequence_id`, and returns its message ID.
     #[track_caller]
     pub(crate) fn receipt(&mut self, sequence_id: u64) -> command::MessageId {
-        match self.response() {
+        match self.response_after_pings() {
             Command::SendReceipt(receipt) if receipt.sequence_id == sequence_id => {
                 receipt.message_id.unwrap()
             }
@@ -200,7 +209,7 @@ impl Client {
     /// Reads a message, verifies its checksum, and returns its command, sequence ID and payload.
     #[track_caller]
     pub(crate) fn message(&mut self) -> (command::Message, u64, Vec<u8>) {
-        let (command, bytes) = self.read().expect("the server closed the connection");
+        let (command, bytes) = self.read_after_pings();
         let Command::Message(message) = command else { panic!("expected a message, not {command:?}") };
         let entry = Entry::parse(&bytes).unwrap();
         (message, entry.metadata.sequence_id, entry.payload.to_vec())

@@ -3,7 +3,7 @@
 use std::thread;
 
 use folio_broker::ledger::Done;
-use folio_broker::{CloseReason, wait};
+use folio_broker::{CloseReason, Topic, wait};
 use folio_test_support::{HANG_TIMEOUT, wait_until};
 
 use super::{Brokers, TOPICS, change, request, send};
@@ -19,14 +19,22 @@ fn while_locked<T>(brokers: &mut Brokers, action: impl FnOnce(&mut Brokers) -> T
     action(brokers)
 }
 
+/// Sends a message, and waits until the topic's ledger has accepted it.
+fn start_publish(producer: &mut client::Client, topic: &Topic) {
+    producer.write(&client::send(0, b"message"));
+    wait_until("the message is in flight", || topic.statistics().producers[0].1 == 1);
+
+    // The connection counts the message before it appends it, and reads the next command only after both.
+    producer.assert_open();
+}
+
 #[test]
 fn terminate_does_not_hold_the_lock_while_the_bucket_is_down() {
     let brokers = Brokers::start(1);
     let (server, mut producer) = (brokers.server(0), brokers.producer("t"));
     let topic = wait(server.broker().existing_topic("t")).unwrap();
     brokers.link(0).set_bucket_reachable(false);
-    producer.write(&client::send(0, b"message"));
-    wait_until("the message is in flight", || topic.statistics().producers[0].1 == 1);
+    start_publish(&mut producer, &topic);
     let address = server.http_address();
     let terminating =
         thread::spawn(move || send(address, "POST", &format!("/admin/v2/{TOPICS}/t/terminate"), "", ""));
@@ -42,8 +50,7 @@ fn a_deletion_that_waits_for_the_bucket_fails_and_releases_the_lock() {
     let (server, mut producer) = (brokers.server(0), brokers.producer("t"));
     let topic = wait(server.broker().existing_topic("t")).unwrap();
     brokers.link(0).set_bucket_reachable(false);
-    producer.write(&client::send(0, b"message"));
-    wait_until("the message is in flight", || topic.statistics().producers[0].1 == 1);
+    start_publish(&mut producer, &topic);
     // The topic cannot be reopened until its message is stored.
     server.broker().unload("t", Done::new(drop));
     let path = format!("{TOPICS}/t?force=true");
