@@ -201,6 +201,22 @@ fn real_full_disk_recovers() {
     assert!(inspection.is_sound(), "{inspection}");
 }
 
+/// A restart allocates the reserved segments again, and the ballast grows in steps.
+#[test]
+#[ignore = "needs a small volume; run by ci/disk"]
+fn real_allocation_needs_space_only_for_what_it_adds() {
+    use folio_ledger::storage::layer::{Directory, Mode, RealDirectory, StoreFile};
+
+    let directory = RealDirectory::new(std::env::var_os("FOLIO_SMALL_VOLUME").unwrap());
+    let file = directory.open("allocated", Mode::Create).unwrap();
+    for mebibytes in [200, 200, 210] {
+        file.preallocate(mebibytes << 20).unwrap();
+        assert_eq!(file.size().unwrap(), mebibytes << 20);
+    }
+    assert_eq!(file.preallocate(400 << 20).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    directory.remove("allocated").unwrap();
+}
+
 #[test]
 #[ignore = "writes 900 MiB; run by ci/disk"]
 fn real_disk_is_compacted() {

@@ -60,19 +60,28 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 /// Extends `file` to `bytes` of allocated zeros. Returns `false` if the file system does not support that.
 #[cfg(target_os = "linux")]
 pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
+    use std::os::unix::fs::MetadataExt;
+
     use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
     use rustix::io::{Errno, retry_on_intr};
+
+    // XFS needs free space for the whole range, even for its allocated blocks, so those are left out.
+    let metadata = file.metadata()?;
+    let start = if metadata.blocks() * 512 >= metadata.len() { metadata.len() } else { 0 };
+    if start >= bytes {
+        return Ok(true);
+    }
 
     // A failing `fallocate` first takes all the remaining space, which would fail other writers. Some file
     // systems report no sizes at all.
     if let Ok(volume) = fstatvfs(file)
         && volume.f_blocks > 0
         && let blocks = if rustix::process::geteuid().is_root() { volume.f_bfree } else { volume.f_bavail }
-        && blocks.saturating_mul(volume.f_frsize) < bytes.saturating_sub(file.metadata()?.len())
+        && blocks.saturating_mul(volume.f_frsize) < bytes.saturating_sub(metadata.len())
     {
         return Err(Errno::NOSPC.into());
     }
-    match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, bytes)) {
+    match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), start, bytes - start)) {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
         Err(error) => Err(error.into()),
@@ -82,9 +91,23 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
 /// Allocates the first `bytes` of `file`, even past its end, without changing its length or contents.
 #[cfg(target_os = "linux")]
 pub(crate) fn reserve(file: &File, bytes: u64) -> io::Result<()> {
-    Ok(rustix::io::retry_on_intr(|| {
-        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes)
-    })?)
+    use rustix::fs::{FallocateFlags, fallocate};
+    use rustix::io::{Errno, retry_on_intr};
+
+    const CHUNK_BYTES: u64 = 1 << 20;
+
+    let allocate =
+        |start, length| retry_on_intr(|| fallocate(file, FallocateFlags::KEEP_SIZE, start, length));
+    match allocate(0, bytes) {
+        Err(Errno::NOSPC) => {}
+        result => return Ok(result?),
+    }
+
+    // XFS needs free space for the whole range, even for its allocated blocks, so small ranges may still succeed.
+    for start in (0..bytes.div_ceil(CHUNK_BYTES)).map(|chunk| chunk * CHUNK_BYTES) {
+        allocate(start, CHUNK_BYTES.min(bytes - start))?;
+    }
+    Ok(())
 }
 
 #[cfg(not(target_os = "linux"))]
