@@ -42,8 +42,9 @@ pub(super) struct Archiver {
     full_at: Option<Instant>,
     /// Whether the next job needs the space of a reserved segment.
     must_borrow_space: bool,
+    /// Whether the [ballast](super::ballast) may exist. An earlier process may have left it beside any archive.
     pub(super) may_have_ballast: bool,
-    /// The size of the tables whose merge may fit on the disk. Each job that fills the disk halves it.
+    /// The maximum total size of the tables that one job merges. It is halved if a merge may have filled the disk.
     max_merge_bytes: u64,
     /// The generations of the segments that could not be read, and when to try each again.
     unreadable: HashMap<u64, Instant>,

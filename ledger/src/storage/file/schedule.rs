@@ -236,6 +236,9 @@ impl<D: Directory> LogWriter<D> {
             self.start_job(last_generation.unwrap_or(0), !(is_short_of_space && must_purge))?;
             self.schedule.has_tombstones = false;
             self.schedule.purge_at = None;
+        } else {
+            // A stop may have interrupted a borrowing job, or the disk may have gained some space.
+            self.retake_reserve();
         }
         Ok(())
     }

@@ -112,17 +112,17 @@ fn cost_of_opening_does_not_grow_with_closed_ledgers() {
 #[test]
 fn summary_finds_the_ledger_after_one_whose_runs_it_skips() {
     let mut store = Store::new(with_segments(64));
-    store.interleave(0..2, 0);
+    store.interleave(0..3, 0);
 
-    // Each job adds a run to both ledgers.
+    // Each job adds a run to each ledger.
     for entry in 0..100 {
-        store.call_each(0..2, |log, ledger, done| log.append(messages(ledger, entry..entry + 1), done));
+        store.call_each(0..3, |log, ledger, done| log.append(messages(ledger, entry..entry + 1), done));
         store.stepper.archive_all().unwrap();
     }
-    store.call_each(0..2, |log, ledger, done| log.close(ledger, 1, done));
+    store.call_each(0..3, |log, ledger, done| log.close(ledger, 1, done));
     store.stepper.archive_all().unwrap();
     store.restart();
 
     let summary = store.call(|log, done| log.summary_from(0, done)).unwrap().unwrap();
-    assert_eq!(summary.groups, ["topic-0", "topic-1"]);
+    assert_eq!(summary.groups, ["topic-0", "topic-1", "topic-2"]);
 }

@@ -95,6 +95,24 @@ fn reserve_outlasts_a_program_that_keeps_filling_the_disk() {
 }
 
 #[test]
+fn ballast_and_new_space_together_complete_the_reserve() {
+    let mut store = Store::new(with_segments(128));
+    store.directory.set_room(Some(14 * SEGMENT_BYTES));
+    fill(&mut store, 30);
+
+    store.directory.set_room(Some(store.directory.used()));
+    store.call(|log, done| log.delete(0, 1, done)).unwrap();
+    store.settle();
+    assert_eq!(files(&store.directory, "ballast"), ["ballast"]);
+    let segments = files(&store.directory, "segment-").len();
+
+    store.directory.set_room(Some(store.directory.used() + SEGMENT_BYTES / 2));
+    store.settle();
+    assert_eq!(files(&store.directory, "ballast"), [""; 0]);
+    assert!(files(&store.directory, "segment-").len() > segments);
+}
+
+#[test]
 fn archiving_continues_if_a_merge_of_all_tables_does_not_fit() {
     let mut store = Store::new(with_segments(64));
     let name = |ledger: i64| format!("{ledger:08}").repeat(30);

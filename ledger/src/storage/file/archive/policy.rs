@@ -30,7 +30,7 @@ pub(crate) struct RewritePolicy {
     pub(crate) is_short_of_space: bool,
     /// Whether there is time and space for merges, which only speed up reads.
     pub(crate) may_merge: bool,
-    /// The size of the tables whose merge may fit on the disk.
+    /// The maximum total size of the tables that one job merges.
     pub(crate) max_merge_bytes: u64,
     /// The generations of the segments that could not be read.
     pub(crate) unreadable: Vec<u64>,
