@@ -1,6 +1,6 @@
 //! Sets the watches of a single server's closed topics aside, so that they cost a sweep nothing.
 //!
-//! Such a watch is *dormant*. It wakes when something of its topic may be due, when the topic is opened, and when the
+//! Such a watch is *dormant*. It wakes when a deletion may be due, when its topic is opened, and when the
 //! topic's own policies change. A *scan* reads the watched topics of a namespace whose policies have changed. The first
 //! scan, and one a day for the changes that nothing reports, reads all. A watch that wakes late only delays a deletion.
 
@@ -122,11 +122,12 @@ impl Dormant {
         Ok(Listing { watched, with_partitions: self.with_partitions.clone() })
     }
 
-    /// Wakes the topics whose own policies have changed, and marks such namespaces for a scan.
+    /// Wakes the topics whose own policies have changed, and marks the changed namespaces for a scan.
     pub(super) fn follow_policies(&mut self, service: &Service, active: &mut Watches) {
         let old = std::mem::take(&mut self.policies);
         let new = stored_policies(service);
 
+        let mut changed_topics = BTreeSet::new();
         for key in old.keys().chain(new.keys()).filter(|key| old.get(key) != new.get(key)) {
             if key.kind() == Kind::Namespace {
                 self.stale_namespaces.insert(key.name().to_owned());
@@ -134,6 +135,16 @@ impl Dormant {
                 for index in 0..service.topics.partitions(&name) {
                     self.wake(name.partition(index), active);
                 }
+                changed_topics.insert(name.clone());
+                self.wake(name, active);
+            }
+        }
+
+        // A topic that is only named like a partition has those policies too.
+        if !changed_topics.is_empty() {
+            let inherits =
+                |name: &&TopicName| name.parent().is_some_and(|(parent, _)| changed_topics.contains(&parent));
+            for name in self.watches.keys().filter(inherits).cloned().collect::<Vec<_>>() {
                 self.wake(name, active);
             }
         }

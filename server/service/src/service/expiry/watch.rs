@@ -211,7 +211,7 @@ impl Watch {
         !self.own().is_protected && !self.own().is_compacted && !self.own().has_safeguards
     }
 
-    /// Returns the time for which the topic's messages keep it, which is zero if it has none.
+    /// Returns the retention time, or zero if the topic has no messages.
     fn retention(&self, inherited: impl FnOnce() -> Duration) -> Duration {
         if self.last.bytes == 0 { Duration::ZERO } else { self.own().retention.unwrap_or_else(inherited) }
     }
