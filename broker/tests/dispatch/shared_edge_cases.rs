@@ -80,6 +80,8 @@ fn postponed_entry_is_not_filtered_again_within_a_second() {
     let node = TestNode::new(retain_all());
     let (topic, _) = node.topic_with(2);
     let mut options = SubscriptionOptions::new(SubscriptionType::Shared);
+    // The default tick would by itself delay the entry for a second.
+    options.delay_tick = Duration::from_millis(100);
     options.filter = Some(|message| {
         let is_first = message.position.entry == 0;
         FILTER_CALLS.fetch_add(is_first.into(), Ordering::Relaxed);
