@@ -91,7 +91,6 @@ fn watermark_pauses_and_resumes_within_its_slack() {
 }
 
 #[test]
-#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in `std` channels")]
 fn bytes_released_on_another_thread_resume_the_sender_each_time() {
     let bytes = Arc::new(Watermark::new(MAX));
     let ((sender, batches), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
