@@ -20,6 +20,8 @@ pub struct StoredLedger {
     pub properties: Properties,
     /// When each of its non-empty ledgers was closed, in milliseconds since the Unix epoch, oldest first.
     pub closed_at_ms: Vec<u64>,
+    /// The IDs of the ledgers in `closed_at_ms`, in the same order.
+    pub ledger_ids: Vec<i64>,
     /// Whether it has an open ledger: it is in use, or its last owner did not close it.
     pub has_open_ledger: bool,
     /// Set if its metadata is damaged or has a newer format. The other fields, except `name`, are then empty.
@@ -130,8 +132,10 @@ async fn read_stored(stores: Stores, name: String) -> Result<Option<StoredLedger
         // A record without ledgers was never opened successfully.
         Ok(Some((record, _))) if record.is_deleted || record.ledgers.last().is_none() => return Ok(None),
         Ok(Some((record, _))) => {
-            let filled = record.ledgers.iter().filter(|ledger| ledger.entries > 0);
-            summary.closed_at_ms = filled.map(|ledger| ledger.closed_at).collect();
+            for listed in record.ledgers.iter().filter(|listed| listed.entries > 0) {
+                summary.closed_at_ms.push(listed.closed_at);
+                summary.ledger_ids.push(listed.ledger);
+            }
             summary.has_open_ledger = record.ledgers.last().is_some_and(|last| last.closed_at == 0);
             summary.properties = record.properties;
         }

@@ -88,6 +88,26 @@ fn the_list_describes_stored_ledgers_without_opening_them() {
 }
 
 #[test]
+fn a_close_without_appends_leaves_no_open_ledger() {
+    let options = LedgerOptions { retention_time: None, retention_bytes: None, ..LedgerOptions::default() };
+    let factory = LedgerFactory::builder().options(options).in_memory().unwrap();
+    let mut written = Vec::new();
+
+    for must_append in [false, true, false, false, true, false] {
+        let ledger = wait(factory.ledger("orders")).unwrap();
+        if must_append {
+            written.push(wait(ledger.append_future("entry".into())).unwrap());
+        }
+        assert!(written.iter().all(|position| ledger.contains(*position)));
+        wait(ask(|done| ledger.close(done))).unwrap();
+
+        let stored = wait(factory.find("orders")).unwrap().unwrap();
+        assert!(!stored.has_open_ledger);
+        assert_eq!(stored.ledger_ids, Vec::from_iter(written.iter().map(|position| position.ledger)));
+    }
+}
+
+#[test]
 fn retention_changes_while_the_ledger_is_open() {
     let options =
         LedgerOptions { max_entries_per_ledger: 1, min_roll_age: Duration::ZERO, ..LedgerOptions::default() };

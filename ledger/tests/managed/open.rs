@@ -62,8 +62,8 @@ fn opening_fences_a_live_previous_owner() {
 #[test]
 fn opening_writes_the_list_before_it_deletes_an_empty_ledger() {
     let harness = Harness::new();
-    drop(harness.open(retain_all()));
-    harness.worker.run_all();
+    harness.crash(harness.open(retain_all()));
+    let harness = Harness::with_stores(harness.stores.clone());
     drop(harness.stores.take_calls());
     let ledger = harness.try_open(retain_all()).result().unwrap();
     harness.worker.run_all();

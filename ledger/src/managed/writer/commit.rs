@@ -337,6 +337,8 @@ impl LedgerWriter {
             (MetadataOp::Close, result) => {
                 self.finish_close(result.map_err(|failure| LedgerError::Storage(failure.error)));
             }
+            // A failure loses nothing, because recovery finds the ledger empty.
+            (MetadataOp::CloseEmpty, _) => self.finish_close(Ok(())),
             (MetadataOp::Delete, result) => {
                 self.on_marked_deleted(turn, result.map_err(|failure| failure.error));
             }
@@ -376,6 +378,7 @@ impl LedgerWriter {
                 | MetadataOp::Trim
                 | MetadataOp::Terminate
                 | MetadataOp::Close
+                | MetadataOp::CloseEmpty
                 | MetadataOp::Delete => {}
             }
         }

@@ -263,8 +263,7 @@ impl LedgerWriter {
     fn on_last_ledger_closed(&mut self, turn: &Turn<Self>, result: Result<i64, StoreError>) {
         self.clear_request();
         match result {
-            // An empty ledger needs no commit, because recovery finds it empty.
-            Ok(last) if last < 0 => self.finish_close(Ok(())),
+            Ok(last) if last < 0 => self.enqueue_metadata_op(turn, MetadataOp::CloseEmpty),
             Ok(_) => self.enqueue_metadata_op(turn, MetadataOp::Close),
             Err(error) => self.finish_close(Err(LedgerError::Storage(error))),
         }

@@ -38,6 +38,8 @@ pub(super) enum MetadataOp {
     Terminate,
     /// Records the final size of the current ledger when the managed ledger closes.
     Close,
+    /// Lists a ledger that was never written as closed, so that a listing can tell a close from a crash.
+    CloseEmpty,
     /// Marks the managed ledger as deleted.
     Delete,
 }
@@ -107,6 +109,8 @@ impl LedgerWriter {
                 self.mark_last_closed(&mut record);
                 record.discard_empty_last();
             }
+            // The ledger stays until the next open, because a record without ledgers counts as never opened.
+            MetadataOp::CloseEmpty => self.mark_last_closed(&mut record),
             MetadataOp::Delete => record.is_deleted = true,
         }
         pages.extend(record.seal_pages());

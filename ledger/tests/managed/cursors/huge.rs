@@ -41,9 +41,8 @@ impl LogStorage for HugeLog {
         done.complete(Ok(last_entry(ledger)));
     }
 
-    fn close(&self, _ledger: i64, _epoch: u64, done: Done<i64>) {
-        // This owner appended nothing. The entries appear when the next owner recovers the ledger.
-        done.complete(Ok(-1));
+    fn close(&self, ledger: i64, _epoch: u64, done: Done<i64>) {
+        done.complete(Ok(last_entry(ledger)));
     }
 
     fn recover(&self, ledger: i64, _epoch: u64, done: Done<i64>) {
@@ -62,7 +61,8 @@ impl LogStorage for HugeLog {
 #[test]
 fn cursor_with_fifteen_million_holes_survives_a_reopen() {
     let metadata = Arc::new(MemoryMetadata::new());
-    Process::start(HugeLog, &metadata).close();
+    // This process crashes, so the next one recovers ledger 0 and finds its entries.
+    drop(Process::start(HugeLog, &metadata));
     let first = Process::start(HugeLog, &metadata);
     let cursor = first.cursor();
     let ledger = cursor.first_unacked().ledger;
