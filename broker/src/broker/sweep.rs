@@ -1,8 +1,10 @@
 //! Opens the stored topics whose messages have passed their TTL or retention time, so that those are deleted.
 //!
 //! Space is freed one ledger at a time, so a topic is due when the close time of one of its ledgers, plus the
-//! TTL or the retention time, has passed since the previous sweep. The topic then stays open until it is
-//! unloaded as idle.
+//! TTL or the retention time, has passed since the previous sweep. After a start or a change of policies, all
+//! past deadlines count, so nearly every topic can be due at once. A due topic is therefore opened only if its
+//! cursors let that free something, and each maintenance run opens a limited number. The topic then stays open
+//! until it is unloaded as idle.
 //!
 //! A scan of all topics fills a [`Calendar`] with the nearest deadlines. Until those are used up, a sweep reads
 //! only the topics that are due or that have been open, so closed topics cost nothing.
@@ -11,18 +13,19 @@
 //! The others keep a due topic in mind until it has been dealt with, because they may become its owner.
 
 mod calendar;
+mod limits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use folio_ledger::{LedgerOpenError, StoredLedger, ask, detach};
 use folio_sync::time::Instant;
 
 use self::calendar::Calendar;
+use self::limits::Limits;
 use super::catalog::is_topic;
 use super::{Broker, TopicChanges};
 use crate::error::TopicError;
-use crate::options::{TopicOptions, TopicPolicies};
 use crate::topic::TopicState;
 use crate::util::time::{millis, unix_millis};
 
@@ -32,6 +35,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The maximum number of names in the calendar.
 const MAX_TRACKED_TOPICS: usize = 100_000;
+/// The number of due topics that one maintenance run reads, which bounds how long it delays other timers.
+const MAX_CHECKS_PER_RUN: usize = 10_000;
+/// The number of topics that one maintenance run opens, which bounds their memory until they are unloaded.
+const MAX_OPENS_PER_RUN: usize = 1_000;
 
 #[derive(Default)]
 pub(super) struct Sweep {
@@ -44,6 +51,14 @@ pub(super) struct Sweep {
     /// `None` if the next sweep must scan all topics.
     changes: Option<TopicChanges>,
     calendar: Calendar,
+    /// The topics that the current sweep has yet to check. The next sweep waits for them.
+    due: VecDeque<DueTopic>,
+}
+
+struct DueTopic {
+    name: String,
+    /// Whether the topic has any deadline in the past.
+    is_overdue: bool,
 }
 
 /// One sweep, while it selects the topics to open.
@@ -51,8 +66,7 @@ struct Selection {
     period_ms: (u64, u64),
     postponed: BTreeSet<String>,
     calendar: Calendar,
-    /// Each selected topic, and whether it has any deadline in the past.
-    due: Vec<(String, bool)>,
+    due: VecDeque<DueTopic>,
 }
 
 impl Sweep {
@@ -63,61 +77,58 @@ impl Sweep {
     }
 }
 
-/// Returns the topic's TTL and retention time in milliseconds, where they apply.
-fn expiry_periods(stored: &StoredLedger, defaults: &TopicOptions) -> Vec<u64> {
-    let options = TopicPolicies::stored(&stored.name, &stored.properties).apply_to(defaults);
-    let is_retained = |time: &Duration| !time.is_zero() && options.ledger.retention_bytes != Some(0);
-    let periods = [options.message_ttl, options.ledger.retention_time.filter(is_retained)];
-    periods.into_iter().flatten().map(millis).collect()
-}
-
-/// Returns the topic's first deadline after `from_ms`.
-fn next_deadline(stored: &StoredLedger, periods: &[u64], from_ms: u64) -> Option<u64> {
-    let deadlines =
-        |period| stored.closed_at_ms.iter().map(move |closed_at| closed_at.saturating_add(period));
-    periods.iter().copied().flat_map(deadlines).filter(|&deadline| deadline > from_ms).min()
-}
-
 impl Broker {
-    /// Starts a sweep in the background if the broker does housekeeping and the last one is old enough.
+    /// Continues the current sweep in the background, or starts another if the last one is old enough.
+    ///
+    /// Does nothing unless the broker does housekeeping.
     pub(super) fn sweep_if_due(&self) {
         let Some(housekeeping) = &self.0.housekeeping else { return };
-        let (now, now_ms) = (self.clock().now(), unix_millis(self.clock()));
+        let now = self.clock().now();
+        let now_ms = unix_millis(self.clock());
+
         let mut sweep = housekeeping.sweep.lock();
-        if sweep.is_running
-            || sweep.started_at.is_some_and(|started_at| now.since(started_at) < SWEEP_INTERVAL)
-        {
+        let is_recent = sweep.started_at.is_some_and(|started_at| now.since(started_at) < SWEEP_INTERVAL);
+        if sweep.is_running || sweep.due.is_empty() && is_recent {
             return;
         }
-        (sweep.is_running, sweep.started_at) = (true, Some(now));
+        sweep.is_running = true;
+
+        let broker = self.clone();
+        if !sweep.due.is_empty() {
+            drop(sweep);
+            return detach(async move { broker.maintain_due().await });
+        }
+
+        sweep.started_at = Some(now);
         let from_ms = std::mem::replace(&mut sweep.swept_until_ms, now_ms);
-        let mut selection = Selection {
+        let selection = Selection {
             period_ms: (from_ms, now_ms),
             postponed: std::mem::take(&mut sweep.postponed),
             calendar: std::mem::take(&mut sweep.calendar),
-            due: Vec::new(),
+            due: VecDeque::new(),
         };
         let opened = self.recently_open_topics(&mut sweep);
         drop(sweep);
 
-        let broker = self.clone();
         detach(async move {
-            let result = match broker.select_due(&mut selection, opened).await {
-                Ok(()) => Ok(broker.maintain_due(selection.due).await),
-                Err(error) => Err(error),
-            };
-            let Some(housekeeping) = &broker.0.housekeeping else { return };
-            if let (Err(error), false) = (&result, broker.0.registry.lock().is_draining) {
+            broker.begin_sweep(selection, opened).await;
+            broker.maintain_due().await;
+        });
+    }
+
+    /// Fills the queue of due topics. If that fails, the next sweep scans all topics.
+    async fn begin_sweep(&self, mut selection: Selection, opened: Option<BTreeSet<String>>) {
+        let Some(housekeeping) = &self.0.housekeeping else { return };
+        if let Err(error) = self.select_due(&mut selection, opened).await {
+            if !self.0.registry.lock().is_draining {
                 tracing::warn!(%error, "failed to list the topics for expiry");
             }
-            let mut sweep = housekeeping.sweep.lock();
-            sweep.is_running = false;
-            sweep.calendar = selection.calendar;
-            match result {
-                Ok(postponed) => sweep.postponed = postponed,
-                Err(_) => sweep.restart(),
-            }
-        });
+            return housekeeping.sweep.lock().restart();
+        }
+
+        let mut sweep = housekeeping.sweep.lock();
+        sweep.calendar = selection.calendar;
+        sweep.due = selection.due;
     }
 
     /// Returns the topics that have been open since the last sweep, or `None` if any topic may have changed.
@@ -168,47 +179,83 @@ impl Broker {
             return;
         }
         let (from_ms, now_ms) = selection.period_ms;
-        let periods = expiry_periods(&stored, &self.topic_defaults(&stored.name).topic);
+        let limits = self.limits_of(&stored);
         let is_due_since =
-            |from_ms| next_deadline(&stored, &periods, from_ms).is_some_and(|next| next <= now_ms);
+            |from_ms| limits.next_deadline(&stored, from_ms).is_some_and(|next| next <= now_ms);
         let is_overdue = is_due_since(1);
         let is_postponed = selection.postponed.contains(&stored.name);
 
         // After a crash, the age of the last ledger's messages is unknown until the topic is opened.
-        let has_unknown_deadline = stored.has_open_ledger && !periods.is_empty();
+        let has_unknown_deadline = stored.has_open_ledger && limits.has_deadlines();
         let is_wanted = if self.ownership_check().is_some() {
             // Another broker can crash at any time, and so leave a ledger open.
             has_unknown_deadline || is_overdue && is_postponed
         } else {
-            if let Some(deadline) = next_deadline(&stored, &periods, now_ms) {
+            if let Some(deadline) = limits.next_deadline(&stored, now_ms) {
                 selection.calendar.insert(deadline, &stored.name);
             }
             has_unknown_deadline && from_ms == 0 || is_postponed
         };
 
         if is_wanted || is_due_since(from_ms) {
-            selection.due.push((stored.name, is_overdue));
+            selection.due.push_back(DueTopic { name: stored.name, is_overdue });
         }
     }
 
-    /// Opens and maintains the due topics, one at a time. Returns those that must be considered again.
-    async fn maintain_due(&self, due: Vec<(String, bool)>) -> BTreeSet<String> {
-        let mut remaining = BTreeSet::new();
-        for (name, is_overdue) in due {
+    fn limits_of(&self, stored: &StoredLedger) -> Limits {
+        Limits::of(stored, &self.topic_defaults(&stored.name).topic)
+    }
+
+    /// Opens and maintains the next due topics, one at a time, and then ends the run.
+    async fn maintain_due(&self) {
+        let Some(housekeeping) = &self.0.housekeeping else { return };
+        let mut due = std::mem::take(&mut housekeeping.sweep.lock().due);
+        let mut postponed = Vec::new();
+        let mut opened_count = 0;
+
+        for _ in 0..MAX_CHECKS_PER_RUN {
+            let Some(DueTopic { name, is_overdue }) = due.pop_front() else { break };
             if self.0.registry.lock().contains(&name) {
                 // The topic may be unloaded before its maintenance has caught up.
                 if is_overdue {
-                    remaining.insert(name);
+                    postponed.push(name);
                 }
+                continue;
+            }
+            if is_overdue && self.has_nothing_to_free(&name).await {
                 continue;
             }
 
             match ask(|done| self.get_topic(&name, false, done)).await {
-                Ok(topic) => TopicState::run_maintenance(&topic.0),
-                Err(TopicError::Shut) => break,
-                Err(_) => drop(remaining.insert(name)),
+                Ok(topic) => {
+                    TopicState::run_maintenance(&topic.0);
+                    opened_count += 1;
+                }
+                Err(TopicError::Shut) => due.clear(),
+                Err(_) => postponed.push(name),
+            }
+            if opened_count == MAX_OPENS_PER_RUN {
+                break;
             }
         }
-        remaining
+
+        due.shrink_to_fit();
+        let mut sweep = housekeeping.sweep.lock();
+        sweep.due = due;
+        sweep.postponed.extend(postponed);
+        sweep.is_running = false;
+    }
+
+    /// Returns `true` if the metadata of a closed topic shows that opening it would free no ledger.
+    ///
+    /// The topic then needs no sweep until its next deadline, because only an open topic takes acknowledgements.
+    async fn has_nothing_to_free(&self, name: &str) -> bool {
+        let Ok(Some(stored)) = self.0.context.factory.find(name).await else { return false };
+        if stored.has_open_ledger || stored.error.is_some() {
+            return false;
+        }
+
+        let Ok(Some(topic)) = self.stored_topic(name).await else { return false };
+        !self.limits_of(&stored).may_free(&stored, &topic, unix_millis(self.clock()))
     }
 }

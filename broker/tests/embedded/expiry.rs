@@ -1,5 +1,7 @@
 //! The message TTL and the retention time, on open and unopened topics.
 
+use std::time::Duration;
+
 use folio_broker::{BacklogQuotaPolicy, SubscriptionType, TopicOptions, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
@@ -147,6 +149,74 @@ fn closed_topics_are_not_read_until_they_are_due() {
     assert_eq!(stored(), [0, 10]);
     node.pass(25 * HOUR, MINUTE);
     assert_eq!(stored(), [0, 0]);
+}
+
+/// Lets `time` pass, and returns the topics that were opened meanwhile.
+fn opened_during(node: &TestNode, time: Duration) -> Vec<String> {
+    let mut changes = node.broker.track_topics();
+    assert_eq!(changes.take(), None);
+    node.pass(time, MINUTE);
+    changes.take().unwrap().into_iter().collect()
+}
+
+#[test]
+fn overdue_topics_are_opened_only_if_that_frees_a_ledger() {
+    let retention = TopicPolicies::new().retention(HOUR, u64::MAX);
+    let ttl = TopicPolicies::new().message_ttl(HOUR).retention(1_000 * HOUR, u64::MAX);
+
+    // Each topic has two ledgers of three messages, and a subscription that has acknowledged this many.
+    let topics = [
+        ("retention/unread", retention, 0),
+        ("retention/half-of-a-ledger", retention, 2),
+        ("retention/one-ledger", retention, 3),
+        ("retention/all", retention, 6),
+        ("ttl/one-ledger", ttl, 3),
+        ("ttl/all", ttl, 6),
+    ];
+    let node = broker();
+    for (topic, policies, acknowledged) in topics {
+        node.ok(node.broker.set_policies(topic, policies));
+        drop(node.ok(node.broker.consumer(topic, "billing")));
+        for _ in 0..2 {
+            node.send_numbers(&node.ok(node.broker.producer(topic)), 0..3);
+            node.ok(node.broker.unload_topic(topic));
+        }
+
+        let consumer = node.ok(node.broker.consumer(topic, "billing"));
+        for message in &node.available(&consumer)[..acknowledged] {
+            consumer.acknowledge(message).unwrap();
+        }
+    }
+
+    let node = node.restart();
+    let opened = opened_during(&node, 2 * HOUR);
+    assert_eq!(opened, ["retention/all", "retention/one-ledger", "ttl/one-ledger"]);
+    assert_eq!(topics.map(|(topic, ..)| node.stored_entries(topic)), [6, 6, 3, 0, 6, 6]);
+
+    // The daily scan, a change of policies and a start each consider those deadlines again.
+    assert_eq!(opened_during(&node, 25 * HOUR), [""; 0]);
+    node.ok(node.broker.refresh_policies(|_| true));
+    assert_eq!(opened_during(&node, HOUR), [""; 0]);
+    assert_eq!(opened_during(&node.restart(), HOUR), [""; 0]);
+}
+
+#[test]
+fn topics_that_are_due_together_are_opened_in_portions() {
+    let mut options = TopicOptions::default();
+    options.ledger.retention_time = Some(HOUR);
+    options.ledger.retention_bytes = None;
+
+    let node = TestNode::built(options);
+    let topics: Vec<_> = (0..1_200).map(|number| format!("topic-{number}")).collect();
+    for topic in &topics {
+        node.send(&node.ok(node.broker.producer(topic)), "hello");
+    }
+    let node = node.restart();
+    node.jump(2 * HOUR);
+
+    let opened = [(); 3].map(|()| opened_during(&node, MINUTE).len());
+    assert_eq!(opened, [1_000, 200, 0]);
+    assert!(topics.iter().all(|topic| node.stored_entries(topic) == 0));
 }
 
 #[test]

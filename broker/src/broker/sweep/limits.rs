@@ -1,0 +1,74 @@
+//! Decides from a closed topic's metadata when its ledgers expire, and whether opening it would free any.
+
+use std::time::Duration;
+
+use folio_ledger::StoredLedger;
+
+use crate::broker::StoredTopic;
+use crate::options::{TopicOptions, TopicPolicies};
+use crate::util::time::millis;
+
+/// The TTL and the retention of one topic. `None` means no limit.
+pub(super) struct Limits {
+    message_ttl: Option<Duration>,
+    retention_time: Option<Duration>,
+    retention_bytes: Option<u64>,
+}
+
+impl Limits {
+    pub(super) fn of(stored: &StoredLedger, defaults: &TopicOptions) -> Self {
+        let options = TopicPolicies::stored(&stored.name, &stored.properties).apply_to(defaults);
+        Self {
+            message_ttl: options.message_ttl,
+            retention_time: options.ledger.retention_time,
+            retention_bytes: options.ledger.retention_bytes,
+        }
+    }
+
+    /// Returns the times after a ledger's close at which it may expire.
+    fn periods(&self) -> impl Iterator<Item = Duration> {
+        let retention_time =
+            self.retention_time.filter(|time| !time.is_zero() && self.retention_bytes != Some(0));
+        [self.message_ttl, retention_time].into_iter().flatten()
+    }
+
+    pub(super) fn has_deadlines(&self) -> bool {
+        self.periods().next().is_some()
+    }
+
+    /// Returns the topic's first deadline after `from_ms`.
+    pub(super) fn next_deadline(&self, stored: &StoredLedger, from_ms: u64) -> Option<u64> {
+        let deadlines =
+            |period| stored.closed_at_ms.iter().map(move |closed_at| deadline(*closed_at, period));
+        self.periods().flat_map(deadlines).filter(|&deadline| deadline > from_ms).min()
+    }
+
+    /// Returns `false` if no ledger of the topic would expire or be trimmed at `now_ms`.
+    pub(super) fn may_free(&self, stored: &StoredLedger, topic: &StoredTopic, now_ms: u64) -> bool {
+        // Only the open topic shows how far these cursors have advanced.
+        let has_unreadable_cursor = topic.subscriptions.iter().any(|(cursor, _)| cursor.error.is_some());
+        if has_unreadable_cursor || !topic.remotes.is_empty() {
+            return true;
+        }
+
+        // Internal cursors are ignored, because opening the topic can advance them.
+        let backlogs = topic.subscriptions.iter().filter(|(cursor, _)| cursor.backlog > 0);
+        let first_needed = backlogs.map(|(cursor, _)| cursor.mark_deleted.ledger).min().unwrap_or(i64::MAX);
+        let consumed_count = stored.ledger_ids.partition_point(|ledger| *ledger < first_needed);
+        let (consumed, needed) = stored.closed_at_ms.split_at(consumed_count);
+
+        let has_outlived = |ledgers: &[u64], period: Option<Duration>| {
+            period
+                .is_some_and(|period| ledgers.iter().any(|closed_at| deadline(*closed_at, period) <= now_ms))
+        };
+        let is_oversized = self.retention_bytes.is_some_and(|max_bytes| topic.bytes >= max_bytes);
+
+        has_outlived(needed, self.message_ttl)
+            || has_outlived(consumed, self.retention_time)
+            || is_oversized && !consumed.is_empty()
+    }
+}
+
+fn deadline(closed_at_ms: u64, period: Duration) -> u64 {
+    closed_at_ms.saturating_add(millis(period))
+}
