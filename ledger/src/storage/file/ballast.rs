@@ -23,8 +23,9 @@ impl<D: Directory> LogWriter<D> {
         let ballast_bytes = ballast.and_then(|file| file.size()).unwrap_or(0);
         self.remove_ballast();
 
-        // Another program can take what is lent, so a segment is added only if the job may need it.
-        if ballast_bytes < u64::from(self.shared.options.segment_bytes) / 4 * 3 {
+        // Another program can take what is lent, so a segment is added only if the job may need it. A rewrite
+        // copies up to three quarters of a segment, and merges tables of up to an eighth.
+        if ballast_bytes < u64::from(self.shared.options.segment_bytes) / 8 * 7 {
             self.release_reserved_segment();
         }
     }
@@ -54,8 +55,14 @@ impl<D: Directory> LogWriter<D> {
             .open(BALLAST_FILE, Mode::Write)
             .or_else(|_| directory.open(BALLAST_FILE, Mode::Create))?;
 
-        // The free space is unknown, so this is a binary search for it.
+        // The disk is usually still full, and each attempt can take as long as writing the whole file.
         let mut size = file.size()?;
+        if size < max_bytes && file.preallocate(size + MIN_STEP_BYTES).is_err() {
+            return Ok(size);
+        }
+
+        // The free space is unknown, so this is a binary search for it.
+        size = file.size()?;
         let mut step = max_bytes.next_power_of_two();
         while step >= MIN_STEP_BYTES && size < max_bytes {
             let larger = max_bytes.min(size + step);
