@@ -1,6 +1,6 @@
 //! Tracks for how long a topic and each of its subscriptions have been inactive.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folio_broker::ledger::{CursorInfo, HELD_PROPERTY};
@@ -31,11 +31,39 @@ impl Count {
 
 #[derive(Default)]
 struct SubscriptionState {
+    name: String,
     consumers: usize,
     /// An unreadable cursor may be that of a remote.
     is_unreadable: bool,
     has_backlog: bool,
     delivered: Count,
+    /// Since when the subscription has been without consumers. A [`Watch`] sets this, if it can expire.
+    inactive_since: Option<Instant>,
+}
+
+/// The subscriptions of a topic, sorted by name. A map would allocate a kilobyte for each closed topic.
+#[derive(Default)]
+struct Subscriptions(Box<[SubscriptionState]>);
+
+impl Subscriptions {
+    fn new(states: impl Iterator<Item = SubscriptionState>) -> Self {
+        let mut states: Box<[_]> = states.collect();
+        states.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        Self(states)
+    }
+
+    fn get(&self, name: &str) -> Option<&SubscriptionState> {
+        let index = self.0.binary_search_by_key(&name, |state| &state.name).ok()?;
+        Some(&self.0[index])
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &SubscriptionState> {
+        self.0.iter()
+    }
+
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut SubscriptionState> {
+        self.0.iter_mut()
+    }
 }
 
 /// The state of a topic at one time. The default is that of a topic with nothing stored.
@@ -45,7 +73,7 @@ pub(super) struct Observed {
     is_used: bool,
     bytes: u64,
     appended: Count,
-    subscriptions: BTreeMap<String, SubscriptionState>,
+    subscriptions: Subscriptions,
     /// `None` if the topic is closed.
     own: Option<Own>,
 }
@@ -73,18 +101,19 @@ impl Observed {
         let subscriptions = topic.subscriptions().into_iter().map(|info| {
             let (consumers, delivered) =
                 info.statistics.map_or((0, 0), |open| (open.consumers.len(), open.delivered));
-            let state = SubscriptionState {
+            SubscriptionState {
                 consumers,
                 is_unreadable: unreadable.contains(&info.name),
                 has_backlog: info.backlog > 0,
                 delivered: Count(ledger.epoch(), delivered),
-            };
-            (info.name, state)
+                inactive_since: None,
+                name: info.name,
+            }
         });
-        let subscriptions: BTreeMap<_, _> = subscriptions.collect();
+        let subscriptions = Subscriptions::new(subscriptions);
 
         // The statistics do not list the consumers of a program that embeds the server.
-        let consumers: usize = subscriptions.values().map(|state| state.consumers).sum();
+        let consumers: usize = subscriptions.iter().map(|state| state.consumers).sum();
         let has_only_pattern_consumers = consumers > 0
             && service.stats.only_pattern_consumers(topic.name()) == Some(consumers)
             && topic.statistics().producers.is_empty();
@@ -108,18 +137,16 @@ impl Observed {
     }
 
     pub(super) fn closed(stored: StoredTopic) -> Self {
-        let state = |(cursor, _): (CursorInfo, u64)| {
-            let state = SubscriptionState {
-                is_unreadable: cursor.error.is_some(),
-                has_backlog: cursor.backlog > 0,
-                ..SubscriptionState::default()
-            };
-            (cursor.name, state)
+        let state = |(cursor, _): (CursorInfo, u64)| SubscriptionState {
+            name: cursor.name,
+            is_unreadable: cursor.error.is_some(),
+            has_backlog: cursor.backlog > 0,
+            ..SubscriptionState::default()
         };
         Self {
             is_used: !stored.remotes.is_empty(),
             bytes: stored.bytes,
-            subscriptions: stored.subscriptions.into_iter().map(state).collect(),
+            subscriptions: Subscriptions::new(stored.subscriptions.into_iter().map(state)),
             ..Self::default()
         }
     }
@@ -134,7 +161,6 @@ pub(super) struct Watch {
     /// When `last` was read from the metadata of the closed topic, unless it has been used since.
     read_at: Option<Instant>,
     inactive_since: Option<Instant>,
-    subscriptions_since: BTreeMap<String, Instant>,
 }
 
 /// Returns `true` if `limit` had passed at `time`. A time that started in the same sweep never has.
@@ -146,7 +172,9 @@ impl Watch {
     /// Records that the topic has been used.
     pub(super) fn restart(&mut self, used: &Use) {
         (self.inactive_since, self.read_at) = (None, None);
-        self.subscriptions_since.retain(|name, _| !used.includes(name));
+        for state in self.last.subscriptions.iter_mut().filter(|state| used.includes(&state.name)) {
+            state.inactive_since = None;
+        }
     }
 
     /// Returns `true` if the metadata need not be read again while the topic is closed.
@@ -154,19 +182,25 @@ impl Watch {
         self.read_at.is_some_and(|time| time.elapsed() < REUSE_TIME)
     }
 
-    pub(super) fn update(&mut self, observed: Observed) {
-        let (now, last) = (Instant::now(), &self.last);
-        let is_subscribed = observed.subscriptions.keys().any(|name| !last.subscriptions.contains_key(name));
+    pub(super) fn update(&mut self, mut observed: Observed) {
+        let now = Instant::now();
+        let last = &self.last;
+
+        let is_subscribed =
+            observed.subscriptions.iter().any(|state| last.subscriptions.get(&state.name).is_none());
         if is_subscribed || observed.appended.has_grown_since(last.appended) || observed.bytes > last.bytes {
             self.inactive_since = None;
         }
-        let previous = std::mem::take(&mut self.subscriptions_since);
-        let can_expire = |state: &SubscriptionState| state.consumers == 0 && !state.is_unreadable;
-        for (name, state) in observed.subscriptions.iter().filter(|(_, state)| can_expire(state)) {
-            let delivered = last.subscriptions.get(name).map(|last| last.delivered).unwrap_or_default();
-            let since = previous.get(name).filter(|_| !state.delivered.has_grown_since(delivered));
-            self.subscriptions_since.insert(name.clone(), since.copied().unwrap_or(now));
+
+        for state in observed.subscriptions.iter_mut() {
+            if state.consumers > 0 || state.is_unreadable {
+                continue;
+            }
+            let previous = last.subscriptions.get(&state.name);
+            let unused = previous.filter(|previous| !state.delivered.has_grown_since(previous.delivered));
+            state.inactive_since = Some(unused.and_then(|previous| previous.inactive_since).unwrap_or(now));
         }
+
         let earlier_own = self.own.filter(|(_, time)| time.elapsed() < REUSE_TIME);
         self.own = observed.own.map(|own| (own, now)).or(earlier_own);
         self.read_at = observed.own.is_none().then_some(now);
@@ -177,7 +211,9 @@ impl Watch {
     pub(super) fn run_clocks(&mut self, mode: Option<DeleteMode>, has_subscription_limit: bool) {
         if !has_subscription_limit {
             let now = Instant::now();
-            self.subscriptions_since.values_mut().for_each(|since| *since = now);
+            for state in self.last.subscriptions.iter_mut().filter(|state| state.inactive_since.is_some()) {
+                state.inactive_since = Some(now);
+            }
         }
         let is_inactive = mode.is_some_and(|mode| self.is_inactive(mode));
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or_else(Instant::now));
@@ -194,13 +230,13 @@ impl Watch {
     ) -> Option<Instant> {
         // Without a limit, each sweep restarts these times. A later policy must not count the missed sweeps.
         if subscription_limit.is_none() {
-            self.subscriptions_since.clear();
+            self.last.subscriptions.iter_mut().for_each(|state| state.inactive_since = None);
         }
 
         let inactive = self.inactive_since.zip(topic_limit).filter(|_| self.is_deletable());
         let topic = inactive.map(|(since, limit)| (since, limit.max(self.retention(inherited_retention))));
 
-        let oldest = self.subscriptions_since.values().min().copied();
+        let oldest = self.last.subscriptions.iter().filter_map(|state| state.inactive_since).min();
         let subscription = oldest.zip(subscription_limit).filter(|_| !self.own().is_protected);
 
         let own = self.own.map(|(_, since)| (since, REUSE_TIME));
@@ -218,13 +254,13 @@ impl Watch {
 
     fn is_inactive(&self, mode: DeleteMode) -> bool {
         let is_caught_up = |state: &SubscriptionState| !state.is_unreadable && !state.has_backlog;
-        let mut subscriptions = self.last.subscriptions.values();
+        let mut subscriptions = self.last.subscriptions.iter();
         !self.last.is_used && subscriptions.all(|state| mode == DeleteMode::CaughtUp && is_caught_up(state))
     }
 
     /// Returns `true` if a durable subscription has consumers. On a topic that is due, they follow a pattern.
     pub(super) fn has_consumers(&self) -> bool {
-        self.last.subscriptions.values().any(|state| state.consumers > 0)
+        self.last.subscriptions.iter().any(|state| state.consumers > 0)
     }
 
     fn own(&self) -> Own {
@@ -251,10 +287,7 @@ impl Watch {
     /// Returns the subscriptions that had been without a consumer for `limit` at `time`.
     pub(super) fn due_subscriptions(&self, limit: Duration, time: Instant) -> Vec<String> {
         let is_due = |since: Instant| has_passed(since, limit, time) && !self.own().is_protected;
-        self.subscriptions_since
-            .iter()
-            .filter(|(_, since)| is_due(**since))
-            .map(|(name, _)| name.clone())
-            .collect()
+        let due = self.last.subscriptions.iter().filter(|state| state.inactive_since.is_some_and(is_due));
+        due.map(|state| state.name.clone()).collect()
     }
 }
