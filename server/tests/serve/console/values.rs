@@ -146,9 +146,12 @@ fn a_number_is_stored_exactly_as_a_decimal_or_is_refused() {
     assert_eq!(topic.store_avro(&fixed, "-2"), Ok(vec![0xff, 0xff, 0xfe]));
     assert_eq!(topic.store_avro(&fixed, "999999"), Ok(vec![0x0f, 0x42, 0x3f]));
 
-    // A union prefers its numeric branches.
+    // A union prefers its numeric branches, unless only the decimal is exact.
     assert_eq!(topic.store_avro(&json!(["null", decimal]), "1"), Ok(vec![2, 2, 100]));
     assert_eq!(topic.store_avro(&json!([decimal, "int"]), "1"), Ok(vec![2, 2]));
+    assert_eq!(topic.store_avro(&json!(["float", decimal]), "0.01"), Ok(vec![2, 2, 1]));
+    assert_eq!(topic.store_avro(&json!([fixed, decimal]), "0.01"), Ok(vec![2, 2, 1]));
+    assert_eq!(topic.store_avro(&json!([decimal, "float"]), "0.5"), Ok(vec![2, 0, 0, 0, 0x3f]));
 
     for (of, text, cause) in [
         (&decimal, "0.125", "cannot hold"),

@@ -295,7 +295,15 @@ impl<'a> Encoder<'a> {
             }
         }
 
+        let is_exact_decimal = |branch: Type<'a>| {
+            let Some(number) = value.as_number() else { return false };
+            Decimal::of(branch.definition)
+                .is_some_and(|decimal| decimal.encode(number, self.long_numbers, self.max_bytes).is_ok())
+        };
+
+        // The last choice always fails, but its error says why the number does not fit.
         let (index, branch) = find(&|branch| branch.preserves(value))
+            .or_else(|| find(&is_exact_decimal))
             .or_else(|| find(&|branch| branch.takes(value)))
             .or_else(|| find(&|branch| value.is_number() && Decimal::of(branch.definition).is_some()))
             .ok_or("the value fits no branch of the union")?;
