@@ -3,6 +3,7 @@
 mod compacted;
 mod held;
 pub(crate) mod peer;
+mod receipts;
 
 use folio::Server;
 use folio_wire::protocol::command::SubscriptionType;
@@ -17,6 +18,11 @@ const T: &str = "persistent/public/default/prices";
 
 /// Publishes a batch for each of `batches`, which has `KEY=VALUE` or `VALUE` for each message.
 fn publish(server: &Server, batches: &[&str]) {
+    publish_with(server, batches, |entry| entry);
+}
+
+/// Like [`publish`], but passes each encoded entry through `edit`.
+fn publish_with(server: &Server, batches: &[&str], edit: impl Fn(Vec<u8>) -> Vec<u8>) {
     let mut producer = Client::producer(server, TOPIC);
     for chunk in batches.chunks(500) {
         for batch in chunk {
@@ -30,7 +36,7 @@ fn publish(server: &Server, batches: &[&str]) {
 
             let mut metadata = Metadata::new("producer", 0, 1);
             metadata.messages_in_batch = batch.split(' ').count().try_into().ok();
-            producer.write(&send_entry(0, &Entry::new(metadata, &payload).encode().unwrap()));
+            producer.write(&send_entry(0, &edit(Entry::new(metadata, &payload).encode().unwrap())));
         }
         for _ in chunk {
             producer.receipt(0);

@@ -257,3 +257,17 @@ pub(crate) fn http(server: &Server, method: &str, path: &str, body: &str) -> (u1
 pub(crate) fn change(server: &Server, method: &str, path: &str, body: &str) {
     assert_eq!(http(server, method, path, body), (204, String::new()));
 }
+
+/// A protobuf field that marks an entry as encrypted, which `Metadata` cannot write.
+pub(crate) const ENCRYPTION_KEY: &[u8] = b"\x6a\x06\x0a\x01k\x12\x01v";
+
+/// Returns an encoded `entry` with the protobuf `fields` appended to its metadata.
+pub(crate) fn with_metadata_fields(entry: &[u8], fields: &[u8]) -> Vec<u8> {
+    // The entry has a magic number, a checksum, the size of the metadata, the metadata and the payload.
+    let payload = Entry::parse(entry).unwrap().payload;
+    let metadata = [&entry[10..entry.len() - payload.len()], fields].concat();
+
+    let size = u32::try_from(metadata.len()).unwrap().to_be_bytes();
+    let body = [&size[..], &metadata, payload].concat();
+    [&entry[..2], &crc32c::crc32c(&body).to_be_bytes(), &body].concat()
+}

@@ -6,22 +6,13 @@ use std::time::Duration;
 
 use folio_broker::client::{Consumer, Producer};
 use folio_broker::{Error, TopicOptions};
-use folio_test_support::count;
+use folio_test_support::{Random, count};
 
 use crate::helpers::{MINUTE, SECOND, payloads};
 use crate::support::node::TestNode;
 
 const INPUTS: u32 = 30;
 const OUTPUTS: [&str; 2] = ["debits", "credits"];
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from(self.0 >> 33).unwrap() % bound
-    }
-}
 
 /// Processes a few inputs in one transaction. Returns `true` if it has committed.
 async fn process(
@@ -79,7 +70,8 @@ fn work(node: &TestNode, seed: u64, random: &mut Random) -> usize {
 fn each_input_yields_one_output_on_each_topic() {
     let (mut crashes, mut commits) = (0, 0);
     for seed in 0..count("FOLIO_SEEDS", 30, 600) {
-        let (mut options, mut random) = (TopicOptions::default(), Random(seed));
+        let mut options = TopicOptions::default();
+        let mut random = Random::new(seed);
         (options.ledger.max_entries_per_ledger, options.ledger.min_roll_age) = (4, Duration::ZERO);
         let mut node = TestNode::built(options);
         let label = (seed % 3 == 1).then(|| ("cumulative".to_owned(), String::new()));

@@ -5,8 +5,8 @@ use folio_wire::protocol::command::ErrorCode;
 use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, KeyShared, Shared};
 
 use super::peer::{Dialect, Peer, Received, values};
-use super::{TOPIC, backlog, java, publish, unload};
-use crate::client::{Client, server};
+use super::{TOPIC, backlog, java, publish, publish_with, unload};
+use crate::client::{Client, ENCRYPTION_KEY, server, with_metadata_fields};
 
 fn begin(server: &Server) -> u64 {
     Client::connect(server.address()).begin()
@@ -112,6 +112,33 @@ fn placeholders_keep_repeated_acknowledgements_and_discarded_copies_exact() {
         second.ack(&other);
         assert_eq!((values(&held).as_str(), backlog(&server)), ("held", 1));
         second.ack(&held);
+        assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn acknowledgement_of_an_encrypted_batch_spares_held_messages_without_placeholders() {
+    for kind in [Shared, Exclusive] {
+        let server = server();
+        let mut first = java(&server, "first", kind);
+        publish_with(&server, &["held other"], |entry| with_metadata_fields(&entry, ENCRYPTION_KEY));
+        let id = begin(&server);
+        let messages = first.receive(2);
+        first.hold(id, &messages[..1]);
+        first.close();
+
+        let mut second = Peer::connect(server.address(), Dialect::RecentJava, TOPIC, |request| {
+            request.set_subscription_type(kind);
+        });
+        let other = second.receive(1);
+        end(&server, id, false);
+        second.ack(&other);
+        second.close();
+
+        let mut third = java(&server, "third", kind);
+        let held = third.receive(1);
+        assert_eq!((values(&other).as_str(), values(&held).as_str()), ("other", "held"));
+        third.ack(&held);
         assert_eq!(backlog(&server), 0);
     }
 }

@@ -5,7 +5,7 @@ use folio_wire::{BatchMessage, Entry, Metadata};
 use serde_json::{Value, json};
 
 use super::{CONSUMER, PRODUCER, Session, TOPIC, await_backlog, open, payload};
-use crate::client::{Client, change, send_entry, server, server_with};
+use crate::client::{Client, ENCRYPTION_KEY, change, send_entry, server, server_with, with_metadata_fields};
 
 const SHARED: &str = "subscriptionType=Shared&negativeAckRedeliveryDelay=0";
 const DEAD_LETTERS: &str = "v2/consumer/persistent/public/default/orders-sub-DLQ/sub";
@@ -111,8 +111,7 @@ fn a_dead_letter_keeps_a_null_value_and_a_binary_key() {
 
 #[test]
 fn a_full_encrypted_batch_becomes_a_dead_letter_with_its_binary_properties() {
-    // Protobuf fields that `Metadata` cannot write.
-    const ENCRYPTION_KEY: &[u8] = b"\x6a\x06\x0a\x01k\x12\x01v";
+    // A protobuf field that `Metadata` cannot write.
     const BINARY_PROPERTY: &[u8] = b"\x22\x06\x0a\x01p\x12\x01\xff";
 
     let server = server_with(|limits| limits.max_message_bytes = 100_000);
@@ -121,11 +120,8 @@ fn a_full_encrypted_batch_becomes_a_dead_letter_with_its_binary_properties() {
     let mut metadata = Metadata::new("p", 0, 1);
     metadata.messages_in_batch = Some(2);
 
-    let plain = Entry::new(metadata, &[]).encode().unwrap();
-    let fields = [&plain[10..], ENCRYPTION_KEY, BINARY_PROPERTY].concat();
-    let size = u32::try_from(fields.len()).unwrap().to_be_bytes();
-    let body = [&size[..], &fields, &ciphertext].concat();
-    reject_until_dead(&server, &[&plain[..2], &crc32c::crc32c(&body).to_be_bytes(), &body].concat());
+    let entry = Entry::new(metadata, &ciphertext).encode().unwrap();
+    reject_until_dead(&server, &with_metadata_fields(&entry, &[ENCRYPTION_KEY, BINARY_PROPERTY].concat()));
 
     dead.flow(2);
     let (_, entry) = dead.read().unwrap();

@@ -156,3 +156,16 @@ impl Connection {
         self.respond_later(NO_REQUEST, async move { Ok(ack_response(&request, flush_error(flushed.await))) });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::ledger::PersistStatus;
+
+    use super::flush_error;
+
+    #[test]
+    fn flush_that_omits_acknowledgements_fails_the_receipt() {
+        let refusal = flush_error(Ok(PersistStatus::Partly { left_out: 1 }));
+        assert!(refusal.is_some_and(|refusal| refusal.message.contains("too many gaps")));
+    }
+}
