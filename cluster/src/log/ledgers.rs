@@ -8,7 +8,7 @@ use folio_ledger::storage::StoreError;
 use tokio::time::{Instant, timeout};
 
 use super::Log;
-use super::lookup::ATTEMPTS;
+use super::attempts::{ATTEMPTS, Attempts};
 use super::names::{WriterId, ledger_key};
 use super::row::{Fence, Row, StoredRow, head_of};
 use super::table::{Extent, Origin};
@@ -183,7 +183,9 @@ impl Log {
 
     /// Closes a ledger that has been cut, and returns its entries. Any broker may do this.
     pub(super) async fn finish_recovery(&self, mut stored: StoredRow) -> Result<Extent, StoreError> {
-        let (ledger, identity, mut failures) = (stored.row.ledger, (stored.row.writer, stored.row.tag), 0);
+        let ledger = stored.row.ledger;
+        let identity = (stored.row.writer, stored.row.tag);
+        let mut attempts = Attempts::default();
         loop {
             let row = &stored.row;
             let cut = match (row.end, row.cut) {
@@ -192,13 +194,13 @@ impl Log {
                 (None, Some(cut)) => cut,
                 (None, None) => return Err(StoreError::Dropped),
             };
-            match self.extent_below(row, cut, failures).await {
+            match self.extent_below(row, cut, &attempts).await {
                 Ok(end) if self.store_end(&stored, end).await? => {
                     return Ok(end);
                 }
                 Ok(_) => {}
                 // Another broker may have closed the ledger, and then collected the objects.
-                Err(_) if failures + 1 < ATTEMPTS => failures += 1,
+                Err(error) if attempts.may_retry(&error) => {}
                 Err(error) => return Err(error),
             }
             stored = self.row(ledger).await?;

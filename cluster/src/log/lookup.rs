@@ -8,15 +8,13 @@ use folio_ledger::storage::{Append, LedgerInfo, ReadLimits, StoreError};
 use tokio::time::{Instant, sleep};
 
 use super::Log;
+use super::attempts::Attempts;
 use super::names::{group_prefix, ledger_key, span_of};
 use super::reader::{Fault, View};
 use super::row::{Row, StoredRow, damaged_key, head_of};
 use super::table::Extent;
 use crate::kv::{KeyValue, Op, Reply, Txn};
 use crate::metadata::read_error;
-
-/// How often a step is tried when a collector may have moved the objects that it reads.
-pub(super) const ATTEMPTS: u32 = 3;
 
 /// How long a ledger can still be read here after another broker has deleted it.
 const VIEW_TIME: Duration = Duration::from_secs(5);
@@ -56,15 +54,15 @@ impl Log {
         Self::take_row_and_head(row, reply.map_err(|error| read_error(&error))?)
     }
 
-    /// Returns a ledger's entries in the objects below `cut`, after `failures` earlier attempts.
+    /// Returns a ledger's entries in the objects below `cut`, after the earlier `attempts`.
     pub(super) async fn extent_below(
         &self,
         row: &Row,
         cut: u64,
-        failures: u32,
+        attempts: &Attempts,
     ) -> Result<Extent, StoreError> {
         let mut found = self.reader.extent_below(row, cut).await;
-        let is_last_attempt = failures + 1 == ATTEMPTS;
+        let is_last_attempt = attempts.is_last();
         // After etcd has been restored, a pack may have replaced the objects that were the newest.
         if is_last_attempt
             && matches!(found, Err(Fault::Missing(_)))
@@ -95,7 +93,8 @@ impl Log {
 
     /// Returns the confirmed entries of a ledger whose row was just read.
     async fn view_of(&self, mut row: Row) -> Result<View, StoreError> {
-        let (mut head, mut failures) = (None, 0);
+        let mut head = None;
+        let mut attempts = Attempts::default();
         loop {
             let own =
                 self.own_view(row.ledger).filter(|own| (own.writer, own.tag) == (row.writer(), row.tag));
@@ -103,11 +102,8 @@ impl Log {
                 (Some(end), ..) => Some(end),
                 (None, None, Some(own)) => Some(own.extent),
                 (None, None, None) => None,
-                (None, Some(cut), _) => match self.extent_below(&row, cut, failures).await {
-                    Err(_) if failures + 1 < ATTEMPTS => {
-                        failures += 1;
-                        None
-                    }
+                (None, Some(cut), _) => match self.extent_below(&row, cut, &attempts).await {
+                    Err(error) if attempts.may_retry(&error) => None,
                     found => Some(found?),
                 },
             };
@@ -142,7 +138,7 @@ impl Log {
         let has_entry = |view: &View| (0..view.extent.entries).contains(&first);
         let cached = || self.views.get(&ledger).filter(|(read_at, _)| read_at.elapsed() < VIEW_TIME);
         let mut known = self.own_view(ledger).or_else(|| cached().map(|(_, view)| view)).filter(has_entry);
-        let mut failures = 0;
+        let mut attempts = Attempts::default();
         loop {
             let view = match known.take() {
                 Some(view) => view,
@@ -150,13 +146,12 @@ impl Log {
                     .filter(has_entry)
                     .ok_or(StoreError::NoSuchEntry(position))?,
             };
-            let fault = match self.reader.read(view, first, limits, failures > 0).await {
+            let error = match self.reader.read(view, first, limits, attempts.is_retry()).await {
                 Ok(entries) => return Ok(entries),
-                Err(fault) => fault,
+                Err(fault) => fault.at(position),
             };
-            failures += 1;
-            if failures == ATTEMPTS {
-                return Err(fault.at(position));
+            if !attempts.may_retry(&error) {
+                return Err(error);
             }
         }
     }

@@ -5,6 +5,7 @@
 //! ends with its last entry below the cut. etcd orders each commit against the cut, so no clock or lease is
 //! involved. `docs/internals/formats.md` has the layout and the full argument.
 
+mod attempts;
 mod backup;
 mod collect;
 mod commit;
