@@ -190,8 +190,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// not finish within [`metadata_timeout`](super::LedgerOptions::metadata_timeout) are abandoned and
     /// reported as failed.
     ///
-    /// The managed ledger is closed even if a store fails. In that case `done` receives the error, and the
-    /// next open recovers the last ledger. Dropping the handle also closes it.
+    /// The managed ledger is closed even if a store fails. The next open then recovers the last ledger, and
+    /// `done` receives the error unless only the commit for an empty ledger failed. Dropping the handle also closes it.
     pub fn close(&self, done: Done<(), LedgerError>) {
         (self.closer)(done);
     }

@@ -68,10 +68,12 @@ fn opening_writes_the_list_before_it_deletes_an_empty_ledger() {
     let ledger = harness.try_open(retain_all()).result().unwrap();
     harness.worker.run_all();
     let steps: Vec<_> = harness.stores.take_calls().into_iter().map(|(op, _)| op).collect();
-    assert!(steps.ends_with(&[Op::Recover, Op::List, Op::Create, Op::Commit, Op::Delete]), "{steps:?}");
-    assert_eq!(harness.stores.ledgers(NAME), [1]);
+    let expected =
+        [Op::Get, Op::Get, Op::Commit, Op::Commit, Op::Recover, Op::List, Op::Create, Op::Commit, Op::Delete];
+    assert_eq!(steps, expected);
+    assert_eq!(harness.stores.ledgers(NAME), [1000]);
     harness.append(&ledger, 0..1);
-    assert_eq!(harness.sink.positions(), [at(1, 0)]);
+    assert_eq!(harness.sink.positions(), [at(1000, 0)]);
 }
 
 /// The store calls of a reopen, each with the number of earlier calls of the same operation.
