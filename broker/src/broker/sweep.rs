@@ -1,10 +1,10 @@
 //! Opens the stored topics whose messages have passed their TTL or retention time, so that those are deleted.
 //!
 //! Space is freed one ledger at a time, so a topic is due when the close time of one of its ledgers, plus the
-//! TTL or the retention time, has passed since the previous sweep. After a start or a change of policies, all
-//! past deadlines count, so nearly every topic can be due at once. A due topic is therefore opened only if its
-//! cursors let that free something, and each maintenance run opens a limited number. The topic then stays open
-//! until it is unloaded as idle.
+//! TTL or the retention time, has passed since the previous sweep. After a start, after a change of policies and
+//! once a day, all past deadlines count, so nearly every topic can be due at once. A due topic is therefore skipped
+//! if its cursors show that nothing would expire or be trimmed, and each maintenance run opens a limited number.
+//! An opened topic stays open until it is unloaded as idle.
 //!
 //! A scan of all topics fills a [`Calendar`] with the nearest deadlines. Until those are used up, a sweep reads
 //! only the topics that are due or that have been open, so closed topics cost nothing.
@@ -46,6 +46,8 @@ pub(super) struct Sweep {
     started_at: Option<Instant>,
     /// The wall-clock time up to which deadlines have been handled, in milliseconds since the Unix epoch.
     swept_until_ms: u64,
+    /// When the last sweep that considered all past deadlines started.
+    restarted_at: Option<Instant>,
     /// The topics that were due, but were open or could not be opened.
     postponed: BTreeSet<String>,
     /// `None` if the next sweep must scan all topics.
@@ -97,6 +99,14 @@ impl Broker {
         if !sweep.due.is_empty() {
             drop(sweep);
             return detach(async move { broker.maintain_due().await });
+        }
+
+        // A topic that is consumed after its deadline can be unloaded before it has been trimmed.
+        if sweep.restarted_at.is_some_and(|restarted_at| now.since(restarted_at) >= SCAN_INTERVAL) {
+            sweep.restart();
+        }
+        if sweep.swept_until_ms == 0 {
+            sweep.restarted_at = Some(now);
         }
 
         sweep.started_at = Some(now);
@@ -246,9 +256,7 @@ impl Broker {
         sweep.is_running = false;
     }
 
-    /// Returns `true` if the metadata of a closed topic shows that opening it would free no ledger.
-    ///
-    /// The topic then needs no sweep until its next deadline, because only an open topic takes acknowledgements.
+    /// Returns `true` if the metadata of a closed topic shows that nothing would expire or be trimmed.
     async fn has_nothing_to_free(&self, name: &str) -> bool {
         let Ok(Some(stored)) = self.0.context.factory.find(name).await else { return false };
         if stored.has_open_ledger || stored.error.is_some() {

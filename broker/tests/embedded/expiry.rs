@@ -160,7 +160,7 @@ fn opened_during(node: &TestNode, time: Duration) -> Vec<String> {
 }
 
 #[test]
-fn overdue_topics_are_opened_only_if_that_frees_a_ledger() {
+fn overdue_topics_are_opened_only_to_expire_or_trim() {
     let retention = TopicPolicies::new().retention(HOUR, u64::MAX);
     let ttl = TopicPolicies::new().message_ttl(HOUR).retention(1_000 * HOUR, u64::MAX);
 
@@ -198,6 +198,23 @@ fn overdue_topics_are_opened_only_if_that_frees_a_ledger() {
     node.ok(node.broker.refresh_policies(|_| true));
     assert_eq!(opened_during(&node, HOUR), [""; 0]);
     assert_eq!(opened_during(&node.restart(), HOUR), [""; 0]);
+}
+
+#[test]
+fn topic_that_is_unloaded_between_its_acknowledgements_and_its_trim_is_trimmed_within_a_day() {
+    let node = broker();
+    node.broker.ledger_factory().set_reopen_grace(2 * MINUTE);
+    node.ok(node.broker.set_policies("orders", TopicPolicies::new().retention(HOUR, u64::MAX)));
+    drop(node.consumer());
+    node.send_numbers(&node.producer(), 0..3);
+    node.ok(node.broker.unload_topic("orders"));
+    node.pass(30 * HOUR, MINUTE);
+
+    assert_eq!(node.drain(&node.consumer()).len(), 3);
+    node.ok(node.broker.unload_topic("orders"));
+    assert_eq!(node.stored_entries("orders"), 3);
+    node.pass(25 * HOUR, MINUTE);
+    assert_eq!(node.stored_entries("orders"), 0);
 }
 
 #[test]
