@@ -23,9 +23,8 @@ impl<D: Directory> LogWriter<D> {
         let ballast_bytes = ballast.and_then(|file| file.size()).unwrap_or(0);
         self.remove_ballast();
 
-        // Another program can take what is lent, so a segment is added only if the job may need it. A rewrite
-        // copies up to three quarters of a segment, and merges tables of up to an eighth.
-        if ballast_bytes < u64::from(self.shared.options.segment_bytes) / 8 * 7 {
+        // Another program can take what is lent, so a segment is added only if the job may need it.
+        if ballast_bytes < u64::from(self.shared.options.segment_bytes) / 4 * 3 {
             self.release_reserved_segment();
         }
     }

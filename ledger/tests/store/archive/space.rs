@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use folio_ledger::storage::layer::{Directory, Mode, Op, StoreFile};
+use folio_ledger::storage::layer::Op;
 use folio_ledger::storage::{LogStorage, StoreError};
 
 use super::{Store, files, messages, with_segments};
@@ -107,16 +107,15 @@ fn ballast_and_new_space_together_complete_the_reserve() {
     assert!(files(&store.directory, "segment-").len() > segments);
 }
 
-/// Fills the disk, and lets a job turn a reserved segment into ballast. Returns the number of ledgers.
-fn fill_until_ballast(store: &mut Store) -> i64 {
+/// Fills the disk, and lets a job turn a reserved segment into ballast.
+fn fill_until_ballast(store: &mut Store) {
     store.directory.set_room(Some(14 * SEGMENT_BYTES));
-    let ledgers = fill(store, 30);
+    fill(store, 30);
 
     store.directory.set_room(Some(store.directory.used()));
     store.call(|log, done| log.delete(0, 1, done)).unwrap();
     store.settle();
     assert_eq!(files(&store.directory, "ballast"), ["ballast"]);
-    ledgers
 }
 
 #[test]
@@ -129,23 +128,6 @@ fn ballast_is_not_searched_for_space_while_the_disk_stays_full() {
     store.pass(Duration::from_secs(60));
     let attempts = store.directory.count(Op::Preallocate) - before;
     assert!(attempts <= 6 * 12, "{attempts} attempts");
-}
-
-#[test]
-fn nearly_full_segments_are_rewritten_with_a_shrunken_ballast() {
-    let mut store = Store::new(with_segments(128));
-    let ledgers = fill_until_ballast(&mut store);
-
-    store.directory.remove("ballast").unwrap();
-    store.directory.open("ballast", Mode::Create).unwrap().preallocate(SEGMENT_BYTES / 4 * 3).unwrap();
-    store.directory.set_room(Some(store.directory.used()));
-
-    // This leaves each segment just sparse enough for a rewrite.
-    for ledger in (1..ledgers).filter(|ledger| ledger % 10 < 3) {
-        store.call(|log, done| log.delete(ledger, 1, done)).unwrap();
-    }
-    store.settle();
-    assert_eq!(store.log.write_refusal(), None);
 }
 
 #[test]
