@@ -112,17 +112,17 @@ fn cost_of_opening_does_not_grow_with_closed_ledgers() {
 #[test]
 fn summary_finds_the_ledger_after_one_whose_runs_it_skips() {
     let mut store = Store::new(with_segments(64));
-    store.interleave(0..3, 0);
+    store.interleave(1..4, 0);
 
-    // Each job adds a run to each ledger.
-    for entry in 0..100 {
-        store.call_each(0..3, |log, ledger, done| log.append(messages(ledger, entry..entry + 1), done));
-        store.stepper.archive_all().unwrap();
+    // The first ledger gets a run in each of 100 segments. Short runs would be merged.
+    for first in (0..30_000).step_by(25) {
+        store.call_each(1..2, |log, _, done| log.append(messages(1, first..first + 25), done));
     }
-    store.call_each(0..3, |log, ledger, done| log.close(ledger, 1, done));
+    store.call_each(1..4, |log, ledger, done| log.close(ledger, 1, done));
     store.stepper.archive_all().unwrap();
     store.restart();
 
-    let summary = store.call(|log, done| log.summary_from(0, done)).unwrap().unwrap();
-    assert_eq!(summary.groups, ["topic-0", "topic-1", "topic-2"]);
+    // A summary from ledger 0 would list the groups without scanning the rows.
+    let summary = store.call(|log, done| log.summary_from(1, done)).unwrap().unwrap();
+    assert_eq!(summary.groups, ["topic-1", "topic-2", "topic-3"]);
 }
