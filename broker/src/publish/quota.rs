@@ -205,7 +205,14 @@ impl Publisher {
     }
 
     fn close_for_quota(&self, quota: BacklogQuota) {
-        let (mut deferred, mut registry) = (DeferredCallbacks::default(), self.registry.lock());
+        let mut registry = self.registry.lock();
+
+        // The backlog may have been consumed, and a producer admitted, since the caller measured it.
+        if self.backlog_quota() != Some(quota) || largest_backlog(&self.ledger) <= quota.bytes {
+            return;
+        }
+
+        let mut deferred = DeferredCallbacks::default();
         registry.close_if(|name| !self.has_unfinished_message(name), CloseReason::Quota, &mut deferred);
         let is_finishing = deferred.closed.is_empty() && registry.live() > 0;
         drop(registry);
