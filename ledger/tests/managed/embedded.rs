@@ -103,7 +103,7 @@ fn a_close_without_appends_leaves_no_open_ledger() {
 
         let stored = wait(factory.find("orders")).unwrap().unwrap();
         assert!(!stored.has_open_ledger);
-        assert_eq!(stored.ledger_ids, Vec::from_iter(written.iter().map(|position| position.ledger)));
+        assert_eq!(stored.ledger_ids, written.iter().map(|position| position.ledger).collect::<Vec<_>>());
     }
 }
 
