@@ -25,11 +25,17 @@ const COLLECT_INTERVAL: Duration = Duration::from_millis(700);
 struct Model {
     /// The number of entries that were acknowledged or read.
     confirmed: i64,
-    /// The first entry that was refused as fenced.
+    /// The first entry that was refused because the ledger was fenced or closed.
     refused: Option<i64>,
     /// The number of entries that a close or recovery has reported.
     length: Option<i64>,
     may_be_deleted: bool,
+}
+
+impl Model {
+    fn refuse(&mut self, entry: i64) {
+        self.refused = Some(self.refused.unwrap_or(entry).min(entry));
+    }
 }
 
 #[derive(Debug, Default)]
@@ -124,10 +130,13 @@ impl Process {
                     }
                     Err(StoreError::Fenced { .. }) => {
                         world.counts.fenced += 1;
-                        world.observe(ledger, |model| {
-                            model.refused = Some(model.refused.unwrap_or(first).min(first));
-                        });
+                        world.observe(ledger, |model| model.refuse(first));
                     }
+                    // A writer that has lost etcd for long is sealed, which closes its ledgers.
+                    Err(StoreError::LedgerClosed { last }) => world.observe(ledger, |model| {
+                        model.refuse(first);
+                        model.length = Some(last + 1);
+                    }),
                     Err(error) => world.failed(ledger, &error),
                 }
             });
