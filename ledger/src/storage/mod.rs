@@ -54,3 +54,5 @@ pub use metadata::{
     Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataLimits, MetadataStore, Versioned,
 };
 pub(crate) use table::ENTRY_OVERHEAD;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use table::MAX_GROUP_BYTES;

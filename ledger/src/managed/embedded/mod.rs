@@ -18,7 +18,7 @@ use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
 use crate::future::{Answer, ask};
 use crate::storage::file::pacer;
-use crate::storage::layer::RealDirectory;
+use crate::storage::layer::{RealDirectory, create_directory};
 use crate::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
     OpenError, RedbMetadata, RedbOptions, StoreError,
@@ -125,12 +125,7 @@ impl FactoryBuilder {
         let files = self.files.clone().allowing_entry_bytes(self.allowed_entry_bytes);
         let interval = if self.allow_inline { pacer::INLINE_INTERVAL } else { pacer::INTERVAL };
         self.start(None, || {
-            let created = if path.as_os_str().is_empty() {
-                Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must not be empty"))
-            } else {
-                create_directory(path)
-            };
-            created.map_err(|error| OpenError::from(error).with_path(path.display()))?;
+            create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
             let (log, report) = FileStorage::open_paced(RealDirectory::new(path), files, interval)?;
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
@@ -188,21 +183,6 @@ impl FactoryBuilder {
         };
         Ok(LedgerFactory::with_owned(self.options, parts, owned))
     }
-}
-
-/// Creates `path` and its missing ancestors, and syncs their parents so that they survive a power loss.
-fn create_directory(path: &Path) -> io::Result<()> {
-    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
-    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
-    std::fs::create_dir_all(path).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => io::ErrorKind::NotADirectory.into(),
-        _ => error,
-    })?;
-    for parent in missing.iter().filter_map(|created| created.parent()) {
-        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        crate::storage::layer::Directory::sync(&RealDirectory::new(parent))?;
-    }
-    Ok(())
 }
 
 struct Resources {

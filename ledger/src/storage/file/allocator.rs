@@ -20,7 +20,7 @@ use crate::storage::layer::Directory;
 type AllocationResult<F> = io::Result<(Arc<Segment>, Arc<F>)>;
 
 enum Task {
-    Allocate(u32),
+    Allocate { slot: u32, bytes: u32 },
     Remove(Arc<Segment>),
 }
 
@@ -48,7 +48,9 @@ impl<D: Directory> SegmentAllocator<D> {
             while inbox.recv_all(&mut batch) {
                 for task in batch.drain(..) {
                     match task {
-                        Task::Allocate(slot) => complete_allocation(&sink, allocate_segment(&shared, slot)),
+                        Task::Allocate { slot, bytes } => {
+                            complete_allocation(&sink, allocate_segment(&shared, slot, bytes));
+                        }
                         Task::Remove(segment) => contained(|| shared.files.remove(&segment)),
                     }
                 }
@@ -63,9 +65,9 @@ impl<D: Directory> SegmentAllocator<D> {
     }
 
     /// Queues the allocation of the file for `slot`. No other allocation may be pending.
-    pub(super) fn request_allocation(&mut self, slot: u32) {
+    pub(super) fn request_allocation(&mut self, slot: u32, bytes: u32) {
         // The queue is unbounded and stays open until `self` is dropped.
-        if self.tasks.try_push(Task::Allocate(slot), 0).is_ok() {
+        if self.tasks.try_push(Task::Allocate { slot, bytes }, 0).is_ok() {
             self.pending_slot = Some(slot);
         }
     }
@@ -91,8 +93,8 @@ impl<D: Directory> SegmentAllocator<D> {
     }
 }
 
-fn allocate_segment<D: Directory>(shared: &Shared<D>, slot: u32) -> AllocationResult<D::File> {
-    let result = unwind::catch(|| shared.files.allocate(slot, shared.options.segment_bytes));
+fn allocate_segment<D: Directory>(shared: &Shared<D>, slot: u32, bytes: u32) -> AllocationResult<D::File> {
+    let result = unwind::catch(|| shared.files.allocate(slot, bytes));
     result.unwrap_or_else(|payload| {
         unwind::discard(payload);
         Err(io::Error::other("the allocation panicked"))

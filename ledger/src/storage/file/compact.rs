@@ -71,8 +71,7 @@ impl<D: Directory> LogWriter<D> {
     /// Returns the number of bytes that appends can use in a segment of the given size.
     fn usable_bytes(&self, segment_bytes: u64) -> usize {
         let segment_bytes = u32::try_from(segment_bytes).unwrap_or(u32::MAX);
-        let reserve =
-            FileOptions { segment_bytes, ..self.shared.options }.control_reserve(self.table.ledgers.len());
+        let reserve = FileOptions { segment_bytes, ..self.options }.control_reserve(self.table.ledgers.len());
         (segment_bytes as usize)
             .saturating_sub(DATA_OFFSET as usize + snapshot::encoded_len(&self.table) + reserve)
     }
@@ -146,7 +145,7 @@ impl<D: Directory> LogWriter<D> {
             .min();
         let active = state.index.segments.get(&self.active.generation).map_or(0, |usage| usage.live_bytes);
         drop(state);
-        let (options, ledgers) = (&self.shared.options, self.table.ledgers.len());
+        let (options, ledgers) = (&self.options, self.table.ledgers.len());
         if self.active.size < options.segment_bytes
             || sealed.is_some_and(|live| self.fits(live, options.min_reserve(ledgers)))
         {
@@ -158,7 +157,7 @@ impl<D: Directory> LogWriter<D> {
         let live =
             sealed.into_iter().chain(is_mostly_garbage.then_some(active)).min().ok_or(StoreError::Full)?;
         let bytes = u32::try_from((start + live + options.control_reserve(ledgers)).next_multiple_of(4096));
-        let (segment, file) = self.allocate_small_segment(bytes.map_err(|_| StoreError::Full)?)?;
+        let (segment, file) = self.allocate_segment_of(bytes.map_err(|_| StoreError::Full)?)?;
         self.roll_to(segment, file)
     }
 
@@ -190,7 +189,7 @@ impl<D: Directory> LogWriter<D> {
     fn compact_step(&mut self, generation: u64, mut step: usize) -> Result<bool, StoreError> {
         while let Some(source) = self.compaction_source(generation) {
             // A segment that cannot be finished would use up the reserve and free nothing.
-            if !self.fits(source.live_bytes, self.shared.options.min_reserve(self.table.ledgers.len())) {
+            if !self.fits(source.live_bytes, self.options.min_reserve(self.table.ledgers.len())) {
                 self.ensure_free_segment()?;
             }
             let mut bytes = vec![0; step.min(source.range.len())];
@@ -231,7 +230,7 @@ impl<D: Directory> LogWriter<D> {
     /// Returns whether it found any.
     fn stage_live_records(&mut self, source: &CompactionSource, bytes: &[u8]) -> Result<bool, StoreError> {
         // A larger record could seal a segment that is still sparse, which would then be moved again.
-        let segment_bytes = self.shared.options.segment_bytes.into();
+        let segment_bytes = self.options.segment_bytes.into();
         let max_size = self.usable_bytes(segment_bytes) - self.sparse_threshold(segment_bytes);
         let offset = |at: usize| source.range.start + u32::try_from(at).expect("segment offsets fit in u32");
         // The entry after each staged record. Runs shrink from the front only, so a damaged record is never

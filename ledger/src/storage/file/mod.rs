@@ -71,6 +71,7 @@ mod codec;
 mod compact;
 mod control;
 mod files;
+mod growth;
 mod index;
 mod inspect;
 mod listing;
@@ -111,7 +112,9 @@ use folio_sync::thread::{Builder, JoinHandle, ThreadId};
 use folio_sync::time::{Clock, SystemClock};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
+use growth::Sizing;
 use locations::LocationIndex;
+use opening::OpenedStore;
 use read_pool::ReadPool;
 use request::{Effect, WriteRequest};
 use scan::ReadAheadCache;
@@ -257,7 +260,19 @@ impl<D: Directory> FileStorage<D> {
         options: FileOptions,
         interval: Duration,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (shared, writer, report) = opening::open(directory, options)?;
+        Self::start(opening::open(directory, options, Sizing::Fixed)?, interval)
+    }
+
+    /// Opens a store whose segments start small, and grow up to `options.segment_bytes`.
+    pub(crate) fn open_growing(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
+        Self::start(opening::open(directory, options, Sizing::Growing)?, pacer::INTERVAL)
+    }
+
+    /// Starts the threads of an opened store.
+    fn start(
+        (shared, writer, report): OpenedStore<D>,
+        interval: Duration,
+    ) -> Result<(Self, OpenReport), OpenError> {
         let mut store =
             Self { read_pool: Some(ReadPool::new(Arc::clone(&shared))), shared, writer_thread: None };
         if let Some(writer) = writer {
@@ -283,8 +298,15 @@ impl<D: Directory> FileStorage<D> {
         directory: D,
         options: FileOptions,
     ) -> Result<(Self, Stepper<D>, OpenReport), OpenError> {
-        let (shared, writer, report) = opening::open(directory, options)?;
+        let (shared, writer, report) = opening::open(directory, options, Sizing::Fixed)?;
         Ok((Self { shared, writer_thread: None, read_pool: None }, Stepper(writer), report))
+    }
+
+    /// Returns an ID above those of all ledgers in the store.
+    pub(crate) fn unused_ledger_id(&self) -> i64 {
+        let state = self.shared.state.lock();
+        let resident = state.table.ledgers.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
+        resident.max(i64::try_from(state.archive.next_ledger).unwrap_or(i64::MAX))
     }
 
     /// Runs a read on the I/O pool, or on the calling thread in a stepped store.

@@ -8,6 +8,7 @@ use folio_sync::{Arc, Mutex};
 use super::archive::Archive;
 use super::archiver::Archiver;
 use super::files::SegmentFiles;
+use super::growth::Sizing;
 use super::options::{FileOptions, OpenError, OpenReport};
 use super::record::{self, MARKER_REOPENED, Record};
 use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
@@ -16,15 +17,19 @@ use super::scan::ReadAheadCache;
 use super::segment::{self, Segment, next_generation, write_zeros};
 use super::segment_pool::{RESERVED_SEGMENTS, SegmentPool};
 use super::writer::{LogWriter, deletion_reserve};
-use super::{LOCK_FILE, Shared, VisibleState, snapshot};
+use super::{LOCK_FILE, Shared, VisibleState};
 use crate::storage::inbox::{Inbox, InboxLimits};
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
 
-type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
+pub(super) type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
 
-pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
+pub(super) fn open<D: Directory>(
+    directory: D,
+    options: FileOptions,
+    sizing: Sizing,
+) -> Result<OpenedStore<D>, OpenError> {
     let path = directory.place();
-    try_open(directory, options).map_err(|error| error.with_path(path))
+    try_open(directory, options, sizing).map_err(|error| error.with_path(path))
 }
 
 /// Locks a store's directory.
@@ -41,12 +46,18 @@ pub(super) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<
     }
 }
 
-fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
+fn try_open<D: Directory>(
+    directory: D,
+    options: FileOptions,
+    sizing: Sizing,
+) -> Result<OpenedStore<D>, OpenError> {
     let capabilities = options.validate()?;
     let hold = if options.read_only { Hold::Shared } else { Hold::Alone };
     let lock = lock_directory(&directory, hold)?;
     let mode = if options.read_only { Mode::Read } else { Mode::Write };
     let files = SegmentFiles::new(directory, mode, options.max_open_files);
+    let log = recover_log(&files)?;
+    let current = sizing.current_options(&options, &log);
     let RecoveredLog {
         table,
         index,
@@ -60,14 +71,12 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         last_generation,
         report,
         ..
-    } = recover_log(&files)?;
+    } = log;
     if !options.read_only {
         if !report.damages.is_empty() {
             return Err(OpenError::Damaged(report.damages));
         }
-        if snapshot::rows_len(&table) + 8 * table.tombstones.len() > options.max_snapshot_bytes()
-            || deletion_reserve(table.ledgers.len()) > options.max_deletion_reserve()
-        {
+        if !options.can_hold(&table) {
             return Err(OpenError::Options(
                 "`segment_bytes` is too small for the existing ledgers; use at least its previous value",
             ));
@@ -77,11 +86,11 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         } else {
             let slot = unused_slots.pop().unwrap_or(next_slot);
             next_slot = next_slot.max(slot + 1);
-            let segment = files.allocate(slot, options.segment_bytes)?;
+            let segment = files.allocate(slot, current.segment_bytes)?;
             active = Some(activate_segment(
                 segment,
                 next_generation(last_generation)?,
-                options.segment_bytes,
+                current.segment_bytes,
                 &table,
             )?);
         }
@@ -90,7 +99,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
 
         for _ in 0..=if archive.exists() { RESERVED_SEGMENTS } else { 0 } {
             let unused =
-                unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes));
+                unused_slots.last().and_then(|&slot| files.finish_allocation(slot, current.segment_bytes));
             let Some(segment) = unused else { break };
             unused_slots.pop();
             free_segments.push((0, segment));
@@ -120,6 +129,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
         let mut writer = LogWriter::new(
             Arc::clone(&shared),
+            current,
             table,
             active,
             SegmentPool::new(unused_slots, next_slot),

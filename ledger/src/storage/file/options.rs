@@ -3,10 +3,12 @@
 use std::time::Duration;
 use std::{fmt, io};
 
+use super::snapshot;
 use super::writer::deletion_reserve;
 use crate::storage::error::Damage;
 use crate::storage::inspect::METADATA_FILE;
 use crate::storage::log::{Capabilities, Durability, FenceScope};
+use crate::storage::table::LedgerTable;
 
 /// Options for opening a [`FileStorage`](super::FileStorage).
 #[derive(Clone, Debug)]
@@ -93,9 +95,9 @@ impl Default for FileOptions {
 
 /// One file each for the active segment, its successor, a segment being allocated, and a read.
 const MIN_OPEN_FILES: usize = 4;
-const MIN_SEGMENT_BYTES: u32 = 32 * 1024;
+pub(super) const MIN_SEGMENT_BYTES: u32 = 32 * 1024;
 /// An entry is limited to the size of a segment divided by this number.
-const MIN_ENTRIES_PER_SEGMENT: usize = 8;
+pub(super) const MIN_ENTRIES_PER_SEGMENT: usize = 8;
 
 impl FileOptions {
     /// Raises the limit on entries to at least `bytes`, and enlarges the segments if that needs it.
@@ -147,6 +149,12 @@ impl FileOptions {
     /// The limit ensures that the reserve, a snapshot and a batch fit in one segment together.
     pub(crate) fn max_deletion_reserve(&self) -> usize {
         self.segment_bytes as usize / 16 * 3
+    }
+
+    /// Returns `true` if a segment has space for the snapshot of `table`, and to delete all its ledgers.
+    pub(super) fn can_hold(&self, table: &LedgerTable) -> bool {
+        snapshot::rows_len(table) + 8 * table.tombstones.len() <= self.max_snapshot_bytes()
+            && deletion_reserve(table.ledgers.len()) <= self.max_deletion_reserve()
     }
 
     /// Returns the maximum size of the ledger table snapshot in bytes.

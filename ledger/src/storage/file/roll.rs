@@ -47,6 +47,7 @@ impl<D: Directory> LogWriter<D> {
     pub(super) fn roll(&mut self) -> Result<(), StoreError> {
         // A later scan of the sealed segment must not find a rejected write.
         self.undo_partial_write()?;
+        self.grow_with_live_data()?;
         let (segment, file) = self.take_free_segment()?;
         self.roll_to(segment, file)
     }

@@ -84,13 +84,19 @@ impl<D: Directory> LogWriter<D> {
     /// Adds a free segment. The deletions or moves that emptied it must be durable.
     pub(super) fn add_free_segment(&mut self, generation: u64, segment: Arc<Segment>) {
         let SegmentPool { free, obsolete, is_exhausted, .. } = &mut self.segment_pool;
-        let list =
-            if segment.size == u64::from(self.shared.options.segment_bytes) { &mut *free } else { obsolete };
+        let list = if segment.size == u64::from(self.options.segment_bytes) { &mut *free } else { obsolete };
         list.insert(list.partition_point(|&(older, _)| older < generation), (generation, segment));
         *is_exhausted = false;
 
         if free.len() >= RESERVED_SEGMENTS {
             self.remove_ballast();
+        }
+    }
+
+    /// Gives up the free segments after the segment size has changed.
+    pub(super) fn retire_free_segments(&mut self) {
+        for (generation, segment) in std::mem::take(&mut self.segment_pool.free) {
+            self.add_free_segment(generation, segment);
         }
     }
 
@@ -108,7 +114,10 @@ impl<D: Directory> LogWriter<D> {
         if pool.allocator.as_ref().is_some_and(|allocator| !allocator.has_pending()) {
             pool.is_next_requested = true;
             let slot = pool.take_slot();
-            pool.allocator.as_mut().expect("checked above").request_allocation(slot);
+            pool.allocator
+                .as_mut()
+                .expect("checked above")
+                .request_allocation(slot, self.options.segment_bytes);
         }
     }
 
@@ -174,7 +183,7 @@ impl<D: Directory> LogWriter<D> {
                 // Allocate inline. If the allocator ran out of space, some may have been freed since.
                 failed => {
                     let slot = failed.map_or_else(|| self.segment_pool.take_slot(), |(slot, _)| slot);
-                    (slot, self.shared.files.allocate(slot, self.shared.options.segment_bytes))
+                    (slot, self.shared.files.allocate(slot, self.options.segment_bytes))
                 }
             };
         let (segment, _) = result.map_err(|error| self.on_allocation_failure(slot, &error))?;
@@ -182,8 +191,8 @@ impl<D: Directory> LogWriter<D> {
         Ok(())
     }
 
-    /// Allocates a segment below the configured size. It is removed, not reused, once it is free.
-    pub(super) fn allocate_small_segment(
+    /// Allocates a segment of any size. Once it is free, it is reused only if that is the store's segment size.
+    pub(super) fn allocate_segment_of(
         &mut self,
         bytes: u32,
     ) -> Result<(Arc<Segment>, Arc<D::File>), StoreError> {

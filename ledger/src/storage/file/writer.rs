@@ -21,7 +21,7 @@ use super::residency::Pinned;
 use super::roll::ActiveSegment;
 use super::schedule::Schedule;
 use super::segment_pool::{Reserve, SegmentPool};
-use super::{Shared, segment};
+use super::{FileOptions, Shared, segment};
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
@@ -34,6 +34,8 @@ const CHECKPOINT_RESERVE: usize = 8 * record::encoded_len(0);
 /// The state owned by the writer thread.
 pub(super) struct LogWriter<D: Directory> {
     pub(super) shared: Arc<Shared<D>>,
+    /// The store's options, but with the size of the next segment, which is less while the store grows.
+    pub(super) options: FileOptions,
     /// The resident ledger table, including staged changes that readers cannot see yet.
     pub(super) table: LedgerTable,
     pub(super) active: ActiveSegment<D::File>,
@@ -80,6 +82,7 @@ pub(crate) fn capacity_error(error: &io::Error) -> Option<StoreError> {
 impl<D: Directory> LogWriter<D> {
     pub(super) fn new(
         shared: Arc<Shared<D>>,
+        options: FileOptions,
         table: LedgerTable,
         active: ActiveSegment<D::File>,
         segment_pool: SegmentPool<D>,
@@ -89,6 +92,7 @@ impl<D: Directory> LogWriter<D> {
         let schedule = Schedule::new(!table.tombstones.is_empty(), table.ledgers.len());
         Self {
             shared,
+            options,
             table,
             active,
             segment_pool,
@@ -222,11 +226,11 @@ impl<D: Directory> LogWriter<D> {
 
     /// Returns `true` if appends are acknowledged before they are written.
     pub(super) fn acks_before_write(&self) -> bool {
-        self.shared.options.durability == Durability::Memory
+        self.options.durability == Durability::Memory
     }
 
     fn stage_append(&mut self, append: Append, weight: usize, done: Done<Appended>) {
-        let options = &self.shared.options;
+        let options = &self.options;
         let is_batch_full = self.batch.buffer.len() + weight > options.max_write_bytes
             || self.batch.entry_count + append.entries.len() > options.max_write_entries;
         if is_batch_full {
@@ -276,6 +280,8 @@ impl<D: Directory> LogWriter<D> {
 
     /// Ensures that the active segment has space for `weight` bytes of entries.
     pub(super) fn admit_entries(&mut self, weight: usize) -> Result<(), StoreError> {
+        self.grow_for_append(weight)?;
+
         // Freed space refills the reserve first.
         self.ensure_free_segments(self.reserved_segments())?;
         match self.ensure_entry_capacity(weight) {
@@ -289,7 +295,7 @@ impl<D: Directory> LogWriter<D> {
     }
 
     fn ensure_entry_capacity(&mut self, weight: usize) -> Result<(), StoreError> {
-        let reserve = self.shared.options.control_reserve(self.table.ledgers.len());
+        let reserve = self.options.control_reserve(self.table.ledgers.len());
         self.ensure_capacity(weight, reserve)?;
         if self.fits(weight, reserve + self.sparse_threshold(self.active.size.into())) {
             return Ok(());
@@ -303,7 +309,7 @@ impl<D: Directory> LogWriter<D> {
 
     /// Stages a copy of `record`, the first record of a run in a sealed segment, where it occupies `source`.
     pub(super) fn stage_move(&mut self, record: &Record<'_>, source: RecordExtent) -> Result<(), StoreError> {
-        let reserve = self.shared.options.min_reserve(self.table.ledgers.len());
+        let reserve = self.options.min_reserve(self.table.ledgers.len());
         self.ensure_capacity(record::encoded_len(record.payload.len()), reserve)?;
         let (offset, source_end) = (self.next_offset(), source.end);
         let ActiveSegment { generation, synced_offset, .. } = self.active;
@@ -329,7 +335,7 @@ impl<D: Directory> LogWriter<D> {
         let ledgers = self.table.ledgers.len();
         let reserve = match kind {
             RecordKind::Delete => 0,
-            RecordKind::Create => self.shared.options.min_reserve(ledgers + 1),
+            RecordKind::Create => self.options.min_reserve(ledgers + 1),
             RecordKind::Load => deletion_reserve(ledgers + 1),
             _ => deletion_reserve(ledgers),
         };
@@ -400,7 +406,7 @@ impl<D: Directory> LogWriter<D> {
             has_non_appends,
             ..
         } = take(&mut self.batch);
-        let durability = self.shared.options.durability;
+        let durability = self.options.durability;
         // Acknowledge early only if nothing is known to prevent the write.
         let ack_early = self.acks_before_write()
             && !has_non_appends

@@ -50,6 +50,25 @@ pub(crate) fn reject_non_regular_file(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Creates `path` and its missing ancestors, and syncs their parents so that they survive a power loss.
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    if path.as_os_str().is_empty() {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must not be empty"));
+    }
+
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
+    std::fs::create_dir_all(path).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => io::ErrorKind::NotADirectory.into(),
+        _ => error,
+    })?;
+    for parent in missing.iter().filter_map(|created| created.parent()) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        platform::sync_directory(parent)?;
+    }
+    Ok(())
+}
+
 /// A flat directory that holds a store's files.
 pub trait Directory: Send + Sync + 'static {
     /// A handle to an open file in the directory.

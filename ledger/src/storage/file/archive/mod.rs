@@ -88,7 +88,7 @@ pub(super) struct Archive {
     /// The end of the log when the job started. Ledgers that were created later are not in the archive.
     pub(super) log_end: (u64, u64),
     /// Greater than the ID of every archived ledger, so that creating a ledger usually needs no lookup.
-    next_ledger: u64,
+    pub(super) next_ledger: u64,
     /// The ID of the next segment that is archived.
     next_segment: u64,
     /// Newest first.
