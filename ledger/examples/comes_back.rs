@@ -62,7 +62,7 @@ mod example {
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let mut recovered = 0;
         while cursor.wait() == Wait::More {
-            for entry in wait(ask(|done| cursor.read(100, Vec::new(), |read| done.complete(read))))? {
+            for entry in wait(cursor.next_entries(100))? {
                 assert_eq!(entry.payload, format!("order {recovered}"), "missing or duplicate order");
                 recovered += 1;
             }

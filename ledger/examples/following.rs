@@ -27,7 +27,7 @@ mod example {
     use bytes::Bytes;
     use folio_ledger::{
         AppendError, AppendSink, LedgerFactory, LedgerOptions, ManagedCursor, Policy, Position, ReadError,
-        Wait, ask, wait,
+        ask, wait,
     };
     use folio_sync::time::Instant;
 
@@ -58,19 +58,12 @@ mod example {
         };
         let factory = LedgerFactory::builder().options(options).in_memory()?;
         let ledger = wait(ask(|done| factory.open("events", sink.clone(), done)))?;
-        // Prevents trimming until the reader has opened its own cursor.
-        let trim_guard = ledger.cursor(Position::EARLIEST, || ());
+        // Entries are trimmed unless a cursor needs them, so open it before the first append.
+        let cursor = ledger.cursor(Position::EARLIEST, || ());
         let start = std::time::Instant::now();
 
         let entries_read = thread::scope(|scope| {
-            let reader_ledger = &ledger;
-            let reader = scope.spawn(move || {
-                let reader_thread = thread::current();
-                // The listener runs on the ledger's worker, so it only wakes this thread.
-                let cursor = reader_ledger.cursor(Position::EARLIEST, move || reader_thread.unpark());
-                drop(trim_guard);
-                follow(&cursor)
-            });
+            let reader = scope.spawn(|| follow(&cursor));
             let producers: Vec<_> = (0..PRODUCERS)
                 .map(|producer| {
                     let ledger = &ledger;
@@ -116,24 +109,18 @@ mod example {
     /// Panics if a producer's entries arrive out of order.
     fn follow(cursor: &ManagedCursor) -> Result<u64, ReadError> {
         let (mut expected, mut entries_read) = ([0; PRODUCERS as usize], 0);
-        let mut buffer = Vec::new();
         loop {
-            match cursor.wait() {
-                Wait::More => {
-                    // A read of cached entries completes on this thread, before the call returns.
-                    buffer = wait(ask(|done| cursor.read(1_000, buffer, |result| done.complete(result))))?;
-                    for entry in &buffer {
-                        let (producer, sequence) = decode(&entry.payload);
-                        assert_eq!(sequence, expected[producer], "a producer's entries are out of order");
-                        expected[producer] += 1;
-                    }
-                    entries_read += buffer.len() as u64;
-                    cursor.mark_delete(cursor.position()).expect("the read position should be valid");
-                }
-                // After a spurious wakeup, the loop checks the cursor again.
-                Wait::Waiting => thread::park(),
-                Wait::Closed => return Ok(entries_read),
+            let entries = match wait(cursor.next_entries(1_000)) {
+                Err(ReadError::NoMoreEntries) => return Ok(entries_read),
+                read => read?,
+            };
+            for entry in &entries {
+                let (producer, sequence) = decode(&entry.payload);
+                assert_eq!(sequence, expected[producer], "a producer's entries are out of order");
+                expected[producer] += 1;
             }
+            entries_read += entries.len() as u64;
+            cursor.mark_delete(cursor.position()).expect("the read position should be valid");
         }
     }
 

@@ -9,6 +9,7 @@ mod entry_set;
 mod error;
 mod find;
 mod journal;
+mod next;
 mod pause;
 mod read;
 mod record;
@@ -164,8 +165,8 @@ impl CursorCore {
 /// as this handle. [`open_cursor`](crate::ManagedLedger::open_cursor) opens a named, durable cursor, whose
 /// acknowledgements are persisted and survive a restart.
 ///
-/// The caller must issue only one read at a time. The read position advances once a read has fetched its
-/// entries, before its callback runs.
+/// The caller must issue only one read at a time. [`next_entries`](Self::next_entries) advances the read
+/// position when it returns. The reads with a callback advance it before the callback runs.
 ///
 /// # Acknowledgements
 /// As in Pulsar's managed ledger, to *delete* an entry means to acknowledge it for this cursor. Other cursors
@@ -182,53 +183,37 @@ impl CursorCore {
 /// range that they span, whichever is less. A growing set can take up to twice that.
 ///
 /// # Following the tail
-/// Call [`wait`](Self::wait) in a loop: read on [`Wait::More`], pause until the listener is called on
-/// [`Wait::Waiting`], and stop on [`Wait::Closed`]. The example does this on a dedicated thread.
-/// [`read_or_wait`](Self::read_or_wait) combines waiting and reading in one call.
+/// Call [`next_entries`](Self::next_entries) in a loop, as in the example. Without futures, use
+/// [`read_or_wait`](Self::read_or_wait), or call [`wait`](Self::wait) in a loop: [`read`](Self::read) on
+/// [`Wait::More`], pause until the listener is called on [`Wait::Waiting`], and stop on [`Wait::Closed`].
 ///
 /// ```
-/// use std::sync::mpsc;
-///
 /// use bytes::Bytes;
-/// use folio_executor::OrderedExecutor;
-/// use folio_ledger::storage::{MemoryMetadata, MemoryStorage};
-/// use folio_ledger::{
-///     CacheOptions, Callbacks, FactoryParts, LedgerFactory, LedgerOptions, ManagedCursor, Position, Wait,
-///     ask, wait,
-/// };
+/// use folio_ledger::{LedgerFactory, ManagedCursor, Position, ReadError, wait};
 ///
-/// fn follow(cursor: &ManagedCursor, woken: &mpsc::Receiver<()>) -> Vec<Bytes> {
-///     let (mut all, mut buffer) = (Vec::new(), Vec::new());
+/// async fn follow(cursor: ManagedCursor) -> Result<Vec<Bytes>, ReadError> {
+///     let mut all = Vec::new();
 ///     loop {
-///         match cursor.wait() {
-///             Wait::More => {
-///                 let read = ask(|done| cursor.read(100, buffer, |read| done.complete(read)));
-///                 buffer = wait(read).expect("in-memory reads succeed");
-///                 all.extend(buffer.drain(..).map(|entry| entry.payload));
-///                 // Acknowledge the entries so that they can be trimmed.
-///                 cursor.mark_delete(cursor.position()).expect("the entries are confirmed");
-///             }
-///             Wait::Waiting => woken.recv().expect("the listener holds the sender"),
-///             _ => return all,
+///         match cursor.next_entries(100).await {
+///             Ok(entries) => all.extend(entries.into_iter().map(|entry| entry.payload)),
+///             Err(ReadError::NoMoreEntries) => return Ok(all),
+///             Err(error) => return Err(error),
 ///         }
+///         // Acknowledge the entries so that they can be trimmed.
+///         cursor.mark_delete(cursor.position()).expect("the entries are confirmed");
 ///     }
 /// }
 ///
-/// let pool = OrderedExecutor::builder().threads(1).build()?;
-/// let (log, metadata) = (MemoryStorage::new(), MemoryMetadata::new());
-/// let parts = FactoryParts::ordered(&pool, log, metadata, CacheOptions::default())?;
-/// let factory = LedgerFactory::new(LedgerOptions::default(), parts)?;
-/// let ledger = wait(ask(|done| factory.open("orders", Callbacks, done)))?;
-/// let (wake, woken) = mpsc::channel();
-/// let cursor = ledger.cursor(Position::EARLIEST, move || wake.send(()).unwrap_or_default());
-/// let reader = std::thread::spawn(move || follow(&cursor, &woken));
-/// for n in 0..1_000 {
-///     ledger.append(Bytes::from(n.to_string()), |result, _| assert!(result.is_ok()));
+/// let factory = LedgerFactory::in_memory()?;
+/// let ledger = wait(factory.ledger("orders"))?;
+/// let cursor = ledger.cursor(Position::EARLIEST, || ());
+/// let reader = std::thread::spawn(move || wait(follow(cursor)));
+/// for n in 0..100 {
+///     wait(ledger.append_future(n.to_string().into()))?;
 /// }
 /// ledger.finish();
-/// let all = reader.join().expect("the reader does not panic");
-/// assert!(all.into_iter().eq((0..1_000).map(|n| Bytes::from(n.to_string()))));
-/// # drop((ledger, factory));
+/// let all = reader.join().expect("the reader does not panic")?;
+/// assert!(all.into_iter().eq((0..100).map(|n| Bytes::from(n.to_string()))));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct ManagedCursor {

@@ -69,6 +69,8 @@ impl ManagedCursor {
     /// Entries read from storage count as in flight until they are dropped. A read waits while too many bytes
     /// are in flight, and fails with [`Busy`](ReadError::Busy) if it waits too long. [Detach](Entry::detach)
     /// any entries that you hold across reads.
+    ///
+    /// In async code, use [`try_next_entries`](Self::try_next_entries), which is cancel-safe.
     pub fn read(
         &self,
         bounds: impl Into<ReadBounds>,
@@ -116,10 +118,44 @@ pub(super) fn start_read(
     }
 }
 
+/// Starts a read like [`start_read`], but one that leaves the read position unchanged.
+pub(super) fn start_peek(
+    ledger: &Arc<LedgerCore>,
+    core: &Arc<CursorCore>,
+    bounds: ReadBounds,
+    done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
+) {
+    fn start(
+        ledger: &Arc<LedgerCore>,
+        core: &Arc<CursorCore>,
+        bounds: ReadBounds,
+        callback: impl ReadCompletion,
+    ) {
+        let (remaining, limits) = bounds.split();
+        ReadOp {
+            ledger: Arc::clone(ledger),
+            core: Arc::clone(core),
+            seek_generation: None,
+            remaining,
+            limits,
+            buffer: Vec::new(),
+            callback: Peek(callback),
+        }
+        .read_next();
+    }
+
+    match ledger.read_timeout {
+        None => start(ledger, core, bounds, DirectCallback(done)),
+        Some(timeout) => start(ledger, core, bounds, TimedCallback::new(ledger, timeout, done)),
+    }
+}
+
 /// The completion callback of a read, with or without a timeout.
 pub(super) trait ReadCompletion: Send + 'static {
     /// Whether the read continues into the next ledger when it reaches the end of one.
     const CROSSES_LEDGERS: bool;
+    /// Whether the read advances the read position.
+    const ADVANCES: bool = true;
 
     /// Reserves the callback for this read. Returns `false` if the read has already timed out.
     fn claim(&mut self) -> bool;
@@ -140,6 +176,23 @@ impl<F: FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> ReadCompletion f
 
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> {
         Some(self.0)
+    }
+}
+
+/// The callback of a read whose receiver advances the read position.
+struct Peek<A>(A);
+
+impl<A: ReadCompletion> ReadCompletion for Peek<A> {
+    // The part in the next ledger would start at the read position.
+    const CROSSES_LEDGERS: bool = false;
+    const ADVANCES: bool = false;
+
+    fn claim(&mut self) -> bool {
+        self.0.claim()
+    }
+
+    fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> {
+        self.0.take()
     }
 }
 
@@ -328,7 +381,7 @@ impl<A: ReadCompletion> ReadOp<A> {
     #[inline]
     fn advance_cursor(&self, next: i64, spare_buffer: Vec<ReadEntry<Bytes>>, snapshot: SpanSnapshot) {
         let mut reader = self.core.reader.lock();
-        if reader.seek_generation == snapshot.seek_generation {
+        if A::ADVANCES && reader.seek_generation == snapshot.seek_generation {
             // Relaxed: the next read happens after this one.
             self.core.read_offset.store(next, Ordering::Relaxed);
             reader.active.advance_to((snapshot.ledger, next - snapshot.base));

@@ -1,5 +1,7 @@
 //! Reads that wait at the tail for new entries.
 
+use std::task::Waker;
+
 use folio_sync::Arc;
 use folio_sync::unwind::{self, contained};
 
@@ -7,7 +9,7 @@ use super::read::{ExtraBounds, ReadBounds};
 use super::{CursorCore, ManagedCursor};
 use crate::error::ReadError;
 use crate::managed::LedgerCore;
-use crate::position::Entry;
+use crate::position::{Entry, Position};
 use crate::tail::Wait;
 
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
@@ -16,6 +18,8 @@ type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 #[derive(Default)]
 pub(super) struct WaitSlot {
     read: Option<WaitingRead>,
+    /// Wakes the task that waits in `next_entries`.
+    pub(super) waker: Option<Waker>,
     /// The wrapping count of `cancel_read` calls that found no waiting read.
     missed_cancels: u32,
 }
@@ -35,6 +39,11 @@ struct WaitingRead {
 }
 
 impl WaitSlot {
+    /// Returns `true` if a `read_or_wait` call is waiting.
+    pub(super) fn has_read(&self) -> bool {
+        self.read.is_some()
+    }
+
     /// Removes and returns the waiting read.
     fn take(&mut self) -> Option<WaitingRead> {
         let mut read = self.read.take()?;
@@ -48,7 +57,7 @@ impl WaitingRead {
     fn read_or_wait(mut self, core: &Arc<CursorCore>) {
         // The lock ensures that the read is in the slot before `notify_reader` looks for it.
         let mut slot = core.wait_slot.lock();
-        if slot.read.is_some() {
+        if slot.read.is_some() || slot.waker.is_some() {
             drop(slot);
             return self.complete(Err(ReadError::AlreadyWaiting));
         }
@@ -70,9 +79,7 @@ impl WaitingRead {
             }
             Wait::Closed => {
                 drop(slot);
-                let is_closed = core.reader.lock().is_closed;
-                let error = if is_closed { ReadError::Closed } else { ReadError::NoMoreEntries };
-                let error = self.ledger.check_readable().err().unwrap_or(error);
+                let error = core.closed_error(&self.ledger);
                 self.complete(Err(error));
             }
         }
@@ -80,10 +87,7 @@ impl WaitingRead {
 
     /// Returns `true` if the cursor has passed `max_position`, so that no new entry can satisfy the read.
     fn reached_max_position(&self, core: &CursorCore) -> bool {
-        let Some((_, max_position)) = self.limits.as_deref() else { return false };
-        // `max_position` may be in a ledger that does not exist yet.
-        let is_known = max_position.ledger <= self.ledger.spans.lock().last().ledger;
-        is_known && self.ledger.offset_after(*max_position) <= core.next_unacked()
+        self.limits.as_deref().is_some_and(|&(_, max_position)| core.has_passed(&self.ledger, max_position))
     }
 
     fn read(self, core: &Arc<CursorCore>) {
@@ -122,11 +126,30 @@ impl WaitingRead {
 impl CursorCore {
     /// Resumes the waiting read, or calls the listener if there is none.
     pub(crate) fn notify_reader(core: &Arc<Self>) {
-        let read = core.wait_slot.lock().take();
-        match read {
-            Some(read) => read.read_or_wait(core),
-            None => (core.listener)(),
+        let mut slot = core.wait_slot.lock();
+        let read = slot.take();
+        let waker = slot.waker.take();
+        drop(slot);
+
+        match (read, waker) {
+            (Some(read), _) => read.read_or_wait(core),
+            (None, Some(waker)) => contained(|| waker.wake()),
+            (None, None) => (core.listener)(),
         }
+    }
+
+    /// Returns `true` if no entry up to `max_position` remains to be read, and none can be appended.
+    pub(super) fn has_passed(&self, ledger: &LedgerCore, max_position: Position) -> bool {
+        // `max_position` may be in a ledger that does not exist yet.
+        let is_known = max_position.ledger <= ledger.spans.lock().last().ledger;
+        is_known && ledger.offset_after(max_position) <= self.next_unacked()
+    }
+
+    /// Returns why no more entries will arrive, after [`Wait::Closed`].
+    pub(super) fn closed_error(&self, ledger: &LedgerCore) -> ReadError {
+        let is_closed = self.reader.lock().is_closed;
+        let error = if is_closed { ReadError::Closed } else { ReadError::NoMoreEntries };
+        ledger.check_readable().err().unwrap_or(error)
     }
 }
 
@@ -142,6 +165,9 @@ impl ManagedCursor {
     /// - [`NoMoreEntries`](ReadError::NoMoreEntries) at the end of a terminated or finished managed ledger.
     /// - [`AlreadyWaiting`](ReadError::AlreadyWaiting) if another read is waiting. That read is unaffected.
     /// - [`Closed`](ReadError::Closed) if the cursor is dropped while the read is waiting.
+    ///
+    /// In async code, use [`next_entries`](Self::next_entries). A future that wraps this method loses the
+    /// entries if it is dropped, for example by a timeout, because the read still advances the cursor.
     pub fn read_or_wait(
         &self,
         bounds: impl Into<ReadBounds>,

@@ -1,5 +1,7 @@
 //! Loom models of cursors: waiting reads and persistence racing with appends, acknowledgements and drops.
 
+use std::task::{Context, Poll, Wake, Waker};
+
 use folio_sync::atomic::AtomicU32;
 
 use super::*;
@@ -44,6 +46,41 @@ fn waiting_read_racing_append() {
         let completions = read_or_wait(&cursor);
         append_thread.join().unwrap();
         assert_eq!(completions.counts(), (1, 0));
+        drop(cursor);
+        close(ledger, &worker);
+    });
+}
+
+/// Counts a wake-up as a successful completion.
+impl Wake for CompletionCounts {
+    #[allow(clippy::disallowed_types, reason = "a waker is built from the standard library's `Arc`")]
+    fn wake(self: std::sync::Arc<Self>) {
+        self.record(true);
+    }
+}
+
+/// A future that starts waiting while an entry is appended either returns the entry or is woken.
+#[test]
+fn async_read_racing_append() {
+    Model::new("async read racing append").few_executions("races on one lock and one atomic").check(|| {
+        let (ledger, mut appender, worker) = ledger();
+        let (cursor, _) = at_tail(&ledger);
+        let wakes = CompletionCounts::default();
+        #[allow(clippy::disallowed_types, reason = "a waker is built from the standard library's `Arc`")]
+        let waker = Waker::from(std::sync::Arc::new(wakes.clone()));
+        let mut context = Context::from_waker(&waker);
+
+        let append_thread = thread::spawn(move || append(&mut appender));
+        let mut read = Box::pin(cursor.next_entries(1));
+        let mut polled = read.as_mut().poll(&mut context);
+        append_thread.join().unwrap();
+
+        if polled.is_pending() {
+            assert_eq!(wakes.counts(), (1, 0));
+            polled = read.as_mut().poll(&mut context);
+        }
+        assert!(matches!(polled, Poll::Ready(Ok(entries)) if entries.len() == 1));
+        drop(read);
         drop(cursor);
         close(ledger, &worker);
     });

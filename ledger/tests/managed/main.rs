@@ -18,6 +18,7 @@ mod ids;
 mod lifecycle;
 #[cfg(not(tsan))]
 mod long_list;
+mod next_entries;
 mod open;
 mod panics;
 #[cfg(not(tsan))]
