@@ -151,7 +151,7 @@ pub use topic::{Dispatchers, SubscriptionInfo, Topic, TopicStatistics};
 pub use transaction::{TransactionGuard, TransactionInfo, TransactionState, TransactionStatus};
 
 // Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
-#[doc(no_inline)]
+#[doc(hidden)]
 pub use self::{
     AccessMode as Access, BacklogQuotaPolicy as OverQuota, Backpressure as Pressure, CloseReason as Closed,
     InitialPosition as Start, PayloadFormat as Contents, PendingPublish as OnItsWay,

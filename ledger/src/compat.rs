@@ -9,6 +9,7 @@ use crate::position::Position;
 
 impl<T, E: Unanswered> Done<T, E> {
     /// Alias of [`complete`](Self::complete).
+    #[doc(hidden)]
     pub fn tell(self, result: Result<T, E>) {
         self.complete(result);
     }
@@ -16,6 +17,7 @@ impl<T, E: Unanswered> Done<T, E> {
 
 impl<T, E: Unanswered> Promise<T, E> {
     /// Alias of [`complete`](Self::complete).
+    #[doc(hidden)]
     pub fn tell(self, result: Result<T, E>) {
         self.complete(result);
     }
@@ -23,6 +25,7 @@ impl<T, E: Unanswered> Promise<T, E> {
 
 impl<T: Send + 'static> ManagedLedger<T> {
     /// Alias of [`resume_appends`](Self::resume_appends).
+    #[doc(hidden)]
     pub fn ready(&self, done: Done<LedgerState, LedgerError>) {
         self.resume_appends(done);
     }
@@ -30,6 +33,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
 impl ManagedCursor {
     /// Alias of [`first_unacked`](Self::first_unacked).
+    #[doc(hidden)]
     pub fn mark_deleted(&self) -> Position {
         self.first_unacked()
     }
@@ -38,21 +42,25 @@ impl ManagedCursor {
     ///
     /// # Errors
     /// Returns the same errors as that method.
+    #[doc(hidden)]
     pub fn delete_part(&self, position: Position, ack_set: &[u64]) -> Result<bool, CursorError> {
         self.delete_batch_indexes(position, ack_set)
     }
 
     /// Alias of [`ack_set`](Self::ack_set).
+    #[doc(hidden)]
     pub fn left_of(&self, position: Position) -> Option<Vec<u64>> {
         self.ack_set(position)
     }
 
     /// Alias of [`persist_status`](Self::persist_status).
+    #[doc(hidden)]
     pub fn kept(&self, done: Done<PersistStatus, CursorError>) {
         self.persist_status(done);
     }
 
     /// Alias of [`unpersisted_acks`](Self::unpersisted_acks).
+    #[doc(hidden)]
     pub fn left_out(&self) -> u64 {
         self.unpersisted_acks()
     }

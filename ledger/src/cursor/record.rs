@@ -66,11 +66,13 @@ pub const MAX_PROPERTIES_BYTES: usize = 24 * 1024;
 ///
 /// After a repair, such a cursor does not release the rescued entries that it passes. The application chooses the
 /// value.
+#[doc(hidden)]
 pub const INTERNAL_CURSOR_PROPERTY: &str = "folio.kind";
 
 /// The name reserved for a cursor that stores the state of deduplication.
 ///
 /// A repair treats this cursor as internal even without [`INTERNAL_CURSOR_PROPERTY`].
+#[doc(hidden)]
 pub const DEDUPLICATION_CURSOR: &str = "folio.deduplication";
 
 /// Returns `true` for the properties of an [internal cursor](INTERNAL_CURSOR_PROPERTY).

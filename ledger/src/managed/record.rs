@@ -38,12 +38,14 @@ use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 pub(crate) const VERSION: u8 = 2;
 
 /// The property of a managed ledger that a repair holds, so that nothing is trimmed until it is released.
+#[doc(hidden)]
 pub const HELD_PROPERTY: &str = "folio.held";
 
 /// The property of a managed ledger whose positions are stored elsewhere, so that a repair must not change them.
 ///
 /// Its value is an entry in hexadecimal. A repair writes that in place of each lost entry that has an intact one
 /// after it in its ledger, instead of renumbering those.
+#[doc(hidden)]
 pub const FILLER_PROPERTY: &str = "folio.filler";
 
 /// The stored property that holds [`LedgerRecord::created_at`].
