@@ -34,6 +34,11 @@ pub mod open_large;
 pub mod runner;
 pub mod selftest;
 
+/// Includes the example in `docs/library/log.md` as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/library/log.md")]
+struct WriteAheadLogs;
+
 /// Includes the examples in `docs/library/storage.md` as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/library/storage.md")]

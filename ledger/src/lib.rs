@@ -1,8 +1,12 @@
-//! Managed ledgers: append-only logs over pluggable storage, with cursors that read through a cache.
+//! Durable logs: write-ahead logs, and managed ledgers with cursors.
 //!
-//! Any number of threads can append to a [`ManagedLedger`]. A [`ManagedCursor`] reads its entries, waits for
-//! new ones and acknowledges them. An entry is retained, across restarts, until every durable cursor has
-//! acknowledged it. The cursor methods use "delete" to mean "acknowledge".
+//! A [`Log`] is a write-ahead log, for Raft or a database. Its entries have consecutive indexes, and stay until
+//! you truncate them. A [`LogStore`] holds many logs. Their pages have the examples.
+//!
+//! A [`ManagedLedger`] is the log of a message queue, and the rest of this page is about it. Any number of
+//! threads can append to it. A [`ManagedCursor`] reads its entries, waits for new ones and acknowledges them. An
+//! entry is retained, across restarts, until every durable cursor has acknowledged it. The cursor methods use
+//! "delete" to mean "acknowledge".
 //!
 //! ```toml
 //! [dependencies]
@@ -10,7 +14,7 @@
 //! ```
 //!
 //! ```
-//! use folio_ledger::{LedgerFactory, ask, wait};
+//! use folio_ledger::{LedgerFactory, wait};
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let factory = LedgerFactory::in_memory()?; // or `LedgerFactory::open_dir("data")`
@@ -18,7 +22,7 @@
 //!     let cursor = wait(ledger.durable_cursor("billing"))?;
 //!
 //!     wait(ledger.append_future("hello".into()))?;
-//!     let entries = wait(ask(|done| cursor.read_or_wait(100, Vec::new(), |read| done.complete(read))))?;
+//!     let entries = wait(cursor.next_entries(100))?;
 //!     assert_eq!(entries[0].payload, "hello");
 //!     cursor.mark_delete(cursor.position())?;
 //!     wait(factory.close())?;
@@ -36,7 +40,8 @@
 //!   [`ManagedLedger::append`] and either [`Callbacks`] or your own [`AppendSink`].
 //! - **Open a cursor** with [`ManagedLedger::open_cursor`] (durable) or [`ManagedLedger::cursor`]
 //!   (non-durable).
-//! - **Read** with [`ManagedCursor::read_or_wait`]. See also [`ReadBounds`] and [`Entry`].
+//! - **Read** with [`ManagedCursor::next_entries`], which is cancel-safe, or with a callback and
+//!   [`ManagedCursor::read_or_wait`]. See also [`ReadBounds`] and [`Entry`].
 //! - **Acknowledge** with [`ManagedCursor::mark_delete`] (cumulative) or [`ManagedCursor::delete`]
 //!   (individual), and persist the acknowledgements with [`ManagedCursor::flush`].
 //! - **Seek and search** with [`ManagedCursor::seek`], [`reset`](ManagedCursor::reset),
@@ -67,6 +72,8 @@ mod error;
 mod future;
 #[cfg(not(any(loom, shuttle)))]
 mod inspect;
+#[cfg(not(any(loom, shuttle)))]
+mod log;
 mod managed;
 #[cfg(all(test, loom))]
 mod models;
@@ -95,6 +102,8 @@ pub use folio_completer::Policy;
 pub use future::{Answer, AppendFuture, Promise, Promises, ask};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;
+#[cfg(not(any(loom, shuttle)))]
+pub use log::{Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder};
 pub use managed::{
     AppendStatistics, CursorInfo, CursorOptions, FILLER_PROPERTY, FactoryParts, HELD_PROPERTY, Handover,
     LedgerFactory, LedgerOptions, LedgerState, LedgerStatistics, LedgerSummary, ManagedLedger, StoredLedger,
@@ -113,7 +122,7 @@ pub use task::detach;
 pub use wait::wait;
 
 // Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
-#[doc(no_inline)]
+#[doc(hidden)]
 pub use self::PersistStatus as Kept;
 
 /// Runs the README's examples as doctests.

@@ -9,7 +9,7 @@ const BROKER: &str = "error util < consumer < options < stall < snapshot transac
                       < backlog delivery_limits < publish dispatch replicate < compact subscription < topic \
                       < broker < client < compat lib";
 const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \
-                      < managed+cursor < catalog < inspect repair < compat lib";
+                      < log managed+cursor < catalog < inspect repair < compat lib";
 const SERVICE: &str = "error refusal limits transport util < names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \
                        < lib";

@@ -1,0 +1,77 @@
+//! The errors of write-ahead logs.
+
+use crate::done::Unanswered;
+use crate::storage::{OpenError, StoreError};
+
+/// An error from a [`Log`](crate::Log) or its [`LogStore`](crate::LogStore).
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LogError {
+    /// The store cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The directory holds another kind of store, such as a broker's.
+    #[error("{path} holds managed ledgers or topics, not write-ahead logs; use another directory")]
+    NotALogStore {
+        /// The path of the directory.
+        path: String,
+    },
+    /// The store cannot write or read, for example because the disk is full or an entry is damaged.
+    ///
+    /// After [`Failed`](StoreError::Failed) or [`Dropped`](StoreError::Dropped), the change may turn out to be
+    /// applied when the store is next opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The log's records contradict each other, or a newer release wrote them.
+    #[error("the log {name:?} cannot be opened: {reason}")]
+    Unreadable {
+        /// The name of the log.
+        name: String,
+        /// What is wrong with it.
+        reason: &'static str,
+    },
+    /// An index is before the start of the log.
+    #[error("entry {index} has been truncated; the log starts at {first}")]
+    Truncated {
+        /// The index that was asked for.
+        index: u64,
+        /// The log's first index.
+        first: u64,
+    },
+    /// Entries that a [`Follower`](crate::Follower) has returned were removed from the back of the log.
+    #[error("the entries from {index} on were removed after they had been read")]
+    Rewound {
+        /// The first index that is no longer valid, at which the follower continues.
+        index: u64,
+    },
+    /// The index of a conditional append is not the next one. Nothing was appended.
+    #[error("cannot append at {index}; the next index is {next}")]
+    NotNext {
+        /// The index that was asked for.
+        index: u64,
+        /// The log's next index.
+        next: u64,
+    },
+    /// The append would make the next index exceed `u64::MAX`. Nothing was appended.
+    #[error("the log has run out of indexes")]
+    IndexOverflow,
+    /// An entry, a batch, a value or a name exceeds its limit. Nothing was changed.
+    #[error("the {what} has at least {bytes} bytes, but the limit is {max_bytes}")]
+    TooLarge {
+        /// What is too large: `entry`, `batch`, `value` or `name`.
+        what: &'static str,
+        /// Its size. For a batch, this is the size up to the entry that exceeded the limit.
+        bytes: usize,
+        /// The limit.
+        max_bytes: usize,
+    },
+    /// Too many changes are [queued](crate::LogStoreBuilder::max_queued_bytes). Nothing was changed.
+    #[error("too many changes are waiting for the disk; wait for some, or raise `max_queued_bytes`")]
+    Busy,
+}
+
+impl Unanswered for LogError {
+    fn unanswered() -> Self {
+        Self::Store(StoreError::Dropped)
+    }
+}

@@ -1,0 +1,16 @@
+//! Tests of write-ahead logs, on real and simulated disks.
+#![cfg(not(any(loom, shuttle)))]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests run on real threads")]
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod changes;
+mod followers;
+// ThreadSanitizer reports races inside redb.
+#[cfg(not(tsan))]
+mod opening;
+// Too slow under the sanitizers, and these histories run no unsafe code but the cache's.
+#[cfg(not(any(asan, tsan)))]
+mod power_loss;
+#[cfg(not(any(asan, tsan)))]
+mod space;
+mod support;

@@ -1,0 +1,92 @@
+//! Disk space: small stores, growing stores and full disks.
+
+use folio_ledger::storage::StoreError;
+use folio_ledger::storage::layer::{Directory, SimDirectory};
+use folio_ledger::{Log, LogError, LogStore, wait};
+use folio_test_support::{quick_or_long, wait_until};
+
+use crate::support::{contents, fill, open, payload, payloads, small};
+
+#[test]
+fn ten_entries_take_a_quarter_of_a_megabyte() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = Log::open(directory.path()).unwrap();
+    fill(&log, 1, 0..10);
+
+    let files = std::fs::read_dir(directory.path()).unwrap();
+    assert_eq!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>(), 256 << 10);
+}
+
+#[test]
+fn short_log_stays_under_two_megabytes_through_long_use() {
+    let directory = SimDirectory::new();
+    let mut next = 0;
+    for _restart in 0..quick_or_long(3, 100) {
+        let log = open(LogStore::builder(), &directory);
+        for _ in 0..100 {
+            next = wait(log.append_all(payloads(1, next..next + 100))).unwrap().end;
+            wait(log.set_value(payload(1, next))).unwrap();
+            wait(log.truncate_front(next - 50)).unwrap();
+        }
+
+        assert_eq!(contents(&log), payloads(1, next - 50..next));
+        wait_until("the store is small", || directory.used() < 2_000_000);
+    }
+}
+
+#[test]
+fn large_entry_fits_into_a_new_store() {
+    let directory = SimDirectory::new();
+    let options = LogStore::builder().segment_bytes(4 << 20);
+    let entry = "e".repeat(512 << 10);
+    wait(open(options.clone(), &directory).append(&entry)).unwrap();
+    assert_eq!(contents(&open(options, &directory)), [entry]);
+}
+
+#[test]
+fn thousands_of_logs_outgrow_the_segments_and_reach_the_archive() {
+    let directory = SimDirectory::new();
+    let count = quick_or_long(1_000, 20_000);
+    for round in 0..2 {
+        let store = small().open_in(directory.clone()).unwrap();
+        let logs: Vec<_> = (0..count).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+        let appends: Vec<_> = (0..).zip(&logs).map(|(n, log)| log.append(payload(n, round))).collect();
+        assert!(appends.into_iter().all(|append| wait(append).unwrap() == round));
+
+        for (n, log) in (0..).zip(&logs).step_by(37) {
+            assert_eq!(contents(log), payloads(n, 0..round + 1));
+        }
+        assert_eq!(wait(store.names()).unwrap().len(), count);
+    }
+    assert!(directory.list().unwrap().iter().any(|file| file.starts_with("manifest-")));
+}
+
+#[test]
+fn truncation_frees_a_full_disk() {
+    // The first disk fills while the segments still grow.
+    for room in [200 << 10, 2 << 20] {
+        let directory = SimDirectory::new();
+        directory.set_room(Some(room));
+        let log = open(small(), &directory);
+
+        let mut end = 0;
+        for batch in [10, 1] {
+            loop {
+                match wait(log.append_at(end, payloads(1, end..end + batch))) {
+                    Ok(indexes) => end = indexes.end,
+                    Err(LogError::Store(StoreError::Full)) => break,
+                    Err(error) => panic!("{error}"),
+                }
+            }
+        }
+        assert_eq!(contents(&log), payloads(1, 0..end));
+
+        wait_until("the truncation succeeds", || wait(log.truncate_front(end - 5)).is_ok());
+        wait_until("an append succeeds", || wait(log.append_at(end, [payload(2, end)])).is_ok());
+        let expected = [payloads(1, end - 5..end), payloads(2, end..end + 1)].concat();
+        assert_eq!(contents(&log), expected);
+
+        drop(log);
+        assert_eq!(contents(&open(small(), &directory)), expected);
+    }
+}
