@@ -1,7 +1,7 @@
 //! Cancel-safe async reads.
 //!
 //! A future fetches its entries without moving the read position, and moves it in the poll that returns them.
-//! A future that is dropped earlier has therefore changed nothing.
+//! A future that is dropped earlier therefore loses no entry.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -27,7 +27,8 @@ impl ManagedCursor {
     ///
     /// # Cancel safety
     /// This method is cancel-safe. If the future is dropped, for example by a timeout or a `select!`, the read
-    /// position is unchanged.
+    /// position is unchanged. Cached entries are returned in the first poll. A read from storage starts again
+    /// with each new future, so pin the future outside a `select!` loop whose other branches are often ready.
     ///
     /// # Errors
     /// Fails with [`NoMoreEntries`](ReadError::NoMoreEntries) at the end of a terminated or finished managed
@@ -48,7 +49,7 @@ impl ManagedCursor {
     pub async fn next_entries(&self, bounds: impl Into<ReadBounds>) -> Result<Vec<Entry>, ReadError> {
         let bounds = bounds.into();
         while bounds.max_entries > 0 && !self.core.has_passed(&self.ledger, bounds.max_position) {
-            let mut waiter = TailWaiter { core: &self.core, is_registered: false };
+            let mut waiter = TailWaiter { core: &self.core, id: None };
             if poll_fn(|context| waiter.poll(context)).await? == Wait::Closed {
                 return Err(self.core.closed_error(&self.ledger));
             }
@@ -102,7 +103,8 @@ impl ManagedCursor {
 /// Waits at the tail, and removes its waker from the cursor when it is dropped.
 struct TailWaiter<'a> {
     core: &'a CursorCore,
-    is_registered: bool,
+    /// Set once the future has waited.
+    id: Option<u32>,
 }
 
 impl TailWaiter<'_> {
@@ -113,13 +115,14 @@ impl TailWaiter<'_> {
 
         // The lock ensures that the waker is in the slot before `notify_reader` looks for it.
         let mut slot = self.core.wait_slot.lock();
-        if slot.has_read() || (slot.waker.is_some() && !self.is_registered) {
+        if slot.has_read() || (slot.waker.is_some() && self.id != Some(slot.last_waiter)) {
             return Poll::Ready(Err(ReadError::AlreadyWaiting));
         }
         match self.core.wait() {
             Wait::Waiting => {
+                slot.last_waiter = slot.last_waiter.wrapping_add(1);
+                self.id = Some(slot.last_waiter);
                 let previous = slot.waker.replace(waker);
-                self.is_registered = true;
                 drop(slot);
                 drop(previous);
                 Poll::Pending
@@ -131,9 +134,12 @@ impl TailWaiter<'_> {
 
 impl Drop for TailWaiter<'_> {
     fn drop(&mut self) {
-        if self.is_registered {
-            let waker = self.core.wait_slot.lock().waker.take();
-            drop(waker);
-        }
+        let Some(id) = self.id else { return };
+
+        // After this future was woken, another one may have started to wait.
+        let mut slot = self.core.wait_slot.lock();
+        let waker = if slot.last_waiter == id { slot.waker.take() } else { None };
+        drop(slot);
+        drop(waker);
     }
 }

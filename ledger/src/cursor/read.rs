@@ -162,6 +162,16 @@ pub(super) trait ReadCompletion: Send + 'static {
 
     /// Returns the callback, or `None` if the read has already timed out.
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static>;
+
+    /// Runs the callback that `take` has returned, by default as the ledger's completion policy says.
+    #[inline]
+    fn deliver(
+        ledger: &LedgerCore,
+        result: Result<Vec<Entry>, ReadError>,
+        done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
+    ) {
+        ledger.complete_read(result, done);
+    }
 }
 
 pub(super) struct DirectCallback<F>(pub(super) F);
@@ -193,6 +203,16 @@ impl<A: ReadCompletion> ReadCompletion for Peek<A> {
 
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> {
         self.0.take()
+    }
+
+    /// Completes the future at once, so that a read of cached entries is ready in its first poll. A `select!`
+    /// could otherwise drop it each time.
+    fn deliver(
+        _ledger: &LedgerCore,
+        result: Result<Vec<Entry>, ReadError>,
+        done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
+    ) {
+        done(result);
     }
 }
 
@@ -373,7 +393,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         }
         let Self { ledger, buffer, callback, .. } = self;
         if let Some(done) = callback.take() {
-            ledger.complete_read(Ok(buffer), done);
+            A::deliver(&ledger, Ok(buffer), done);
         }
     }
 
@@ -462,7 +482,7 @@ impl<A: ReadCompletion> ReadOp<A> {
     fn complete(self) {
         let Self { ledger, buffer, callback, .. } = self;
         if let Some(done) = callback.take() {
-            ledger.complete_read(Ok(buffer), done);
+            A::deliver(&ledger, Ok(buffer), done);
         }
     }
 
@@ -475,7 +495,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         let Self { ledger, callback, .. } = self;
         if let Some(done) = callback.take() {
             ledger.counters.failed_reads.add(1);
-            ledger.complete_read(Err(error), done);
+            A::deliver(&ledger, Err(error), done);
         }
     }
 }

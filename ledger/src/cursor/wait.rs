@@ -20,6 +20,8 @@ pub(super) struct WaitSlot {
     read: Option<WaitingRead>,
     /// Wakes the task that waits in `next_entries`.
     pub(super) waker: Option<Waker>,
+    /// The wrapping count of the wakers that were stored, which identifies the present one.
+    pub(super) last_waiter: u32,
     /// The wrapping count of `cancel_read` calls that found no waiting read.
     missed_cancels: u32,
 }

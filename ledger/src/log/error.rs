@@ -38,8 +38,8 @@ pub enum LogError {
         /// The log's first index.
         first: u64,
     },
-    /// Entries that a [`Follower`](crate::Follower) has returned were removed from the back of the log.
-    #[error("the entries from {index} on were removed after they had been read")]
+    /// Entries before the next one of a [`Follower`](crate::Follower) were removed from the back of the log.
+    #[error("the entries from {index} on were removed after the follower had passed them")]
     Rewound {
         /// The first index that is no longer valid, at which the follower continues.
         index: u64,

@@ -36,8 +36,6 @@ const MAX_READ_BYTES: usize = 4 << 20;
 pub struct Follower {
     log: Arc<OpenLog>,
     id: u64,
-    /// The index at which the follower has started. It has returned no earlier entry.
-    origin: u64,
     next_index: u64,
 }
 
@@ -80,7 +78,7 @@ impl Follower {
         state.followers.slots.insert(id, Slot::default());
         drop(state);
 
-        Self { log, id, origin: index, next_index: index }
+        Self { log, id, next_index: index }
     }
 
     /// Returns the index of the next entry that the follower returns.
@@ -98,7 +96,7 @@ impl Follower {
     /// # Errors
     /// The follower can be used after any error.
     ///
-    /// - [`Rewound`](LogError::Rewound): entries that it has returned were removed from the back of the log. It
+    /// - [`Rewound`](LogError::Rewound): entries before its next index were removed from the back of the log. It
     ///   continues with the entries that replace them.
     /// - [`Truncated`](LogError::Truncated): its next entries were removed from the front. It continues at the
     ///   log's first index.
@@ -134,7 +132,7 @@ impl Follower {
         let indexes = state.layout.indexes();
         let slot = state.followers.slot(self.id);
 
-        if let Some(index) = slot.rewound_to.take().map(|index| index.max(self.origin))
+        if let Some(index) = slot.rewound_to.take()
             && index < self.next_index
         {
             self.next_index = index;

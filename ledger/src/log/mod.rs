@@ -62,21 +62,23 @@ use crate::wait::wait;
 /// completes once it is synced to disk, and only then do reads see it. Concurrent changes share syncs.
 ///
 /// A failed change does not stop later ones. If you append without waiting for earlier changes, use
-/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed.
+/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Always
+/// wait for [`truncate_back`](Self::truncate_back) before you append, because the old entries stay if it fails.
 ///
 /// After a crash, the log has every change that had succeeded. A change that was in progress is applied whole
 /// or not at all, except that an append may be applied up to any of its entries.
 ///
 /// # Cancel safety
 /// The futures work with any executor, and [`wait`](crate::wait()) blocks on them without one. All can be
-/// dropped at any time. A dropped read has no effect. A dropped change is still applied, and
+/// dropped at any time. A dropped read has no effect. Dropping a change does not cancel it, and
 /// [`flush`](Self::flush) waits for it.
 ///
 /// # Errors
 /// Any change can fail with [`LogError::Store`], for example on a full disk, or with [`LogError::Busy`].
 ///
 /// # Closing
-/// The store closes when its last handle is dropped and its last change has completed.
+/// The store closes when its last handle is dropped and its last change has completed. Changes that have not
+/// completed when the process exits can be lost.
 #[derive(Clone)]
 pub struct Log(Arc<OpenLog>);
 
@@ -139,7 +141,8 @@ impl Log {
     /// install a snapshot, or to start a new log at index 1.
     ///
     /// On a full disk, this removes as many of the entries as it can without writing, and may then still fail.
-    /// Their space returns soon afterwards, so call it again.
+    /// Their space returns soon afterwards, so call it again. It cannot remove the last append, nor the entries
+    /// that share a chunk with it.
     pub fn truncate_front(&self, index: u64) -> Answer<(), LogError> {
         self.submit(Ok(Change::TruncateFront(index)), Reply::Done)
     }

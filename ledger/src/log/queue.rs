@@ -77,8 +77,9 @@ pub(super) fn submit(log: &Arc<OpenLog>, change: Change, reply: Reply) {
     let bytes = change.queued_bytes();
     let before = log.store.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
 
-    // A change that is larger than the limit is accepted if it is the only one.
-    if before > 0 && before + bytes > log.store.limits.queued_bytes {
+    // Appends must not crowd out a vote, a truncation or a flush. Any change is accepted if it is the only one.
+    let share = if matches!(change, Change::Append(_)) { 1 } else { 2 };
+    if before > 0 && before + bytes > log.store.limits.queued_bytes.saturating_mul(share) {
         log.store.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         return reply.complete(Err(LogError::Busy));
     }

@@ -28,8 +28,7 @@ use crate::wait::wait;
 
 /// A directory of [`Log`]s that share its files, its syncs and one cache.
 ///
-/// Appends to different logs are synced together, so a thousand Raft groups need about as many syncs as one. A
-/// log uses memory only while it is open. Clones refer to the same store.
+/// Appends to different logs are synced together, so a thousand Raft groups need about as many syncs as one. Clones refer to the same store.
 ///
 /// ```
 /// use folio_ledger::{LogStore, wait};
@@ -122,6 +121,15 @@ impl LogStore {
         Ok(log)
     }
 
+    /// Deletes the log with this name like [`Log::delete`], even if it is too damaged to be opened.
+    ///
+    /// # Errors
+    /// Fails if the name has more than 512 bytes, or if the store cannot write. Call it again then.
+    pub async fn delete(&self, name: &str) -> Result<(), LogError> {
+        check_size("name", name.len(), MAX_GROUP_BYTES)?;
+        Log(Arc::new(OpenLog::new(&self.0, name))).delete().await
+    }
+
     /// Returns the names of the stored logs, in order.
     ///
     /// # Errors
@@ -145,9 +153,9 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Sets the size of the unfinished changes of all logs at which more fail with [`LogError::Busy`].
+    /// Sets the size of the unfinished changes of all logs at which appends fail with [`LogError::Busy`].
     ///
-    /// A change counts as 256 bytes plus its payloads, and 64 bytes for each entry. A single change may exceed
+    /// Other changes fail at twice this size. A change counts as 256 bytes plus its payloads, and 64 bytes for each entry. A single change may exceed
     /// the limit. Defaults to 256 MiB.
     pub fn max_queued_bytes(mut self, bytes: usize) -> Self {
         self.max_queued_bytes = bytes;
@@ -159,7 +167,8 @@ impl LogStoreBuilder {
     /// It must be at least 32 KiB and a multiple of 4 KiB. The first file has a 256th of this size, or 32 KiB.
     ///
     /// An entry is limited to an eighth of this size. The entries of one append, counted with 64 bytes each,
-    /// must be at least 73 bytes short of a quarter.
+    /// must be at least 73 bytes short of a quarter. Do not lower the size of an existing store so far that its
+    /// entries or values exceed the new limits, because their space could then not be freed.
     pub fn segment_bytes(mut self, bytes: u32) -> Self {
         self.segment_bytes = bytes;
         self

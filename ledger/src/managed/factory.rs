@@ -205,14 +205,14 @@ impl Shared {
 /// The factory is cheap to clone. Dropping it does not close the managed ledgers that it opened.
 ///
 /// ```
-/// use folio_ledger::{LedgerFactory, Position, ask, wait};
+/// use folio_ledger::{LedgerFactory, Position, wait};
 ///
 /// let factory = LedgerFactory::in_memory()?;
 /// let ledger = wait(factory.ledger("orders"))?;
 ///
 /// let cursor = ledger.cursor(Position::EARLIEST, || ());
 /// assert_eq!(wait(ledger.append_future("entry".into()))?.to_string(), "0:0");
-/// let entries = wait(ask(|done| cursor.read(100, Vec::new(), |read| done.complete(read))))?;
+/// let entries = wait(cursor.next_entries(100))?;
 /// assert_eq!(entries[0].payload, "entry");
 /// wait(factory.close())?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -10,7 +10,7 @@ impl LedgerFactory {
     /// Exempts all entries of `name` from trimming until they are [released](crate::ManagedLedger::release_rescued).
     ///
     /// This is [`must_hold`](crate::SalvagedLedger::must_hold) for a store that is repaired in place. No process may
-    /// have the managed ledger open. `reason` becomes the value of [`HELD_PROPERTY`], which is otherwise empty. An
+    /// have the managed ledger open. `reason` becomes the property `folio.held`, which is otherwise empty. An
     /// existing hold keeps its reason.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ pub struct RepairReport {
     pub held: Vec<String>,
     /// The managed ledgers that had no usable record, in order. They have no properties.
     pub rebuilt: Vec<String>,
-    /// The managed ledgers, in order, that have a [filler](crate::FILLER_PROPERTY), and so keep their positions.
+    /// The managed ledgers, in order, that have a filler for lost entries, and so keep their positions.
     pub filled: Vec<String>,
 }
 

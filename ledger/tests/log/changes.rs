@@ -1,9 +1,11 @@
 //! Appending, reading, truncating and deleting.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::ops::Bound;
 use std::thread;
 
+use folio_ledger::storage::StoreError;
 use folio_ledger::storage::layer::{Op, SimDirectory};
 use folio_ledger::{Log, LogEntry, LogError, LogStore, detach, wait};
 
@@ -197,9 +199,31 @@ fn changes_beyond_the_queue_limit_are_refused_until_it_drains() {
     let log = wait(store.log("log")).unwrap();
 
     let writer = log.clone();
-    let results = while_stalled(&store, move || [(); 3].map(|()| writer.append([0; 100]))).map(wait);
+    let (appends, flush) =
+        while_stalled(&store, move || ([(); 3].map(|()| writer.append([0; 100])), writer.flush()));
+    wait(flush).unwrap();
+    let results = appends.map(wait);
     assert!(matches!(results, [Ok(0), Ok(1), Err(LogError::Busy)]), "{results:?}");
     assert_eq!(wait(log.append([0; 5_000])).unwrap(), 2, "a single change may exceed the limit");
+}
+
+#[test]
+fn merged_appends_fail_together_and_are_not_reported_as_truncated() {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+
+    let (writer, disk) = (log.clone(), directory.clone());
+    let appends = while_stalled(&store, move || {
+        disk.fail(Op::Sync, 1, ErrorKind::Other);
+        ["a", "b", "c"].map(|entry| writer.append(entry))
+    });
+    let is_failure = |error| matches!(error, LogError::Store(StoreError::Failed(_)));
+    assert_eq!(appends.map(|append| wait(append).map_err(is_failure)), [Ok(0), Err(true), Err(true)]);
+    assert_eq!(contents(&log), ["a"]);
+
+    // The failed entries may be on the disk, so this must not succeed without writing.
+    assert!(is_failure(wait(log.truncate_back(1)).unwrap_err()));
 }
 
 #[test]

@@ -32,11 +32,11 @@ fn cancelled_reads_lose_no_entry() {
 }
 
 #[test]
-fn only_the_removal_of_returned_entries_rewinds_a_follower() {
+fn only_a_truncation_before_its_next_index_rewinds_a_follower() {
     let log = open(small(), &SimDirectory::new());
     fill(&log, 1, 0..10);
     let (mut behind, mut ahead, mut late) = (log.follow(0), log.follow(0), log.follow(7));
-    assert_eq!([next(&mut behind, 5).len(), next(&mut ahead, 8).len(), next(&mut late, 1).len()], [5, 8, 1]);
+    assert_eq!([next(&mut behind, 5).len(), next(&mut ahead, 8).len()], [5, 8]);
 
     wait(log.truncate_back(5)).unwrap();
     fill(&log, 2, 5..10);
@@ -45,8 +45,7 @@ fn only_the_removal_of_returned_entries_rewinds_a_follower() {
     assert_eq!(next(&mut behind, 9), payloads(2, 5..9));
     assert!(matches!(wait(ahead.next_entries(9)), Err(LogError::Rewound { index: 5 })));
     assert_eq!(next(&mut ahead, 9), payloads(2, 5..9));
-    assert!(matches!(wait(late.next_entries(9)), Err(LogError::Rewound { index: 7 })));
-    assert_eq!(next(&mut late, 9), payloads(2, 7..9));
+    assert!(matches!(wait(late.next_entries(9)), Err(LogError::Rewound { index: 5 })));
 
     wait(log.delete()).unwrap();
     assert!(matches!(wait(ahead.next_entries(9)), Err(LogError::Rewound { index: 0 })));

@@ -64,6 +64,10 @@ fn newer_format_and_missing_chunk_are_refused() {
     assert!(message("log").contains("entries are missing"));
     assert!(message("newer").contains("format"));
     fill(&wait(store.log("intact")).unwrap(), 1, 0..1);
+
+    wait(store.delete("log")).unwrap();
+    assert_eq!(wait(store.names()).unwrap(), ["intact", "newer"]);
+    fill(&wait(store.log("log")).unwrap(), 2, 0..1);
 }
 
 #[test]
@@ -83,7 +87,7 @@ fn damaged_entry_is_reported_and_never_returned() {
 
         let store = small().open_in(directory);
         assert_eq!(store.is_err(), is_in_newest_segment);
-        let read = store.and_then(|store| wait(wait(store.log("log"))?.read(..)));
+        let read = store.and_then(|store| wait(wait(store.log("log")).unwrap().read(..)));
         assert!(matches!(read, Err(LogError::Store(StoreError::Damaged(_)))), "{read:?}");
     }
 }

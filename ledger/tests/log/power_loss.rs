@@ -194,12 +194,15 @@ impl Simulation<'_> {
                     self.count("refusal on a full disk", true);
                     self.count("truncation by deleting chunks", is_partial);
                 }
-                Err(_) => {
+                Err(LogError::Store(
+                    StoreError::Failed(_) | StoreError::ReadFailed(_) | StoreError::Dropped,
+                )) => {
                     self.count(change.kind(), true);
                     self.tracked[n].interrupted = Some(change);
                     is_alive = false;
                     continue;
                 }
+                Err(error) => panic!("seed {}: {change:?} failed: {error}", self.number),
             }
             let model = &self.tracked[n].model;
             assert_eq!(logs[n].indexes(), model.first..model.end(), "seed {}", self.number);
@@ -234,14 +237,17 @@ fn successful_changes_survive_and_interrupted_ones_are_atomic() {
     }
 
     println!("{counts:#?}");
-    if seeds.end - seeds.start >= 9 {
-        let kinds = ["interrupted append", "interrupted front truncation", "interrupted back truncation"];
-        for kind in kinds.into_iter().chain([
-            "interrupted value",
-            "power loss that lost data",
-            "refusal on a full disk",
-        ]) {
-            assert!(counts.get(kind) > Some(&0), "no {kind}");
-        }
+    let seed_count = seeds.end - seeds.start;
+    for (kind, min_seeds) in [
+        ("interrupted append", 9),
+        ("interrupted back truncation", 9),
+        ("interrupted front truncation", 9),
+        ("interrupted value", 9),
+        ("power loss that lost data", 9),
+        ("refusal on a full disk", 9),
+        ("interrupted deletion", 100),
+        ("truncation by deleting chunks", 100),
+    ] {
+        assert!(seed_count < min_seeds || counts.get(kind) > Some(&0), "no {kind}");
     }
 }

@@ -1,7 +1,7 @@
 //! Disk space: small stores, growing stores and full disks.
 
 use folio_ledger::storage::StoreError;
-use folio_ledger::storage::layer::{Directory, SimDirectory};
+use folio_ledger::storage::layer::{Directory, Op, SimDirectory};
 use folio_ledger::{Log, LogError, LogStore, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
@@ -62,12 +62,42 @@ fn thousands_of_logs_outgrow_the_segments_and_reach_the_archive() {
 }
 
 #[test]
+fn archived_entries_are_truncated_at_both_ends_and_their_space_returns() {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let logs: Vec<_> = (0..8).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+
+    // Interleaved logs make the store sort its segments into the archive.
+    let mut end = 0;
+    wait_until("entries are archived", || {
+        for _ in 0..20 {
+            let appends: Vec<_> = logs.iter().map(|log| log.append_all(payloads(1, end..end + 3))).collect();
+            end = appends.into_iter().map(|append| wait(append).unwrap().end).max().unwrap();
+        }
+        end > 1_500 && directory.list().unwrap().iter().any(|file| file.starts_with("manifest-"))
+    });
+
+    let used = directory.used();
+    for log in &logs {
+        wait(log.truncate_back(40)).unwrap();
+        fill(log, 2, 40..42);
+        wait(log.truncate_front(30)).unwrap();
+    }
+    drop((logs, store));
+
+    let store = small().open_in(directory.clone()).unwrap();
+    assert_eq!(contents(&wait(store.log("5")).unwrap()), [payloads(1, 30..40), payloads(2, 40..42)].concat());
+    wait_until("the space returns", || directory.used() < used / 2);
+}
+
+#[test]
 fn truncation_frees_a_full_disk() {
     // The first disk fills while the segments still grow.
     for room in [200 << 10, 2 << 20] {
         let directory = SimDirectory::new();
         directory.set_room(Some(room));
-        let log = open(small(), &directory);
+        let store = small().open_in(directory.clone()).unwrap();
+        let log = wait(store.log("log")).unwrap();
 
         let mut end = 0;
         for batch in [10, 1] {
@@ -79,6 +109,14 @@ fn truncation_frees_a_full_disk() {
                 }
             }
         }
+
+        // Retries of a change that needs a new ledger must not use up the reserve.
+        let other = wait(store.log("other")).unwrap();
+        let syncs = directory.count(Op::Sync);
+        for _ in 0..100 {
+            assert!(matches!(wait(other.append([0; 500])), Err(LogError::Store(StoreError::Full))));
+        }
+        assert!(directory.count(Op::Sync) - syncs < 50);
         assert_eq!(contents(&log), payloads(1, 0..end));
 
         wait_until("the truncation succeeds", || wait(log.truncate_front(end - 5)).is_ok());
@@ -86,7 +124,7 @@ fn truncation_frees_a_full_disk() {
         let expected = [payloads(1, end - 5..end), payloads(2, end..end + 1)].concat();
         assert_eq!(contents(&log), expected);
 
-        drop(log);
+        drop((log, other, store));
         assert_eq!(contents(&open(small(), &directory)), expected);
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use folio_ledger::{Entry, LedgerOptions, Position, ReadBounds, ReadError};
 
-use crate::harness::{Harness, at, number, small_ledgers};
+use crate::harness::{Fault, Harness, Op, at, number, small_ledgers};
 
 type Read = Result<Vec<Entry>, ReadError>;
 
@@ -40,19 +40,25 @@ fn finish(harness: &Harness, read: impl Future<Output = Read>) -> Result<Vec<i64
 #[test]
 fn read_that_is_cancelled_at_any_point_leaves_the_position_unchanged() {
     let with_timeout = LedgerOptions { read_timeout: Some(Duration::from_secs(9)), ..small_ledgers() };
-    for (harness, options) in [(Harness::new(), small_ledgers()), (Harness::uncached(), with_timeout)] {
+    for options in [small_ledgers(), with_timeout] {
+        let harness = Harness::uncached();
         let ledger = harness.open(options);
         let cursor = ledger.cursor(Position::EARLIEST, || ());
 
         // While it waits at the tail.
         assert!(poll(pin!(cursor.next_entries(9))).is_pending());
         harness.append(&ledger, 0..2);
+
         // While it fetches the entries.
+        harness.stores.inject(Op::Read, Fault::HoldResponse);
         assert!(poll(pin!(cursor.next_entries(9))).is_pending());
+        assert_eq!(harness.stores.release_all(), 1);
+
         // After it has fetched them.
+        harness.stores.inject(Op::Read, Fault::HoldResponse);
         let mut read = Box::pin(cursor.try_next_entries(9));
         assert!(poll(read.as_mut()).is_pending());
-        harness.advance(Duration::ZERO);
+        assert_eq!(harness.stores.release_all(), 1);
         drop(read);
 
         assert_eq!(cursor.position(), at(0, 0));
@@ -60,6 +66,33 @@ fn read_that_is_cancelled_at_any_point_leaves_the_position_unchanged() {
         assert_eq!(cursor.position(), at(0, 2));
         assert_eq!(finish(&harness, cursor.try_next_entries(9)), Ok(vec![]));
     }
+}
+
+#[test]
+fn cached_entries_are_returned_in_the_first_poll() {
+    let harness = Harness::new();
+    let ledger = harness.open(small_ledgers());
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    harness.append(&ledger, 0..2);
+    assert!(matches!(poll(pin!(cursor.next_entries(9))), Poll::Ready(Ok(entries)) if entries.len() == 2));
+}
+
+#[test]
+fn dropping_a_woken_read_leaves_the_next_one_waiting() {
+    let harness = Harness::new();
+    let ledger = harness.open(small_ledgers());
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    let mut aborted = Box::pin(cursor.next_entries(9));
+    assert!(poll(aborted.as_mut()).is_pending());
+    harness.append(&ledger, 0..1);
+    assert_eq!(finish(&harness, cursor.next_entries(9)), Ok(vec![0]));
+
+    let wakes = Arc::<Wakes>::default();
+    let mut read = pin!(cursor.next_entries(9));
+    assert!(read.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&wakes)))).is_pending());
+    drop(aborted);
+    harness.append(&ledger, 1..2);
+    assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
 }
 
 #[test]
@@ -120,15 +153,17 @@ fn read_that_its_bounds_exhaust_does_not_wait() {
 
 #[test]
 fn seek_during_a_read_decides_its_entries() {
-    let harness = Harness::new();
+    let harness = Harness::uncached();
     let ledger = harness.open(small_ledgers());
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     harness.append(&ledger, 0..4);
     cursor.seek(at(0, 2));
 
+    harness.stores.inject(Op::Read, Fault::HoldResponse);
     let mut read = Box::pin(cursor.next_entries(1));
     assert!(poll(read.as_mut()).is_pending());
     cursor.rewind();
+    assert_eq!(harness.stores.release_all(), 1);
     assert_eq!(finish(&harness, read), Ok(vec![0]));
     assert_eq!(cursor.position(), at(0, 1));
 }

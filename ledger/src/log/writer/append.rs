@@ -105,12 +105,10 @@ impl Writer {
         first_index: u64,
         entries: Vec<Bytes>,
     ) -> Result<(), StoreError> {
-        let ledger = log.store.new_ledger_id(LedgerKind::Chunk);
-        let chunk = Chunk { ledger, first_index, end_index: first_index + entries.len() as u64 };
-
         let mut stored = vec![Record { first_index, value: Bytes::new() }.encode()];
         stored.extend_from_slice(&entries);
-        self.create_ledger(log, ledger, stored).await?;
+        let ledger = self.start_ledger(log, LedgerKind::Chunk, stored).await?;
+        let chunk = Chunk { ledger, first_index, end_index: first_index + entries.len() as u64 };
 
         cache_entries(log, ledger, chunk.entry_id(first_index), entries);
         self.durable.newest_chunk_weight = 0;

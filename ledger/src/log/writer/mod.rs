@@ -21,6 +21,9 @@ use super::store::OpenLog;
 use crate::future::{Answer, ask};
 use crate::storage::{Append, Appended, ENTRY_OVERHEAD, StoreError};
 
+/// The number of changes for which an idle log retains space.
+const IDLE_QUEUE_CAPACITY: usize = 4;
+
 /// The result of a change, which its caller has yet to receive.
 struct Outcome {
     reply: Reply,
@@ -30,6 +33,8 @@ struct Outcome {
 #[derive(Default)]
 pub(super) struct Writer {
     is_loaded: bool,
+    /// Set once a change has failed that the next open may still find on the disk.
+    has_unknown_outcome: bool,
     durable: Durable,
 }
 
@@ -42,6 +47,10 @@ pub(super) struct Durable {
     pub(super) newest_chunk_weight: usize,
     /// The ledgers that are no longer needed, but are not deleted yet.
     pub(super) garbage: Vec<i64>,
+    /// For each [`LedgerKind`], an empty ledger whose first append has failed.
+    ///
+    /// The next attempt uses it again. New ledgers would use up the space that a full disk reserves for compaction.
+    pub(super) spare_ledgers: [Option<i64>; 2],
 }
 
 pub(super) struct StateLedger {
@@ -53,21 +62,25 @@ pub(super) struct StateLedger {
 impl Writer {
     /// Applies changes until the queue is empty, and then returns the writer to the log.
     pub(super) async fn run(mut self: Box<Self>, log: Arc<OpenLog>) {
+        let state = Arc::clone(&log.state);
         loop {
             let mut outcomes = self.apply_next(&log).await;
 
             // Callers that are woken first can queue their next appends in time for the next batch.
             let last = outcomes.pop().expect("each step applies a change");
+            self.has_unknown_outcome |=
+                matches!(last.result, Err(LogError::Store(StoreError::Failed(_) | StoreError::Dropped)));
             for Outcome { reply, result } in outcomes {
                 reply.complete(result);
             }
 
-            let mut state = log.state.lock();
+            let mut state = state.lock();
             if state.queue.is_empty() {
+                // After any completion from here on, its caller may drop the last handle and reopen the directory.
+                drop(log);
+                state.queue.shrink_to(IDLE_QUEUE_CAPACITY);
                 state.idle_writer = Some(self);
                 drop(state);
-                // The caller may drop its handle and reopen the directory at once, so release the store first.
-                drop(log);
                 return last.reply.complete(last.result);
             }
             drop(state);
@@ -135,8 +148,7 @@ impl Writer {
                 state.weight += weight;
             }
             _ => {
-                let ledger = log.store.new_ledger_id(LedgerKind::State);
-                self.create_ledger(log, ledger, entries).await?;
+                let ledger = self.start_ledger(log, LedgerKind::State, entries).await?;
 
                 let previous = self.durable.state.replace(StateLedger { ledger, next_entry: 1, weight });
                 self.durable.garbage.extend(previous.map(|previous| previous.ledger));
@@ -146,22 +158,24 @@ impl Writer {
         Ok(())
     }
 
-    /// Creates a ledger with its first entries. The two requests normally share a sync.
-    async fn create_ledger(
+    /// Stores `entries` in a new ledger, and returns its ID. The creation and the append normally share a sync.
+    async fn start_ledger(
         &mut self,
         log: &OpenLog,
-        ledger: i64,
+        kind: LedgerKind,
         entries: Vec<Bytes>,
-    ) -> Result<(), StoreError> {
-        let created = ask(|done| log.store.storage.create(&log.name, ledger, EPOCH, done));
-        let appended = start_append(log, ledger, 0, entries).await;
-        created.await?;
+    ) -> Result<i64, StoreError> {
+        let spare = &mut self.durable.spare_ledgers[kind as usize];
+        let ledger = spare.unwrap_or_else(|| log.store.new_ledger_id(kind));
+        let created =
+            spare.is_none().then(|| ask(|done| log.store.storage.create(&log.name, ledger, EPOCH, done)));
 
-        if appended.is_err() {
-            self.durable.garbage.push(ledger);
-            self.try_delete_garbage(log).await;
+        let appended = start_append(log, ledger, 0, entries).await;
+        if let Some(created) = created {
+            created.await?;
         }
-        appended.map(drop)
+        *spare = appended.is_err().then_some(ledger);
+        appended.map(|_| ledger)
     }
 
     /// Deletes the ledgers that are no longer needed. Those that cannot be deleted stay for the next call.

@@ -6,7 +6,7 @@ use super::{Durable, Writer};
 use crate::future::ask;
 use crate::log::error::LogError;
 use crate::log::layout::Layout;
-use crate::log::record::{EPOCH, Record};
+use crate::log::record::{EPOCH, LedgerKind, Record};
 use crate::log::store::OpenLog;
 use crate::storage::StoreError;
 
@@ -16,8 +16,11 @@ impl Writer {
         if index < indexes.start {
             return Err(LogError::Truncated { index, first: indexes.start });
         }
-        if index < indexes.end {
-            self.start_chunk(log, index, Vec::new()).await?;
+
+        // The entries of a failed append may be on the disk, and must not return either.
+        if index < indexes.end || self.has_unknown_outcome {
+            self.start_chunk(log, index.min(indexes.end), Vec::new()).await?;
+            self.has_unknown_outcome = false;
         }
         Ok(())
     }
@@ -46,6 +49,16 @@ impl Writer {
     }
 
     pub(super) async fn delete(&mut self, log: &OpenLog) -> Result<(), LogError> {
+        if !self.is_loaded {
+            return delete_unloaded(log).await;
+        }
+
+        // A failed store may hold ledgers that it does not list.
+        if let Some(failure @ StoreError::Failed(_)) = log.store.storage.write_refusal() {
+            return Err(failure.into());
+        }
+
+        self.durable.garbage.extend(self.durable.spare_ledgers.iter_mut().filter_map(Option::take));
         self.delete_chunks_before(log, u64::MAX).await?;
 
         log.update(|state| {
@@ -90,4 +103,17 @@ impl Writer {
             log.update(|state| state.layout.truncate_front(second, &mut self.durable.garbage));
         }
     }
+}
+
+/// Deletes a log without reading its records, which may be damaged.
+async fn delete_unloaded(log: &OpenLog) -> Result<(), LogError> {
+    let mut ledgers = ask(|done| log.store.storage.list(&log.name, done)).await?;
+
+    // The oldest chunk goes first and the current state last, so that an interruption reveals nothing.
+    ledgers.sort_by_key(|info| (LedgerKind::of(info.ledger) == LedgerKind::State, info.ledger));
+    for info in ledgers {
+        ask(|done| log.store.storage.delete(info.ledger, EPOCH, done)).await?;
+        log.store.cache.remove_ledger(info.ledger);
+    }
+    Ok(())
 }
