@@ -184,8 +184,9 @@ impl Publisher {
     /// Reconsiders all waiting requests in order, and admits or rejects those that need not wait any longer.
     pub(super) fn admit_waiting(this: &Arc<Self>) {
         let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
-        let quota_policy = this.exceeded_quota().map(|quota| quota.then);
         let mut registry = this.registry.lock();
+        // Measured under the lock, so that no request is refused for a backlog that was consumed before it came.
+        let quota_policy = this.exceeded_quota().map(|quota| quota.then);
         for request in std::mem::take(&mut registry.waiting) {
             let is_exempt =
                 || request.options.name.as_ref().is_some_and(|name| this.has_unfinished_message(name));

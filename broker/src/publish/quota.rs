@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use folio_ledger::Position;
 use folio_sync::timers::Timers;
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Mutex, step};
 
 use super::Publisher;
 use super::registry::DeferredCallbacks;
@@ -205,10 +205,10 @@ impl Publisher {
     }
 
     fn close_for_quota(&self, quota: BacklogQuota) {
-        let mut registry = self.registry.lock();
+        let mut registry = step!("quota.close", self.registry.lock());
 
         // The backlog may have been consumed, and a producer admitted, since the caller measured it.
-        if self.backlog_quota() != Some(quota) || largest_backlog(&self.ledger) <= quota.bytes {
+        if self.exceeded_quota() != Some(quota) {
             return;
         }
 

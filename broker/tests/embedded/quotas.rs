@@ -1,13 +1,15 @@
 //! The backlog quota while producers are connected.
 
 use std::pin::pin;
+use std::thread;
 
 use bytes::Bytes;
 use folio_broker::client::{Producer, ProducerSettings, SendError};
 use folio_broker::{BacklogQuotaPolicy, CloseReason, ErrorKind, TopicPolicies};
+use folio_sync::test_util::pause::{Stop, When};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
-use crate::support::node::TestNode;
+use crate::support::node::{TestNode, producer};
 
 const QUOTA: u64 = 1 << 20;
 const PAYLOAD: Bytes = Bytes::from_static(&[7; 10_000]);
@@ -72,6 +74,25 @@ fn held_producers_resume_within_a_second_of_the_backlog_being_consumed() {
     node.ok(sent);
     node.ok(connected.flush());
     assert_eq!(node.drain(&consumer).len(), 2);
+}
+
+#[test]
+fn a_delayed_check_does_not_close_a_producer_that_came_after_the_backlog_was_consumed() {
+    let node = with_quota(BacklogQuotaPolicy::RefuseProducers);
+    fill(&node, &node.producer());
+    let (timers, stop) = (node.timers.clone(), Stop::new("quota.close", When::Before));
+
+    let (listener, _producer) = thread::scope(|scope| {
+        // The periodic maintenance finds the quota exceeded, and pauses before it closes the producers.
+        scope.spawn(|| stop.run(|| timers.advance(MINUTE)));
+        let _paused = stop.stopped();
+
+        assert_eq!(node.drain(&node.consumer()).len(), 105);
+        producer(&node.topic(), "admitted")
+    });
+
+    node.run();
+    assert_eq!(listener.take(), []);
 }
 
 #[test]
