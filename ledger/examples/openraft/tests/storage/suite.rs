@@ -1,0 +1,23 @@
+//! Runs openraft's storage suite.
+
+use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
+use tempfile::TempDir;
+
+use crate::state_machine::StateMachine;
+use crate::{RaftLog, Types, open};
+
+struct Builder;
+
+impl StoreBuilder<Types, RaftLog, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<Types>> {
+        let directory = tempfile::tempdir().unwrap();
+        let storage = open(directory.path()).await;
+        Ok((directory, storage, StateMachine::default()))
+    }
+}
+
+#[tokio::test]
+async fn openraft_storage_suite_passes() {
+    Suite::test_all(Builder).await.unwrap();
+}
