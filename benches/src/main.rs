@@ -95,7 +95,8 @@ struct Ratios {
     /// Report a hang and exit with code 3 if a trial takes longer than this.
     #[arg(long, default_value_t = 60)]
     trial_limit_seconds: u64,
-    /// Groups to run. Defaults to all groups, without `pulsar` if its harness is not built.
+    /// Groups to run. Defaults to all, except `pulsar` without its harness and `wal` without the feature
+    /// `wal-peers`.
     groups: Vec<String>,
 }
 

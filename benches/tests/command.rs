@@ -113,6 +113,15 @@ fn storage_group_reports_file_storage_and_its_baselines() {
 }
 
 #[test]
+#[cfg(not(feature = "wal-peers"))]
+fn wal_group_names_the_feature_that_it_needs() {
+    let output = folio_benches(&["ratios", "--smoke", "wal"]);
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("cannot run") && stderr.contains("--features wal-peers"), "{stderr}");
+}
+
+#[test]
 fn open_large_reports_its_results_and_deletes_its_log() {
     let folder = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = folder.path().to_str().expect("the path should be UTF-8");

@@ -70,6 +70,18 @@ impl Adapter {
         benchmarks.finish();
     }
 
+    /// Benchmarks every case of `group`, like [`bench`](Self::bench).
+    pub(crate) fn bench_all(&mut self, mut group: Group, clock: Clock) {
+        for index in 0..group.blocks.len() {
+            let block = &group.blocks[index];
+            let block_name = block.name.clone();
+            let case_names: Vec<String> = block.cases.iter().map(|case| case.name().to_owned()).collect();
+
+            let cases: Vec<&str> = case_names.iter().map(String::as_str).collect();
+            self.bench(&mut group, &block_name, clock, &cases);
+        }
+    }
+
     /// Writes Criterion's final summary.
     pub(crate) fn finish(self) {
         self.criterion.final_summary();

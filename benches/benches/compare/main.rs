@@ -45,6 +45,7 @@ fn main() {
     turn(&mut adapter);
     cache(&mut adapter);
     ledger(&mut adapter);
+    wal(&mut adapter);
     adapter.finish();
 }
 
@@ -92,4 +93,11 @@ fn cache(adapter: &mut Adapter) {
 fn ledger(adapter: &mut Adapter) {
     let cases = ["1 thread", "64 threads"];
     adapter.bench(&mut groups::ledger::group(), "appends in memory", Clock::Wall, &cases);
+}
+
+fn wal(adapter: &mut Adapter) {
+    match groups::wal::group() {
+        Ok(group) => adapter.bench_all(group, Clock::Wall),
+        Err(reason) => eprintln!("note: skipping group \"wal\": {reason}"),
+    }
 }

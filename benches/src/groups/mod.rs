@@ -13,17 +13,19 @@ pub mod ledger;
 pub mod pulsar;
 pub mod storage;
 pub mod turn;
+pub mod wal;
 
 use crate::runner::Group;
 
 /// The names of all groups, in the order in which they run.
-pub const NAMES: [&str; 10] = [
+pub const NAMES: [&str; 11] = [
     "handover",
     "completion",
     "turn",
     "cache",
     "storage",
     "ledger",
+    "wal",
     "cursors",
     "broker",
     "embedded",
@@ -34,7 +36,7 @@ pub const NAMES: [&str; 10] = [
 ///
 /// # Errors
 ///
-/// Returns the reason if there is no such group, or if it needs a program that has not been built.
+/// Returns the reason if there is no such group, or if it needs a program or a feature that has not been built.
 pub fn by_name(name: &str) -> Result<Group, String> {
     match name {
         "handover" => Ok(handover::group()),
@@ -43,6 +45,7 @@ pub fn by_name(name: &str) -> Result<Group, String> {
         "cache" => Ok(cache::group()),
         "storage" => Ok(storage::group()),
         "ledger" => Ok(ledger::group()),
+        "wal" => wal::group(),
         "cursors" => Ok(cursors::group()),
         "broker" => Ok(broker::group()),
         "embedded" => Ok(embedded::group()),
