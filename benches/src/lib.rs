@@ -7,6 +7,7 @@
 //! cargo run --release -p folio-benches -- ratios                # all groups
 //! cargo run --release -p folio-benches -- ratios handover       # one group
 //! cargo run --release -p folio-benches -- ratios pulsar         # after benches/java/build
+//! cargo run --release -p folio-benches --features wal-peers -- ratios wal
 //! cargo run --release -p folio-benches -- ratios --smoke        # short run; checks allocations only
 //! cargo run --release -p folio-benches -- open-large --dir DIR  # recovery of 1 GiB and 10 GiB logs
 //! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads

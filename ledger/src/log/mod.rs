@@ -62,8 +62,9 @@ use crate::wait::wait;
 /// completes once it is synced to disk, and only then do reads see it. Concurrent changes share syncs.
 ///
 /// A failed change does not stop later ones. If you append without waiting for earlier changes, use
-/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Always
-/// wait for [`truncate_back`](Self::truncate_back) before you append, because the old entries stay if it fails.
+/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Wait
+/// for any other change before you start one that depends on it. For example, the old entries stay if a
+/// [`truncate_back`](Self::truncate_back) fails, and a later append could follow them.
 ///
 /// After a crash, the log has every change that had succeeded. A change that was in progress is applied whole
 /// or not at all, except that an append may be applied up to any of its entries.
@@ -135,7 +136,7 @@ impl Log {
         self.submit(self.0.store.limits.prepare_append(Some(index), entries), Reply::Indexes)
     }
 
-    /// Removes the entries before `index`, for example after a snapshot.
+    /// Removes the entries before `index`, for example after a snapshot. Writes nothing if that was done before.
     ///
     /// If `index` is after the last entry, the log becomes empty and the next append gets `index`. Use that to
     /// install a snapshot, or to start a new log at index 1.
