@@ -16,7 +16,7 @@ folio_sync::thread_local! {
 /// A stack-allocated marker that the thread is running or rejecting an executor's tasks.
 ///
 /// Frames prevent recursion when the delegate runs jobs inline, and detect submissions from inside the reject
-/// handler.
+/// handler. A worker has a frame while one of its jobs runs a job of another worker [inline](crate::inline).
 pub(crate) struct Frame {
     executor: *const (),
     outer: *const Frame,
@@ -101,7 +101,14 @@ impl Frame {
         })
     }
 
-    /// Calls `query` with all of this thread's frames visible to [`is_current`](Self::is_current).
+    /// Returns `true` if this thread has a frame for `worker`, and is in a query that ignores isolation.
+    #[inline]
+    pub(crate) fn is_hosting(worker: *const ()) -> bool {
+        Self::is_inside(IGNORE_ISOLATION) && Self::is_inside(worker)
+    }
+
+    /// Calls `query` with all of this thread's frames visible to [`is_current`](Self::is_current) and
+    /// [`is_hosting`](Self::is_hosting).
     ///
     /// The marker is per thread, so it also reaches a `Serial` inside a user's `SerialExecutor` wrapper.
     pub(crate) fn ignoring_isolation(query: impl FnOnce() -> bool) -> bool {

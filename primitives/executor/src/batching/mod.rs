@@ -22,6 +22,7 @@ use folio_sync::{RejectReason, Rejected};
 use self::core::Core;
 pub use builder::{Builder, ConfigError};
 pub use flush::{Flush, WouldDeadlock};
+pub(crate) use frame::Frame;
 pub use handler::{Failure, Handler, Part};
 pub use linger::Linger;
 pub use sender::Sender;
@@ -291,8 +292,8 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Returns `true` if called from this executor's handler or reject handler, or from a job on its
     /// delegate.
     ///
-    /// This includes a job that the thread steals while one of those is blocked. Blocking on a flush in any
-    /// of these contexts would deadlock.
+    /// This includes a job that the thread steals while one of those is blocked, or that one of those runs
+    /// [inline](crate::inline). Blocking on a flush in any of these contexts would deadlock.
     pub fn is_inside(&self) -> bool {
         self.sender.core.is_inside()
     }

@@ -25,6 +25,7 @@ use worker::Shared;
 pub use worker::Worker;
 
 use crate::WouldDeadlock;
+use crate::batching::Frame;
 use crate::queue::word::MOST;
 
 /// A fixed pool of named worker threads in which each key always maps to the same worker.
@@ -148,7 +149,8 @@ impl OrderedExecutor {
     pub fn join(mut self) -> Result<Vec<Job>, WouldDeadlock> {
         self.close();
         let here = thread::current().id();
-        if self.workers.iter().any(|worker| worker.thread.id() == here || worker.is_current()) {
+        let is_needed_by = |worker: &Worker| worker.thread.id() == here || worker.is_current();
+        if Frame::ignoring_isolation(|| self.workers.iter().any(is_needed_by)) {
             return Err(WouldDeadlock);
         }
         crate::inline::hand_off();

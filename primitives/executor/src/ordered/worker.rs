@@ -11,6 +11,7 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::{Arc, Executor, Job, Mutex, Rejected, SerialExecutor, hint, step, thread, unwind};
 
 use super::JobPanic;
+use crate::batching::Frame;
 use crate::inline;
 use crate::queue::word::{CLOSED, MOST, QUEUED, SHUT, Word};
 use crate::queue::{Ended, Next, Pushed, Queue, Turn};
@@ -278,7 +279,11 @@ impl Worker {
     pub(crate) fn run_next_job(&self) {
         let Some(turn) = self.shared.queue.begin() else { return };
         let outer = CURRENT.try_with(|current| current.replace(self.shared.identity()));
-        let (ended, word) = self.shared.run(turn, 1);
+        let (ended, word) = match outer {
+            // The host cannot run its next job until this one returns, so blocking calls must still find it.
+            Ok(host) if !host.is_null() => Frame::within(host, false, |_| self.shared.run(turn, 1)),
+            _ => self.shared.run(turn, 1),
+        };
         let _restored = outer.and_then(|outer| CURRENT.try_with(|current| current.set(outer)));
         if word.has(CLOSED) {
             // The worker may have parked to wait for this job.
@@ -310,6 +315,7 @@ impl SerialExecutor for Worker {
     fn is_current(&self) -> bool {
         // The thread-local is unavailable during thread exit, when the thread is no longer a worker.
         CURRENT.try_with(Cell::get).is_ok_and(|current| current == self.shared.identity())
+            || Frame::is_hosting(self.shared.identity())
     }
 
     /// Queues a continuation of the running job, even if the worker is full or closed.

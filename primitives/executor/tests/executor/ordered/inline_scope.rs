@@ -8,9 +8,9 @@ use std::time::SystemTime;
 use folio_executor::{BatchingExecutor, OrderedExecutor, Worker, WouldDeadlock, inline};
 use folio_sync::test_util::idled;
 use folio_sync::time::{Clock, Instant};
-use folio_sync::{Arc, Executor, Job, Mutex, SerialExecutor, unwind};
+use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, unwind};
 
-use crate::support::wait_until;
+use crate::support::{Log, wait_until};
 
 /// Counts its reads. A worker reads it when it starts, and again when it has decided to park.
 #[derive(Clone, Default)]
@@ -171,4 +171,67 @@ fn inline_batch_does_not_linger() {
     inline::scope(|| true, || executor.submit(runs.job(1)).unwrap());
     assert_eq!(runs.take(1), [(1, true)]);
     assert_eq!((idled().spins, idled().yields), (before.spins, before.yields));
+}
+
+/// Runs `job` inline as a job of `guest`, on the thread of `host`, and returns its result.
+fn hosted<R: Send + 'static>(host: &Worker, guest: Worker, job: impl FnOnce() -> R + Send + 'static) -> R {
+    let results = Log::new();
+    let recorded = results.clone();
+    let job = Job::new(move || recorded.push(job()));
+    host.submit(Job::new(move || inline::scope(|| true, || guest.submit(job).unwrap()))).unwrap();
+
+    wait_until("the inline job returns", || results.len() == 1);
+    results.take().remove(0)
+}
+
+#[test]
+fn inline_job_is_inside_the_executors_of_its_host() {
+    let (_pool, host, guest) = parked(true);
+    let executor = BatchingExecutor::builder(drop::<u32>).build(host.clone()).unwrap();
+    let worker = host.clone();
+
+    let (is_inside, is_current) = hosted(&host, guest, move || (executor.is_inside(), worker.is_current()));
+    assert!(is_inside);
+    assert!(!is_current, "the job belongs to the guest");
+}
+
+#[test]
+fn inline_job_cannot_wait_for_an_executor_of_its_host() {
+    let (_pool, host, guest) = parked(true);
+    let executor = BatchingExecutor::builder(drop::<u32>).max_queued(1).build(host.clone()).unwrap();
+
+    let (flushed, submitted, finished) = hosted(&host, guest, move || {
+        executor.submit(1).unwrap();
+        (executor.flush().wait(), executor.submit_blocking(2), executor.finish().wait())
+    });
+    assert_eq!(flushed, Err(WouldDeadlock));
+    assert_eq!(submitted, Err(Rejected::new(2, RejectReason::WouldDeadlock)));
+    assert_eq!(finished, Err(WouldDeadlock));
+}
+
+#[test]
+fn inline_job_can_finish_an_idle_executor_of_its_host() {
+    let (_pool, host, guest) = parked(true);
+    let executor = BatchingExecutor::builder(drop::<u32>).build(host.clone()).unwrap();
+    assert_eq!(hosted(&host, guest, move || executor.finish().wait()), Ok(()));
+}
+
+#[test]
+fn inline_job_can_wait_for_an_executor_of_a_third_worker() {
+    let (_pool, host, guest) = parked(true);
+    let (_other_pool, third, _) = parked(true);
+    let executor = BatchingExecutor::builder(drop::<u32>).build(third).unwrap();
+
+    let finished = hosted(&host, guest, move || {
+        executor.submit(1).unwrap();
+        executor.finish().wait()
+    });
+    assert_eq!(finished, Ok(()));
+}
+
+#[test]
+fn inline_job_cannot_join_the_pool_of_its_host() {
+    let (host_pool, host, _) = parked(true);
+    let (_guest_pool, guest, _) = parked(true);
+    assert_eq!(hosted(&host, guest, move || host_pool.join().map(drop)), Err(WouldDeadlock));
 }
