@@ -65,6 +65,27 @@ fn poll_of_a_flush_racing_its_completion() {
     });
 }
 
+#[test]
+fn cancellation_of_a_flush_racing_its_completion() {
+    let model = Model::new("cancellation of a flush racing its completion");
+    model.few_executions("the threads share one lock").at_every_step().check(|| {
+        let delegate = ManualDelegate::new();
+        let executor = Builder::<u32, 4>::new(drop).max_items(1).build(delegate.clone()).unwrap();
+        executor.submit(1).unwrap();
+        let cancelled = executor.flush();
+        executor.submit(2).unwrap();
+        let later = executor.flush();
+
+        let worker = in_thread(&delegate, |delegate| delegate.take().unwrap().run());
+        drop(cancelled);
+        worker.join().unwrap();
+
+        assert!(!later.is_done());
+        delegate.run_all();
+        assert!(later.is_done());
+    });
+}
+
 /// The thread that ended the first batch may be the one that completes the flush of the second.
 #[test]
 fn flush_completed_by_the_previous_batch() {

@@ -19,6 +19,7 @@ fn main() {
     count::batch_allocates_nothing();
     count::tasks_allocate_only_queue_blocks();
     count::burst_retains_at_most_three_blocks();
+    count::cancelled_calls_are_freed();
     println!("allocations: ok");
 }
 
@@ -26,8 +27,10 @@ fn main() {
 mod count {
     use folio_sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
+    use std::task::{Context, Waker};
 
     use folio_executor::{BatchingExecutor, Builder, DEFAULT_BLOCK, OrderedExecutor};
+    use folio_sync::test_util::ManualExecutor;
     use folio_sync::test_util::alloc::{Counting, Counts};
 
     use super::support::{Gate, run_producers, wait_until};
@@ -185,5 +188,41 @@ mod count {
         let blocks = BURST / DEFAULT_BLOCK as u64;
         assert!(full.allocations <= blocks + blocks / 10 + 8, "{full:?}");
         fixture.shut_down();
+    }
+
+    /// The delegate never runs the batch, so every call has to wait.
+    pub(super) fn cancelled_calls_are_freed() {
+        let executor = BatchingExecutor::builder(drop).max_queued(1).build(ManualExecutor::new()).unwrap();
+        executor.submit(0).unwrap();
+
+        assert_freed_on_cancellation("flushes", || executor.flush());
+        assert_freed_on_cancellation("submissions", || executor.submit_async(1));
+        assert_freed_on_cancellation("finishes", || executor.finish());
+    }
+
+    /// Cancels calls one at a time and then all at once, while an earlier call keeps waiting.
+    fn assert_freed_on_cancellation<F: Future>(what: &str, call: impl Fn() -> F) {
+        const CALLS: usize = 5_000;
+        /// The line of callers that wait for capacity retains some empty entries.
+        const RETAINED_BYTES: i64 = 16 << 10;
+
+        let start_waiting = || {
+            let mut future = Box::pin(call());
+            assert!(future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            future
+        };
+        let _earlier = start_waiting();
+        let before = Counts::now();
+
+        for _ in 0..CALLS {
+            drop(start_waiting());
+        }
+        let retained = (Counts::now() - before).live_bytes();
+        assert!(retained <= RETAINED_BYTES, "consecutive {what} retain {retained} bytes");
+
+        let calls: Vec<_> = (0..CALLS).map(|_| start_waiting()).collect();
+        drop(calls);
+        let retained = (Counts::now() - before).live_bytes();
+        assert!(retained <= RETAINED_BYTES, "concurrent {what} retain {retained} bytes");
     }
 }

@@ -260,6 +260,7 @@ impl Capacity {
             line.vacant += 1;
             if line.vacant * 2 > line.entries.len() {
                 line.entries.retain(|entry| entry.waiter.is_some());
+                line.entries.shrink_to(RETAINED_ENTRIES.max(line.entries.len() * 2));
                 line.vacant = 0;
             }
         } else if self.is_admitted(id) {

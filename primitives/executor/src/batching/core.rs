@@ -6,6 +6,7 @@ use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, unwind};
 
+use super::callbacks::CallbackId;
 use super::capacity::Capacity;
 use super::delegate::Delegate;
 use super::finish::Finish;
@@ -324,11 +325,9 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         self.delegate.let_go(|payload| self.report(Part::Delegate, payload));
     }
 
-    /// Calls `done` once all pending tasks have run or been rejected.
-    pub(super) fn on_flushed(&self, done: Done) {
-        if let Some(done) = self.flushes.add(&self.queue, done) {
-            self.complete_flush(done);
-        }
+    /// Calls `done` once all pending tasks have run or been rejected. Returns its ID if it has to wait.
+    pub(super) fn on_flushed(&self, done: Done) -> Option<CallbackId> {
+        self.flushes.add(&self.queue, done).map_err(|done| self.complete_flush(done)).ok()
     }
 
     fn complete_flushes(&self, word: Word) {

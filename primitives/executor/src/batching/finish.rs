@@ -3,6 +3,7 @@
 use folio_sync::{Arc, Job, Mutex, unwind};
 
 use super::Part;
+use super::callbacks::{CallbackId, Callbacks};
 use super::core::{Core, Handlers};
 use super::flush::Done;
 use super::frame::Frame;
@@ -16,7 +17,7 @@ pub(super) struct Finish(Mutex<State>);
 struct State {
     stage: Stage,
     /// The callbacks to call once the handlers have been dropped.
-    waiting: Vec<Done>,
+    waiting: Callbacks<Done>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -41,22 +42,35 @@ impl Finish {
         }
         is_due
     }
+
+    /// Removes and returns the callback `id`, unless it has been taken to be called.
+    pub(super) fn cancel(&self, id: CallbackId) -> Option<Done> {
+        self.0.lock().waiting.remove(id)
+    }
 }
 
 /// Closes the executor, and calls `done` once its tasks have finished and its handlers have been dropped.
-pub(super) fn begin<T: Send + 'static, const N: usize>(core: &Arc<Core<T, N>>, done: Done) {
+///
+/// Returns the ID of `done`, unless the handlers had already been dropped.
+pub(super) fn begin<T: Send + 'static, const N: usize>(
+    core: &Arc<Core<T, N>>,
+    done: Done,
+) -> Option<CallbackId> {
     core.close();
     let mut state = core.finish.0.lock();
     if state.stage == Stage::Finished {
         drop(state);
-        return core.complete_flush(done);
+        core.complete_flush(done);
+        return None;
     }
-    state.waiting.push(done);
+    let id = state.waiting.push(done);
     drop(state);
+
     if core.finish.advance(Stage::Unrequested, Stage::Flushing) {
         let shared = Arc::clone(core);
         core.on_flushed(Box::new(move || dispose(&shared)));
     }
+    Some(id)
 }
 
 /// Drops the handlers on the delegate, since their destructors may block. The queue must be closed and empty.
@@ -97,8 +111,11 @@ pub(super) fn drop_handlers_if_ready<T: Send + 'static, const N: usize>(core: &C
         }
     });
     core.delegate.let_go(|payload| core.report(Part::Delegate, payload));
-    let finished = State { stage: Stage::Finished, waiting: Vec::new() };
-    let State { waiting, .. } = std::mem::replace(&mut *core.finish.0.lock(), finished);
+
+    let mut state = core.finish.0.lock();
+    state.stage = Stage::Finished;
+    let waiting = state.waiting.take_all();
+    drop(state);
     for done in waiting {
         core.complete_flush(done);
     }

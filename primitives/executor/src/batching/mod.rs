@@ -1,6 +1,7 @@
 //! The public API of the batching executor.
 
 mod builder;
+mod callbacks;
 mod capacity;
 mod core;
 mod delegate;
@@ -20,6 +21,7 @@ use folio_sync::atomic::Ordering;
 use folio_sync::{RejectReason, Rejected};
 
 use self::core::Core;
+use self::flush::Entry;
 pub use builder::{Builder, ConfigError};
 pub use flush::{Flush, WouldDeadlock};
 pub(crate) use frame::Frame;
@@ -203,7 +205,8 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// The flush covers the tasks submitted before this call, regardless of when it is first polled.
     ///
     /// # Memory
-    /// Makes three small allocations and adds an entry to the list of pending flushes.
+    /// Makes three small allocations and adds an entry to the list of pending flushes. Dropping the future
+    /// frees them all.
     ///
     /// # Progress
     /// Briefly locks that list. A batch takes the same lock when it ends, but only if a flush is pending.
@@ -253,9 +256,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// ```
     pub fn finish(&self) -> Flush {
         self.sender.core.finishing.store(true, Ordering::Relaxed);
-        let (flush, done) = self.sender.new_flush();
-        finish::begin(&self.sender.core, done);
-        flush
+        Flush::new(&self.sender.core, |done| finish::begin(&self.sender.core, done).map(Entry::Finish))
     }
 
     /// Stops accepting new tasks.

@@ -7,7 +7,7 @@ use folio_sync::{Arc, RejectReason, Rejected, SharedJob, arc_dyn};
 #[cfg(doc)]
 use super::BatchingExecutor;
 use super::core::{Batches, Core};
-use super::flush::Done;
+use super::flush::Entry;
 use super::{DEFAULT_BLOCK, Flush};
 use crate::queue::word::{CLOSED, MOST};
 
@@ -77,15 +77,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     ///
     /// See [`BatchingExecutor::flush`].
     pub fn flush(&self) -> Flush {
-        let (flush, done) = self.new_flush();
-        self.core.on_flushed(done);
-        flush
-    }
-
-    /// Returns a future and the callback that completes it.
-    pub(super) fn new_flush(&self) -> (Flush, Done) {
-        let core = Arc::clone(&self.core);
-        Flush::new(Box::new(move || core.is_inside()))
+        Flush::new(&self.core, |done| self.core.on_flushed(done).map(Entry::Flush))
     }
 
     /// Returns `true` if the executor has been closed, shut down or dropped.

@@ -111,6 +111,24 @@ fn dropping_a_flush_does_not_affect_queued_tasks() {
 }
 
 #[test]
+fn cancelled_flush_or_finish_releases_its_waker() {
+    for call in [BatchingExecutor::flush, BatchingExecutor::finish] {
+        let delegate = ManualExecutor::new();
+        let executor = noop_executor(&delegate);
+        executor.submit(0).unwrap();
+        let [earlier, mut cancelled, later] = [(); 3].map(|()| call(&executor));
+        let count = StdArc::new(CountingWaker::default());
+        assert!(pin!(&mut cancelled).poll(&mut Context::from_waker(&count.clone().into())).is_pending());
+
+        drop(cancelled);
+        assert_eq!(StdArc::strong_count(&count), 1);
+
+        delegate.run_all();
+        assert!(earlier.is_done() && later.is_done());
+    }
+}
+
+#[test]
 fn flush_callbacks_run_in_order_and_can_submit_and_flush() {
     let delegate = ManualExecutor::new();
     let executor = Shared::default();
