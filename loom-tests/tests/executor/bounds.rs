@@ -118,6 +118,54 @@ fn waiter_racing_close() {
     });
 }
 
+#[test]
+fn waiter_racing_the_drop_of_a_permit() {
+    model("waiter racing the drop of a permit", || {
+        let (executor, delegate) = bounded(1, 0, &[]);
+        let sender = executor.sender();
+        let mut reservation = Polled::new(sender.reserve());
+        assert!(reservation.poll());
+
+        // A lost wake-up leaves this thread parked, which loom reports as a deadlock.
+        let waiter = in_thread(&executor, |executor| executor.submit_blocking(1));
+        drop(reservation.outcome().unwrap());
+        assert_eq!(waiter.join().unwrap(), Ok(()));
+        assert!(executor.submit(2).is_err(), "the capacity was released twice");
+        delegate.run_all();
+    });
+}
+
+/// The waiter fits only beside the permit's task, which is lighter than reserved. No batch releases any weight.
+#[test]
+fn waiter_racing_the_release_of_a_surplus() {
+    model("waiter racing the release of a surplus", || {
+        let (executor, delegate) = bounded(3, 10, &[1]);
+        let mut reservation = Polled::new(executor.reserve_for(&9));
+        assert!(reservation.poll());
+
+        let waiter = in_thread(&executor, |executor| executor.submit_blocking(7));
+        reservation.outcome().unwrap().submit(2).unwrap();
+        assert_eq!(waiter.join().unwrap(), Ok(()));
+        assert_eq!(executor.queued_weight(), 10);
+        delegate.run_all();
+    });
+}
+
+#[test]
+fn heavy_task_of_a_permit_racing_the_release() {
+    model("heavy task of a permit racing the release", || {
+        let (executor, delegate) = bounded(2, 10, &[6]);
+        let mut reservation = Polled::new(executor.reserve());
+        assert!(reservation.poll());
+
+        let worker = in_thread(&delegate, |delegate| delegate.take().unwrap().run());
+        reservation.outcome().unwrap().submit(7).unwrap();
+        worker.join().unwrap();
+        delegate.run_all();
+        assert_eq!(executor.queued_weight(), 0);
+    });
+}
+
 /// A lost wake-up leaves a thread parked, which loom reports as a deadlock.
 #[test]
 fn two_threads_block_on_a_queue_of_capacity_1() {

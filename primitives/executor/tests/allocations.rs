@@ -197,6 +197,7 @@ mod count {
 
         assert_freed_on_cancellation("flushes", || executor.flush());
         assert_freed_on_cancellation("submissions", || executor.submit_async(1));
+        assert_freed_on_cancellation("reservations", || executor.reserve());
         assert_freed_on_cancellation("finishes", || executor.finish());
     }
 

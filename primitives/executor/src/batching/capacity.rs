@@ -2,7 +2,7 @@
 //!
 //! # Guarantees
 //! * **Bounds.** The capacity in use never exceeds the limits, except that any weight fits while none is in
-//!   use.
+//!   use, and that a permit's task may be heavier than the weight reserved for it.
 //! * **Fairness.** Waiters receive capacity in the order in which they joined the line. An acquisition that
 //!   starts while the line is not empty fails.
 //! * **Progress.** Acquiring and undoing are lock-free. The other operations lock the line only if it is not
@@ -11,7 +11,9 @@
 //! # Protocol
 //! One word holds the number of tasks that have capacity, and the flags `WAITING` and `CLOSED`. Their weight is in
 //! a second word. A caller that finds the count below its limit *charges* its weight and then raises the count,
-//! which makes it a *holder*. A holder *releases* its weight and then its count.
+//! which makes it a *holder*. A holder *releases* its weight and then its count. A holder that reserved
+//! capacity before it had its task *reweighs*: it adds the missing weight regardless of the limit, or releases
+//! the surplus.
 //!
 //! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that joins or
 //! leaves the line, or finds `WAITING` set when it releases, *admits* waiters from the front for as long as they
@@ -177,6 +179,24 @@ impl Capacity {
         let add = |used: u64| used.checked_add(weight).filter(|sum| used == 0 || *sum <= max);
         // Relaxed: the counter publishes no other data.
         step!("capacity.charge", self.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok())
+    }
+
+    /// Changes a holder's weight from `reserved` to `weight`, and returns the waiters to wake.
+    ///
+    /// Returns `None`, and changes nothing, if the weight in use would overflow.
+    #[must_use]
+    pub(super) fn reweigh(&self, reserved: u64, weight: u64) -> Option<Vec<Waiter>> {
+        if self.max_weight.is_none() || weight == reserved {
+            return Some(Vec::new());
+        }
+        if weight < reserved {
+            return Some(self.release(0, reserved - weight));
+        }
+
+        let add = |used: u64| used.checked_add(weight - reserved);
+        // Relaxed: the counter publishes no other data.
+        self.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Vec::new())
     }
 
     /// Returns one task's capacity without admitting waiters.

@@ -1,5 +1,6 @@
 //! The public API of the batching executor.
 
+mod budget;
 mod builder;
 mod callbacks;
 mod capacity;
@@ -10,9 +11,11 @@ mod flush;
 mod frame;
 mod handler;
 mod linger;
+mod permit;
 mod runner;
 mod sender;
 mod submit;
+mod wait;
 mod waiter;
 
 use std::fmt;
@@ -27,6 +30,7 @@ pub use flush::{Flush, WouldDeadlock};
 pub(crate) use frame::Frame;
 pub use handler::{Failure, Handler, Part};
 pub use linger::Linger;
+pub use permit::Permit;
 pub use sender::Sender;
 
 /// The default number of tasks per queue block.
@@ -143,11 +147,14 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     ///
     /// # Cancel safety
     /// If the future is dropped before it completes, the task is dropped without having been queued, and its
-    /// place or capacity passes to the next caller.
+    /// place or capacity passes to the next caller. To keep the task, use [`reserve`](Self::reserve).
     ///
     /// # Progress
-    /// Lock-free while capacity is available, in which case it does not yield to the runtime. Waiting briefly
-    /// locks the list of waiting callers.
+    /// Lock-free while capacity is available. Waiting briefly locks the list of waiting callers.
+    ///
+    /// After 128 calls on one thread that did not wait, the next call yields to the runtime before it queues its
+    /// task, so that a loop does not starve other async tasks. A call that is polled with a
+    /// [no-op waker](std::task::Waker::noop) never yields.
     ///
     /// # Errors
     /// Returns the task in [`Rejected`] if the executor is closed, or closes during the wait. Otherwise fails
@@ -171,6 +178,58 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// [`WouldDeadlock`](RejectReason::WouldDeadlock) instead of blocking.
     pub fn submit_blocking(&self, task: T) -> Result<(), Rejected<T>> {
         self.sender.submit_blocking(task)
+    }
+
+    /// Waits for the capacity of one task, and returns a permit to submit it.
+    ///
+    /// The caller keeps its task while it waits, so a timeout or another branch of a `select!` does not lose it.
+    /// It waits in the same line as the callers of [`submit_async`](Self::submit_async), and yields like them.
+    ///
+    /// ```
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use folio_executor::BatchingExecutor;
+    ///
+    /// let writer = BatchingExecutor::builder(|line: String| println!("{line}")).max_queued(2).spawn()?;
+    /// let line = String::from("hello");
+    /// # let cancelled = std::future::pending::<()>();
+    /// tokio::select! {
+    ///     permit = writer.reserve() => permit?.submit(line)?,
+    ///     () = cancelled => println!("{line} was not written"),
+    /// }
+    /// writer.finish().await;
+    /// # Ok(())
+    /// # }
+    /// # tokio::runtime::Builder::new_current_thread().build()?.block_on(example())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Weights
+    /// The task is not known yet, so this reserves no weight. It waits while the queued weight is above
+    /// [`max_queued_weight`](Builder::max_queued_weight), which each such permit can then exceed by its task. Use
+    /// [`reserve_for`](Self::reserve_for) to keep to the limit.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped before it completes, its place or capacity passes to the next caller.
+    ///
+    /// # Errors
+    /// Returns [`Closed`](RejectReason::Closed) if the executor is closed, or closes during the wait, and
+    /// [`Refused`](RejectReason::Refused) inside the reject handler.
+    pub fn reserve(&self) -> impl Future<Output = Result<Permit<'_, T, BLOCK>, RejectReason>> + Send {
+        self.sender.reserve()
+    }
+
+    /// Waits for the capacity of `task`, including its weight, and returns a permit to submit it.
+    ///
+    /// The task is [weighed](Builder::weigh) during this call, so the future does not borrow it, and again when it
+    /// is submitted. Otherwise this is the same as [`reserve`](Self::reserve).
+    ///
+    /// # Errors
+    /// Fails like `reserve`.
+    pub fn reserve_for<'a>(
+        &'a self,
+        task: &T,
+    ) -> impl Future<Output = Result<Permit<'a, T, BLOCK>, RejectReason>> + Send + use<'a, T, BLOCK> {
+        self.sender.reserve_for(task)
     }
 
     /// Queues several tasks in order, amortizing the cost of synchronization.
@@ -317,6 +376,8 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     }
 
     /// Returns the total weight of the queued tasks, or 0 if [`Builder::max_queued_weight`] is not set.
+    ///
+    /// This includes the weight that is reserved by [permits](Permit).
     pub fn queued_weight(&self) -> u64 {
         self.sender.core.capacity.as_ref().map_or(0, |capacity| capacity.weight())
     }

@@ -8,7 +8,7 @@ use folio_sync::{Arc, RejectReason, Rejected, SharedJob, arc_dyn};
 use super::BatchingExecutor;
 use super::core::{Batches, Core};
 use super::flush::Entry;
-use super::{DEFAULT_BLOCK, Flush};
+use super::{DEFAULT_BLOCK, Flush, Permit};
 use crate::queue::word::{CLOSED, MOST};
 
 /// A cloneable handle that submits tasks to a [`BatchingExecutor`].
@@ -28,7 +28,7 @@ use crate::queue::word::{CLOSED, MOST};
 pub struct Sender<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     pub(super) core: Arc<Core<T, BLOCK>>,
     /// The job that runs one batch.
-    handle: Arc<dyn SharedJob>,
+    pub(super) handle: Arc<dyn SharedJob>,
 }
 
 impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
@@ -53,7 +53,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// See [`BatchingExecutor::submit_async`].
     #[inline]
     pub fn submit_async(&self, task: T) -> impl Future<Output = Result<(), Rejected<T>>> + Send {
-        self.core.submit_async(task, &self.handle)
+        self.wait_and_submit(task)
     }
 
     /// Queues a task, blocking the current thread while the queue is full.
@@ -61,7 +61,26 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// # Errors
     /// See [`BatchingExecutor::submit_blocking`].
     pub fn submit_blocking(&self, task: T) -> Result<(), Rejected<T>> {
-        self.core.submit_blocking(task, &self.handle)
+        self.block_and_submit(task)
+    }
+
+    /// Waits for the capacity of one task, and returns a permit to submit it.
+    ///
+    /// # Errors
+    /// See [`BatchingExecutor::reserve`].
+    pub fn reserve(&self) -> impl Future<Output = Result<Permit<'_, T, BLOCK>, RejectReason>> + Send {
+        Permit::acquire(self, 0)
+    }
+
+    /// Waits for the capacity of `task`, including its weight, and returns a permit to submit it.
+    ///
+    /// # Errors
+    /// See [`BatchingExecutor::reserve_for`].
+    pub fn reserve_for<'a>(
+        &'a self,
+        task: &T,
+    ) -> impl Future<Output = Result<Permit<'a, T, BLOCK>, RejectReason>> + Send + use<'a, T, BLOCK> {
+        Permit::acquire(self, self.core.weigh(task))
     }
 
     /// Queues several tasks in order, amortizing the cost of synchronization.

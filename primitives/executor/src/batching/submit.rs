@@ -1,16 +1,14 @@
 //! The path of a task into the queue: weighing it, acquiring capacity, and pushing it.
 
 use std::future::poll_fn;
-use std::task::Poll;
 use std::vec::Drain;
 
-use folio_sync::{Arc, RejectReason, Rejected, SharedJob, thread, unwind};
+use folio_sync::{Arc, RejectReason, Rejected, SharedJob, unwind};
 
-use super::Part;
-use super::capacity::Capacity;
 use super::core::Core;
 use super::frame::Frame;
-use super::waiter::Waiter;
+use super::wait::Wait;
+use super::{Part, Sender, budget};
 use crate::queue::word::{CLOSED, MOST};
 use crate::queue::{HEAVIEST, Pushed, Reserved};
 
@@ -31,32 +29,12 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     #[inline(never)]
     fn submit_checked(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
         let weight = self.weigh(&task);
-        self.fill(self.acquire(weight).and_then(|()| self.reserve(weight)), task, weight, handle)
-    }
-
-    /// Queues a task, waiting for capacity if needed.
-    pub(super) async fn submit_async(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        let weight = self.weigh(&task);
-        let mut acquired = self.acquire(weight);
-        if let Some(mut wait) = self.wait_if_full(acquired, weight) {
-            acquired = poll_fn(|context| wait.poll(|| Waiter::Task(context.waker().clone()))).await;
-        }
-        self.fill(acquired.and_then(|()| self.reserve(weight)), task, weight, handle)
-    }
-
-    /// Queues a task, blocking until there is capacity if needed.
-    pub(super) fn submit_blocking(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        let weight = self.weigh(&task);
-        let mut acquired = self.acquire(weight);
-        if let Some(wait) = self.wait_if_full(acquired, weight) {
-            acquired = if self.is_inside() { Err(RejectReason::WouldDeadlock) } else { wait.block() };
-        }
-        self.fill(acquired.and_then(|()| self.reserve(weight)), task, weight, handle)
+        self.push(self.acquire(weight), task, weight, handle)
     }
 
     /// Acquires capacity for one task, without waiting.
     #[inline]
-    fn acquire(&self, weight: u64) -> Result<(), RejectReason> {
+    pub(super) fn acquire(&self, weight: u64) -> Result<(), RejectReason> {
         if Frame::is_rejecting(self.identity()) {
             return Err(RejectReason::Refused);
         }
@@ -66,15 +44,41 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    fn wait_if_full(&self, acquired: Result<(), RejectReason>, weight: u64) -> Option<Wait<'_, T, N>> {
-        let capacity = self.capacity.as_deref().filter(|_| acquired == Err(RejectReason::Full))?;
-        Some(Wait { core: self, capacity, weight, id: None })
+    /// Converts capacity for a task of weight `reserved` into capacity for one of `weight`, or releases it.
+    fn redeem(&self, reserved: u64, weight: u64) -> Result<(), RejectReason> {
+        if Frame::is_rejecting(self.identity()) {
+            self.release_unused(reserved);
+            return Err(RejectReason::Refused);
+        }
+
+        let Some(capacity) = &self.capacity else { return Ok(()) };
+        if let Some(woken) = capacity.reweigh(reserved, weight) {
+            self.wake(woken);
+            Ok(())
+        } else {
+            self.release_unused(reserved);
+            Err(self.why_full())
+        }
     }
 
-    /// Claims a slot for a task that has capacity, or returns that capacity.
+    /// Frees the capacity that was reserved for a task of `weight`, and wakes the callers that receive it.
+    pub(super) fn release_unused(&self, weight: u64) {
+        if let Some(capacity) = &self.capacity {
+            self.wake(capacity.release(1, weight));
+        }
+    }
+
+    /// Queues a task if it has `acquired` capacity. Returns that capacity if the queue refuses the task.
     #[inline]
-    fn reserve(&self, weight: u64) -> Result<Reserved<'_, T, N>, RejectReason> {
-        self.queue.reserve().inspect_err(|_| self.undo(&[weight]))
+    fn push(
+        &self,
+        acquired: Result<(), RejectReason>,
+        task: T,
+        weight: u64,
+        handle: &Arc<dyn SharedJob>,
+    ) -> Result<(), Rejected<T>> {
+        let reserved = acquired.and_then(|()| self.queue.reserve().inspect_err(|_| self.undo(&[weight])));
+        self.fill(reserved, task, weight, handle)
     }
 
     /// Writes a task to its slot, if it has one, and schedules a batch if needed.
@@ -157,7 +161,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     #[inline]
-    fn weigh(&self, task: &T) -> u64 {
+    pub(super) fn weigh(&self, task: &T) -> u64 {
         let Some(weigh) = &self.weigh else { return 0 };
         let weight = unwind::catch(|| weigh(task)).unwrap_or_else(|payload| {
             self.report(Part::Weigher, payload);
@@ -168,54 +172,35 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 }
 
-/// One task's wait for capacity. Dropping it gives up the place in the line, or the capacity received.
-struct Wait<'a, T: Send + 'static, const N: usize> {
-    core: &'a Core<T, N>,
-    capacity: &'a Capacity,
-    weight: u64,
-    /// The ID in the line, from the first poll until the last.
-    id: Option<u64>,
-}
+impl<T: Send + 'static, const N: usize> Sender<T, N> {
+    /// Queues a task, waiting for capacity if needed.
+    pub(super) async fn wait_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
+        // Yield before the task is queued, so that a cancelled call has queued nothing.
+        poll_fn(budget::poll_spend).await;
 
-impl<T: Send + 'static, const N: usize> Wait<'_, T, N> {
-    /// Completes once the task has capacity or the executor is closed. Until then, arranges for `waiter` to be woken.
-    fn poll(&mut self, waiter: impl FnOnce() -> Waiter) -> Poll<Result<(), RejectReason>> {
-        let outcome = match self.id {
-            Some(id) if self.capacity.is_admitted(id) => Ok(()),
-            Some(id) => std::task::ready!(self.capacity.poll(id, waiter())),
-            None => {
-                let (id, woken) = self.capacity.join(self.weight, waiter());
-                self.id = Some(id);
-                self.core.wake(woken);
-                if !self.capacity.is_admitted(id) {
-                    return Poll::Pending;
-                }
-                Ok(())
-            }
+        let weight = self.core.weigh(&task);
+        let mut acquired = self.core.acquire(weight);
+        if acquired == Err(RejectReason::Full) {
+            let mut wait = Wait::new(self, weight);
+            acquired = poll_fn(|context| wait.poll(context)).await;
+        }
+        self.core.push(acquired, task, weight, &self.handle)
+    }
+
+    /// Queues a task, blocking until there is capacity if needed.
+    pub(super) fn block_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
+        let weight = self.core.weigh(&task);
+        let acquired = match self.core.acquire(weight) {
+            Err(RejectReason::Full) if self.core.is_inside() => Err(RejectReason::WouldDeadlock),
+            Err(RejectReason::Full) => Wait::new(self, weight).block(),
+            acquired => acquired,
         };
-        self.id = None;
-        Poll::Ready(outcome)
+        self.core.push(acquired, task, weight, &self.handle)
     }
 
-    fn block(mut self) -> Result<(), RejectReason> {
-        loop {
-            match self.poll(|| Waiter::Thread(thread::current())) {
-                Poll::Ready(outcome) => return outcome,
-                Poll::Pending => {
-                    crate::inline::hand_off();
-                    thread::park();
-                }
-            }
-        }
-    }
-}
-
-impl<T: Send + 'static, const N: usize> Drop for Wait<'_, T, N> {
-    #[inline]
-    fn drop(&mut self) {
-        if let Some(id) = self.id {
-            let (_own, woken) = self.capacity.leave(id, self.weight);
-            self.core.wake(woken);
-        }
+    /// Queues a task in capacity that the caller acquired with the weight `reserved`.
+    pub(super) fn submit_reserved(&self, task: T, reserved: u64) -> Result<(), Rejected<T>> {
+        let weight = self.core.weigh(&task);
+        self.core.push(self.core.redeem(reserved, weight), task, weight, &self.handle)
     }
 }

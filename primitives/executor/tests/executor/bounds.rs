@@ -1,8 +1,10 @@
 //! Limits on the number and weight of queued tasks, and delegates that are full.
 
+mod permits;
 mod waiting;
+mod yielding;
 
-use folio_executor::{BatchingExecutor, OrderedExecutor};
+use folio_executor::{BatchingExecutor, Builder, OrderedExecutor};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Executor, Job, OnceLock, RejectReason, Rejected};
 
@@ -10,6 +12,16 @@ use crate::support::{Gate, Log, TaskTracker, run_batches, run_producers};
 
 fn full<T>(task: T) -> Result<(), Rejected<T>> {
     Err(Rejected::new(task, RejectReason::Full))
+}
+
+/// Returns an executor whose tasks weigh their value, its delegate, and the tasks that it has run.
+pub(crate) fn bounded(
+    bounds: impl FnOnce(Builder<u64>) -> Builder<u64>,
+) -> (BatchingExecutor<u64>, ManualExecutor, Log<u64>) {
+    let (delegate, ran) = (ManualExecutor::new(), Log::new());
+    let recorded = ran.clone();
+    let builder = BatchingExecutor::builder(move |task| recorded.push(task)).weigh(|&task| task);
+    (bounds(builder).build(delegate.clone()).unwrap(), delegate, ran)
 }
 
 #[test]

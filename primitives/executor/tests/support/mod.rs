@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 pub(crate) mod history;
+pub(crate) mod polled;
 
 use folio_sync::Arc;
 use std::fmt;

@@ -1,79 +1,23 @@
 //! Waiting for capacity with `submit_async` and `submit_blocking`.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 
-use folio_executor::{BatchingExecutor, Builder, Handler, Part, RejectReason, Rejected, Sender};
+use folio_executor::{BatchingExecutor, Handler, Part, RejectReason, Rejected, Sender};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::test_util::pause::{Stop, When};
 use proptest::prelude::*;
 
+use super::bounded;
+use crate::support::polled::{Polled, now};
 use crate::support::{Log, TaskTracker, failures_to, run_producers, wait_until};
-
-type Submitted = Result<(), Rejected<u64>>;
-
-#[derive(Default)]
-struct Woken(AtomicBool);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// A call of `submit_async`. Each poll passes a new waker, so only the latest one counts.
-struct Call<'a> {
-    future: Pin<Box<dyn Future<Output = Submitted> + Send + 'a>>,
-    woken: Arc<Woken>,
-}
-
-impl<'a> Call<'a> {
-    fn new(executor: &'a BatchingExecutor<u64>, task: u64) -> Self {
-        Self { future: Box::pin(executor.submit_async(task)), woken: Arc::default() }
-    }
-
-    #[track_caller]
-    fn waiting(executor: &'a BatchingExecutor<u64>, task: u64) -> Self {
-        let mut call = Self::new(executor, task);
-        assert_eq!(call.poll(), Poll::Pending);
-        call
-    }
-
-    fn poll(&mut self) -> Poll<Submitted> {
-        self.woken = Arc::default();
-        self.future.as_mut().poll(&mut Context::from_waker(&Arc::clone(&self.woken).into()))
-    }
-
-    fn is_woken(&self) -> bool {
-        self.woken.0.load(Ordering::Relaxed)
-    }
-
-    #[track_caller]
-    fn resume(mut self) -> Submitted {
-        assert!(self.is_woken(), "the call was not woken");
-        let Poll::Ready(submitted) = self.poll() else { panic!("the call is still waiting") };
-        submitted
-    }
-}
-
-/// Returns an executor whose tasks weigh their value, its delegate, and the tasks that it has run.
-fn bounded(
-    bounds: impl FnOnce(Builder<u64>) -> Builder<u64>,
-) -> (BatchingExecutor<u64>, ManualExecutor, Log<u64>) {
-    let (delegate, ran) = (ManualExecutor::new(), Log::new());
-    let recorded = ran.clone();
-    let builder = BatchingExecutor::builder(move |task| recorded.push(task)).weigh(|&task| task);
-    (bounds(builder).build(delegate.clone()).unwrap(), delegate, ran)
-}
 
 #[test]
 fn waiters_are_served_in_order_and_not_overtaken() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued(1));
     executor.submit(0).unwrap();
-    let mut calls: VecDeque<_> = (1..4).map(|task| Call::waiting(&executor, task)).collect();
+    let mut calls: VecDeque<_> = (1..4).map(|task| Polled::waiting(executor.submit_async(task))).collect();
     while let Some(call) = calls.pop_front() {
         delegate.run_all();
         assert_eq!(executor.submit(9), Err(Rejected::new(9, RejectReason::Full)));
@@ -88,7 +32,8 @@ fn waiters_are_served_in_order_and_not_overtaken() {
 fn light_tasks_do_not_starve_a_heavy_one() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued_weight(10));
     executor.submit(1).unwrap();
-    let (heavy, light) = (Call::waiting(&executor, 11), Call::waiting(&executor, 2));
+    let (heavy, light) =
+        (Polled::waiting(executor.submit_async(11)), Polled::waiting(executor.submit_async(2)));
     assert_eq!(executor.submit_all(&mut vec![1]), Err(RejectReason::Full));
     delegate.run_all();
     assert_eq!((heavy.resume(), light.is_woken()), (Ok(()), false));
@@ -102,8 +47,11 @@ fn light_tasks_do_not_starve_a_heavy_one() {
 fn cancelled_waiter_passes_its_position_or_capacity_to_the_next() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued_weight(10));
     executor.submit(1).unwrap();
-    let (heavy, light, last) =
-        (Call::waiting(&executor, 10), Call::waiting(&executor, 8), Call::waiting(&executor, 7));
+    let (heavy, light, last) = (
+        Polled::waiting(executor.submit_async(10)),
+        Polled::waiting(executor.submit_async(8)),
+        Polled::waiting(executor.submit_async(7)),
+    );
     drop(heavy);
     assert!(light.is_woken() && !last.is_woken());
     drop(light);
@@ -119,12 +67,13 @@ fn closing_returns_the_tasks_of_waiters() {
     for close in ways {
         let (executor, delegate, ran) = bounded(|builder| builder.max_queued(1).max_queued_weight(10));
         executor.submit(1).unwrap();
-        let (admitted, waiting) = (Call::waiting(&executor, 2), Call::waiting(&executor, 3));
+        let (admitted, waiting) =
+            (Polled::waiting(executor.submit_async(2)), Polled::waiting(executor.submit_async(3)));
         delegate.run_all();
         close(&executor);
         let closed = |task| Err(Rejected::new(task, RejectReason::Closed));
         assert_eq!((waiting.resume(), admitted.resume()), (closed(3), closed(2)));
-        assert_eq!(Call::new(&executor, 4).poll(), Poll::Ready(closed(4)));
+        assert_eq!(Polled::new(executor.submit_async(4)).poll(), Poll::Ready(closed(4)));
         assert_eq!(executor.submit_blocking(5), closed(5));
         delegate.run_all();
         assert_eq!((ran.take(), executor.queued_weight()), (vec![1], 0));
@@ -135,7 +84,8 @@ fn closing_returns_the_tasks_of_waiters() {
 fn rejected_batch_frees_capacity_for_waiters() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued(1));
     executor.submit(1).unwrap();
-    let (refused, served) = (Call::waiting(&executor, 2), Call::waiting(&executor, 3));
+    let (refused, served) =
+        (Polled::waiting(executor.submit_async(2)), Polled::waiting(executor.submit_async(3)));
     drop(delegate.take_next());
     delegate.refuse_next(1);
     assert_eq!(refused.resume(), Err(Rejected::new(2, RejectReason::Refused)));
@@ -157,11 +107,11 @@ fn panicking_waker_does_not_affect_other_waiters() {
     let failures = Log::new();
     let (executor, delegate, _) = bounded(|builder| builder.max_queued(2).on_failure(failures_to(&failures)));
     executor.submit_all(&mut vec![1, 2]).unwrap();
-    let (mut first, waker) = (Call::new(&executor, 3), Waker::from(Arc::new(Panics)));
-    assert!(first.future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-    let second = Call::waiting(&executor, 4);
+    let (mut first, waker) = (Box::pin(executor.submit_async(3)), Waker::from(Arc::new(Panics)));
+    assert!(first.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    let second = Polled::waiting(executor.submit_async(4));
     delegate.run_all();
-    assert_eq!((second.resume(), first.poll()), (Ok(()), Poll::Ready(Ok(()))));
+    assert_eq!((second.resume(), now(first)), (Ok(()), Ok(())));
     assert_eq!(failures.take(), [(Part::Waker, "broken waker".into())]);
 }
 
@@ -292,8 +242,8 @@ proptest! {
     ) {
         let (executor, delegate, ran) = bounded(|builder| builder.max_queued(max_tasks).max_queued_weight(10));
         // The first `admitted` calls hold capacity.
-        let (mut queued, mut calls, mut admitted) = (Vec::new(), Vec::<(u64, Call<'_>)>::new(), 0);
-        let used = |queued: &[u64], admitted: &[(u64, Call<'_>)]| {
+        let (mut queued, mut calls, mut admitted) = (Vec::new(), Vec::<(u64, Polled<_>)>::new(), 0);
+        let used = |queued: &[u64], admitted: &[(u64, Polled<_>)]| {
             (queued.len() + admitted.len(), queued.iter().chain(admitted.iter().map(|call| &call.0)).sum::<u64>())
         };
         let fits = |(tasks, weight), task| tasks < max_tasks && (weight == 0 || weight + task <= 10);
@@ -305,10 +255,10 @@ proptest! {
                     queued.extend(accepts(task).then_some(task));
                 }
                 Step::Start(task) if accepts(task) => {
-                    prop_assert_eq!(Call::new(&executor, task).poll(), Poll::Ready(Ok(())));
+                    prop_assert_eq!(Polled::new(executor.submit_async(task)).poll(), Poll::Ready(Ok(())));
                     queued.push(task);
                 }
-                Step::Start(task) => calls.push((task, Call::waiting(&executor, task))),
+                Step::Start(task) => calls.push((task, Polled::waiting(executor.submit_async(task)))),
                 Step::Poll(index) if index < admitted => {
                     let (task, call) = calls.remove(index);
                     prop_assert_eq!(call.resume(), Ok(()));

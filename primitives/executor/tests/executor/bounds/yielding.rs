@@ -1,0 +1,72 @@
+//! Loops of async submissions, which yield although the queue has capacity.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+use super::bounded;
+use crate::support::polled::{Polled, now};
+
+#[test]
+fn loop_of_submissions_yields_before_it_queues_a_task() {
+    let (executor, delegate, ran) = bounded(|builder| builder);
+    let mut producer = Polled::new(async {
+        for task in 0..300 {
+            executor.submit_async(task).await.unwrap();
+        }
+    });
+
+    for queued in [128, 256] {
+        assert!(producer.poll().is_pending() && producer.is_woken());
+        assert_eq!(executor.queued(), queued);
+    }
+    producer.resume();
+
+    delegate.run_all();
+    assert_eq!(ran.take(), Vec::from_iter(0..300));
+}
+
+#[test]
+fn loop_of_reservations_yields() {
+    let (executor, _, _) = bounded(|builder| builder.max_queued(1000));
+    let mut producer = Polled::new(async {
+        for task in 0..200 {
+            executor.reserve().await.unwrap().submit(task).unwrap();
+        }
+    });
+
+    assert!(producer.poll().is_pending());
+    assert_eq!(executor.queued(), 128);
+    producer.resume();
+}
+
+#[test]
+fn waiting_for_capacity_counts_as_a_yield() {
+    let (executor, delegate, _) = bounded(|builder| builder.max_queued(100));
+    for _ in 0..3 {
+        for task in 0..100 {
+            now(executor.submit_async(task)).unwrap();
+        }
+        drop(Polled::waiting(executor.submit_async(100)));
+        delegate.run_all();
+    }
+}
+
+#[test]
+fn submission_with_a_noop_waker_completes_in_one_poll() {
+    let (executor, _, _) = bounded(|builder| builder);
+    let mut context = Context::from_waker(Waker::noop());
+    for task in 0..300 {
+        assert_eq!(pin!(executor.submit_async(task)).poll(&mut context), Poll::Ready(Ok(())));
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(tsan, ignore = "ThreadSanitizer cannot see the synchronization in tokio")]
+async fn busy_producer_lets_other_tokio_tasks_run() {
+    let (executor, _, _) = bounded(|builder| builder);
+    let other = tokio::spawn(async {});
+    for task in 0..1000 {
+        executor.submit_async(task).await.unwrap();
+    }
+    assert!(other.is_finished());
+}
