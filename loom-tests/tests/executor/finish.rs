@@ -1,9 +1,9 @@
 //! Models of `flush`, `finish` and dropping the handler.
 
-use folio_executor::{BatchingExecutor, Builder};
+use folio_executor::{BatchingExecutor, Builder, FinishError};
 use folio_sync::atomic::{AtomicU32, Ordering};
 use folio_sync::test_util::{Model, Tracked};
-use folio_sync::{Arc, SerialExecutor};
+use folio_sync::{Arc, Mutex, SerialExecutor};
 
 use crate::{Inline, ManualDelegate, Polled, in_thread};
 
@@ -180,5 +180,45 @@ fn drop_racing_a_sender() {
         drop(executor);
         other.join().unwrap();
         assert_eq!(effects.get().1, 1, "the handler outlives the executor");
+    });
+}
+
+fn failing() -> Builder<u32, 4> {
+    Builder::try_new(|_| Err("the disk is full"))
+}
+
+#[test]
+fn failure_of_the_handler_racing_submit() {
+    model("failure of the handler racing submit", || {
+        let delegate = ManualDelegate::new();
+        let rejected = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&rejected);
+        let builder = failing().on_rejected(move |task| recorded.lock().push(task.value));
+        let executor = builder.build(delegate.clone()).unwrap();
+        executor.submit(1).unwrap();
+
+        let worker = in_thread(&delegate, |delegate| delegate.take().unwrap().run());
+        let submitted = executor.submit(2);
+        worker.join().unwrap();
+        delegate.run_all();
+
+        let expected = if submitted.is_ok() { vec![2] } else { Vec::new() };
+        assert_eq!(*rejected.lock(), expected);
+    });
+}
+
+/// The first call makes the batch's thread drop the handlers, while the second call asks for the result.
+#[test]
+fn try_finish_racing_the_failure_of_the_handler() {
+    model("try_finish racing the failure of the handler", || {
+        let delegate = ManualDelegate::new();
+        let executor = failing().build(delegate.clone()).unwrap();
+        executor.submit(1).unwrap();
+        let first = executor.try_finish();
+
+        let worker = in_thread(&delegate, |delegate| delegate.take().unwrap().run());
+        assert!(matches!(executor.try_finish().wait(), Err(FinishError::Failed(_))));
+        worker.join().unwrap();
+        assert!(matches!(first.wait(), Err(FinishError::Failed(_))));
     });
 }

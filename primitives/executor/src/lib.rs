@@ -55,8 +55,8 @@ pub use adapters::RayonExecutor;
 #[cfg(feature = "tokio")]
 pub use adapters::TokioExecutor;
 pub use batching::{
-    BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, Flush, Handler, Linger, Part, Permit,
-    Sender, WouldDeadlock,
+    BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, FinishError, Flush, Handler, Linger,
+    Part, Permit, Sender, TryFinish, TryHandler, WouldDeadlock,
 };
 pub use ordered::{JobPanic, OrderedBuilder, OrderedExecutor, Worker};
 pub use serial::Serial;

@@ -1,5 +1,6 @@
 //! The settings of a batching executor.
 
+use std::error::Error;
 use std::{fmt, io};
 
 use folio_sync::atomic::AtomicBool;
@@ -7,13 +8,14 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::{Executor, Job, Rejected, SerialExecutor};
 
 use super::capacity::Capacity;
-use super::core::{Core, Handlers, Weigher};
+use super::core::{Core, Weigher};
 use super::delegate::Delegate;
 use super::finish::Finish;
 use super::flush::Flushes;
-use super::handler::Closure;
+use super::handler::{Closure, NeverFails};
+use super::handlers::Handlers;
 use super::runner::Limits;
-use super::{BatchingExecutor, DEFAULT_BLOCK, Failure, Handler, Linger};
+use super::{BatchingExecutor, DEFAULT_BLOCK, Failure, Handler, Linger, TryHandler};
 use crate::OrderedExecutor;
 use crate::queue::Queue;
 use crate::queue::word::MOST;
@@ -39,7 +41,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-impl std::error::Error for ConfigError {}
+impl Error for ConfigError {}
 
 /// Configures and builds a [`BatchingExecutor`].
 #[must_use = "a builder does nothing until `spawn` or `build` is called"]
@@ -67,6 +69,27 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     ///
     /// See [`new`](Self::new) for the requirements on `BLOCK`.
     pub fn handled_by(handler: impl Handler<T> + 'static) -> Self {
+        Self::with_handlers(Handlers::new(Box::new(NeverFails(handler))))
+    }
+
+    /// Creates a builder for an executor that calls `handler` with each task, and stops at its first error.
+    ///
+    /// See [`TryHandler`] for the effects of an error, and [`new`](Self::new) for the requirements on `BLOCK`.
+    pub fn try_new<E>(handler: impl FnMut(T) -> Result<(), E> + Send + 'static) -> Self
+    where
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        Self::try_handled_by(Closure(handler))
+    }
+
+    /// Creates a builder that uses a [`TryHandler`], which is also notified at the end of each batch.
+    ///
+    /// See [`new`](Self::new) for the requirements on `BLOCK`.
+    pub fn try_handled_by(handler: impl TryHandler<T> + 'static) -> Self {
+        Self::with_handlers(Handlers { is_fallible: true, ..Handlers::new(Box::new(handler)) })
+    }
+
+    fn with_handlers(handlers: Handlers<T, BLOCK>) -> Self {
         Self {
             max_items: 1024,
             max_weight: 5 << 20,
@@ -75,7 +98,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
             linger: Linger::default(),
             weigh: None,
             failed: Box::new(|_| ()),
-            handlers: Handlers { run: Box::new(handler), reject: Box::new(drop) },
+            handlers,
         }
     }
 
@@ -148,7 +171,8 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
 
     /// Sets the callback that receives panics caught in user code.
     ///
-    /// By default, only the process's panic hook reports them.
+    /// The process's panic hook reports them too, and [`try_finish`](BatchingExecutor::try_finish) returns the
+    /// handler's first panic.
     pub fn on_failure(mut self, sink: impl Fn(Failure) + Send + Sync + 'static) -> Self {
         self.failed = Box::new(sink);
         self

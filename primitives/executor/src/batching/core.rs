@@ -12,7 +12,8 @@ use super::delegate::Delegate;
 use super::finish::Finish;
 use super::flush::{Done, Flushes};
 use super::frame::Frame;
-use super::runner::{Limits, Progress, Runner};
+use super::handlers::Handlers;
+use super::runner::{Limits, Progress};
 use super::waiter::Waiter;
 use super::{Failure, Part};
 use crate::queue::word::{CLOSED, FLUSH, SHUT, Word};
@@ -20,12 +21,6 @@ use crate::queue::{Ended, Next, Queue, Turn};
 
 /// A function that returns a task's weight.
 pub(super) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
-
-/// User callbacks that may only be called while holding the queue's turn.
-pub(super) struct Handlers<T, const N: usize> {
-    pub(super) run: Box<dyn Runner<T, N>>,
-    pub(super) reject: Box<dyn FnMut(Rejected<T>) + Send>,
-}
 
 /// State shared between a `BatchingExecutor` and its batch jobs.
 pub(super) struct Core<T, const N: usize> {
@@ -148,10 +143,8 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             while let Next::Item(task, weight) = turn.next() {
                 self.release(1, weight);
                 let rejected = Rejected::new(task, reason);
-                let called = self.handlers.with_mut(|handlers| {
-                    // SAFETY: holding `turn` gives exclusive access to the handlers, and submissions from the
-                    // reject handler fail.
-                    let handlers = unsafe { &mut *handlers };
+                let called = self.with_handlers(&mut turn, |handlers, _| {
+                    handlers.outcome.record_rejection(reason);
                     unwind::catch(|| (handlers.reject)(rejected))
                 });
                 if let Err(payload) = called {
@@ -174,10 +167,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         let Some(mut turn) = self.queue.begin() else { return Batch::Over };
         let mut progress = Progress::default();
         if !turn.is_shut() {
-            // After a task panics, continue the batch with the next task.
-            while let Err(payload) = unwind::catch(|| self.run_some(&mut turn, &mut progress)) {
-                self.report(Part::Task, payload);
-            }
+            self.run_tasks(&mut turn, &mut progress);
             if progress.items > 0 {
                 self.release(progress.items, progress.weight);
                 self.end_batch(&mut turn);
@@ -200,29 +190,6 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         match ended {
             Ended::Idle | Ended::Awaited => Batch::Over,
             Ended::Again => Batch::Again,
-        }
-    }
-
-    /// Runs tasks until the batch ends or a task panics.
-    fn run_some(&self, turn: &mut Turn<'_, T, N>, progress: &mut Progress) {
-        self.handlers.with_mut(|handlers| {
-            // SAFETY: holding `turn` gives exclusive access to the handlers, and a re-entrant batch is
-            // deferred to the outer frame.
-            let handlers = unsafe { &mut *handlers };
-            handlers.run.run_some(turn, progress, &self.limits, &self.stop);
-        });
-    }
-
-    /// Calls [`Handler::batch_ended`](super::Handler::batch_ended). The `_turn` argument proves that the caller holds the turn.
-    fn end_batch(&self, _turn: &mut Turn<'_, T, N>) {
-        let called = self.handlers.with_mut(|handlers| {
-            // SAFETY: holding `turn` gives exclusive access to the handlers, and a re-entrant batch is
-            // deferred to the outer frame.
-            let handlers = unsafe { &mut *handlers };
-            unwind::catch(|| handlers.run.end_batch())
-        });
-        if let Err(payload) = called {
-            self.report(Part::BatchEnd, payload);
         }
     }
 

@@ -2,12 +2,13 @@
 
 use folio_sync::{Arc, Job, Mutex, unwind};
 
-use super::Part;
 use super::callbacks::{CallbackId, Callbacks};
-use super::core::{Core, Handlers};
+use super::core::Core;
 use super::flush::Done;
 use super::frame::Frame;
-use super::handler::Closure;
+use super::handlers::Handlers;
+use super::outcome::Outcome;
+use super::{FinishError, Part};
 
 /// The progress of dropping an executor's handlers.
 #[derive(Default)]
@@ -18,6 +19,8 @@ struct State {
     stage: Stage,
     /// The callbacks to call once the handlers have been dropped.
     waiting: Callbacks<Done>,
+    /// Moved here from the handlers when the stage becomes `Finished`.
+    outcome: Outcome,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -46,6 +49,11 @@ impl Finish {
     /// Removes and returns the callback `id`, unless it has been taken to be called.
     pub(super) fn cancel(&self, id: CallbackId) -> Option<Done> {
         self.0.lock().waiting.remove(id)
+    }
+
+    /// Returns the result of the executor's work. The handlers must have been dropped.
+    pub(super) fn outcome(&self) -> Result<(), FinishError> {
+        self.0.lock().outcome.to_result()
     }
 }
 
@@ -97,15 +105,16 @@ pub(super) fn drop_handlers_if_ready<T: Send + 'static, const N: usize>(core: &C
     if !core.finish.advance(Stage::Ready, Stage::Dropping) {
         return;
     }
-    let Handlers { run, reject } = core.handlers.with_mut(|handlers| {
+    let Handlers { run, reject, mut outcome, .. } = core.handlers.with_mut(|handlers| {
         // SAFETY: a flush of the closed queue has completed, so every turn happened before, and no other can
         // begin. Only one thread leaves `Ready`.
-        unsafe { handlers.replace(Handlers { run: Box::new(Closure(drop)), reject: Box::new(drop) }) }
+        unsafe { handlers.replace(Handlers::new(Handlers::placeholder())) }
     });
     // In the frame, a destructor that waits for `finish` gets an error instead of a deadlock.
     Frame::within(core.identity(), false, |_| {
         for dropped in [unwind::catch(|| drop(run)), unwind::catch(|| drop(reject))] {
             if let Err(payload) = dropped {
+                outcome.record_panic(Part::Drop, &payload);
                 core.report(Part::Drop, payload);
             }
         }
@@ -114,6 +123,7 @@ pub(super) fn drop_handlers_if_ready<T: Send + 'static, const N: usize>(core: &C
 
     let mut state = core.finish.0.lock();
     state.stage = Stage::Finished;
+    state.outcome = outcome;
     let waiting = state.waiting.take_all();
     drop(state);
     for done in waiting {

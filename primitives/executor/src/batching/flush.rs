@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use folio_sync::{Arc, Mutex, thread};
 
+use super::FinishError;
 use super::callbacks::{CallbackId, Callbacks};
 use super::core::Core;
 use super::waiter::Waiter;
@@ -86,6 +87,8 @@ trait Source: Send + Sync {
 
     /// Removes and returns a callback. It may own a waker, so it must be dropped outside the list's lock.
     fn cancel(&self, entry: Entry) -> Option<Done>;
+
+    fn outcome(&self) -> Result<(), FinishError>;
 }
 
 impl<T: Send + 'static, const N: usize> Source for Arc<Core<T, N>> {
@@ -98,6 +101,10 @@ impl<T: Send + 'static, const N: usize> Source for Arc<Core<T, N>> {
             Entry::Flush(id) => self.flushes.cancel(id),
             Entry::Finish(id) => self.finish.cancel(id),
         }
+    }
+
+    fn outcome(&self) -> Result<(), FinishError> {
+        self.finish.outcome()
     }
 }
 
@@ -155,6 +162,15 @@ impl Flush {
     /// Returns [`WouldDeadlock`] if the flush is incomplete and the current thread is needed to run its
     /// tasks.
     pub fn wait(mut self) -> Result<(), WouldDeadlock> {
+        self.block()
+    }
+
+    /// Returns the result of the executor's work. This must be a `finish` that has completed.
+    pub(super) fn outcome(&self) -> Result<(), FinishError> {
+        self.source.outcome()
+    }
+
+    pub(super) fn block(&mut self) -> Result<(), WouldDeadlock> {
         if self.wait_as(|| Waiter::Thread(thread::current())) {
             return Ok(());
         }

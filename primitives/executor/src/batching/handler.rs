@@ -1,5 +1,7 @@
-//! The handler trait, and reports of panics in user code.
+//! The handler traits, and reports of panics in user code.
 
+use std::convert::Infallible;
+use std::error::Error;
 use std::fmt;
 
 use folio_sync::unwind;
@@ -46,13 +48,98 @@ pub trait Handler<T>: Send {
     fn batch_ended(&mut self) {}
 }
 
-/// Adapts a closure to [`Handler`].
+/// A [`Handler`] that can fail. Its error is returned by [`try_finish`](super::BatchingExecutor::try_finish).
+///
+/// The first error or panic [shuts the executor down](super::BatchingExecutor::shutdown_now), so that nothing is
+/// written after a failed write. The handler is then dropped without another call, not even `batch_ended`, which
+/// releases any reply channels that it holds. Queued tasks go to [`on_rejected`](super::Builder::on_rejected),
+/// and later submissions fail as closed. To fail only one task, send the error to its caller and return `Ok`.
+///
+/// ```
+/// use std::io::{self, Write};
+///
+/// use folio_executor::{BatchingExecutor, FinishError, TryHandler};
+///
+/// /// Buffers lines and writes once per batch.
+/// struct Writer<W>(io::BufWriter<W>);
+///
+/// impl<W: Write + Send> TryHandler<&'static str> for Writer<W> {
+///     type Error = io::Error;
+///
+///     fn run(&mut self, line: &'static str) -> io::Result<()> {
+///         writeln!(self.0, "{line}")
+///     }
+///
+///     fn batch_ended(&mut self) -> io::Result<()> {
+///         self.0.flush()
+///     }
+/// }
+///
+/// let small_disk = io::Cursor::new([0; 4]);
+/// let writer = BatchingExecutor::try_handled_by(Writer(io::BufWriter::new(small_disk))).spawn()?;
+/// writer.submit("more than four bytes")?;
+///
+/// let Err(FinishError::Failed(error)) = writer.try_finish().wait() else { panic!("the write succeeded") };
+/// assert_eq!(error.downcast_ref::<io::Error>().unwrap().kind(), io::ErrorKind::WriteZero);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub trait TryHandler<T>: Send {
+    /// The error that stops the executor.
+    type Error: Into<Box<dyn Error + Send + Sync>>;
+
+    /// Runs one task.
+    ///
+    /// # Errors
+    /// An error stops the executor. The task counts as run.
+    fn run(&mut self, task: T) -> Result<(), Self::Error>;
+
+    /// Performs per-batch work, such as a sync. See [`Handler::batch_ended`].
+    ///
+    /// # Errors
+    /// An error stops the executor. The batch's tasks count as run.
+    fn batch_ended(&mut self) -> Result<(), Self::Error> {
+        Ok(())
+    }
+}
+
+/// Adapts a closure to [`Handler`] or [`TryHandler`].
 pub(super) struct Closure<F>(pub(super) F);
 
 impl<T, F: FnMut(T) + Send> Handler<T> for Closure<F> {
     #[inline]
     fn run(&mut self, task: T) {
         (self.0)(task);
+    }
+}
+
+impl<T, E, F> TryHandler<T> for Closure<F>
+where
+    E: Into<Box<dyn Error + Send + Sync>>,
+    F: FnMut(T) -> Result<(), E> + Send,
+{
+    type Error = E;
+
+    #[inline]
+    fn run(&mut self, task: T) -> Result<(), E> {
+        (self.0)(task)
+    }
+}
+
+/// Adapts a [`Handler`] to [`TryHandler`].
+pub(super) struct NeverFails<H>(pub(super) H);
+
+impl<T, H: Handler<T>> TryHandler<T> for NeverFails<H> {
+    type Error = Infallible;
+
+    #[inline]
+    fn run(&mut self, task: T) -> Result<(), Infallible> {
+        self.0.run(task);
+        Ok(())
+    }
+
+    fn batch_ended(&mut self) -> Result<(), Infallible> {
+        self.0.batch_ended();
+        Ok(())
     }
 }
 
@@ -76,6 +163,7 @@ pub enum Part {
     Waker,
     /// The destructor of the handler or of the reject handler panicked, in
     /// [`finish`](super::BatchingExecutor::finish) or when an executor that has had senders was dropped.
+    /// A [`TryHandler`] is also dropped when it fails.
     Drop,
 }
 

@@ -10,7 +10,9 @@ mod finish;
 mod flush;
 mod frame;
 mod handler;
+mod handlers;
 mod linger;
+mod outcome;
 mod permit;
 mod runner;
 mod sender;
@@ -18,6 +20,7 @@ mod submit;
 mod wait;
 mod waiter;
 
+use std::error::Error;
 use std::fmt;
 
 use folio_sync::atomic::Ordering;
@@ -28,8 +31,9 @@ use self::flush::Entry;
 pub use builder::{Builder, ConfigError};
 pub use flush::{Flush, WouldDeadlock};
 pub(crate) use frame::Frame;
-pub use handler::{Failure, Handler, Part};
+pub use handler::{Failure, Handler, Part, TryHandler};
 pub use linger::Linger;
+pub use outcome::{FinishError, TryFinish};
 pub use permit::Permit;
 pub use sender::Sender;
 
@@ -87,6 +91,22 @@ impl<T: Send + 'static> BatchingExecutor<T> {
     /// Returns a builder that uses a [`Handler`], which is also notified at the end of each batch.
     pub fn handled_by(handler: impl Handler<T> + 'static) -> Builder<T> {
         Builder::handled_by(handler)
+    }
+
+    /// Returns a builder for an executor that calls `handler` with each task, and stops at its first error.
+    ///
+    /// [`try_finish`](Self::try_finish) returns the error, and has an example. See [`TryHandler`] for what happens
+    /// to the other tasks.
+    pub fn try_builder<E>(handler: impl FnMut(T) -> Result<(), E> + Send + 'static) -> Builder<T>
+    where
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        Builder::try_new(handler)
+    }
+
+    /// Returns a builder that uses a [`TryHandler`], which can also fail at the end of each batch.
+    pub fn try_handled_by(handler: impl TryHandler<T> + 'static) -> Builder<T> {
+        Builder::try_handled_by(handler)
     }
 }
 
@@ -297,7 +317,8 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     ///
     /// Every call waits for the same event. After [`shutdown_now`](Self::shutdown_now), the tasks that have not
     /// started are rejected instead of run. A panic in a destructor is passed to
-    /// [`on_failure`](Builder::on_failure).
+    /// [`on_failure`](Builder::on_failure). Use [`try_finish`](Self::try_finish) to learn whether the tasks
+    /// succeeded.
     ///
     /// ```
     /// use std::io::{BufWriter, Write};
@@ -316,6 +337,25 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     pub fn finish(&self) -> Flush {
         self.sender.core.finishing.store(true, Ordering::Relaxed);
         Flush::new(&self.sender.core, |done| finish::begin(&self.sender.core, done).map(Entry::Finish))
+    }
+
+    /// Like [`finish`](Self::finish), but also reports whether every accepted task ran successfully.
+    ///
+    /// The result is a [`FinishError`] if, at any time in the executor's life, the handler returned an error or
+    /// panicked, or a task went to the reject handler. Every call gets the same result.
+    ///
+    /// ```
+    /// use folio_executor::BatchingExecutor;
+    ///
+    /// let parser = BatchingExecutor::try_builder(|text: &str| text.parse::<u32>().map(drop)).spawn()?;
+    /// parser.submit_all(&mut vec!["1", "two", "3"])?;
+    ///
+    /// let error = parser.try_finish().wait().unwrap_err(); // or `try_finish().await`
+    /// assert_eq!(error.to_string(), "the handler failed: invalid digit found in string");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn try_finish(&self) -> TryFinish {
+        TryFinish(self.finish())
     }
 
     /// Stops accepting new tasks.

@@ -1,9 +1,14 @@
 //! The loop over a batch's tasks, compiled for each type of handler.
 
+use std::error::Error;
+
 use folio_sync::atomic::{AtomicBool, Ordering};
 
-use super::{Handler, Linger};
+use super::{Linger, TryHandler};
 use crate::queue::{Next, Turn};
+
+/// The error of a [`TryHandler`].
+pub(super) type HandlerError = Box<dyn Error + Send + Sync>;
 
 /// The validated limits of a batch.
 #[derive(Clone, Copy, Debug)]
@@ -23,28 +28,28 @@ pub(super) struct Progress {
     pub(super) found_all: bool,
 }
 
-/// A [`Handler`] that takes one dynamic call per batch instead of one per task.
+/// A [`TryHandler`] that takes one dynamic call per batch instead of one per task.
 pub(super) trait Runner<T, const N: usize>: Send {
-    /// Runs tasks until the turn has no more, a limit is reached, `stop` is set or a task panics.
+    /// Runs tasks until the turn has no more, a limit is reached, `stop` is set or a task fails or panics.
     fn run_some(
         &mut self,
         turn: &mut Turn<'_, T, N>,
         progress: &mut Progress,
         limits: &Limits,
         stop: &AtomicBool,
-    );
+    ) -> Result<(), HandlerError>;
 
-    fn end_batch(&mut self);
+    fn end_batch(&mut self) -> Result<(), HandlerError>;
 }
 
-impl<T, H: Handler<T>, const N: usize> Runner<T, N> for H {
+impl<T, H: TryHandler<T>, const N: usize> Runner<T, N> for H {
     fn run_some(
         &mut self,
         turn: &mut Turn<'_, T, N>,
         progress: &mut Progress,
         limits: &Limits,
         stop: &AtomicBool,
-    ) {
+    ) -> Result<(), HandlerError> {
         // Relaxed: `stop` is only a hint. The queue's `SHUT` flag is authoritative.
         while progress.items < limits.max_items
             && progress.weight < limits.max_weight
@@ -56,11 +61,12 @@ impl<T, H: Handler<T>, const N: usize> Runner<T, N> for H {
             };
             progress.items += 1;
             progress.weight = progress.weight.saturating_add(weight);
-            self.run(task);
+            self.run(task).map_err(Into::into)?;
         }
+        Ok(())
     }
 
-    fn end_batch(&mut self) {
-        self.batch_ended();
+    fn end_batch(&mut self) -> Result<(), HandlerError> {
+        self.batch_ended().map_err(Into::into)
     }
 }

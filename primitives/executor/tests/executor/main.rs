@@ -11,6 +11,7 @@ mod batches;
 mod blocks;
 mod bounds;
 mod differential;
+mod fallible;
 mod flush;
 mod inline;
 mod linger;
