@@ -5,6 +5,8 @@
 
 #[path = "executor/bounds.rs"]
 mod bounds;
+#[path = "executor/delay.rs"]
+mod delay;
 #[path = "executor/finish.rs"]
 mod finish;
 #[path = "executor/inline_scope.rs"]

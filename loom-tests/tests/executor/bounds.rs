@@ -138,7 +138,7 @@ fn waiter_racing_the_drop_of_a_permit() {
 /// The waiter fits only beside the permit's task, which is lighter than reserved. No batch releases any weight.
 #[test]
 fn waiter_racing_the_release_of_a_surplus() {
-    model("waiter racing the release of a surplus", || {
+    Model::new("waiter racing the release of a surplus").check(|| {
         let (executor, delegate) = bounded(3, 10, &[1]);
         let mut reservation = Polled::new(executor.reserve_for(&9));
         assert!(reservation.poll());

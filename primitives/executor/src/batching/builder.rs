@@ -1,14 +1,17 @@
 //! The settings of a batching executor.
 
 use std::error::Error;
+use std::time::Duration;
 use std::{fmt, io};
 
 use folio_sync::atomic::AtomicBool;
 use folio_sync::cell::UnsafeCell;
+use folio_sync::timers::Timers;
 use folio_sync::{Executor, Job, Rejected, SerialExecutor};
 
 use super::capacity::Capacity;
 use super::core::{Core, Weigher};
+use super::delay::Delay;
 use super::delegate::Delegate;
 use super::finish::Finish;
 use super::flush::Flushes;
@@ -28,6 +31,8 @@ pub enum ConfigError {
     MaxQueued(usize),
     /// [`Builder::max_queued_weight`] is set without [`Builder::weigh`].
     NoWeigher,
+    /// [`Builder::max_delay`] is set without [`Builder::timers`] under loom or shuttle, which have no timer thread.
+    NoTimers,
 }
 
 impl fmt::Display for ConfigError {
@@ -37,6 +42,7 @@ impl fmt::Display for ConfigError {
                 write!(f, "`max_queued` must be between 1 and {MOST}, not {given}")
             }
             Self::NoWeigher => f.write_str("`max_queued_weight` requires a weigher; set one with `weigh`"),
+            Self::NoTimers => f.write_str("`max_delay` requires timers in a model; set them with `timers`"),
         }
     }
 }
@@ -50,6 +56,8 @@ pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
     max_weight: u64,
     max_queued: usize,
     max_queued_weight: u64,
+    max_delay: Duration,
+    timers: Option<Box<dyn Timers>>,
     linger: Linger,
     weigh: Option<Weigher<T>>,
     failed: Box<dyn Fn(Failure) + Send + Sync>,
@@ -95,6 +103,8 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
             max_weight: 5 << 20,
             max_queued: MOST as usize,
             max_queued_weight: 0,
+            max_delay: Duration::ZERO,
+            timers: None,
             linger: Linger::default(),
             weigh: None,
             failed: Box::new(|_| ()),
@@ -116,6 +126,46 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// 5,242,880, which is 5 MiB if weights are in bytes.
     pub fn max_weight(mut self, weight: u64) -> Self {
         self.max_weight = weight;
+        self
+    }
+
+    /// Sets how long a batch that is not full waits for more tasks.
+    ///
+    /// This trades latency for fewer, larger batches. The wait begins when the batch could otherwise start, and
+    /// later tasks do not extend it. It ends early once the batch reaches [`max_items`](Self::max_items) or
+    /// [`max_weight`](Self::max_weight), the queue is full, or the executor is flushed, closed or finished.
+    /// Defaults to zero, which starts each batch as soon as possible.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use folio_executor::BatchingExecutor;
+    ///
+    /// let (tx, rx) = std::sync::mpsc::channel();
+    /// let builder = BatchingExecutor::builder(move |row: u32| tx.send(row).unwrap());
+    /// let writer = builder.max_items(100).max_delay(Duration::from_millis(5)).spawn()?;
+    /// writer.submit(1)?;
+    /// assert_eq!(rx.recv()?, 1); // after 5 ms, because no other task came
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// A waiting batch does not occupy the delegate, and has no job there. If the delegate is closed meanwhile, the
+    /// batch is rejected, so finish the executor first.
+    ///
+    /// # Memory
+    /// Each batch that waits allocates a timer. Unless [`timers`](Self::timers) is set, the first one starts a
+    /// thread, which exits once the executor and its senders have been dropped.
+    pub fn max_delay(mut self, delay: Duration) -> Self {
+        self.max_delay = delay;
+        self
+    }
+
+    /// Sets the timers that measure [`max_delay`](Self::max_delay).
+    ///
+    /// Executors can share one thread through an `Arc` of `folio_sync::timers::ThreadTimers`. A timer only submits
+    /// the batch to the delegate. If the timers reject or drop it, the batch starts without further delay.
+    pub fn timers(mut self, timers: impl Timers + 'static) -> Self {
+        self.timers = Some(Box::new(timers));
         self
     }
 
@@ -187,7 +237,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// # Errors
     /// Returns [`io::ErrorKind::InvalidInput`] with a [`ConfigError`] if the settings are invalid, or the OS
     /// error if the thread cannot be spawned.
-    pub fn spawn(self) -> io::Result<BatchingExecutor<T, BLOCK>> {
+    pub fn spawn(mut self) -> io::Result<BatchingExecutor<T, BLOCK>> {
         let max_queued =
             self.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let pool = OrderedExecutor::builder().name("folio-batch").threads(1).build()?;
@@ -200,21 +250,24 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// Returns [`ConfigError`] if `max_queued` is out of range, or if `max_queued_weight` is set without a
     /// weigher.
     pub fn build(
-        self,
+        mut self,
         delegate: impl SerialExecutor + 'static,
     ) -> Result<BatchingExecutor<T, BLOCK>, ConfigError> {
         let max_queued = self.validate()?;
         Ok(self.assemble(max_queued, delegate))
     }
 
-    /// Checks the settings and returns `max_queued`.
-    fn validate(&self) -> Result<u32, ConfigError> {
+    /// Checks the settings, supplies timers if they are needed, and returns `max_queued`.
+    fn validate(&mut self) -> Result<u32, ConfigError> {
         let max_queued = u32::try_from(self.max_queued)
             .ok()
             .filter(|tasks| (1..=MOST).contains(tasks))
             .ok_or(ConfigError::MaxQueued(self.max_queued))?;
         if self.max_queued_weight > 0 && self.weigh.is_none() {
             return Err(ConfigError::NoWeigher);
+        }
+        if !self.max_delay.is_zero() && self.timers.is_none() {
+            self.timers = Some(default_timers().ok_or(ConfigError::NoTimers)?);
         }
         Ok(max_queued)
     }
@@ -226,13 +279,24 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     ) -> BatchingExecutor<T, BLOCK> {
         let max_queued_weight = (self.max_queued_weight > 0).then_some(self.max_queued_weight);
         let bounded = max_queued < MOST || max_queued_weight.is_some();
+        let limits = Limits {
+            max_items: u32::try_from(self.max_items).unwrap_or(u32::MAX).max(1),
+            max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight },
+            linger: self.linger,
+        };
+
+        // A batch cannot grow beyond the queue's bounds, so reaching them also fills it.
+        let full_tasks = limits.max_items.min(max_queued);
+        let full_weight = limits.max_weight.min(max_queued_weight.unwrap_or(u64::MAX));
+        let timers = self.timers.filter(|_| !self.max_delay.is_zero());
+        let delay =
+            timers.map(|timers| Box::new(Delay::new(self.max_delay, timers, full_tasks, full_weight)));
+
         BatchingExecutor::new(Core {
             queue: Queue::new(),
-            limits: Limits {
-                max_items: u32::try_from(self.max_items).unwrap_or(u32::MAX).max(1),
-                max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight },
-                linger: self.linger,
-            },
+            limits,
+            is_plain: !bounded && self.weigh.is_none() && delay.is_none(),
+            delay,
             capacity: bounded.then(|| Box::new(Capacity::new(max_queued, max_queued_weight))),
             weigh: self.weigh,
             failed: self.failed,
@@ -254,9 +318,21 @@ impl<T, const BLOCK: usize> fmt::Debug for Builder<T, BLOCK> {
             .field("max_weight", &self.max_weight)
             .field("max_queued", &self.max_queued)
             .field("max_queued_weight", &self.max_queued_weight)
+            .field("max_delay", &self.max_delay)
             .field("linger", &self.linger)
             .finish_non_exhaustive()
     }
+}
+
+#[cfg(not(any(loom, shuttle)))]
+#[allow(clippy::unnecessary_wraps, reason = "the loom and shuttle version returns `None`")]
+fn default_timers() -> Option<Box<dyn Timers>> {
+    Some(Box::new(folio_sync::timers::ThreadTimers::new()))
+}
+
+#[cfg(any(loom, shuttle))]
+fn default_timers() -> Option<Box<dyn Timers>> {
+    None
 }
 
 /// A delegate that owns a pool of one worker. Dropping it lets the worker exit.

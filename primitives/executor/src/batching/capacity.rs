@@ -120,6 +120,12 @@ impl Capacity {
         self.weight.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if the line is not empty.
+    pub(super) fn has_waiters(&self) -> bool {
+        // Relaxed: the flag publishes no other data.
+        self.word.load(Ordering::Relaxed) & WAITING != 0
+    }
+
     /// Acquires capacity for as many of the tasks with these `weights` as fit, and returns their number.
     ///
     /// Returns 0 if the executor is closed, if others are waiting, or if the first task does not fit.

@@ -8,6 +8,7 @@ use folio_sync::{Arc, Job, RejectReason, Rejected, SerialExecutor, SharedJob, un
 
 use super::callbacks::CallbackId;
 use super::capacity::Capacity;
+use super::delay::{self, Delay};
 use super::delegate::Delegate;
 use super::finish::Finish;
 use super::flush::{Done, Flushes};
@@ -29,6 +30,10 @@ pub(super) struct Core<T, const N: usize> {
     /// The bounds on the queue, or `None` if only its hard limit applies.
     pub(super) capacity: Option<Box<Capacity>>,
     pub(super) weigh: Option<Weigher<T>>,
+    /// `None` if batches start as soon as they can.
+    pub(super) delay: Option<Box<Delay>>,
+    /// Set if there is no capacity, weigher or delay, so that a submission only has to push its task.
+    pub(super) is_plain: bool,
     pub(super) failed: Box<dyn Fn(Failure) + Send + Sync>,
     /// Released on shutdown. Otherwise a batch job still queued on the delegate would form a reference cycle.
     pub(super) delegate: Delegate,
@@ -88,8 +93,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         used.map_err(|payload| self.report(Part::Delegate, payload)).ok()
     }
 
-    /// Frees the capacity of `tasks` tasks with a total of `weight`, and wakes the callers that receive it.
-    pub(super) fn release(&self, tasks: u32, weight: u64) {
+    /// Frees the capacity of `tasks` queued tasks with a total of `weight`, and wakes the callers that receive it.
+    fn release(&self, tasks: u32, weight: u64) {
+        if let Some(delay) = &self.delay {
+            delay.subtract(weight);
+        }
         if let Some(capacity) = &self.capacity {
             self.wake(capacity.release(tasks, weight));
         }
@@ -138,6 +146,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     ///
     /// Must be called inside a rejecting frame. If `SHUT` is set, repeats while it can reacquire the turn.
     fn give_back<'q>(&'q self, mut turn: Turn<'q, T, N>, reason: RejectReason) -> Batch {
+        // The timer of a batch that was held would keep the executor alive.
+        if let Some(delay) = &self.delay {
+            self.clear_delay(delay);
+        }
+
         loop {
             let reason = if turn.is_shut() { RejectReason::Closed } else { reason };
             while let Next::Item(task, weight) = turn.next() {
@@ -180,6 +193,13 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             self.complete_flushes(self.queue.word());
             return batch;
         }
+        if let Some(delay) = &self.delay
+            && progress.found_all
+            && turn.has_items_left()
+        {
+            delay.mark_interrupted();
+        }
+
         // A thread that runs the batch inline is itself the producer, so a pause would collect nothing.
         if progress.found_all && progress.items < self.limits.linger.below && !crate::inline::is_active() {
             // This batch's tasks count as pending until the turn ends.
@@ -198,32 +218,20 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Runs a batch and schedules the next one if tasks remain.
-    fn run_job(&self, frame: &Frame, handle: &Arc<dyn SharedJob>) {
-        let mut batch = self.run_batch(frame);
-        loop {
-            match batch {
-                // A delegate that runs jobs inline may have deferred a batch to this frame, for example when
-                // a flush callback submitted a task.
-                Batch::Over if frame.take_again() => batch = self.run_batch(frame),
-                Batch::Over => return,
-                Batch::Again => {
-                    batch = match self.hand_over(handle, |delegate, job| delegate.resubmit(job)) {
-                        HandOver::Taken => Batch::Over,
-                        HandOver::Refused(reason) => {
-                            frame.set_rejecting(true);
-                            let batch = match self.queue.begin() {
-                                Some(turn) => self.give_back(turn, reason),
-                                None => Batch::Over,
-                            };
-                            frame.set_rejecting(false);
-                            self.complete_flushes(self.queue.word());
-                            batch
-                        }
-                    };
-                }
-            }
-        }
+    /// Submits the job for the next batch, or rejects that batch. Returns the next step.
+    fn continue_batches(&self, frame: &Frame, handle: &Arc<dyn SharedJob>) -> Batch {
+        let HandOver::Refused(reason) = self.hand_over(handle, |delegate, job| delegate.resubmit(job)) else {
+            return Batch::Over;
+        };
+
+        frame.set_rejecting(true);
+        let batch = match self.queue.begin() {
+            Some(turn) => self.give_back(turn, reason),
+            None => Batch::Over,
+        };
+        frame.set_rejecting(false);
+        self.complete_flushes(self.queue.word());
+        batch
     }
 
     /// Submits a batch job to the delegate for an available turn, and returns whether it was accepted.
@@ -288,6 +296,10 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         self.stop.store(true, Ordering::Relaxed);
         self.queue.set(CLOSED | SHUT);
         self.dismiss_waiters();
+        if let Some(delay) = &self.delay {
+            // Stop a concurrent job from holding the batch. A batch that is already held is rejected below.
+            let _was_held = delay.signal();
+        }
         self.give_all_back(RejectReason::Closed);
         self.delegate.let_go(|payload| self.report(Part::Delegate, payload));
     }
@@ -320,11 +332,31 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 /// An executor's reusable job. Each submission runs one batch.
 pub(super) struct Batches<T, const N: usize>(pub(super) Arc<Core<T, N>>);
 
+impl<T: Send + 'static, const N: usize> Batches<T, N> {
+    /// Runs a batch and schedules the next one if tasks remain.
+    fn run_job(&self, frame: &Frame, handle: &Arc<dyn SharedJob>) {
+        let core = &self.0;
+        loop {
+            let is_held = core.delay.as_deref().is_some_and(|delay| delay::try_hold(core, delay, handle));
+            let mut batch = if is_held { Batch::Over } else { core.run_batch(frame) };
+            while let Batch::Again = batch {
+                batch = core.continue_batches(frame, handle);
+            }
+
+            // A delegate that runs jobs inline may have deferred a batch to this frame, for example when a flush
+            // callback submitted a task.
+            if !frame.take_again() {
+                return;
+            }
+        }
+    }
+}
+
 impl<T: Send + 'static, const N: usize> SharedJob for Batches<T, N> {
     fn run(&self, this: &Arc<dyn SharedJob>) {
         let core = &*self.0;
         if !Frame::leave_to_outer(core.identity()) {
-            Frame::within(core.identity(), false, |frame| core.run_job(frame, this));
+            Frame::within(core.identity(), false, |frame| self.run_job(frame, this));
         }
     }
 

@@ -165,6 +165,8 @@ pub enum Part {
     /// [`finish`](super::BatchingExecutor::finish) or when an executor that has had senders was dropped.
     /// A [`TryHandler`] is also dropped when it fails.
     Drop,
+    /// A method of the [timers](super::Builder::timers) panicked. The batch starts without further delay.
+    Timers,
 }
 
 /// A panic in user code that a [`BatchingExecutor`](super::BatchingExecutor) caught.

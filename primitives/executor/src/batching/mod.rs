@@ -5,6 +5,7 @@ mod builder;
 mod callbacks;
 mod capacity;
 mod core;
+mod delay;
 mod delegate;
 mod finish;
 mod flush;
@@ -281,7 +282,8 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
 
     /// Returns a future that completes once all previously submitted tasks have run or been rejected.
     ///
-    /// The flush covers the tasks submitted before this call, regardless of when it is first polled.
+    /// The flush covers the tasks submitted before this call, regardless of when it is first polled. It starts a
+    /// batch that is [waiting for more tasks](Builder::max_delay).
     ///
     /// # Memory
     /// Makes three small allocations and adds an entry to the list of pending flushes. Dropping the future
@@ -306,6 +308,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Same as [`flush`](Self::flush).
     pub fn flush_with(&self, done: impl FnOnce() + Send + 'static) {
         self.sender.core.on_flushed(Box::new(done));
+        self.sender.end_delay();
     }
 
     /// Closes the executor, and returns a future that completes once the handler has been dropped.
@@ -336,7 +339,10 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// ```
     pub fn finish(&self) -> Flush {
         self.sender.core.finishing.store(true, Ordering::Relaxed);
-        Flush::new(&self.sender.core, |done| finish::begin(&self.sender.core, done).map(Entry::Finish))
+        let flush =
+            Flush::new(&self.sender.core, |done| finish::begin(&self.sender.core, done).map(Entry::Finish));
+        self.sender.end_delay();
+        flush
     }
 
     /// Like [`finish`](Self::finish), but also reports whether every accepted task ran successfully.
@@ -367,9 +373,11 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Does not allocate, unless callers are waiting for capacity.
     ///
     /// # Progress
-    /// Wait-free, unless callers are waiting for capacity. It then briefly locks their list, and wakes them.
+    /// Wait-free, unless callers are waiting for capacity. It then briefly locks their list, and wakes them. A
+    /// batch that is [waiting for more tasks](Builder::max_delay) is submitted to the delegate.
     pub fn close(&self) {
         self.sender.core.close();
+        self.sender.end_delay();
     }
 
     /// Stops accepting new tasks and passes queued tasks to the reject handler.

@@ -96,7 +96,14 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     ///
     /// See [`BatchingExecutor::flush`].
     pub fn flush(&self) -> Flush {
-        Flush::new(&self.core, |done| self.core.on_flushed(done).map(Entry::Flush))
+        let flush = Flush::new(&self.core, |done| self.core.on_flushed(done).map(Entry::Flush));
+        self.end_delay();
+        flush
+    }
+
+    /// Starts a batch that is waiting for more tasks. The caller must have made it due.
+    pub(super) fn end_delay(&self) {
+        self.core.end_delay(&self.handle);
     }
 
     /// Returns `true` if the executor has been closed, shut down or dropped.

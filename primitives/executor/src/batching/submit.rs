@@ -6,6 +6,7 @@ use std::vec::Drain;
 use folio_sync::{Arc, RejectReason, Rejected, SharedJob, unwind};
 
 use super::core::Core;
+use super::delay::Delay;
 use super::frame::Frame;
 use super::wait::Wait;
 use super::{Part, Sender, budget};
@@ -20,7 +21,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     #[inline]
     pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
         // The common case is small enough to be inlined, which lets the caller build the task in its slot.
-        if self.weigh.is_none() && self.capacity.is_none() && Frame::is_outside_all() {
+        if self.is_plain && Frame::is_outside_all() {
             return self.fill(self.queue.reserve(), task, 0, handle);
         }
         self.submit_checked(task, handle)
@@ -78,7 +79,30 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         handle: &Arc<dyn SharedJob>,
     ) -> Result<(), Rejected<T>> {
         let reserved = acquired.and_then(|()| self.queue.reserve().inspect_err(|_| self.undo(&[weight])));
-        self.fill(reserved, task, weight, handle)
+        match &self.delay {
+            None => self.fill(reserved, task, weight, handle),
+            Some(delay) => self.fill_delayed(delay, reserved, task, weight, handle),
+        }
+    }
+
+    /// Like `fill`, but also starts a held batch once no more tasks fit.
+    #[inline(never)]
+    fn fill_delayed(
+        &self,
+        delay: &Delay,
+        reserved: Result<Reserved<'_, T, N>, RejectReason>,
+        task: T,
+        weight: u64,
+        handle: &Arc<dyn SharedJob>,
+    ) -> Result<(), Rejected<T>> {
+        let has_slot = reserved.is_ok();
+        let submitted = self.fill(reserved, task, weight, handle);
+        if has_slot {
+            self.add_to_batch(delay, weight, handle);
+        } else {
+            self.end_delay(handle);
+        }
+        submitted
     }
 
     /// Writes a task to its slot, if it has one, and schedules a batch if needed.
@@ -110,6 +134,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             if let Err(reason) = self.submit_some(&mut left, handle) {
                 let left: Vec<_> = left.collect();
                 tasks.extend(left);
+                self.end_delay(handle);
                 return Err(reason);
             }
         }
@@ -136,11 +161,15 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         };
         let before = tasks.len();
         let pushed = self.queue.push_all(tasks, weights, MOST);
-        self.undo(&weights[before - tasks.len()..]);
+        let (queued, refused) = weights.split_at(before - tasks.len());
+        self.undo(refused);
         if let Pushed::MustSchedule(_) = pushed? {
             // The error type cannot carry tasks, so if the delegate rejects the batch they all go to the
             // reject handler.
             let _nobodys_own = self.schedule(None, handle);
+        }
+        if let Some(delay) = &self.delay {
+            self.add_to_batch(delay, queued.iter().copied().fold(0, u64::wrapping_add), handle);
         }
         Ok(())
     }

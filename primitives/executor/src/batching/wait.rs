@@ -81,6 +81,7 @@ impl<S: Borrow<Sender<T, N>>, T: Send + 'static, const N: usize> Wait<S, T, N> {
                 self.id = Some(id);
                 sender.core.wake(woken);
                 if !capacity.is_admitted(id) {
+                    sender.end_delay();
                     return Poll::Pending;
                 }
                 Ok(())

@@ -119,6 +119,11 @@ impl<T, const N: usize> Turn<'_, T, N> {
         self.shut
     }
 
+    /// Returns `true` if an item that was pending when the turn began has not been taken.
+    pub(crate) fn has_items_left(&self) -> bool {
+        self.place.head != self.until
+    }
+
     /// Returns a value, initially 0, that is passed from turn to turn in a cache line that producers do not use.
     pub(crate) fn consumer_state(&mut self) -> &mut u32 {
         &mut self.place.state
@@ -165,7 +170,7 @@ impl<T, const N: usize> Turn<'_, T, N> {
 
     /// Ends the turn, and returns the outcome and the state word just after subtracting the items taken.
     pub(crate) fn end(mut self) -> (Ended, Word) {
-        let left = (self.place.head != self.until).then(|| ptr::from_ref(self.head_slot()));
+        let left = self.has_items_left().then(|| ptr::from_ref(self.head_slot()));
         let block = self.place.block;
         self.place.free_spent();
         let place = self.place;

@@ -10,6 +10,7 @@
 mod batches;
 mod blocks;
 mod bounds;
+mod delay;
 mod differential;
 mod fallible;
 mod flush;
