@@ -54,6 +54,10 @@ mod serial;
 pub use adapters::RayonExecutor;
 #[cfg(feature = "tokio")]
 pub use adapters::TokioExecutor;
+#[cfg(feature = "tower-service")]
+pub use batching::SenderService;
+#[cfg(feature = "futures-sink")]
+pub use batching::SenderSink;
 pub use batching::{
     BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, FinishError, Flush, Handler, Linger,
     Part, Permit, Sender, TryFinish, TryHandler, WouldDeadlock,

@@ -15,8 +15,14 @@ mod handlers;
 mod linger;
 mod outcome;
 mod permit;
+#[cfg(any(feature = "futures-sink", feature = "tower-service"))]
+mod reservation;
 mod runner;
 mod sender;
+#[cfg(feature = "tower-service")]
+mod service;
+#[cfg(feature = "futures-sink")]
+mod sink;
 mod submit;
 mod wait;
 mod waiter;
@@ -37,6 +43,10 @@ pub use linger::Linger;
 pub use outcome::{FinishError, TryFinish};
 pub use permit::Permit;
 pub use sender::Sender;
+#[cfg(feature = "tower-service")]
+pub use service::SenderService;
+#[cfg(feature = "futures-sink")]
+pub use sink::SenderSink;
 
 /// The default number of tasks per queue block.
 pub const DEFAULT_BLOCK: usize = 128;

@@ -21,7 +21,11 @@ mod ordered_shutdown;
 mod panics;
 mod refusal;
 mod serial;
+#[cfg(feature = "tower-service")]
+mod service;
 mod shutdown;
+#[cfg(feature = "futures-sink")]
+mod sink;
 mod stalled;
 mod stalled_worker;
 mod stress;
