@@ -35,6 +35,17 @@ fn two_submissions_at_the_count_bound() {
 }
 
 #[test]
+fn two_unweighed_submissions_at_the_count_bound() {
+    model("two unweighed submissions at the count bound", || {
+        let delegate = ManualDelegate::new();
+        let executor = Builder::<u64, 2>::new(drop).max_queued(1).build(delegate.clone()).unwrap();
+        let other = in_thread(&executor.sender(), |sender| sender.submit(1).is_ok());
+        assert_ne!(executor.submit(2).is_ok(), other.join().unwrap());
+        delegate.run_all();
+    });
+}
+
+#[test]
 fn two_submissions_at_the_weight_bound() {
     model("two submissions at the weight bound", || one_of_two_fits(2, 10));
 }

@@ -295,7 +295,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         BatchingExecutor::new(Core {
             queue: Queue::new(),
             limits,
-            is_plain: !bounded && self.weigh.is_none() && delay.is_none(),
+            has_fast_path: self.weigh.is_none() && delay.is_none(),
             delay,
             capacity: bounded.then(|| Box::new(Capacity::new(max_queued, max_queued_weight))),
             weigh: self.weigh,

@@ -136,6 +136,15 @@ impl Capacity {
         if seen & (WAITING | CLOSED) == 0 { self.take(seen, weights) } else { 0 }
     }
 
+    /// Makes one attempt to acquire capacity for a task. The weight must be unlimited.
+    #[inline]
+    pub(super) fn try_acquire_unweighed(&self) -> bool {
+        // Relaxed: as in `acquire`.
+        let seen = self.word.load(Ordering::Relaxed);
+        // Either flag makes the word exceed any limit.
+        seen < self.max_tasks && self.try_count(seen, 1).is_ok()
+    }
+
     /// Acquires capacity regardless of the flags. `seen` is a recent word.
     #[inline]
     fn take(&self, mut seen: u32, weights: &[u64]) -> u32 {
@@ -165,17 +174,23 @@ impl Capacity {
         let mut backoff = Backoff::new();
         while self.free(seen) > 0 {
             let count = wanted.min(self.free(seen));
-            // Relaxed: the count publishes no other data.
-            match step!(
-                "capacity.count",
-                self.word.compare_exchange_weak(seen, seen + count, Ordering::Relaxed, Ordering::Relaxed)
-            ) {
+            match self.try_count(seen, count) {
                 Ok(_) => return count,
                 Err(found) => seen = found,
             }
             backoff.wait();
         }
         0
+    }
+
+    /// Raises the number of tasks by `count` if the word is still `seen`. Otherwise returns the current word.
+    #[inline]
+    fn try_count(&self, seen: u32, count: u32) -> Result<u32, u32> {
+        // Relaxed: the count publishes no other data.
+        step!(
+            "capacity.count",
+            self.word.compare_exchange_weak(seen, seen + count, Ordering::Relaxed, Ordering::Relaxed)
+        )
     }
 
     /// Adds `weight` to the weight in use, or returns `false` if it does not fit.

@@ -32,8 +32,8 @@ pub(super) struct Core<T, const N: usize> {
     pub(super) weigh: Option<Weigher<T>>,
     /// `None` if batches start as soon as they can.
     pub(super) delay: Option<Box<Delay>>,
-    /// Set if there is no capacity, weigher or delay, so that a submission only has to push its task.
-    pub(super) is_plain: bool,
+    /// Set if there is no weigher or delay, so that a submission only has to count and push its task.
+    pub(super) has_fast_path: bool,
     pub(super) failed: Box<dyn Fn(Failure) + Send + Sync>,
     /// Released on shutdown. Otherwise a batch job still queued on the delegate would form a reference cycle.
     pub(super) delegate: Delegate,

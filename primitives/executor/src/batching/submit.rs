@@ -5,6 +5,7 @@ use std::vec::Drain;
 
 use folio_sync::{Arc, RejectReason, Rejected, SharedJob, unwind};
 
+use super::capacity::Capacity;
 use super::core::Core;
 use super::delay::Delay;
 use super::frame::Frame;
@@ -21,10 +22,18 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     #[inline]
     pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
         // The common case is small enough to be inlined, which lets the caller build the task in its slot.
-        if self.is_plain && Frame::is_outside_all() {
-            return self.fill(self.queue.reserve(), task, 0, handle);
+        if self.try_fast_path() {
+            return self.fill(self.reserve(0), task, 0, handle);
         }
         self.submit_checked(task, handle)
+    }
+
+    /// Acquires capacity for a task in the common case. Returns `false`, without effect, in any other.
+    #[inline]
+    fn try_fast_path(&self) -> bool {
+        self.has_fast_path
+            && Frame::is_outside_all()
+            && self.capacity.as_deref().is_none_or(Capacity::try_acquire_unweighed)
     }
 
     #[inline(never)]
@@ -34,7 +43,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     /// Acquires capacity for one task, without waiting.
-    #[inline]
+    #[inline(always)]
+    #[allow(
+        clippy::inline_always,
+        reason = "a call would cost more than the usual case, which is two checks"
+    )]
     pub(super) fn acquire(&self, weight: u64) -> Result<(), RejectReason> {
         if Frame::is_rejecting(self.identity()) {
             return Err(RejectReason::Refused);
@@ -69,8 +82,15 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    /// Queues a task if it has `acquired` capacity. Returns that capacity if the queue refuses the task.
+    /// Claims a slot for a task that has capacity, or returns that capacity.
     #[inline]
+    fn reserve(&self, weight: u64) -> Result<Reserved<'_, T, N>, RejectReason> {
+        self.queue.reserve().inspect_err(|_| self.undo(&[weight]))
+    }
+
+    /// Queues a task if it has `acquired` capacity, and otherwise returns it.
+    #[inline(always)]
+    #[allow(clippy::inline_always, reason = "a call would copy the task and the result once more")]
     fn push(
         &self,
         acquired: Result<(), RejectReason>,
@@ -78,23 +98,23 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         weight: u64,
         handle: &Arc<dyn SharedJob>,
     ) -> Result<(), Rejected<T>> {
-        let reserved = acquired.and_then(|()| self.queue.reserve().inspect_err(|_| self.undo(&[weight])));
         match &self.delay {
-            None => self.fill(reserved, task, weight, handle),
-            Some(delay) => self.fill_delayed(delay, reserved, task, weight, handle),
+            None => self.fill(acquired.and_then(|()| self.reserve(weight)), task, weight, handle),
+            Some(delay) => self.push_delayed(delay, acquired, task, weight, handle),
         }
     }
 
-    /// Like `fill`, but also starts a held batch once no more tasks fit.
+    /// Like `push`, but also starts a held batch once no more tasks fit.
     #[inline(never)]
-    fn fill_delayed(
+    fn push_delayed(
         &self,
         delay: &Delay,
-        reserved: Result<Reserved<'_, T, N>, RejectReason>,
+        acquired: Result<(), RejectReason>,
         task: T,
         weight: u64,
         handle: &Arc<dyn SharedJob>,
     ) -> Result<(), Rejected<T>> {
+        let reserved = acquired.and_then(|()| self.reserve(weight));
         let has_slot = reserved.is_ok();
         let submitted = self.fill(reserved, task, weight, handle);
         if has_slot {
@@ -206,6 +226,9 @@ impl<T: Send + 'static, const N: usize> Sender<T, N> {
     pub(super) async fn wait_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
         // Yield before the task is queued, so that a cancelled call has queued nothing.
         poll_fn(budget::poll_spend).await;
+        if self.core.try_fast_path() {
+            return self.core.fill(self.core.reserve(0), task, 0, &self.handle);
+        }
 
         let weight = self.core.weigh(&task);
         let mut acquired = self.core.acquire(weight);

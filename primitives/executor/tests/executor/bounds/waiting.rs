@@ -29,6 +29,22 @@ fn waiters_are_served_in_order_and_not_overtaken() {
 }
 
 #[test]
+fn executor_without_a_weigher_serves_waiters_first_and_refuses_after_close() {
+    let delegate = ManualExecutor::new();
+    let executor = BatchingExecutor::builder(drop).max_queued(1).build(delegate.clone()).unwrap();
+    now(executor.submit_async(1)).unwrap();
+    let waiter = Polled::waiting(executor.submit_async(2));
+
+    delegate.run_all();
+    assert_eq!(executor.submit(3), Err(Rejected::new(3, RejectReason::Full)));
+    assert_eq!(waiter.resume(), Ok(()));
+
+    delegate.run_all();
+    executor.close();
+    assert_eq!(now(executor.submit_async(4)), Err(Rejected::new(4, RejectReason::Closed)));
+}
+
+#[test]
 fn light_tasks_do_not_starve_a_heavy_one() {
     let (executor, delegate, ran) = bounded(|builder| builder.max_queued_weight(10));
     executor.submit(1).unwrap();
