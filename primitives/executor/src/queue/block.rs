@@ -147,7 +147,7 @@ impl<T, const N: usize> Block<T, N> {
     /// Returns the slot for a ticket in this block that the caller has claimed.
     #[inline]
     pub(crate) fn claimed_slot(&self, ticket: u32) -> &Slot<T> {
-        if ticket & (Self::SLOTS - 1) == Self::SLOTS / 2 {
+        if self.offset(ticket) == Self::SLOTS / 2 {
             // The middle slot's producer links the next block early, so that producers do not race to
             // allocate it.
             self.next_or_link();
@@ -193,11 +193,16 @@ impl<T, const N: usize> Block<T, N> {
 
     /// Returns the slot for `ticket`, which must belong to this block.
     pub(crate) fn slot(&self, ticket: u32) -> &Slot<T> {
-        &self.slots[(ticket as usize) & (N - 1)]
+        &self.slots[(self.offset(ticket) as usize) & (N - 1)]
     }
 
     /// Returns `true` if `ticket` belongs to this block.
     pub(crate) fn holds(&self, ticket: u32) -> bool {
-        ticket & !(Self::SLOTS - 1) == self.start
+        self.offset(ticket) < Self::SLOTS
+    }
+
+    /// Returns the distance of `ticket` from the first ticket, which is its index if it belongs to this block.
+    fn offset(&self, ticket: u32) -> u32 {
+        ticket.wrapping_sub(self.start)
     }
 }
