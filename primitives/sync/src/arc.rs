@@ -15,6 +15,7 @@ pub use visible::Arc;
 ///
 /// # Panics
 /// Under loom, panics if `arc` is not the only reference.
+#[doc(hidden)]
 #[cfg_attr(loom, track_caller)]
 #[cfg_attr(not(loom), inline)]
 pub fn arc_from_std<T: ?Sized>(arc: crate::__private::StdArc<T>) -> Arc<T> {

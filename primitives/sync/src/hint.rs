@@ -1,4 +1,4 @@
-//! Spin hints and backoff for short busy-wait loops.
+//! Spin hints for short busy-wait loops.
 
 #[cfg(loom)]
 use loom::hint as raw;
@@ -20,6 +20,7 @@ pub fn spin_loop() {
 /// Pausing after a failure lets the competing thread keep the cache line for a while. The first wait issues
 /// one spin hint, and each later wait doubles that, up to 64. Under loom and shuttle, which do not model
 /// time, waiting does nothing.
+#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Backoff {
     step: u32,

@@ -204,6 +204,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// Sets how long the executor pauses after a small batch.
     ///
     /// Defaults to [`Linger::default`].
+    #[doc(hidden)]
     pub fn linger(mut self, linger: Linger) -> Self {
         self.linger = linger;
         self

@@ -20,6 +20,7 @@ const SKIPPED_PAUSES: u32 = 15;
 /// The pause comes after the batch's tasks have run, so it does not delay them. Under load, it stops the
 /// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
 /// threads more than the task itself.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Linger {
     /// Only batches with fewer tasks than this linger. Defaults to 256.

@@ -252,6 +252,7 @@ impl OrderedBuilder {
     ///
     /// The worker issues a spin-loop hint after each poll. While polling keeps finding no work, it polls only
     /// before every eighth park. Defaults to 100, or 0 under loom.
+    #[doc(hidden)]
     pub fn spins(mut self, spins: u32) -> Self {
         self.spins = spins;
         self

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 /// The number of spin hints and yields that a thread has issued through this crate.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Idled {
@@ -29,6 +30,7 @@ std::thread_local! {
 /// thread::yield_now();
 /// assert_eq!((idled().spins - before.spins, idled().yields - before.yields), (1, 1));
 /// ```
+#[doc(hidden)]
 pub fn idled() -> Idled {
     IDLED.get()
 }
