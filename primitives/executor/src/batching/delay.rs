@@ -50,7 +50,7 @@ const DUE: u32 = 2;
 
 /// The state of an executor with a `max_delay`. See the [module documentation](self).
 pub(super) struct Delay {
-    max_delay: Duration,
+    timeout: Duration,
     timers: Box<dyn Timers>,
     /// The number of pending tasks that fills a batch or the queue.
     full_tasks: u32,
@@ -76,14 +76,9 @@ enum NextBatch {
 }
 
 impl Delay {
-    pub(super) fn new(
-        max_delay: Duration,
-        timers: Box<dyn Timers>,
-        full_tasks: u32,
-        full_weight: u64,
-    ) -> Self {
+    pub(super) fn new(timeout: Duration, timers: Box<dyn Timers>, full_tasks: u32, full_weight: u64) -> Self {
         Self {
-            max_delay,
+            timeout,
             timers,
             full_tasks,
             full_weight: i64::try_from(full_weight).unwrap_or(i64::MAX),
@@ -177,7 +172,7 @@ pub(super) fn try_hold<T: Send + 'static, const N: usize>(
     }
 
     let expiry = Expiry { core: Arc::clone(core), handle: Arc::clone(handle) };
-    match unwind::catch(|| delay.timers.once(delay.max_delay, Job::new(move || drop(expiry))).ok()) {
+    match unwind::catch(|| delay.timers.once(delay.timeout, Job::new(move || drop(expiry))).ok()) {
         Ok(Some(timer)) => *delay.next_batch.lock() = NextBatch::Timed(timer),
         // Without a timer, nothing would bound the delay.
         Ok(None) => return false,

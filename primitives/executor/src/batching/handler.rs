@@ -61,7 +61,7 @@ pub trait Handler<T>: Send {
 /// use folio_executor::{BatchingExecutor, FinishError, TryHandler};
 ///
 /// /// Buffers lines and writes once per batch.
-/// struct Writer<W>(io::BufWriter<W>);
+/// struct Writer<W: Write>(io::BufWriter<W>);
 ///
 /// impl<W: Write + Send> TryHandler<&'static str> for Writer<W> {
 ///     type Error = io::Error;

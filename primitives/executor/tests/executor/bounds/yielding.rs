@@ -22,7 +22,7 @@ fn loop_of_submissions_yields_before_it_queues_a_task() {
     producer.resume();
 
     delegate.run_all();
-    assert_eq!(ran.take(), Vec::from_iter(0..300));
+    assert_eq!(ran.take(), (0..300).collect::<Vec<_>>());
 }
 
 #[test]
