@@ -25,6 +25,17 @@
 //! }
 //! ```
 //!
+//! # Common needs
+//! | To | Use |
+//! |---|---|
+//! | wait while the queue is full | [`submit_async`](BatchingExecutor::submit_async) or [`submit_blocking`](BatchingExecutor::submit_blocking) |
+//! | keep a task if its wait is cancelled | [`reserve`](BatchingExecutor::reserve), which returns a [`Permit`] |
+//! | get larger batches under light load | [`Builder::max_delay`] |
+//! | stop at the handler's first error | [`try_builder`](BatchingExecutor::try_builder) or a [`TryHandler`] |
+//! | learn whether every task succeeded | [`try_finish`](BatchingExecutor::try_finish) |
+//! | forward a stream | `Sender::into_sink`, with the `futures-sink` feature |
+//! | put tower middleware in front | `Sender::into_service`, with the `tower-service` feature |
+//!
 //! # Sharing threads
 //! Many executors can run on the workers of one pool. Finish each of them before joining the pool.
 //!

@@ -194,8 +194,8 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// Sets the maximum total weight of the queued tasks.
     ///
     /// The limit works like [`max_queued`](Self::max_queued), except that a task of any weight is accepted
-    /// while the queued weight is 0. A limit requires a [weigher](Self::weigh). Defaults to 0, which means
-    /// unlimited.
+    /// while the queued weight is 0, or through a [permit](super::Permit::submit). A limit requires a
+    /// [weigher](Self::weigh). Defaults to 0, which means unlimited.
     pub fn max_queued_weight(mut self, weight: u64) -> Self {
         self.max_queued_weight = weight;
         self
@@ -212,9 +212,9 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
 
     /// Sets the reject handler, which receives tasks that were accepted but will never run.
     ///
-    /// This happens on shutdown, and when the delegate rejects or drops a batch. The handler is called with
-    /// one task at a time, in order, on the thread that detects the rejection. By default, the tasks are
-    /// dropped.
+    /// This happens on shutdown, when a [`TryHandler`] fails, and when the delegate rejects or drops a batch.
+    /// The handler is called with one task at a time, in order, on the thread that detects the rejection. By
+    /// default, the tasks are dropped.
     pub fn on_rejected(mut self, handler: impl FnMut(Rejected<T>) + Send + 'static) -> Self {
         self.handlers.reject = Box::new(handler);
         self

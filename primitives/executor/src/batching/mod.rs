@@ -68,12 +68,13 @@ pub const DEFAULT_BLOCK: usize = 128;
 ///   received in the meantime.
 ///
 /// # Progress
-/// [`submit`](Self::submit) is lock-free. A batch never waits for a producer. If it reaches a queue slot that is claimed
-/// but not yet written, the batch ends, and that slot's producer schedules the next one.
+/// [`submit`](Self::submit) is lock-free. A running batch never waits for a producer. If it reaches a queue slot
+/// that is claimed but not yet written, the batch ends, and that slot's producer schedules the next one.
 ///
 /// # Memory
 /// The queue allocates nothing until the first task, then one block per `BLOCK` tasks. Blocks are freed as
-/// tasks are consumed. A batch allocates only what the delegate allocates for a shared job.
+/// tasks are consumed. A batch allocates only what the delegate allocates for a shared job, and a timer if it
+/// [waits for more tasks](Builder::max_delay).
 ///
 /// # Limits
 /// A producer that is preempted between claiming and writing its slot delays all later tasks. The queue holds

@@ -118,7 +118,8 @@ impl OrderedExecutor {
     /// Queued jobs and their [continuations](folio_sync::SerialExecutor::resubmit) still run. A
     /// [`BatchingExecutor`](crate::BatchingExecutor) on a worker therefore runs all the tasks it has
     /// accepted. It also keeps accepting tasks for as long as each batch schedules the next, so close it
-    /// first.
+    /// first. That also starts a batch that is [waiting for more tasks](crate::Builder::max_delay), which would
+    /// otherwise be rejected.
     pub fn close(&self) {
         for worker in &self.workers {
             worker.close();
