@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use folio_executor::{BatchingExecutor, Builder, FinishError, Job, Part, RejectReason, Rejected};
+use folio_sync::test_util::pause::{Stop, When};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::timers::{TimerId, Timers};
 use proptest::prelude::*;
@@ -194,6 +195,31 @@ fn panic_in_the_timers_is_reported_and_the_batch_starts() {
     fixture.executor.submit(1).unwrap();
     assert_eq!(fixture.batches(), [[1]]);
     assert_eq!(failures.take(), [(Part::Timers, "no clock".into())]);
+}
+
+#[test]
+fn producer_fills_the_batch_while_its_job_is_stalled() {
+    for step in ["delay.reset", "delay.hold"] {
+        for when in [When::Before, When::After] {
+            let fixture = Fixture::new(|builder| builder.max_items(1000));
+            fixture.executor.submit(0).unwrap();
+            let job = fixture.delegate.take_next().unwrap();
+
+            let stop = Stop::new(step, when);
+            std::thread::scope(|scope| {
+                let worker = scope.spawn(|| stop.run(|| job.run()));
+                let stopped = stop.stopped();
+                for task in 1..1000 {
+                    fixture.executor.submit(task).unwrap();
+                }
+                drop(stopped);
+                worker.join().unwrap();
+            });
+
+            fixture.delegate.run_all();
+            assert_eq!((fixture.ran.len(), fixture.timers.pending()), (1000, 0), "{step} {when:?}");
+        }
+    }
 }
 
 #[test]
