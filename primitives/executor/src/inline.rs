@@ -55,7 +55,7 @@ enum Deferred {
 /// Jobs start only after `body` has returned, so `body` may hold locks that they need. However, a worker may
 /// run nothing until then, so neither `body` nor a job may block. Only this crate's blocking calls are safe,
 /// because they wake the workers first. If the scope is itself in a job of a worker, they fail with
-/// `WouldDeadlock` instead of waiting for that worker.
+/// `WouldDeadlock` instead of waiting for an executor that runs directly on that worker.
 ///
 /// # Memory
 /// Each thread keeps one list, which grows to the most workers and jobs that were waiting at once.

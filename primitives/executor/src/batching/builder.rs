@@ -149,8 +149,9 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// A waiting batch does not occupy the delegate, and has no job there. If the delegate is closed meanwhile, the
-    /// batch is rejected, so finish the executor first.
+    /// A waiting batch does not occupy the delegate, and has no job there. If the delegate is full when the
+    /// batch is due, the batch waits until it is not. If the delegate is closed, the batch is rejected, so wait for
+    /// [`finish`](BatchingExecutor::finish) first.
     ///
     /// # Memory
     /// Each batch that waits allocates a timer. Unless [`timers`](Self::timers) is set, the first one starts a
@@ -162,8 +163,9 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
 
     /// Sets the timers that measure [`max_delay`](Self::max_delay).
     ///
-    /// Executors can share one thread through an `Arc` of `folio_sync::timers::ThreadTimers`. A timer only submits
-    /// the batch to the delegate. If the timers reject or drop it, the batch starts without further delay.
+    /// Executors can share one thread through an `Arc` of `folio_sync::timers::ThreadTimers`. A timer submits the
+    /// batch to the delegate, so its thread also runs the reject handler if the delegate is closed, and the batch
+    /// itself if the delegate runs jobs inline. If the timers reject or drop a timer, the batch starts without further delay.
     pub fn timers(mut self, timers: impl Timers + 'static) -> Self {
         self.timers = Some(Box::new(timers));
         self

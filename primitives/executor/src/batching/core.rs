@@ -142,6 +142,21 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         given_back.map_or(Ok(()), Err)
     }
 
+    /// Like [`schedule`](Self::schedule), but returns `false` and rejects nothing if the delegate may accept later.
+    pub(super) fn try_schedule(&self, handle: &Arc<dyn SharedJob>) -> bool {
+        match self.hand_over(handle, |delegate, job| delegate.submit(job)) {
+            HandOver::Taken => {}
+            HandOver::Refused(RejectReason::Full | RejectReason::Refused) => return false,
+            HandOver::Refused(_) => self.schedule_or_reject(handle),
+        }
+        true
+    }
+
+    /// Schedules a batch that has no task of the caller, so that all its tasks go to the reject handler if it fails.
+    pub(super) fn schedule_or_reject(&self, handle: &Arc<dyn SharedJob>) {
+        let _nobodys_own = self.schedule(None, handle);
+    }
+
     /// Passes the turn's remaining tasks to the reject handler, ends the turn and returns the next step.
     ///
     /// Must be called inside a rejecting frame. If `SHUT` is set, repeats while it can reacquire the turn.
@@ -213,7 +228,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
-    fn stops(&self) -> bool {
+    pub(super) fn stops(&self) -> bool {
         // Relaxed: only a hint. The queue's `SHUT` flag is authoritative.
         self.stop.load(Ordering::Relaxed)
     }

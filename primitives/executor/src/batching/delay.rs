@@ -18,6 +18,9 @@
 //! No signal is lost. One before the reset is seen by the check, one between the reset and the hold makes the
 //! hold fail, and a later one finds `HELD`.
 //!
+//! A held batch has no place on the delegate. If the delegate is full, a timer therefore tries again, because the
+//! batch's tasks were accepted long ago.
+//!
 //! A batch that stops at an unwritten slot was already due, so the job that continues it skips these steps.
 //!
 //! # Orderings
@@ -48,6 +51,9 @@ const HELD: u32 = 1;
 /// There has been a signal since the last reset.
 const DUE: u32 = 2;
 
+/// The time between attempts to schedule a held batch on a delegate that is full.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
 /// The state of an executor with a `max_delay`. See the [module documentation](self).
 pub(super) struct Delay {
     timeout: Duration,
@@ -60,7 +66,7 @@ pub(super) struct Delay {
     word: AtomicU32,
     /// The pending weight, as an `i64`. It is negative if a task has run before its producer added its weight.
     weight: AtomicU64,
-    /// Producers never lock this.
+    /// A producer locks this only if the delegate refuses a batch.
     next_batch: Mutex<NextBatch>,
 }
 
@@ -70,7 +76,11 @@ enum NextBatch {
     #[default]
     New,
     /// It is held, or has been held and has yet to start.
-    Timed(TimerId),
+    Timed {
+        timer: TimerId,
+        /// Calls [`schedule_later`], for a thread that has no `Arc` of the executor.
+        retry: Option<Box<dyn FnOnce() + Send>>,
+    },
     /// It is the rest of a batch that stopped at an unwritten slot.
     Interrupted,
 }
@@ -127,16 +137,25 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     /// Schedules the batch if it is held, and stops it from being held. The caller must have made it due.
     pub(super) fn end_delay(&self, handle: &Arc<dyn SharedJob>) {
-        if self.delay.as_deref().is_some_and(Delay::signal) {
-            // No task is the caller's own, so if the delegate rejects the batch they all go to the reject handler.
-            let _nobodys_own = self.schedule(None, handle);
+        let Some(delay) = self.delay.as_deref() else { return };
+        if !delay.signal() || self.try_schedule(handle) {
+            return;
+        }
+
+        // Without a retry, a shutdown has rejected the batch meanwhile.
+        let retry = match &mut *delay.next_batch.lock() {
+            NextBatch::Timed { retry, .. } => retry.take(),
+            _ => None,
+        };
+        if let Some(retry) = retry {
+            retry();
         }
     }
 
     /// Cancels the timer of a batch that is about to run or be rejected. Returns `false` if the batch is new.
     pub(super) fn clear_delay(&self, delay: &Delay) -> bool {
         let next_batch = std::mem::take(&mut *delay.next_batch.lock());
-        if let NextBatch::Timed(timer) = next_batch
+        if let NextBatch::Timed { timer, .. } = next_batch
             && let Err(payload) = unwind::catch(|| drop(delay.timers.cancel(timer)))
         {
             self.report(Part::Timers, payload);
@@ -173,7 +192,11 @@ pub(super) fn try_hold<T: Send + 'static, const N: usize>(
 
     let expiry = Expiry { core: Arc::clone(core), handle: Arc::clone(handle) };
     match unwind::catch(|| delay.timers.once(delay.timeout, Job::new(move || drop(expiry))).ok()) {
-        Ok(Some(timer)) => *delay.next_batch.lock() = NextBatch::Timed(timer),
+        Ok(Some(timer)) => {
+            let (core, handle) = (Arc::clone(core), Arc::clone(handle));
+            let retry = Box::new(move || schedule_later(&core, handle));
+            *delay.next_batch.lock() = NextBatch::Timed { timer, retry: Some(retry) };
+        }
         // Without a timer, nothing would bound the delay.
         Ok(None) => return false,
         Err(payload) => {
@@ -189,6 +212,43 @@ pub(super) fn try_hold<T: Send + 'static, const N: usize>(
         core.clear_delay(delay);
     }
     held.is_ok()
+}
+
+/// Tries again after [`RETRY_INTERVAL`] to schedule a held batch, until the delegate accepts it or is closed.
+fn schedule_later<T: Send + 'static, const N: usize>(core: &Arc<Core<T, N>>, handle: Arc<dyn SharedJob>) {
+    let delay = core.delay.as_deref().expect("only an executor with a delay holds batches");
+    let retry = Retry { core: Arc::clone(core), handle: Some(handle) };
+
+    if let Err(payload) =
+        unwind::catch(|| drop(delay.timers.once(RETRY_INTERVAL, Job::new(move || retry.run()))))
+    {
+        core.report(Part::Timers, payload);
+    }
+}
+
+/// The duty to schedule a held batch. If the timers drop it, it makes one last attempt.
+struct Retry<T: Send + 'static, const N: usize> {
+    core: Arc<Core<T, N>>,
+    /// `None` once the duty is done or passed on.
+    handle: Option<Arc<dyn SharedJob>>,
+}
+
+impl<T: Send + 'static, const N: usize> Retry<T, N> {
+    fn run(mut self) {
+        if let Some(handle) = self.handle.take()
+            && !self.core.try_schedule(&handle)
+        {
+            schedule_later(&self.core, handle);
+        }
+    }
+}
+
+impl<T: Send + 'static, const N: usize> Drop for Retry<T, N> {
+    fn drop(&mut self) {
+        if let Some(handle) = &self.handle {
+            self.core.schedule_or_reject(handle);
+        }
+    }
 }
 
 /// Ends the delay when it is dropped, so that timers that close and drop their jobs strand no batch.

@@ -50,8 +50,8 @@ pub trait Handler<T>: Send {
 
 /// A [`Handler`] that can fail. Its error is returned by [`try_finish`](super::BatchingExecutor::try_finish).
 ///
-/// The first error or panic [shuts the executor down](super::BatchingExecutor::shutdown_now), so that nothing is
-/// written after a failed write. The handler is then dropped without another call, not even `batch_ended`, which
+/// The first error or panic [shuts the executor down](super::BatchingExecutor::shutdown_now), so that no task
+/// runs after a failed one. The handler is then dropped without another call, not even `batch_ended`, which
 /// releases any reply channels that it holds. Queued tasks go to [`on_rejected`](super::Builder::on_rejected),
 /// and later submissions fail as closed. To fail only one task, send the error to its caller and return `Ok`.
 ///
@@ -61,22 +61,25 @@ pub trait Handler<T>: Send {
 /// use folio_executor::{BatchingExecutor, FinishError, TryHandler};
 ///
 /// /// Buffers lines and writes once per batch.
-/// struct Writer<W: Write>(io::BufWriter<W>);
+/// struct Writer<W> {
+///     buffer: Vec<u8>,
+///     output: W,
+/// }
 ///
 /// impl<W: Write + Send> TryHandler<&'static str> for Writer<W> {
 ///     type Error = io::Error;
 ///
 ///     fn run(&mut self, line: &'static str) -> io::Result<()> {
-///         writeln!(self.0, "{line}")
+///         writeln!(self.buffer, "{line}")
 ///     }
 ///
 ///     fn batch_ended(&mut self) -> io::Result<()> {
-///         self.0.flush()
+///         self.output.write_all(&std::mem::take(&mut self.buffer))
 ///     }
 /// }
 ///
 /// let small_disk = io::Cursor::new([0; 4]);
-/// let writer = BatchingExecutor::try_handled_by(Writer(io::BufWriter::new(small_disk))).spawn()?;
+/// let writer = BatchingExecutor::try_handled_by(Writer { buffer: Vec::new(), output: small_disk }).spawn()?;
 /// writer.submit("more than four bytes")?;
 ///
 /// let Err(FinishError::Failed(error)) = writer.try_finish().wait() else { panic!("the write succeeded") };

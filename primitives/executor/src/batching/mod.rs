@@ -185,8 +185,9 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Lock-free while capacity is available. Waiting briefly locks the list of waiting callers.
     ///
     /// After 128 calls on one thread that did not wait, the next call yields to the runtime before it queues its
-    /// task, so that a loop does not starve other async tasks. A call that is polled with a
-    /// [no-op waker](std::task::Waker::noop) never yields.
+    /// task, so that a loop does not starve other async tasks. It can then be overtaken by a concurrent call, or lose
+    /// against a ready branch of a `select!`, although there is capacity. [`submit`](Self::submit) never yields, and
+    /// neither does a call that is polled with a [no-op waker](std::task::Waker::noop).
     ///
     /// # Errors
     /// Returns the task in [`Rejected`] if the executor is closed, or closes during the wait. Otherwise fails
@@ -326,8 +327,9 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     ///
     /// The queued tasks run first. The handler and the reject handler are then dropped on the delegate, and the
     /// delegate is released. If the delegate is full or closed, or the executor is shut down, the thread that
-    /// finds it so drops them, which can be the caller of this method. Await the result or call
-    /// [`wait`](Flush::wait). The work goes on even if the future or the executor is dropped.
+    /// finds it so drops them, which can be the caller of this method. So does a caller for which
+    /// [`is_inside`](Self::is_inside) is true, if nothing is queued. Await the result or call [`wait`](Flush::wait).
+    /// The work goes on even if the future or the executor is dropped.
     ///
     /// Every call waits for the same event. After [`shutdown_now`](Self::shutdown_now), the tasks that have not
     /// started are rejected instead of run. A panic in a destructor is passed to

@@ -25,7 +25,7 @@ pub struct Permit<'a, T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
 impl<'a, T: Send + 'static, const BLOCK: usize> Permit<'a, T, BLOCK> {
     /// Waits for the capacity of one task of `weight`.
     pub(super) async fn acquire(sender: &'a Sender<T, BLOCK>, weight: u64) -> Result<Self, RejectReason> {
-        poll_fn(budget::poll_spend).await;
+        budget::spend().await;
 
         let mut wait = Wait::new(sender, weight);
         poll_fn(|context| wait.poll_reserve(context)).await?;

@@ -15,8 +15,8 @@ use crate::queue::word::SHUT;
 ///
 /// * `poll_ready` [reserves](super::BatchingExecutor::reserve) capacity for one task, and `start_send` queues it.
 /// * `poll_flush` [waits](super::BatchingExecutor::flush) until the sink's tasks have run, which ends a
-///   [delay](super::Builder::max_delay). `SinkExt::send` flushes each task, so use `feed` or `send_all` to get
-///   batches.
+///   [delay](super::Builder::max_delay). `SinkExt::send` flushes each task, and `send_all` flushes whenever its
+///   stream is pending. Only `feed` preserves the delay.
 /// * `poll_close` flushes and closes this sink. The executor stays open for its other senders.
 ///
 /// # Errors
@@ -26,6 +26,7 @@ use crate::queue::word::SHUT;
 #[must_use = "a sink does nothing until it is polled"]
 pub struct SenderSink<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     reservation: Reservation<T, BLOCK>,
+    spend: budget::Spend,
     tasks: Tasks,
     is_closed: bool,
 }
@@ -54,7 +55,12 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn into_sink(self) -> SenderSink<T, BLOCK> {
-        SenderSink { reservation: Reservation::new(self), tasks: Tasks::Flushed, is_closed: false }
+        SenderSink {
+            reservation: Reservation::new(self),
+            spend: budget::Spend::default(),
+            tasks: Tasks::Flushed,
+            is_closed: false,
+        }
     }
 }
 
@@ -66,7 +72,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
             return Poll::Ready(Err(Rejected::new(None, RejectReason::Closed)));
         }
         if !self.reservation.has_capacity() {
-            ready!(budget::poll_spend(context));
+            ready!(self.spend.poll(context));
         }
         self.reservation.poll_ready(context).map_err(|reason| Rejected::new(None, reason))
     }
@@ -89,7 +95,10 @@ impl<T: Send + 'static, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
 
         if let Tasks::Flushing(flush) = &mut self.tasks {
             ready!(Pin::new(flush).poll(context));
-            if self.reservation.sender().core.queue.word().has(SHUT) {
+
+            // A shutdown sets `stop` first, which already makes a running batch reject its tasks.
+            let core = &self.reservation.sender().core;
+            if core.stops() || core.queue.word().has(SHUT) {
                 return Poll::Ready(Err(Rejected::new(None, RejectReason::Closed)));
             }
             self.tasks = Tasks::Flushed;

@@ -225,7 +225,7 @@ impl<T: Send + 'static, const N: usize> Sender<T, N> {
     /// Queues a task, waiting for capacity if needed.
     pub(super) async fn wait_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
         // Yield before the task is queued, so that a cancelled call has queued nothing.
-        poll_fn(budget::poll_spend).await;
+        budget::spend().await;
         if self.core.try_fast_path() {
             return self.core.fill(self.core.reserve(0), task, 0, &self.handle);
         }

@@ -25,7 +25,6 @@ use worker::Shared;
 pub use worker::Worker;
 
 use crate::WouldDeadlock;
-use crate::batching::Frame;
 use crate::queue::word::MOST;
 
 /// A fixed pool of named worker threads in which each key always maps to the same worker.
@@ -118,8 +117,8 @@ impl OrderedExecutor {
     /// Queued jobs and their [continuations](folio_sync::SerialExecutor::resubmit) still run. A
     /// [`BatchingExecutor`](crate::BatchingExecutor) on a worker therefore runs all the tasks it has
     /// accepted. It also keeps accepting tasks for as long as each batch schedules the next, so close it
-    /// first. That also starts a batch that is [waiting for more tasks](crate::Builder::max_delay), which would
-    /// otherwise be rejected.
+    /// first. If it has a [`max_delay`](crate::Builder::max_delay), also wait for a flush, because a batch that is
+    /// still waiting would be rejected.
     pub fn close(&self) {
         for worker in &self.workers {
             worker.close();
@@ -150,8 +149,7 @@ impl OrderedExecutor {
     pub fn join(mut self) -> Result<Vec<Job>, WouldDeadlock> {
         self.close();
         let here = thread::current().id();
-        let is_needed_by = |worker: &Worker| worker.thread.id() == here || worker.is_current();
-        if Frame::ignoring_isolation(|| self.workers.iter().any(is_needed_by)) {
+        if self.workers.iter().any(|worker| worker.thread.id() == here || worker.is_current()) {
             return Err(WouldDeadlock);
         }
         crate::inline::hand_off();

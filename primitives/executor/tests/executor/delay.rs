@@ -151,14 +151,17 @@ fn shutdown_rejects_the_waiting_batch_and_cancels_its_timer() {
 }
 
 #[test]
-fn batch_that_the_delegate_refuses_leaves_no_timer_or_weight() {
+fn refused_batch_is_rejected_once_no_retry_is_possible() {
     let fixture = Fixture::new(|builder| builder.max_weight(6));
     fixture.hold(1);
-    fixture.delegate.refuse_next(1);
+    fixture.delegate.refuse_next(2);
     fixture.executor.submit(5).unwrap();
-    assert_eq!((fixture.executor.queued(), fixture.timers.pending()), (0, 0));
+    assert_eq!(fixture.executor.queued(), 2);
 
-    fixture.hold(5);
+    drop(fixture.timers.close());
+    assert_eq!(fixture.executor.queued(), 0);
+
+    fixture.executor.submit(5).unwrap();
     let finish = fixture.executor.try_finish();
     assert_eq!(fixture.batches(), [[5]]);
     assert!(matches!(finish.wait(), Err(FinishError::Rejected(RejectReason::Refused))));
@@ -223,6 +226,22 @@ fn producer_fills_the_batch_while_its_job_is_stalled() {
 }
 
 #[test]
+fn due_batch_waits_for_a_delegate_that_is_full() {
+    let fixture = Fixture::new(|builder| builder);
+    fixture.hold(1);
+    fixture.delegate.refuse_next(3);
+    let flush = fixture.executor.flush();
+
+    fixture.timers.advance(2 * TICK);
+    assert!(fixture.batches().is_empty() && !flush.is_done());
+    fixture.executor.submit(2).unwrap();
+
+    fixture.timers.advance(TICK);
+    assert_eq!((fixture.batches(), fixture.timers.pending()), (vec![vec![1, 2]], 0));
+    assert!(flush.is_done());
+}
+
+#[test]
 fn zero_delay_starts_no_timer() {
     let fixture = Fixture::new(|builder| builder.max_delay(Duration::ZERO));
     fixture.executor.submit(1).unwrap();
@@ -260,8 +279,10 @@ fn dropping_the_executor_drops_the_handler_without_waiting_for_the_timer() {
     let token = Arc::new(());
     let owned = Arc::clone(&token);
     let builder = BatchingExecutor::builder(move |_: u32| drop(Arc::clone(&owned)));
-    let executor = builder.max_delay(Duration::MAX).spawn().unwrap();
+    let timers = ManualTimers::new(&ManualClock::new());
+    let executor = builder.max_delay(DAY).timers(timers.clone()).spawn().unwrap();
     executor.submit(1).unwrap();
+    wait_until("the batch is held", || timers.pending() == 1);
 
     drop(executor);
     wait_until("the handler is dropped", || Arc::strong_count(&token) == 1);

@@ -15,7 +15,7 @@ fn loop_of_submissions_yields_before_it_queues_a_task() {
         }
     });
 
-    for queued in [128, 256] {
+    for queued in [128, 257] {
         assert!(producer.poll().is_pending() && producer.is_woken());
         assert_eq!(executor.queued(), queued);
     }
@@ -23,6 +23,18 @@ fn loop_of_submissions_yields_before_it_queues_a_task() {
 
     delegate.run_all();
     assert_eq!(ran.take(), (0..300).collect::<Vec<_>>());
+}
+
+#[test]
+fn submission_yields_once_although_others_use_up_the_budget() {
+    let (executor, _, _) = bounded(|builder| builder);
+    let use_up_budget = || (0..128).for_each(|task| now(executor.submit_async(task)).unwrap());
+
+    use_up_budget();
+    let mut late = Polled::new(executor.submit_async(999));
+    assert!(late.poll().is_pending());
+    use_up_budget();
+    assert_eq!(late.poll(), Poll::Ready(Ok(())));
 }
 
 #[test]
