@@ -3,9 +3,8 @@
 use std::fmt;
 use std::ops::RangeBounds;
 
-use folio_sync::atomic::Ordering;
+use folio_sync::Arc;
 use folio_sync::time::Instant;
-use folio_sync::{Arc, step};
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
@@ -235,8 +234,8 @@ impl<V> RangeCache<V> {
     ///
     /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never
     /// joins entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it. To
-    /// ensure that, it stops early, at the end of a page, if a truncation in any ledger removes entries
-    /// meanwhile.
+    /// ensure that, it stops early, at the end of a page, if a truncation reaches into that page meanwhile. It
+    /// also stops there if that page is emptied while any ledger is truncated.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The entries stay cached.
@@ -254,25 +253,13 @@ impl<V> RangeCache<V> {
     where
         V: Clone,
     {
-        let (truncations, extends) = (&self.core.truncations, self.core.budget.extends_accessed());
-        // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
-        let before = truncations.load(Ordering::Acquire);
-        let (mut values, mut next) = (Vec::new(), Some(from));
-        while let Some(position) = next.filter(|_| values.len() < max_entries) {
-            let valid = values.len();
-            next = self.core.visit_run(position, max_entries - valid, |entry| {
-                if extends {
-                    entry.mark_accessed();
-                }
-                values.push(entry.value.clone());
-            });
-            // Relaxed: reading an entry acquires everything before its insert, including this count.
-            if valid != 0 && truncations.load(Ordering::Relaxed) != before {
-                values.truncate(valid);
-                break;
+        let extends = self.core.budget.extends_accessed();
+        self.core.collect_contiguous(from, max_entries, |entry| {
+            if extends {
+                entry.mark_accessed();
             }
-        }
-        values
+            entry.value.clone()
+        })
     }
 
     /// Returns the positions and cloned values of the cached entries in `range`, in order.
@@ -328,15 +315,9 @@ impl<V> RangeCache<V> {
     ///
     /// Unlike [`remove_range`](Self::remove_range), this also ends concurrent
     /// [`contiguous`](Self::contiguous) reads, which could otherwise see the old entries of one page and the
-    /// new entries of the next.
+    /// new entries of the next. Call it even if the old entries are no longer cached.
     pub fn truncate(&self, from: Position) -> Removed {
-        let removed = self.core.remove_range(Span { first: from, ..Span::ledger(from.0) });
-        if removed.entries != 0 {
-            // Release: publishes the removal to the Acquire in `contiguous`. No loom model distinguishes this
-            // pair from Relaxed, because both threads also update the page words.
-            step!("cache.truncated", self.core.truncations.fetch_add(1, Ordering::Release));
-        }
-        removed
+        self.core.truncate(from)
     }
 
     /// Removes the entries in `range`, and returns their number and weight.
@@ -398,11 +379,13 @@ impl<V> RangeCache<V> {
     }
 
     /// Returns the number of entries. Walks all pages.
+    ///
+    /// The count includes every entry that is cached for the whole call, and may include or omit the others.
     pub fn len(&self) -> usize {
         self.core.len()
     }
 
-    /// Returns `true` if the cache has no entries.
+    /// Returns `true` if the cache has no entries, with the guarantees and cost of [`first`](Self::first).
     pub fn is_empty(&self) -> bool {
         self.first().is_none()
     }

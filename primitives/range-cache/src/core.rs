@@ -5,15 +5,13 @@ use std::iter;
 
 use crossbeam_utils::CachePadded;
 use folio_sync::Arc;
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicU64, Ordering, fence};
 
-use crate::bits::Bits;
 use crate::budget::Budget;
 use crate::entry::Entry;
-use crate::index::{Counted, Direction, Index, Link, Linked, Owned, PageKey};
+use crate::index::{Counted, Index, Link, Linked, Owned, PageKey};
 use crate::page::{Fate, Owner, Reclaimed, Sealed, Values};
 use crate::range::{Position, Span};
-use crate::size::PAGE_SLOTS;
 use crate::trim::Ranking;
 
 #[cfg(all(test, loom))]
@@ -51,9 +49,9 @@ pub(crate) struct Core<V> {
     retired: CachePadded<AtomicU64>,
     /// The number of linked pages.
     pages: AtomicU64,
-    /// The number of pages that have ever been linked.
-    links: AtomicU64,
-    /// The number of completed truncations that removed entries.
+    /// The number of times that a page has been linked or [opened](Self::open). See [`edge`](crate::edge).
+    pub(crate) links: AtomicU64,
+    /// The number of completed [truncations](crate::truncate).
     pub(crate) truncations: AtomicU64,
     pub(crate) budget: Arc<Budget>,
     /// The eviction order, if the cache trims itself instead of belonging to an eviction queue.
@@ -139,7 +137,7 @@ impl<V> Core<V> {
 
     /// Unlinks the page and updates the page counts if `fate` is `Sealed` and the page is still linked.
     pub(crate) fn settle(&self, linked: &Linked<Entry<V>>, fate: Fate) {
-        if fate == Fate::Sealed && self.index.unlink(linked) {
+        if fate == Fate::Sealed && self.unlink(linked) {
             // Relaxed: only a counter. It cannot underflow, because the page's creator increments it while
             // its reservations still prevent sealing.
             self.pages.fetch_sub(1, Ordering::Relaxed);
@@ -148,6 +146,14 @@ impl<V> Core<V> {
                 ranking.unlinked(linked);
             }
         }
+    }
+
+    /// Unlinks a sealed page. Returns `false` if it was already unlinked.
+    fn unlink(&self, linked: &Linked<Entry<V>>) -> bool {
+        // Acquire: pairs with the Release in `Life::give_back`, so unlinking publishes the removals by other
+        // threads to a search that misses the page.
+        fence(Ordering::Acquire);
+        self.index.unlink(linked)
     }
 
     /// Finds or creates the page for `key`, and returns it with `reserved` reservations.
@@ -175,6 +181,8 @@ impl<V> Core<V> {
                     if let (Some(ranking), Some(unused)) = (&self.ranking, unused) {
                         ranking.remove(unused.birth);
                     }
+                    // The page's creator may stall before it counts the link.
+                    self.count_link();
                     return found.own();
                 }
                 // Unlink the page instead of waiting for the thread that sealed it.
@@ -197,8 +205,13 @@ impl<V> Core<V> {
     pub(crate) fn linked(&self) {
         // Relaxed: the counter publishes no other memory.
         self.pages.fetch_add(1, Ordering::Relaxed);
-        self.links.fetch_add(1, Ordering::Relaxed);
+        self.count_link();
         self.budget.page_linked();
+    }
+
+    fn count_link(&self) {
+        // Release: publishes the page to the Acquire in `edge`.
+        self.links.fetch_add(1, Ordering::Release);
     }
 
     /// Charges at least `need` to the budget and this cache.
@@ -311,55 +324,6 @@ impl<V> Core<V> {
         all
     }
 
-    /// Calls `visit` for up to `max` consecutive entries of one page, starting at `from`.
-    ///
-    /// Returns the first position of the next page if the entries reach the end of this one.
-    pub(crate) fn visit_run(
-        &self,
-        from: Position,
-        mut max: usize,
-        mut visit: impl FnMut(&Entry<V>),
-    ) -> Option<Position> {
-        let (key, first) = PageKey::of(from);
-        let (linked, mut next) = (self.index.find(key)?, first);
-        self.read(&linked, u64::MAX << first, |slot, entry| {
-            if slot == next && max != 0 {
-                visit(entry);
-                (next, max) = (next + 1, max - 1);
-            }
-        });
-        let entry = from.1.checked_add((next - first).into())?;
-        (next == PAGE_SLOTS).then_some((from.0, entry))
-    }
-
-    /// Returns the first cached position in `direction`.
-    pub(crate) fn edge(&self, direction: Direction) -> Option<Position> {
-        loop {
-            // Relaxed (both): the counter publishes no other memory.
-            let links = self.links.load(Ordering::Relaxed);
-            if let Some(position) = self.search_edge(direction) {
-                return Some(position);
-            }
-            // A moving log can slip past one search. It cannot slip past an ascending one without linking a
-            // page.
-            let is_empty =
-                direction == Direction::Ascending || self.search_edge(Direction::Ascending).is_none();
-            if is_empty && self.links.load(Ordering::Relaxed) == links {
-                return None;
-            }
-        }
-    }
-
-    fn search_edge(&self, direction: Direction) -> Option<Position> {
-        let (lowest, highest) = Span::ALL.pages();
-        let ascends = direction == Direction::Ascending;
-        self.index.search(if ascends { lowest } else { highest }, direction, |linked| {
-            let present = linked.page.list_present(u64::MAX);
-            let slot = if ascends { Bits(present).next() } else { present.checked_ilog2() };
-            slot.map(|slot| linked.key.position(slot))
-        })
-    }
-
     /// Removes the entry at `position`. Returns `false` if there is none.
     pub(crate) fn remove_at(&self, position: Position) -> bool {
         let (key, slot) = PageKey::of(position);
@@ -376,7 +340,7 @@ impl<V> Core<V> {
     }
 
     /// Removes the entries in `slots` of a page, adds their totals to `sum`, and drops any reclaimed values.
-    fn remove_from(&self, linked: &Counted<'_, Entry<V>>, slots: u64, sum: &mut Removed) {
+    pub(crate) fn remove_from(&self, linked: &Counted<'_, Entry<V>>, slots: u64, sum: &mut Removed) {
         let mut out = Reclaimed::new();
         sum.add(self.remove(linked, slots, &mut out));
     }

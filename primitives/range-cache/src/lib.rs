@@ -71,8 +71,9 @@
 //!   programs that ask for them.
 //! - Fewer than 8,192 threads may access one page at the same time.
 //! - [`RangeCache::len`] visits every page.
-//! - The index groups entry IDs into regions of 131,072. A range that spans ledgers scans all regions of the
-//!   cache once for every 32 regions that it finds in the range.
+//! - The index groups entry IDs into regions of 131,072. A range that spans more than two ledgers scans all
+//!   regions of the cache, as do [`RangeCache::first`], [`RangeCache::last`] and [`RangeCache::is_empty`].
+//!   A scan allocates if it finds more than 32 regions.
 //!
 //! # Prior art
 //! - Pages of slots under one ordered map, sealed when empty: Apache Pulsar's range cache.
@@ -86,6 +87,7 @@ mod bits;
 mod budget;
 mod cache;
 mod core;
+mod edge;
 mod entry;
 mod error;
 pub mod eviction;
@@ -96,6 +98,7 @@ pub mod page;
 mod range;
 mod size;
 mod trim;
+mod truncate;
 mod weigh;
 
 /// Prevents address reuse in loom models, because pages are identified by address.

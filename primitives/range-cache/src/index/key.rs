@@ -1,13 +1,16 @@
 //! Page keys and their mapping to paths through the index.
 
 use crate::range::Position;
-use crate::size::{NODE_BITS, PAGE_BITS};
+use crate::size::{LANES, NODE_BITS, PAGE_BITS};
 
 /// The base-2 logarithm of the number of leaves per head. Leaves use the first half of a head's words.
 const HEAD_BITS: u32 = NODE_BITS - 1;
 
 /// The index of a head's first word that points to another head.
 pub(super) const FURTHER: usize = 1 << HEAD_BITS;
+
+/// The number of levels on which all regions of a lane have the same path.
+pub(super) const LANE_LEVELS: u32 = 3;
 
 /// Identifies a page by its ledger and page number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +81,12 @@ impl PageKey {
 /// The sequence of word indexes that leads from the root to a region's head.
 ///
 /// It depends only on the ledger and the region, so all threads search the same words.
-pub(super) struct Path(u64);
+pub(super) struct Path {
+    hash: u64,
+    region: u64,
+    /// The current level. The root is level 0.
+    level: u32,
+}
 
 /// An odd multiplier with well-mixed bits: 2^64 divided by the golden ratio.
 const MIX: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -87,23 +95,30 @@ impl Path {
     #[inline]
     #[expect(clippy::cast_sign_loss, reason = "the values are only hashed")]
     pub(super) fn to((ledger, region): (i64, i64)) -> Self {
-        // Mix the ledger before adding the region, so that differences in the two do not cancel out.
+        let lane = region & (LANES - 1);
+
+        // Mix the ledger before adding the lane, so that differences in the two do not cancel out.
         let mixed = (ledger as u64).wrapping_mul(MIX);
-        let mixed = (mixed ^ mixed >> 32 ^ region as u64).wrapping_mul(MIX);
-        Self((mixed ^ mixed >> 32).wrapping_mul(MIX))
+        let mixed = (mixed ^ mixed >> 32 ^ lane as u64).wrapping_mul(MIX);
+        Self { hash: (mixed ^ mixed >> 32).wrapping_mul(MIX), region: region as u64, level: 0 }
     }
 
     /// Returns the index of the word to follow in the root.
     #[inline]
     pub(super) fn first(&self) -> usize {
-        (self.0 >> (64 - NODE_BITS)) as usize
+        (self.hash >> (64 - NODE_BITS)) as usize
     }
 
     /// Descends one level and returns the index of the word to follow in that head.
     #[inline]
     pub(super) fn next(&mut self) -> usize {
-        self.0 = (self.0 ^ self.0 >> 29).wrapping_mul(MIX).wrapping_add(1);
-        FURTHER + (self.0 >> (64 - HEAD_BITS)) as usize
+        self.level += 1;
+        if self.level == LANE_LEVELS {
+            self.hash ^= self.region.wrapping_mul(MIX);
+        }
+
+        self.hash = (self.hash ^ self.hash >> 29).wrapping_mul(MIX).wrapping_add(1);
+        FURTHER + (self.hash >> (64 - HEAD_BITS)) as usize
     }
 }
 
@@ -127,7 +142,7 @@ mod tests {
             let paths: BTreeSet<_> = (0..1024)
                 .map(|at| {
                     let mut path = Path::to(pattern(at));
-                    (path.first(), path.next(), path.next())
+                    (path.first(), [(); 5].map(|()| path.next()))
                 })
                 .collect();
             assert!(paths.len() > 1000, "only {} distinct paths for 1024 regions", paths.len());

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::ptr::{self, NonNull};
 
-use folio_sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
@@ -46,6 +46,8 @@ pub(crate) struct Linked<T> {
     pub(crate) rank: AtomicU64,
     /// The number of overflow pages that the cache has counted. Negative once the page is unlinked.
     pub(crate) overflows: AtomicI32,
+    /// The number of [truncations](crate::truncate) that have covered a part of the page.
+    pub(crate) truncations: AtomicU32,
     /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
     /// Whether the page's key has been pushed to the eviction inbox.
@@ -124,6 +126,7 @@ impl<T> Linked<T> {
         write!(birth, birth);
         write!(rank, AtomicU64::new(birth));
         write!(overflows, AtomicI32::new(0));
+        write!(truncations, AtomicU32::new(0));
         write!(leaf, 0);
         write!(announced, AtomicBool::new(false));
         write!(adopted, AtomicBool::new(false));

@@ -26,6 +26,9 @@
 //! stops at the region's head or at the first empty word. A missing head is linked at that empty word, so a
 //! region has at most one head.
 //!
+//! The regions of a ledger are assigned to 16 *lanes* in turn. On the first three levels, the hash covers only
+//! the ledger and the lane. A scan of one ledger therefore follows 16 paths, and visits few other heads.
+//!
 //! # Node protocol
 //! A node's `life` word holds a *generation*, a `SEALED` bit, and a count of linked children plus
 //! *reservations*. A thread *enters* a node by adding a reservation, and *leaves* by releasing it. A node
@@ -100,19 +103,24 @@
 //! - Fewer than 8,192 threads may be exchanging their count in one page word for a reference at once.
 //! - Generations wrap. A stale node word can match again if a thread holds it while the node is reused 2^32
 //!   times.
-//! - A walk that spans many regions scans all heads once for every 32 regions that it visits.
+//! - A walk that spans more than two ledgers scans all heads.
+//! - The first three levels have 65,536 paths. With more heads than that, a scan of one ledger visits about
+//!   one in 4,096 of them.
 
 use std::fmt;
 
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::step;
 
+#[cfg(all(test, not(any(loom, shuttle))))]
+mod cost;
 mod key;
 mod linked;
 #[cfg(all(test, loom))]
 mod models;
 mod node;
 mod pool;
+mod regions;
 mod search;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;

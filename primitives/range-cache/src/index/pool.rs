@@ -69,6 +69,9 @@ impl<N: Pooled> Pool<N> {
     /// Returns the node with the given number, which must have come from [`take`](Self::take).
     #[inline]
     pub(crate) fn get(&self, number: u32) -> &N {
+        #[cfg(all(test, not(any(loom, shuttle))))]
+        super::cost::count_node_access();
+
         let (chunk, at) = place(number);
         // Acquire: pairs with the Release in `grow`, so the chunk's nodes are initialized.
         let chunk = self.chunks[chunk].load(Ordering::Acquire);

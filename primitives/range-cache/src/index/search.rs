@@ -15,11 +15,6 @@ pub(crate) enum Direction {
 }
 
 impl Direction {
-    /// Returns `true` if a search reaches `a` before `b`.
-    fn precedes(self, a: (i64, i64), b: (i64, i64)) -> bool {
-        if self == Self::Ascending { a < b } else { a > b }
-    }
-
     /// Iterates over `low..=high` in this direction.
     fn over(self, low: usize, high: usize) -> impl Iterator<Item = usize> {
         (low..=high).map(move |at| if self == Self::Ascending { at } else { low + high - at })
@@ -28,27 +23,26 @@ impl Direction {
 
 impl<T> Index<T> {
     /// Calls `visit` for the linked pages from `from` onwards, and returns its first `Some` result.
+    ///
+    /// It may miss pages that are linked during the call.
     pub(crate) fn search<R>(
         &self,
         from: PageKey,
         direction: Direction,
         mut visit: impl FnMut(&Counted<'_, T>) -> Option<R>,
     ) -> Option<R> {
-        let mut region = (from.ledger, from.region());
-        loop {
-            if let Some(found) = self.search_region(region, from, direction, &mut visit) {
-                return Some(found);
+        let (ledger, region) = (from.ledger, from.region());
+        let mut search = |region| self.search_region(region, from, direction, &mut visit);
+
+        // Cannot overflow: a region number is an entry ID shifted right.
+        search((ledger, region)).or_else(|| match direction {
+            Direction::Ascending => {
+                self.regions((ledger, region + 1)..=(i64::MAX, i64::MAX)).sorted().find_map(search)
             }
-            let mut nearest = None;
-            self.each_region(|other| {
-                if direction.precedes(region, other)
-                    && nearest.is_none_or(|near| direction.precedes(other, near))
-                {
-                    nearest = Some(other);
-                }
-            });
-            region = nearest?;
-        }
+            Direction::Descending => {
+                self.regions((i64::MIN, i64::MIN)..=(ledger, region - 1)).sorted().rev().find_map(search)
+            }
+        })
     }
 
     fn search_region<R>(

@@ -35,7 +35,7 @@ fn has_no_heads(index: &Index<()>) -> bool {
 }
 
 #[test]
-fn walk_visits_each_region_once_across_several_scans() {
+fn walk_visits_each_region_once_and_in_order() {
     for regions in [31, 32, 33, 64, 100] {
         let index = Index::new();
         let positions: Vec<_> = (0..regions).map(|n| (n / 50, n % 50 * REGION)).collect();
@@ -44,6 +44,16 @@ fn walk_visits_each_region_once_across_several_scans() {
         }
         assert_eq!(walk(&index, Span::ALL), positions);
     }
+}
+
+#[test]
+fn walk_of_one_ledger_finds_the_regions_below_the_shared_levels_of_its_lanes() {
+    let index = Index::new();
+    let positions = |ledger| (-100..100).map(move |region| (ledger, region * REGION));
+    for position in (1..4).flat_map(positions) {
+        link(&index, position);
+    }
+    assert_eq!(walk(&index, Span::ledger(2)), positions(2).collect::<Vec<_>>());
 }
 
 #[test]

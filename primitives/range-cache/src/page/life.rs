@@ -23,8 +23,7 @@ pub struct Sealed;
 /// The count of claimed slots plus unused reservations, and the `SEALED` bit.
 ///
 /// A failed reservation stays in the count, so callers must test the bit rather than compare the whole word.
-/// `Relaxed` is sufficient: the word publishes no other memory, and every update is a read-modify-write,
-/// which sees the previous one.
+/// `Relaxed` is sufficient for the page: every update is a read-modify-write, which sees the previous one.
 pub(super) struct Life(AtomicU32);
 
 impl Life {
@@ -44,8 +43,8 @@ impl Life {
         if count == 0 {
             return Fate::Open;
         }
-        // Relaxed: see `Life`.
-        let before = step!("page.give_back", self.0.fetch_sub(count, Ordering::Relaxed));
+        // Release: publishes the removals that emptied the page to the fence in `Core::unlink`.
+        let before = step!("page.give_back", self.0.fetch_sub(count, Ordering::Release));
         debug_assert!(before & SEALED == 0 && before >= count, "released more reservations than were taken");
         if before != count {
             return Fate::Open;

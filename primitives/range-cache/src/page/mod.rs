@@ -53,8 +53,9 @@
 //! held slot stores its value in an overflow page.
 //!
 //! # Memory ordering
-//! `life` (the reservation count and sealed bit) is `Relaxed`. It is a single word that is changed only by
-//! read-modify-writes (RMWs) and publishes no other memory.
+//! `life` (the reservation count and sealed bit) is a single word that is changed only by read-modify-writes
+//! (RMWs), so the page needs no ordering from it. Decrements are `Release`, so that the owner of a sealed page
+//! can acquire the removals that emptied it.
 //!
 //! `claimed`:
 //!

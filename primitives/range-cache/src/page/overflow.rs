@@ -275,7 +275,7 @@ impl<T> Page<T> {
     /// Returns the subset of `mask` whose slots hold a visible value in any page of the list.
     #[inline]
     pub(crate) fn list_present(&self, mask: u64) -> u64 {
-        self.list().fold(0, |present, page| present | page.present(mask))
+        self.list().fold(0, |present, page| present | step!("page.scan", page.present(mask)))
     }
 
     /// Visits the values in `mask` like [`read`](Self::read), in all pages of the list.

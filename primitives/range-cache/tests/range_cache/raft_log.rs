@@ -150,18 +150,114 @@ fn last_finds_a_log_that_moves_past_its_search() {
     });
 }
 
+/// Runs `read` on another thread, and runs `meanwhile` while that thread is paused at `stop`.
+fn interrupted<R: Send>(stop: &Stop, read: impl FnOnce() -> R + Send, meanwhile: impl FnOnce()) -> R {
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| stop.run(read));
+        let stopped = stop.stopped();
+        meanwhile();
+        drop(stopped);
+        reader.join().unwrap()
+    })
+}
+
+/// Caches the entries 60 to 67 of term "1" and reads them, running `meanwhile` between their two pages.
+fn read_across_pages(meanwhile: impl FnOnce(&RangeCache<String>)) -> String {
+    let cache = RangeCache::with_budget(100);
+    cache.put((1, 0), "x".to_owned()).unwrap();
+    (60..68).for_each(|entry| cache.put((0, entry), "1".to_owned()).unwrap());
+
+    let stop = Stop::new("page.leave", When::After);
+    interrupted(&stop, || cache.contiguous((0, 60), 8), || meanwhile(&cache)).concat()
+}
+
 #[test]
-fn truncation_ends_a_contiguous_read_at_a_page_boundary_only_if_it_removes_entries() {
-    for (ledger, expected) in [(1, 4), (2, 8)] {
-        let (cache, stop) = (RangeCache::with_budget(100), Stop::new("page.leave", When::After));
-        (60..68).for_each(|entry| cache.put((0, entry), "a".to_owned()).unwrap());
-        cache.put((1, 0), "a".to_owned()).unwrap();
-        std::thread::scope(|scope| {
-            let read = scope.spawn(|| stop.run(|| cache.contiguous((0, 60), 8)));
-            let stopped = stop.stopped();
-            cache.truncate((ledger, 0));
-            drop(stopped);
-            assert_eq!(read.join().unwrap().len(), expected);
+fn contiguous_read_does_not_join_two_terms_if_eviction_left_nothing_to_truncate() {
+    for holds_page in [false, true] {
+        let mut holder = None;
+        let terms = read_across_pages(|cache| {
+            if holds_page {
+                holder.insert(cache.inserter()).put((0, 59), "1".to_owned()).unwrap();
+            }
+            cache.put((2, 0), "x".repeat(100)).unwrap();
+            assert_eq!(cache.truncate((0, 60)).entries, 0);
+            (60..68).for_each(|entry| cache.put((0, entry), "2".to_owned()).unwrap());
         });
+        assert_eq!(terms, "1111");
     }
+}
+
+#[test]
+fn contiguous_read_continues_past_changes_that_do_not_truncate_what_it_has_read() {
+    let other_log = read_across_pages(|cache| assert_eq!(cache.truncate((1, 0)).entries, 1));
+    assert_eq!(other_log, "11111111");
+
+    let later_page = read_across_pages(|cache| assert_eq!(cache.truncate((0, 67)).entries, 1));
+    assert_eq!(later_page, "1111111");
+
+    let prefix = read_across_pages(|cache| assert_eq!(cache.remove_range((0, 0)..(0, 64)).entries, 4));
+    assert_eq!(prefix, "11111111");
+}
+
+#[test]
+fn truncation_below_the_cached_entries_removes_them_all() {
+    let cache = RangeCache::with_budget(1_000);
+    (101..105).for_each(|entry| cache.put((0, entry), vec![0; 10]).unwrap());
+    assert_eq!(rejection(cache.put((0, 50), vec![0; 2_000])), Some(Reason::TooLarge));
+    assert_eq!((cache.truncate((0, 50)).entries, cache.len()), (4, 0));
+}
+
+/// The search has listed the regions when the log moves to a new one.
+#[test]
+fn first_finds_a_log_that_moves_to_a_new_region() {
+    let cache = RangeCache::with_budget(100);
+    cache.put((1, 0), String::new()).unwrap();
+
+    let move_log = || {
+        cache.put((2, 0), String::new()).unwrap();
+        cache.remove((1, 0));
+    };
+    let stop = Stop::new("index.count_in", When::Before);
+    assert_eq!(interrupted(&stop, || cache.first(), move_log), Some((2, 0)));
+}
+
+/// The creator of the log's next page links it during the search, and then stalls.
+#[test]
+fn first_finds_a_log_that_moves_to_the_page_of_a_stalled_inserter() {
+    let cache = RangeCache::with_budget(100);
+    cache.put((1, 0), String::new()).unwrap();
+
+    let searching = Stop::new("index.count_in", When::Before);
+    let linked = Stop::new("index.link_page", When::After);
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| searching.run(|| cache.first()));
+        let search = searching.stopped();
+        scope.spawn(|| linked.run(|| cache.put((2, 1), String::new()).unwrap()));
+        let _creator = linked.stopped();
+
+        cache.put((2, 0), String::new()).unwrap();
+        cache.remove((1, 0));
+        drop(search);
+        assert_eq!(first.join().unwrap(), Some((2, 0)));
+    });
+}
+
+/// The log's only entry is in an overflow page, and its next entry goes to the primary page.
+#[test]
+fn first_finds_a_log_that_moves_out_of_an_overflow_page() {
+    let cache = RangeCache::with_budget(100);
+    cache.put((0, 0), String::new()).unwrap();
+    cache.for_each_in_range(.., |position, _| {
+        cache.remove(position);
+        cache.put(position, String::new()).unwrap();
+    });
+
+    let mut tail = cache.inserter();
+    assert_eq!(rejection(tail.put((0, 0), String::new())), Some(Reason::Occupied));
+    let move_log = || {
+        tail.put((0, 1), String::new()).unwrap();
+        cache.remove((0, 0));
+    };
+    let stop = Stop::new("page.scan", When::After);
+    assert_eq!(interrupted(&stop, || cache.first(), move_log), Some((0, 1)));
 }

@@ -1,0 +1,59 @@
+//! Tests that bound the cost of operations on a cache of many logs, measured in accesses to index nodes.
+
+use std::cell::Cell;
+
+use crate::RangeCache;
+
+std::thread_local! {
+    static NODE_ACCESSES: Cell<u64> = const { Cell::new(0) };
+}
+
+pub(super) fn count_node_access() {
+    NODE_ACCESSES.set(NODE_ACCESSES.get() + 1);
+}
+
+fn node_accesses<R>(operation: impl FnOnce() -> R) -> u64 {
+    let before = NODE_ACCESSES.get();
+    operation();
+    NODE_ACCESSES.get() - before
+}
+
+/// Returns a cache in which each of `logs` ledgers has the entries 0 and 1.
+fn cache_of(logs: i64) -> RangeCache<String> {
+    let cache = RangeCache::with_budget(1 << 30);
+    for position in (0..logs).flat_map(|log| [(log, 0), (log, 1)]) {
+        cache.put(position, String::new()).unwrap();
+    }
+    cache
+}
+
+#[test]
+fn operations_on_one_log_do_not_scan_the_others() {
+    let cache = cache_of(1_000);
+    let costs = [
+        node_accesses(|| assert_eq!(cache.range((500, 0)..(501, 0)).len(), 2)),
+        node_accesses(|| assert_eq!(cache.truncate((500, 1)).entries, 1)),
+        node_accesses(|| assert_eq!(cache.remove_ledger(500).entries, 1)),
+    ];
+    assert!(costs.iter().all(|cost| *cost < 100), "{costs:?}");
+}
+
+#[test]
+fn operations_on_the_whole_cache_are_linear_in_the_logs() {
+    const LOGS: i64 = 1_000;
+    let cache = cache_of(LOGS);
+
+    // Each inserter keeps its page linked after the cache is cleared.
+    let mut tails: Vec<_> = (0..LOGS).map(|_| cache.inserter()).collect();
+    for (log, tail) in (0..).zip(&mut tails) {
+        tail.put((log, 2), String::new()).unwrap();
+    }
+
+    let costs = [
+        node_accesses(|| assert_eq!(cache.len(), 3_000)),
+        node_accesses(|| assert_eq!(cache.clear().entries, 3_000)),
+        node_accesses(|| assert!(cache.is_empty())),
+        node_accesses(|| assert_eq!(cache.last(), None)),
+    ];
+    assert!(costs.iter().all(|cost| *cost < 10 * LOGS.cast_unsigned()), "{costs:?}");
+}

@@ -1,0 +1,109 @@
+//! Truncation of a ledger, and the contiguous reads that must not span one.
+//!
+//! # Guarantees
+//! A contiguous read never returns an entry from before a truncation of its position together with an entry
+//! that was inserted after that truncation. Neither operation waits for the other.
+//!
+//! # Protocol
+//! A truncation increments the `truncations` count of each linked page in its range, after removing the page's
+//! entries. It then increments the cache's count. It does both even if it removes nothing, because a reader
+//! may have copied entries that were evicted since.
+//!
+//! A reader loads the cache's count first, and a page's count before reading that page. After each further
+//! page, it discards that page's entries and stops if both of these hold:
+//!
+//! 1. The cache's count has changed.
+//! 2. The previous page's count has changed, or that page is unlinked, so that a truncation could not mark it.
+//!
+//! # Orderings
+//! - Incrementing either count (`Release`) pairs with the reader's first load of it (`Acquire`), so the reader
+//!   sees the removals of the counted truncations. No loom model distinguishes this from `Relaxed`, because
+//!   both threads also update the page words.
+//! - The second loads are `Relaxed`. Reading an entry acquires everything that preceded its insert.
+//!
+//! # Limits
+//! - A reader also stops if its previous page is unlinked while an unrelated range is truncated.
+//! - A page's count wraps after 2^32 truncations.
+
+use folio_sync::atomic::Ordering;
+use folio_sync::step;
+
+use crate::core::{Core, Removed};
+use crate::entry::Entry;
+use crate::index::PageKey;
+use crate::range::{Position, Span};
+use crate::size::PAGE_SLOTS;
+
+/// The identity and truncation count of a page before it was read.
+#[derive(Clone, Copy)]
+struct PageVersion {
+    key: PageKey,
+    birth: u64,
+    truncations: u32,
+}
+
+impl<V> Core<V> {
+    /// Removes the entries of `from`'s ledger at and after `from`.
+    pub(crate) fn truncate(&self, from: Position) -> Removed {
+        let mut sum = Removed::default();
+        self.index.walk(Span { first: from, ..Span::ledger(from.0) }, |linked, slots| {
+            self.remove_from(linked, slots, &mut sum);
+            // Release: publishes the removal to the Acquire in `collect_contiguous`.
+            linked.truncations.fetch_add(1, Ordering::Release);
+        });
+
+        // Release: as above.
+        step!("cache.truncated", self.truncations.fetch_add(1, Ordering::Release));
+        sum
+    }
+
+    /// Maps up to `max` consecutive entries through `collect`, starting at `from`.
+    pub(crate) fn collect_contiguous<T>(
+        &self,
+        from: Position,
+        max: usize,
+        mut collect: impl FnMut(&Entry<V>) -> T,
+    ) -> Vec<T> {
+        // Acquire: pairs with the Release in `truncate`, so the read sees the counted truncations.
+        let before = self.truncations.load(Ordering::Acquire);
+        let (mut key, mut next_slot) = PageKey::of(from);
+        let mut previous = None;
+        let mut values = Vec::new();
+
+        while values.len() < max {
+            let Some(linked) = self.index.find(key) else { break };
+            // Acquire: as above.
+            let truncations = linked.truncations.load(Ordering::Acquire);
+
+            let valid = values.len();
+            self.read(&linked, u64::MAX << next_slot, |slot, entry| {
+                if slot == next_slot && values.len() < max {
+                    values.push(collect(entry));
+                    next_slot += 1;
+                }
+            });
+            if previous.is_some_and(|page| self.may_be_truncated(page, before)) {
+                values.truncate(valid);
+                break;
+            }
+            if next_slot != PAGE_SLOTS {
+                break;
+            }
+
+            previous = Some(PageVersion { key, birth: linked.birth, truncations });
+            // No page has a number beyond the ledger's last, so the lookup ends the read there.
+            key.number += 1;
+            next_slot = 0;
+        }
+        values
+    }
+
+    /// Returns `true` if `page` may have been truncated since the cache's count was `before`.
+    fn may_be_truncated(&self, page: PageVersion, before: u64) -> bool {
+        // Relaxed (both): reading an entry acquires everything before its insert, including these counts.
+        self.truncations.load(Ordering::Relaxed) != before
+            && self.index.find(page.key).is_none_or(|linked| {
+                linked.birth != page.birth || linked.truncations.load(Ordering::Relaxed) != page.truncations
+            })
+    }
+}
