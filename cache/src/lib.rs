@@ -70,10 +70,12 @@ pub use entry_cache::{
     EntryCache, EntryCacheOptions, EntryCacheSnapshot, EntryInserter, ExpectedReads, InFlight, Metadata,
     Parsed, Payload, PermitsFor, ReadEntry, ReadError, ReadRequest,
 };
+#[doc(hidden)]
+pub use folio_range_cache::page;
 #[doc(inline)]
 pub use folio_range_cache::{
     EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, NotInserted, Position, RangeCache, Reason,
-    Removed, Weigh, eviction, page,
+    Removed, SelfWeigher, Weigh, Weigher, eviction,
 };
 pub use manager::{CacheManager, CacheOptions, CacheOptionsError, CacheSnapshot};
 pub use permits::{Acquired, Permit, PermitError, PermitOptions, PermitSnapshot, ReadPermits};

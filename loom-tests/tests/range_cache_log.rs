@@ -99,3 +99,35 @@ fn contiguous_read_never_spans_a_truncation_that_removes_nothing() {
         assert!(seen.len() < 2, "the read joins two logs");
     });
 }
+
+/// The put evicts the log's only entry, after it has added its own.
+#[test]
+fn first_finds_a_log_that_evicts_itself() {
+    model("first finds a log that evicts itself", || {
+        let cache = RangeCache::with_budget(1);
+        cache.put((1, 0), "a".to_owned()).unwrap();
+        let other = cache.clone();
+        let reader = thread::spawn(move || (other.first(), other));
+        cache.put((1, 1), "b".to_owned()).unwrap();
+
+        let (first, _other) = reader.join().unwrap();
+        assert!(matches!(first, Some((1, 0 | 1))), "{first:?}");
+        assert_eq!((cache.range(..), cache.weight()), (vec![((1, 1), "b".to_owned())], 1));
+    });
+}
+
+#[test]
+fn inserter_that_raced_a_resize_obeys_the_new_budget() {
+    model("inserter that raced a resize obeys the new budget", || {
+        // The inserter has a credit of 10, which would cover both of its entries.
+        let cache = RangeCache::with_budget(160);
+        let mut tail = cache.inserter();
+        tail.put((1, 0), "a".to_owned()).unwrap();
+        let writer = thread::spawn(move || (tail.put((1, 1), String::new()).unwrap(), tail));
+        cache.set_budget(2).unwrap();
+
+        let ((), mut tail) = writer.join().unwrap();
+        tail.put((1, 2), "bc".to_owned()).unwrap();
+        assert_eq!((cache.contains((1, 0)), cache.weight()), (false, 2));
+    });
+}

@@ -20,7 +20,7 @@ fn _owner<O: folio_range_cache::page::Owner<u8>>(owner: O) -> impl folio_cache::
 #[test]
 fn range_cache_items_are_reexported() {
     assert_same!(EvictError, Evicted, EvictionOptions, EvictionQueue<u8>, Inserter<u8>, NotInserted<u8>);
-    assert_same!(Position, RangeCache<u8>, Reason, Removed);
+    assert_same!(Position, RangeCache<u8>, Reason, Removed, SelfWeigher);
     assert_same!(
         eviction::EvictError,
         eviction::Evicted,
@@ -29,5 +29,9 @@ fn range_cache_items_are_reexported() {
     );
     assert_same!(page::Fate, page::Page<u8>, page::Sealed, page::Values<u8>);
     assert_eq!(TypeId::of::<dyn folio_cache::Weigh>(), TypeId::of::<dyn folio_range_cache::Weigh>());
+    assert_eq!(
+        TypeId::of::<dyn folio_cache::Weigher<u8>>(),
+        TypeId::of::<dyn folio_range_cache::Weigher<u8>>()
+    );
     assert_eq!(folio_cache::page::SLOTS, folio_range_cache::page::SLOTS);
 }

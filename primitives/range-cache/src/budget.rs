@@ -32,7 +32,7 @@ pub(crate) struct Budget {
     /// The weight of cached entries, retired entries and unused credit.
     ///
     /// An entry is charged before it becomes visible and discharged after it is moved out of its page, so
-    /// this value never undercounts.
+    /// this value never undercounts. A self-trimming cache does not use it, because it shares no budget.
     charged: CachePadded<AtomicU64>,
     /// The number of linked pages.
     pages: CachePadded<AtomicU64>,
@@ -87,23 +87,30 @@ impl Budget {
         MOST_CREDIT.min(budget / CREDIT_SHARE)
     }
 
+    /// Returns the weight that a self-trimming cache evicts at a time.
+    #[inline]
+    pub(crate) fn trim_batch(&self) -> u64 {
+        MOST_CREDIT.min(self.limit() / ALL_CREDIT_SHARE)
+    }
+
+    /// Returns the maximum credit of an inserter of a self-trimming cache.
+    #[inline]
+    pub(crate) fn max_trimming_credit(&self) -> u64 {
+        MOST_CREDIT.min(self.limit() / ALL_CREDIT_SHARE / self.inserters().max(1))
+    }
+
     /// Returns how much an inserter of a self-trimming cache charges in order to cover `need`.
     ///
-    /// Its credit is also the amount that it evicts at a time. The credit is cut to the space that `weight`
-    /// leaves in the budget, so nothing is evicted before the cache is full.
+    /// The credit is cut to the space that `weight` leaves in the budget, so nothing is evicted before the cache
+    /// is full.
+    #[inline]
     pub(crate) fn trimming_credit(&self, need: u64, weight: u64) -> u64 {
-        let budget = self.limit();
-        let credit = MOST_CREDIT.min(budget / ALL_CREDIT_SHARE / self.inserters().max(1));
-        let space = budget.saturating_sub(weight);
+        let credit = self.max_trimming_credit();
+        let space = self.limit().saturating_sub(weight);
         if need <= space { credit.min(space) } else { credit }.max(need)
     }
 
-    /// Charges `weight` regardless of the budget. Returns `false` if the total would overflow.
-    pub(crate) fn force_charge(&self, weight: u64) -> bool {
-        // Relaxed: see `Budget`.
-        self.charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_add(weight)).is_ok()
-    }
-
+    #[inline]
     pub(crate) fn inserters(&self) -> u64 {
         // Relaxed: see `Budget`.
         self.inserters.load(Ordering::Relaxed)
@@ -240,6 +247,7 @@ impl Budget {
         self.retained.load(Ordering::Relaxed)
     }
 
+    #[inline]
     pub(crate) fn limit(&self) -> u64 {
         // Relaxed: see `Budget`.
         self.limit.load(Ordering::Relaxed)

@@ -9,11 +9,11 @@ use folio_sync::time::Instant;
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
 use crate::error::NotInserted;
-use crate::eviction::EvictionQueue;
+use crate::eviction::{EvictError, Evicted, EvictionQueue};
 use crate::index::{Direction, PageKey};
 use crate::inserter::Inserter;
 use crate::range::{Position, Span};
-use crate::weigh::Weigh;
+use crate::weigh::{SelfWeigher, Weigher};
 
 /// The maximum inline size of a value, in bytes. A removal moves up to a page of values onto the stack.
 const MOST_BYTES: usize = 256;
@@ -83,9 +83,10 @@ impl<V> Drop for Registration<V> {
 /// assert!(cache.get((1, 149)).is_none());
 /// assert_eq!(cache.get((1, 150)).unwrap(), "entry");
 /// ```
-pub struct RangeCache<V> {
+pub struct RangeCache<V, W = SelfWeigher> {
     core: Arc<Core<V>>,
     registration: Arc<Registration<V>>,
+    weigher: W,
 }
 
 impl<V> RangeCache<V> {
@@ -103,15 +104,18 @@ impl<V> RangeCache<V> {
     /// Inserts do the evicting, so the cache needs no thread, clock or [`EvictionQueue`]. Use
     /// [`put`](Self::put): timestamps and expected reads have no effect on this cache's eviction.
     ///
-    /// - **Weight.** An entry counts as its [`Weigh::weight`], which is the length of a buffer or string. An
-    ///   entry that exceeds `bytes` is rejected with [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts
-    ///   nothing. A budget of 0 rejects every entry.
-    /// - **Order.** Pages of 64 consecutive IDs are evicted in the order of their first insert, each from its
-    ///   lowest ID. A log that is appended in order thus retains its newest entries, with no gaps. An insert
-    ///   never evicts its own entry, but a batch can evict its earlier entries. An emptied page counts as
-    ///   new.
-    /// - **Amount.** Nothing is evicted until an entry does not fit. An [`Inserter`] then makes space for
-    ///   several inserts at once: up to 1/16 of the budget, and at most 64 KiB.
+    /// - **Weight.** An entry counts as its [`weight`](crate::Weigh::weight), which is the length of a buffer or
+    ///   string, unless you set a [weigher](Self::with_weigher). An entry that exceeds `bytes` is rejected with
+    ///   [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every entry.
+    /// - **Order.** Entries are evicted in generations, each of which weighs about half the budget. However many
+    ///   logs share the cache, its newest entries thus stay until about half the budget has been inserted after
+    ///   them. Within a generation, pages of 64 consecutive IDs are evicted in the order of their first insert,
+    ///   each from its lowest ID, and an emptied page counts as new. A log that is appended in order retains its
+    ///   newest entries, with no gaps. An insert never evicts its own entry, but a batch can evict its earlier
+    ///   entries.
+    /// - **Amount.** Nothing is evicted until an entry does not fit. An insert then makes space for several
+    ///   inserts at once: up to 1/16 of the budget, and at most 64 KiB. [`put`](Self::put) evicts only what its
+    ///   entry needs if the budget holds fewer than 256 such entries.
     ///
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     ///
@@ -141,40 +145,100 @@ impl<V> RangeCache<V> {
     }
 
     fn register(core: Arc<Core<V>>, queue: Option<(EvictionQueue<V>, u64)>) -> Self {
-        Self { core: Arc::clone(&core), registration: Arc::new(Registration::new(core, queue)) }
+        let registration = Arc::new(Registration::new(Arc::clone(&core), queue));
+        Self { core, registration, weigher: SelfWeigher }
+    }
+
+    /// Makes this handle weigh values with `weigher`, so that they need not implement [`Weigh`](crate::Weigh).
+    ///
+    /// Clones and inserters of the returned handle use a clone of `weigher`. Existing entries keep their weight.
+    /// To name the cache's type, as in a struct field, pass a `fn(&V) -> u64` or implement [`Weigher`].
+    ///
+    /// # Examples
+    /// ```
+    /// use folio_range_cache::RangeCache;
+    ///
+    /// // With a weight of 1, the budget is a number of entries.
+    /// let cache = RangeCache::with_budget(3).with_weigher(|_: &char| 1);
+    /// for (entry, letter) in (0..).zip('a'..='e') {
+    ///     cache.put((0, entry), letter).unwrap();
+    /// }
+    /// assert_eq!(cache.contiguous((0, 2), 10), ['c', 'd', 'e']);
+    /// ```
+    pub fn with_weigher<W: Weigher<V>>(self, weigher: W) -> RangeCache<V, W> {
+        RangeCache { core: self.core, registration: self.registration, weigher }
+    }
+}
+
+impl<V, W> RangeCache<V, W> {
+    /// Returns the cache's budget, or that of its [`EvictionQueue`].
+    pub fn budget(&self) -> u64 {
+        self.core.budget.limit()
+    }
+
+    /// Changes the budget, evicts the oldest entries that exceed it, and returns their totals.
+    ///
+    /// An insert that is in progress can still add its entry under the old budget. An idle [`Inserter`] retains
+    /// its credit until it inserts again or [leaves](Inserter::leave). This call evicts nothing for that credit,
+    /// but the inserts of other writers do. Shrinking below the current weight walks all entries.
+    ///
+    /// # Errors
+    /// Returns [`EvictError::SharedBudget`] unless the cache was made by [`with_budget`](Self::with_budget).
+    ///
+    /// # Examples
+    /// ```
+    /// let cache = folio_range_cache::RangeCache::with_budget(1000);
+    /// for entry in 0..10 {
+    ///     cache.put((0, entry), vec![0_u8; 100]).unwrap();
+    /// }
+    /// assert_eq!(cache.set_budget(300).unwrap().entries, 7);
+    /// assert_eq!((cache.first(), cache.budget()), (Some((0, 7)), 300));
+    /// ```
+    pub fn set_budget(&self, bytes: u64) -> Result<Evicted, EvictError> {
+        if self.core.ranking.is_none() {
+            return Err(EvictError::SharedBudget);
+        }
+
+        let Removed { entries, weight } = self.core.resize(bytes);
+        Ok(Evicted { entries, weight })
     }
 
     /// Creates an [`Inserter`] for one writer.
-    pub fn inserter(&self) -> Inserter<V> {
-        Inserter::new(Arc::clone(&self.registration))
+    pub fn inserter(&self) -> Inserter<V, W>
+    where
+        W: Clone,
+    {
+        Inserter::new(Arc::clone(&self.registration), self.weigher.clone())
     }
 
-    /// Inserts `value` at `position` through a temporary [`Inserter`], like [`Inserter::put`].
+    /// Inserts `value` at `position`, like [`Inserter::put`].
     ///
-    /// To insert several entries, reuse an inserter instead.
+    /// An [`Inserter`] is faster for consecutive entries, especially in a cache of an [`EvictionQueue`].
     ///
     /// # Errors
     /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted. An existing entry is not
     /// replaced.
     ///
     /// # Panics
-    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
+    /// Panics if the [`Weigher`] panics. The cache is unchanged.
+    #[inline]
     pub fn put(&self, position: Position, value: V) -> Result<(), NotInserted<V>>
     where
-        V: Weigh,
+        W: Weigher<V>,
     {
         self.insert(position, value, 0, Instant::ORIGIN)
     }
 
-    /// Inserts one entry through a temporary [`Inserter`].
+    /// Inserts `value` at `position`, like [`Inserter::insert`].
     ///
-    /// See [`Inserter::insert`] for the arguments. To insert several entries, reuse an inserter instead.
+    /// An [`Inserter`] is faster for consecutive entries, especially in a cache of an [`EvictionQueue`].
     ///
     /// # Errors
     /// Returns the value and a [`Reason`](crate::Reason) if it was not inserted.
     ///
     /// # Panics
-    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
+    /// Panics if the [`Weigher`] panics. The cache is unchanged.
+    #[inline]
     pub fn insert(
         &self,
         position: Position,
@@ -183,11 +247,15 @@ impl<V> RangeCache<V> {
         now: Instant,
     ) -> Result<(), NotInserted<V>>
     where
-        V: Weigh,
+        W: Weigher<V>,
     {
-        let mut inserter = self.inserter();
-        inserter.is_temporary = true;
-        inserter.insert(position, value, expected_reads, now)
+        let weigh = |value: &V| self.weigher.weigh(value);
+        if self.core.ranking.is_some() {
+            let weight = weigh(&value);
+            return self.core.put(position, value, weight, expected_reads);
+        }
+
+        Inserter::new(Arc::clone(&self.registration), weigh).insert(position, value, expected_reads, now)
     }
 
     /// Returns a clone of the value at `position`, or `None` if it is not cached.
@@ -413,13 +481,17 @@ impl<V> RangeCache<V> {
     }
 }
 
-impl<V> Clone for RangeCache<V> {
+impl<V, W: Clone> Clone for RangeCache<V, W> {
     fn clone(&self) -> Self {
-        Self { core: Arc::clone(&self.core), registration: Arc::clone(&self.registration) }
+        Self {
+            core: Arc::clone(&self.core),
+            registration: Arc::clone(&self.registration),
+            weigher: self.weigher.clone(),
+        }
     }
 }
 
-impl<V> fmt::Debug for RangeCache<V> {
+impl<V, W> fmt::Debug for RangeCache<V, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RangeCache")
             .field("pages", &self.pages())

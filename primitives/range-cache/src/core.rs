@@ -4,11 +4,12 @@ use std::cell::Cell;
 use std::iter;
 
 use crossbeam_utils::CachePadded;
-use folio_sync::Arc;
 use folio_sync::atomic::{AtomicU64, Ordering, fence};
+use folio_sync::{Arc, step};
 
 use crate::budget::Budget;
 use crate::entry::Entry;
+use crate::error::Reason;
 use crate::index::{Counted, Index, Link, Linked, Owned, PageKey};
 use crate::page::{Fate, Owner, Reclaimed, Sealed, Values};
 use crate::range::{Position, Span};
@@ -96,7 +97,9 @@ impl<V> Owner<Entry<V>> for Keeper<'_, V> {
             self.record(removed);
             subtract(&self.core.weight, removed.weight);
         }
-        self.core.budget.discharge(removed.weight);
+        if self.core.ranking.is_none() {
+            self.core.budget.discharge(removed.weight);
+        }
         self.core.settle(self.linked, fate);
     }
 }
@@ -228,19 +231,30 @@ impl<V> Core<V> {
         self.budget.take_thread_credit(need).inspect(|taken| add(&self.weight, *taken))
     }
 
-    /// Charges `weight` even if that exceeds the budget. Returns `false` if the total would overflow.
+    /// Charges `weight` to a self-trimming cache, even above its budget. Returns `false` on overflow.
+    #[inline]
     pub(crate) fn force_charge(&self, weight: u64) -> bool {
-        let charged = self.budget.force_charge(weight);
-        if charged {
-            add(&self.weight, weight);
-        }
-        charged
+        // Relaxed: the counter publishes no other memory.
+        self.weight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_add(weight)).is_ok()
     }
 
     /// Returns unused credit to the budget.
     pub(crate) fn discharge(&self, weight: u64) {
         subtract(&self.weight, weight);
-        self.budget.discharge(weight);
+        if self.ranking.is_none() {
+            self.budget.discharge(weight);
+        }
+    }
+
+    /// Returns the reason for rejecting an insert whose slot is already claimed.
+    ///
+    /// If the slot holds a visible entry, that entry takes the insert's expected `reads`.
+    #[cold]
+    pub(crate) fn refuse(&self, linked: &Linked<Entry<V>>, slot: u32, reads: u32) -> Reason {
+        let seen = self.read(linked, 1 << slot, |_, cached| {
+            step!("inserter.adopt", cached.expect(reads));
+        });
+        if seen == 0 { Reason::Busy } else { Reason::Occupied }
     }
 
     /// Calls `visit` for each entry in `slots` of a page, and returns the mask of the visited slots.
@@ -356,12 +370,6 @@ impl<V> Core<V> {
     pub(crate) fn weight(&self) -> u64 {
         // Relaxed: the counter publishes no other memory.
         self.weight.load(Ordering::Relaxed)
-    }
-
-    /// Returns the latest weight, and orders this call with the same call in other threads.
-    pub(crate) fn synchronized_weight(&self) -> u64 {
-        // AcqRel: the later of two callers sees the entries that the earlier one had published.
-        self.weight.fetch_add(0, Ordering::AcqRel)
     }
 
     pub(crate) fn retired_weight(&self) -> u64 {

@@ -12,6 +12,8 @@ pub(crate) struct Entry<V> {
     /// The value's weight at insertion. Immutable.
     pub(crate) weight: u64,
     /// The time of the insertion or last requeue, in nanoseconds. Updated by the evictor.
+    ///
+    /// A cache that [trims](crate::trim) itself stores the entry's generation here instead.
     time: AtomicU64,
     /// The remaining expected reads. Each delivery decrements it, possibly below zero, and a duplicate insert
     /// overwrites it.
@@ -64,9 +66,16 @@ impl<V> Entry<V> {
     }
 
     /// Returns the time of the insertion or last requeue.
+    #[inline]
     pub(crate) fn time(&self) -> Instant {
         // Relaxed: see `Entry`.
         Instant::from_nanos(self.time.load(Ordering::Relaxed))
+    }
+
+    /// Returns the generation of an entry in a cache that trims itself.
+    #[inline]
+    pub(crate) fn generation(&self) -> u64 {
+        self.time().as_nanos()
     }
 
     /// Requeues the entry if it qualifies for another round. Returns `false` if it should be evicted.

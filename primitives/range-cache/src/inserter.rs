@@ -7,6 +7,8 @@ use folio_sync::atomic::Ordering;
 use folio_sync::step;
 use folio_sync::time::Instant;
 
+mod trimming;
+
 use crate::cache::Registration;
 use crate::entry::Entry;
 use crate::error::{NotInserted, Reason};
@@ -15,7 +17,7 @@ use crate::index::{Linked, Owned, PageKey};
 use crate::page::Values;
 use crate::range::Position;
 use crate::size::PAGE_SLOTS;
-use crate::weigh::Weigh;
+use crate::weigh::{SelfWeigher, Weigher};
 
 /// How many reservations an inserter takes at a time.
 const RUN: u32 = PAGE_SLOTS;
@@ -58,26 +60,38 @@ const RUN: u32 = PAGE_SLOTS;
 /// drop(inserter);
 /// assert_eq!((cache.len(), cache.weight(), cache.pages()), (100, 1000, 2));
 /// ```
-pub struct Inserter<V> {
+pub struct Inserter<V, W = SelfWeigher> {
     registration: Arc<Registration<V>>,
     /// The page of the last insert, and the number of unused reservations held in it.
     current: Option<(Owned<Entry<V>>, u32)>,
     /// Weight that has been charged to the budget but not used by an entry yet.
     credit: u64,
-    /// Whether the budget was non-zero at creation or at the last page lookup. A budget of 0 rejects even
-    /// zero-weight entries.
+    /// Whether the queue's budget was non-zero at creation or at the last page lookup. A budget of 0 rejects
+    /// even zero-weight entries.
     caches: bool,
     /// Whether the inserter has added weight or a page to a self-trimming cache since it last trimmed.
     must_trim: bool,
-    /// Whether the inserter serves a single insert. In a self-trimming cache, it then takes no credit.
-    pub(crate) is_temporary: bool,
+    /// In a self-trimming cache, the budget under which the credit was taken.
+    budget: u64,
+    /// In a self-trimming cache, the inserted weight that has not been added to a generation yet.
+    unrecorded: u64,
+    weigher: W,
 }
 
-impl<V> Inserter<V> {
-    pub(crate) fn new(registration: Arc<Registration<V>>) -> Self {
+impl<V, W> Inserter<V, W> {
+    pub(crate) fn new(registration: Arc<Registration<V>>, weigher: W) -> Self {
         registration.core.budget.inserter_came();
-        let caches = registration.core.budget.limit() != 0;
-        Self { registration, current: None, credit: 0, caches, must_trim: false, is_temporary: false }
+        let budget = registration.core.budget.limit();
+        Self {
+            registration,
+            current: None,
+            credit: 0,
+            caches: budget != 0,
+            must_trim: false,
+            budget,
+            unrecorded: 0,
+            weigher,
+        }
     }
 
     /// Releases the inserter's unused credit and its current page, so that the page can be freed once empty.
@@ -87,6 +101,7 @@ impl<V> Inserter<V> {
         self.leave_page();
         let credit = std::mem::take(&mut self.credit);
         self.registration.core.discharge(credit);
+        self.record_inserts();
     }
 
     fn leave_page(&mut self) {
@@ -97,24 +112,19 @@ impl<V> Inserter<V> {
     }
 
     /// Makes `key` the current page, creating it if necessary, with at least `count` reservations.
-    ///
-    /// Returns the page and the number of unused reservations.
     #[inline]
-    fn enter(&mut self, key: PageKey, count: u32) -> (&Owned<Entry<V>>, &mut u32) {
+    fn enter(&mut self, key: PageKey, count: u32) {
         let stays = matches!(&self.current, Some((linked, left)) if linked.key == key && *left >= count);
         if !stays {
             self.go_to(key);
         }
-        match &mut self.current {
-            Some((linked, left)) => {
-                let core = &self.registration.core;
-                if let Some(ranking) = core.ranking.as_ref().filter(|_| linked.page.present(u64::MAX) == 0) {
-                    core.renew(ranking, linked);
-                }
-                (linked, left)
-            }
-            None => unreachable!("`go_to` always sets the current page"),
-        }
+    }
+
+    /// Returns the page that the caller has entered.
+    #[inline]
+    fn page(&self) -> &Linked<Entry<V>> {
+        let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
+        linked
     }
 
     /// Takes `RUN` reservations in the page for `key`, switching pages if necessary. The slow path of
@@ -126,7 +136,7 @@ impl<V> Inserter<V> {
             let linked = self.registration.core.open(key, RUN);
             self.announce(&linked);
             self.current = Some((linked, RUN));
-            self.must_trim = self.registration.queue.is_none();
+            self.must_trim = self.trims();
             self.caches = self.registration.core.budget.limit() != 0;
         }
     }
@@ -158,6 +168,8 @@ impl<V> Inserter<V> {
     }
 
     /// Ensures that the inserter has credit for `pending` plus an entry of `weight`, and returns that sum.
+    ///
+    /// The cache must belong to an eviction queue.
     #[inline]
     fn cover(&mut self, pending: u64, weight: u64) -> Result<u64, Reason> {
         if self.registration.core.budget.is_closed() {
@@ -165,53 +177,28 @@ impl<V> Inserter<V> {
         }
         match pending.checked_add(weight) {
             Some(sum) if sum <= self.credit && self.caches => Ok(sum),
-            sum => self.take_credit(sum.ok_or(Reason::OverBudget)?, weight),
+            sum => self.take_credit(sum.ok_or(Reason::OverBudget)?),
         }
     }
 
-    /// Raises the credit to at least `sum`, which includes an entry of `weight`. The slow path of `cover`.
+    /// Raises the credit to at least `sum`. The slow path of `cover`.
     #[cold]
-    fn take_credit(&mut self, sum: u64, weight: u64) -> Result<u64, Reason> {
-        let Registration { core, queue, .. } = &*self.registration;
+    fn take_credit(&mut self, sum: u64) -> Result<u64, Reason> {
+        let Registration { core, queue } = &*self.registration;
+        let Some((queue, _)) = queue else { unreachable!("only a cache with a queue calls `cover`") };
         let lack = sum.saturating_sub(self.credit);
-        if let Some((queue, _)) = queue {
-            if lack == 0 {
-                return if sum == 0 { Err(core.budget.rejection()) } else { Ok(sum) };
-            }
-            if let Some(taken) = core.take_thread_credit(lack) {
-                self.credit += taken;
-                return Ok(sum);
-            }
-            let charged = core.charge(lack);
-            self.credit += charged.unwrap_or(0);
-            queue.pressed();
-            return charged.map(|_| sum).ok_or_else(|| core.budget.rejection());
+        if lack == 0 {
+            return if sum == 0 { Err(core.budget.rejection()) } else { Ok(sum) };
         }
-        if !self.caches || weight > core.budget.limit() {
-            return Err(Reason::TooLarge);
+        if let Some(taken) = core.take_thread_credit(lack) {
+            self.credit += taken;
+            return Ok(sum);
         }
-        let amount = if self.is_temporary { lack } else { core.budget.trimming_credit(lack, core.weight()) };
-        if !core.force_charge(amount) {
-            return Err(Reason::OverBudget);
-        }
-        self.credit += amount;
-        self.must_trim = true;
-        Ok(sum)
-    }
 
-    /// Evicts what exceeds the budget of a self-trimming cache, except the entry just inserted at `newest`.
-    ///
-    /// `appended` is `true` if that insert added an overflow page.
-    #[cold]
-    fn trim(&mut self, newest: Position, appended: bool) {
-        self.must_trim = false;
-        let core = &self.registration.core;
-        if let Some(ranking) = &core.ranking {
-            if let Some((linked, _)) = self.current.as_ref().filter(|_| appended) {
-                ranking.overflowed(linked);
-            }
-            core.trim(ranking, newest);
-        }
+        let charged = core.charge(lack);
+        self.credit += charged.unwrap_or(0);
+        queue.pressed();
+        charged.map(|_| sum).ok_or_else(|| core.budget.rejection())
     }
 
     /// Returns credit above the per-inserter limit to the budget. Rejected entries can leave such an excess.
@@ -221,7 +208,7 @@ impl<V> Inserter<V> {
             Some(_) => core.budget.credit(),
             // Credit that no trim has made space for would keep the cache above its budget.
             None if self.must_trim => 0,
-            None => core.budget.trimming_credit(0, 0),
+            None => core.budget.max_trimming_credit(),
         };
         if let Some(excess) = self.credit.checked_sub(max).filter(|excess| *excess != 0) {
             core.discharge(excess);
@@ -229,21 +216,55 @@ impl<V> Inserter<V> {
         }
     }
 
-    /// Builds the error for an entry whose slot is already claimed.
+    /// Inserts one entry into a cache of an eviction queue.
+    #[inline]
+    fn insert_queued(
+        &mut self,
+        position: Position,
+        value: V,
+        weight: u64,
+        expected_reads: u32,
+        now: Instant,
+    ) -> Result<(), NotInserted<V>> {
+        if let Err(reason) = self.cover(0, weight) {
+            return Err(NotInserted { position, value, reason });
+        }
+
+        let (key, slot) = PageKey::of(position);
+        self.enter(key, 1);
+        self.fill(slot, Entry::new(value, weight, expected_reads, now)).map(drop)
+    }
+
+    /// Inserts `entry` into the current page, using up a reservation and credit.
     ///
-    /// If the slot holds a visible entry, that entry takes the rejected entry's expected read count.
+    /// Returns `true` if that added an overflow page.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the entry and the result through the stack")]
+    fn fill(&mut self, slot: u32, entry: Entry<V>) -> Result<bool, NotInserted<V>> {
+        let Some((linked, left)) = &mut self.current else { unreachable!("`enter` sets the current page") };
+        let weight = entry.weight;
+        let Some(vacant) = linked.page.list_claim(slot) else {
+            let refused = self.refuse(slot, entry);
+            self.keep_credit();
+            return Err(refused);
+        };
+
+        let appended = vacant.fill(entry);
+        *left -= 1;
+        self.credit -= weight;
+        Ok(appended)
+    }
+
+    /// Builds the error for an entry whose slot in the current page is already claimed.
     #[cold]
-    fn refuse(&self, linked: &Linked<Entry<V>>, slot: u32, entry: Entry<V>) -> NotInserted<V> {
-        let reads = entry.expected().unsigned_abs();
-        let seen = self.registration.core.read(linked, 1 << slot, |_, cached| {
-            step!("inserter.adopt", cached.expect(reads));
-        });
-        let reason = if seen == 0 { Reason::Busy } else { Reason::Occupied };
+    fn refuse(&self, slot: u32, entry: Entry<V>) -> NotInserted<V> {
+        let linked = self.page();
+        let reason = self.registration.core.refuse(linked, slot, entry.expected().unsigned_abs());
         NotInserted { position: linked.key.position(slot), value: entry.value, reason }
     }
 }
 
-impl<V: Weigh> Inserter<V> {
+impl<V, W: Weigher<V>> Inserter<V, W> {
     /// Inserts `value` at `position`, with no expected reads and no timestamp.
     ///
     /// This is all that a cache made by [`with_budget`](crate::RangeCache::with_budget) needs. To an
@@ -253,7 +274,7 @@ impl<V: Weigh> Inserter<V> {
     /// Returns the value and a [`Reason`] if it was not inserted. An existing entry is not replaced.
     ///
     /// # Panics
-    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
+    /// Panics if the [`Weigher`] panics. The cache is unchanged.
     #[inline]
     pub fn put(&mut self, position: Position, value: V) -> Result<(), NotInserted<V>> {
         self.insert(position, value, 0, Instant::ORIGIN)
@@ -271,8 +292,9 @@ impl<V: Weigh> Inserter<V> {
     /// `expected_reads`.
     ///
     /// # Panics
-    /// Panics if [`Weigh::weight`] panics. The cache is unchanged.
-    #[inline]
+    /// Panics if the [`Weigher`] panics. The cache is unchanged.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "this only chooses between two functions")]
     pub fn insert(
         &mut self,
         position: Position,
@@ -280,26 +302,12 @@ impl<V: Weigh> Inserter<V> {
         expected_reads: u32,
         now: Instant,
     ) -> Result<(), NotInserted<V>> {
-        let weight = value.weight();
-        if let Err(reason) = self.cover(0, weight) {
-            return Err(NotInserted { position, value, reason });
+        let weight = self.weigher.weigh(&value);
+        if self.trims() {
+            self.insert_and_trim(position, value, weight, expected_reads)
+        } else {
+            self.insert_queued(position, value, weight, expected_reads, now)
         }
-        let (key, slot) = PageKey::of(position);
-        let (linked, left) = self.enter(key, 1);
-        let entry = Entry::new(value, weight, expected_reads, now);
-        let Some(vacant) = linked.page.list_claim(slot) else {
-            let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
-            let refused = self.refuse(linked, slot, entry);
-            self.keep_credit();
-            return Err(refused);
-        };
-        let appended = vacant.fill(entry);
-        *left -= 1;
-        self.credit -= weight;
-        if self.must_trim || appended {
-            self.trim(position, appended);
-        }
-        Ok(())
     }
 
     /// Inserts `(position, value, expected_reads)` items, and returns the rejected ones in unspecified order.
@@ -308,7 +316,7 @@ impl<V: Weigh> Inserter<V> {
     /// all of the accepted ones or none. If no item is rejected, the call allocates only for new pages.
     ///
     /// # Panics
-    /// Panics if the iterator or [`Weigh::weight`] panics. Items already published stay cached, and the rest
+    /// Panics if the iterator or the [`Weigher`] panics. Items already published stay cached, and the rest
     /// are dropped.
     pub fn insert_batch(
         &mut self,
@@ -323,21 +331,29 @@ impl<V: Weigh> Inserter<V> {
     fn insert_pages(
         &mut self,
         batch: impl IntoIterator<Item = (Position, V, u32)>,
-        now: Instant,
+        mut now: Instant,
     ) -> Vec<NotInserted<V>> {
+        let trims = self.trims();
         let mut refused = Vec::new();
         let mut values = Values::new();
         let mut page = None;
         // The total weight of the entries buffered in `values`.
         let mut pending: u64 = 0;
         for (position, value, expected_reads) in batch {
-            let weight = value.weight();
+            let weight = self.weigher.weigh(&value);
             let (key, slot) = PageKey::of(position);
             if page != Some(key) || values.mask() >> slot & 1 != 0 {
                 self.insert_page(page, &mut values, &mut refused);
                 (page, pending) = (Some(key), 0);
             }
-            match self.cover(pending, weight) {
+
+            let covered = if trims {
+                now = self.timestamp();
+                self.cover_trimming(pending, weight)
+            } else {
+                self.cover(pending, weight)
+            };
+            match covered {
                 Ok(sum) => {
                     pending = sum;
                     values.put(slot, Entry::new(value, weight, expected_reads, now));
@@ -359,44 +375,49 @@ impl<V: Weigh> Inserter<V> {
         let Some(key) = page.filter(|_| values.mask() != 0) else { return };
         let weights = |values: &Values<Entry<V>>| values.iter().map(|entry| entry.weight).sum::<u64>();
         let before = weights(values);
-        let (linked, left) = self.enter(key, values.mask().count_ones());
+        self.enter(key, values.mask().count_ones());
+        if self.trims() {
+            self.renew();
+        }
+
+        let Some((linked, left)) = &mut self.current else { unreachable!("`enter` sets the current page") };
         let (inserted, appended) = linked.page.list_insert_all(values);
         *left -= inserted.count_ones();
         let rejected = weights(values);
         self.credit -= before - rejected;
-        let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
+
         while values.mask() != 0 {
             let slot = values.mask().trailing_zeros();
-            refused.extend(values.take(slot).map(|entry| self.refuse(linked, slot, entry)));
+            refused.extend(values.take(slot).map(|entry| self.refuse(slot, entry)));
         }
         if rejected != 0 {
             // Release the credit of rejected entries first, so that nothing is evicted for them.
             self.keep_credit();
         }
-        if let Some(slot) = inserted.checked_ilog2().filter(|_| self.must_trim || appended) {
-            self.trim(key.position(slot), appended);
+        if let Some(slot) = inserted.checked_ilog2().filter(|_| self.trims()) {
+            self.trim(key.position(slot), before - rejected, appended);
         }
     }
 }
 
 /// A guard that releases excess credit when a batch ends, including the credit for entries dropped by a
 /// panic.
-struct BatchEnd<'a, V>(&'a mut Inserter<V>);
+struct BatchEnd<'a, V, W>(&'a mut Inserter<V, W>);
 
-impl<V> Drop for BatchEnd<'_, V> {
+impl<V, W> Drop for BatchEnd<'_, V, W> {
     fn drop(&mut self) {
         self.0.keep_credit();
     }
 }
 
-impl<V> Drop for Inserter<V> {
+impl<V, W> Drop for Inserter<V, W> {
     fn drop(&mut self) {
         self.leave();
         self.registration.core.budget.inserter_went();
     }
 }
 
-impl<V> fmt::Debug for Inserter<V> {
+impl<V, W> fmt::Debug for Inserter<V, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inserter")
             .field("page", &self.current.as_ref().map(|(linked, _)| linked.key.position(0)))

@@ -1,7 +1,7 @@
 //! A lock-free cache for append-only logs.
 //!
-//! A [`RangeCache`] holds the entries of one log, keyed by `(ledger, entry)`. Each writer inserts through its
-//! own [`Inserter`].
+//! A [`RangeCache`] holds the entries of one or many logs, keyed by `(ledger, entry)`. A writer inserts with
+//! [`RangeCache::put`], or faster through its own [`Inserter`].
 //!
 //! ```toml
 //! [dependencies] # the Folio crates are not published, so depend on them by path
@@ -27,8 +27,8 @@
 //! ```
 //!
 //! A cache made by [`RangeCache::with_budget`] evicts by itself. To share one budget between caches, or to
-//! evict by age, create them with an [`EvictionQueue`] instead. Entries are stored in 64-slot pages, which
-//! can also be used on their own: see [`page`].
+//! evict by age, create them with an [`EvictionQueue`] instead. Entries are stored in *pages* of 64
+//! consecutive IDs.
 //!
 //! # Guarantees
 //! *Progress.* Inserts, lookups, range reads and range removals are lock-free. A stalled thread blocks no
@@ -54,7 +54,7 @@
 //! it.
 //!
 //! # User code
-//! - [`Weigh::weight`] runs before the cache is modified.
+//! - [`Weigh::weight`], or the cache's [`Weigher`], runs before the cache is modified.
 //! - `clone` and visitors run while the entry's page is held. They may call any cache operation and may
 //!   panic.
 //! - A value's destructor runs after the value is removed and the cache is consistent again, and may call any
@@ -94,7 +94,9 @@ pub mod eviction;
 mod index;
 mod inserter;
 mod near;
+#[doc(hidden)]
 pub mod page;
+mod put;
 mod range;
 mod size;
 mod trim;
@@ -112,7 +114,7 @@ pub use error::{NotInserted, Reason};
 pub use eviction::{EvictError, Evicted, EvictionOptions, EvictionQueue};
 pub use inserter::Inserter;
 pub use range::Position;
-pub use weigh::Weigh;
+pub use weigh::{SelfWeigher, Weigh, Weigher};
 
 /// Runs the README example as a doctest.
 #[cfg(doctest)]

@@ -3,9 +3,10 @@
 //! # Guarantees
 //! *Progress.* Trimming is lock-free. Any number of inserters trim at once, and none waits for another.
 //!
-//! *Order.* Pages are trimmed in creation order, and the entries of a page in slot order. A page that is
-//! emptied but stays open, because an inserter or a reader holds it, counts as newly created when it is
-//! next inserted into or passed over.
+//! *Order.* Entries are trimmed by *generation*. A new generation starts whenever half the budget has been
+//! inserted. Within a generation, pages are trimmed in creation order, and the entries of a page in slot order.
+//! A page that is emptied but stays open, because an inserter or a reader holds it, counts as newly created
+//! when it is next inserted into.
 //!
 //! *Memory.* There is one key per linked page, plus one per operation in progress.
 //!
@@ -14,35 +15,46 @@
 //! Trimming skips a key if its page is not linked, or has a higher `rank` word.
 //!
 //! 1. **Add.** A page's creator adds the key before it links the page, so every visible entry can be found.
-//! 2. **Move.** A trimmer or an inserter adds a key with a new rank, and replaces `rank` by compare-and-set.
-//!    It then removes the old key if that succeeded, and the new key if not.
+//! 2. **Move.** An inserter adds a key with a new rank, and replaces `rank` by compare-and-set. It then removes
+//!    the old key if that succeeded, and the new key if not.
 //! 3. **Remove.** The thread that unlinks the page swaps `rank` with `UNLINKED`, and removes that rank's key.
 //!
 //! An inserter charges the weight, publishes the entry and then trims, so a rejected insert evicts nothing.
 //!
+//! A *sweep* visits the pages in rank order and evicts their entries of the oldest generation. The next trim
+//! resumes the sweep at the *hand*, so each page is visited about once per generation.
+//!
+//! A resize stores the budget and then trims. An inserter that sees a new budget releases its credit.
+//!
 //! # Orderings
 //! - Moving (`Release`) pairs with the swap (`Acquire`), so the unlinking thread finds the new key.
-//! - Trimming starts with a read-modify-write of the weight (`AcqRel`). Of two racing inserters, the later
-//!   one therefore sees the other's charge and its entry.
+//! - Trimming starts with a read-modify-write of the generation's weight (`AcqRel`). Of two racing inserters or
+//!   resizers, the later one therefore sees the other's charge, entry and budget.
+//! - The current generation and the hand are `Relaxed`. They decide only the order of eviction.
 //!
 //! # Limits
 //! - Racing trimmers can each evict the same excess, up to one page each.
+//! - After the budget shrinks, the remaining generations are still as large as the old budget made them.
+//! - Each sweep also visits the empty pages that idle inserters hold.
 
 use folio_sync::Arc;
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::step;
-use folio_sync::time::Instant;
 
+mod generations;
+#[cfg(all(test, loom))]
+mod models;
+mod sweep;
+
+use crate::bits::Bits;
 use crate::budget::Budget;
-use crate::core::Core;
+use crate::core::{Core, Removed};
 use crate::entry::Entry;
 use crate::eviction::EvictionOptions;
 use crate::index::{Direction, Linked, PageKey};
-use crate::page::Reclaimed;
-use crate::range::Position;
-
-#[cfg(all(test, loom))]
-mod models;
+use crate::range::{Position, Span};
+use generations::Generations;
+use sweep::{Goal, Trim};
 
 /// The rank of a page that has been unlinked.
 const UNLINKED: u64 = u64::MAX;
@@ -55,6 +67,16 @@ pub(crate) struct Ranking {
     keys: Core<PageKey>,
     /// The number of overflow pages of the ranked pages.
     overflows: AtomicU64,
+    pub(crate) generations: Generations,
+}
+
+/// A key of the [`Ranking`].
+#[derive(Clone, Copy)]
+struct Ranked {
+    rank: u64,
+    key: PageKey,
+    /// The generation in which the key was added.
+    generation: u64,
 }
 
 /// Returns the position at which the key with `rank` is stored.
@@ -67,6 +89,7 @@ impl Ranking {
         Self {
             keys: Core::new(Arc::new(Budget::new(&EvictionOptions::default()))),
             overflows: AtomicU64::new(0),
+            generations: Generations::default(),
         }
     }
 
@@ -74,7 +97,8 @@ impl Ranking {
     pub(crate) fn add(&self, rank: u64, key: PageKey) {
         let (page, slot) = PageKey::of(position(rank));
         let keys = self.keys.open(page, 1);
-        keys.page.list_claim(slot).expect("ranks are unique").fill(Entry::new(key, 0, 0, Instant::ORIGIN));
+        let generation = self.generations.timestamp();
+        keys.page.list_claim(slot).expect("ranks are unique").fill(Entry::new(key, 0, 0, generation));
     }
 
     pub(crate) fn remove(&self, rank: u64) {
@@ -111,21 +135,23 @@ impl Ranking {
         self.remove(if moved.is_ok() { old } else { new });
     }
 
-    /// Returns the lowest rank that is at least `from`, and its key.
-    fn lowest(&self, from: u64) -> Option<(u64, PageKey)> {
+    /// Calls `visit` for the keys from the rank `from` onwards, and returns its first `Some` result.
+    fn search<R>(&self, from: u64, mut visit: impl FnMut(Ranked) -> Option<R>) -> Option<R> {
         let (start, first_slot) = PageKey::of(position(from));
         self.keys.index.search(start, Direction::Ascending, |keys| {
-            let mut slots = if keys.key == start { u64::MAX << first_slot } else { u64::MAX };
-            loop {
-                slots = keys.page.list_present(slots);
-                let slot = (slots != 0).then(|| slots.trailing_zeros())?;
-                let mut found = None;
-                self.keys.read(keys, 1 << slot, |_, key| found = Some(key.value));
-                if let Some(key) = found {
-                    return Some((keys.key.position(slot).1.cast_unsigned(), key));
-                }
-            }
+            let slots = if keys.key == start { u64::MAX << first_slot } else { u64::MAX };
+            Bits(keys.page.list_present(slots)).find_map(|slot| visit(self.copy(keys, slot)?))
         })
+    }
+
+    /// Copies the key out of `slot`, so that its page is not pinned while a visitor removes the key.
+    fn copy(&self, keys: &Linked<Entry<PageKey>>, slot: u32) -> Option<Ranked> {
+        let rank = keys.key.position(slot).1.cast_unsigned();
+        let mut found = None;
+        self.keys.read(keys, 1 << slot, |_, entry| {
+            found = Some(Ranked { rank, key: entry.value, generation: entry.generation() });
+        });
+        found
     }
 }
 
@@ -138,55 +164,62 @@ impl<V> Core<V> {
         core
     }
 
+    /// Returns the ranking of a cache that trims itself.
+    #[inline]
+    pub(crate) fn ranking(&self) -> &Ranking {
+        self.ranking.as_deref().expect("the caller has checked that the cache trims itself")
+    }
+
     /// Moves `page` to the back if it is empty, because the caller is about to insert into it.
     #[cold]
-    pub(crate) fn renew(&self, ranking: &Ranking, page: &Linked<Entry<V>>) {
+    pub(crate) fn renew(&self, page: &Linked<Entry<V>>) {
         // Acquire: pairs with the Release in `move_to_back`, so the key of the rank has been added.
         let rank = page.rank.load(Ordering::Acquire);
         if rank != self.budget.births().wrapping_sub(1) && page.page.list_present(u64::MAX) == 0 {
-            ranking.move_to_back(page, rank, self.budget.birth());
+            self.ranking().move_to_back(page, rank, self.budget.birth());
         }
     }
 
-    /// Evicts the oldest entries until the cache is within its budget, but never the entry at `newest`.
-    pub(crate) fn trim(&self, ranking: &Ranking, newest: Position) {
-        let (newest_page, newest_slot) = PageKey::of(newest);
-        let mut excess = self.excess(ranking, step!("trim.begin", self.synchronized_weight()));
-        // Pages that are moved from now on are not moved again by this call, so that it ends.
-        let end = self.budget.births();
-        let mut from = 0;
-        while excess != 0 {
-            let Some((rank, key)) = ranking.lowest(from) else { return };
-            from = rank + 1;
-            // Relaxed: a stale rank only changes the order of eviction.
-            let is_valid = |page: &Linked<_>| page.rank.load(Ordering::Relaxed) <= rank;
-            let Some(page) = self.index.find(key).filter(|page| is_valid(page)) else { continue };
-            let spared = if key == newest_page { 1 << newest_slot } else { 0 };
-            let (mut victims, mut freed) = (0, 0_u64);
-            self.read(&page, !spared, |slot, entry| {
-                if freed < excess {
-                    victims |= 1 << slot;
-                    freed += entry.weight;
-                }
-            });
-            step!("trim.evict", self.remove(&page, victims, &mut Reclaimed::new()));
-            excess = self.excess(ranking, self.weight());
-            if page.page.list_present(!spared) != 0 {
-                // Another thread may have removed the victims first, or have added to the excess.
-                from = rank;
-            } else if spared == 0 && rank < end && !page.page.is_sealed() {
-                ranking.move_to_back(&page, rank, self.budget.birth());
-            }
+    /// Evicts the oldest entries if the cache exceeds its budget, but never the entry at `newest`.
+    ///
+    /// `inserted` is the weight that the caller has inserted since it last trimmed. `slack` returns the weight
+    /// to evict beyond the excess.
+    #[inline]
+    pub(crate) fn trim(&self, newest: Position, inserted: u64, slack: impl FnOnce() -> u64) {
+        self.ranking().generations.record(inserted, self.budget.limit());
+
+        // The budget is loaded again, because `record` may have acquired a resize.
+        let is_over_budget = self.weight() > self.budget.limit();
+        if is_over_budget || self.has_too_many_pages() {
+            let slack = if is_over_budget { slack() } else { 0 };
+            Trim::run(self, Goal { spared: Some(newest), slack, quota: u64::MAX });
         }
     }
 
-    /// Returns how much weight must be evicted, or `u64::MAX` if there are too many pages.
-    fn excess(&self, ranking: &Ranking, weight: u64) -> u64 {
-        let budget = self.budget.limit();
-        let max_pages = budget.max(MIN_PAGE_BYTES) / size_of::<Linked<Entry<V>>>() as u64;
+    /// Sets the budget, evicts the entries that exceed it, and returns their totals.
+    pub(crate) fn resize(&self, budget: u64) -> Removed {
+        self.budget.set_budget(budget);
+
+        // Either this call sees the entry of a racing insert, or that insert sees the budget when it trims.
+        self.ranking().generations.record(0, budget);
+        if self.weight() <= budget && !self.has_too_many_pages() {
+            return Removed::default();
+        }
+
+        // The cache's weight includes credit, which can exceed the whole new budget. Inserters release that
+        // credit before they insert again, so nothing is evicted for it.
+        let mut cached = 0_u64;
+        self.visit_range(Span::ALL, |_, entry| cached = cached.saturating_add(entry.weight));
+        Trim::run(self, Goal { spared: None, slack: 0, quota: cached.saturating_sub(budget) })
+    }
+
+    #[inline]
+    fn has_too_many_pages(&self) -> bool {
         // Relaxed: only a counter.
-        let pages = self.pages() + ranking.overflows.load(Ordering::Relaxed);
+        let pages = self.pages() + self.ranking().overflows.load(Ordering::Relaxed);
+
         // Eviction cannot free the page that an inserter holds.
-        if pages > max_pages + self.budget.inserters() { u64::MAX } else { weight.saturating_sub(budget) }
+        let bytes = pages.saturating_sub(self.budget.inserters()) * size_of::<Linked<Entry<V>>>() as u64;
+        bytes > MIN_PAGE_BYTES && bytes > self.budget.limit()
     }
 }

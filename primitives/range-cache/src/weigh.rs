@@ -21,6 +21,34 @@ pub trait Weigh {
     fn weight(&self) -> u64;
 }
 
+/// Computes the weight of a cache's values, which then need not implement [`Weigh`].
+///
+/// Every `Fn(&V) -> u64` is a weigher. Pass one to [`with_weigher`](crate::RangeCache::with_weigher). It is
+/// called once per insert, before the cache is modified. If it panics, the value is not inserted.
+pub trait Weigher<V> {
+    /// Returns the weight of `value`, in the same unit as the budget. The weight may be 0.
+    fn weigh(&self, value: &V) -> u64;
+}
+
+impl<V, F: Fn(&V) -> u64> Weigher<V> for F {
+    #[inline]
+    fn weigh(&self, value: &V) -> u64 {
+        self(value)
+    }
+}
+
+/// The default [`Weigher`], which calls the value's own [`Weigh::weight`].
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct SelfWeigher;
+
+impl<V: Weigh> Weigher<V> for SelfWeigher {
+    #[inline]
+    fn weigh(&self, value: &V) -> u64 {
+        value.weight()
+    }
+}
+
 impl Weigh for [u8] {
     #[inline]
     fn weight(&self) -> u64 {

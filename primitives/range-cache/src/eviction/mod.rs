@@ -39,7 +39,7 @@
 //!
 //! A page's key is therefore pushed before any of its entries is visible, even if the page's creator stalls.
 //!
-//! The evictor removes entries through the ordinary [page protocol](crate::page). If an entry is replaced
+//! The evictor removes entries through the ordinary page protocol. If an entry is replaced
 //! between the decision and the removal, the replacement is evicted early, which is acceptable for a cache.
 //!
 //! # Memory ordering
@@ -127,7 +127,7 @@ pub struct Evicted {
     pub weight: u64,
 }
 
-/// The error returned when an eviction pass does not run.
+/// The error returned when an eviction pass or a resize does not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EvictError {
@@ -135,6 +135,9 @@ pub enum EvictError {
     ZeroWeight,
     /// Another eviction pass is in progress.
     Busy,
+    /// [`RangeCache::set_budget`](crate::RangeCache::set_budget) was called on a cache that has no budget of its
+    /// own, because it belongs to an [`EvictionQueue`].
+    SharedBudget,
 }
 
 impl fmt::Display for EvictError {
@@ -142,6 +145,7 @@ impl fmt::Display for EvictError {
         f.write_str(match self {
             Self::ZeroWeight => "the weight to evict must be greater than 0",
             Self::Busy => "another eviction pass is running: try again later",
+            Self::SharedBudget => "the cache shares its budget: set it on the eviction queue or its manager",
         })
     }
 }

@@ -12,7 +12,7 @@ use crate::cache::Registration;
 use crate::core::Core;
 use crate::index::PageKey;
 use crate::inserter::Inserter;
-use crate::weigh::Weigh;
+use crate::weigh::{SelfWeigher, Weigh};
 
 /// A zero-weight value, which avoids updates to the weight counters.
 struct Weightless(Tracked<()>);
@@ -50,11 +50,11 @@ fn entry_is_evictable_before_its_page_is_announced() {
     model("entry is evictable before its page is announced", || {
         let (queue, registration) = queue_with_cache();
         // Link the page's leaf in advance.
-        let mut neighbour = Inserter::new(Arc::clone(&registration));
+        let mut neighbour = Inserter::new(Arc::clone(&registration), SelfWeigher);
         neighbour.insert((1, 4), weightless(), 0, Instant::ORIGIN).unwrap();
         assert_eq!(queue.evict_before(LATE, LATE).unwrap().entries, 1);
-        let mut creator = Inserter::new(Arc::clone(&registration));
-        let mut other = Inserter::new(Arc::clone(&registration));
+        let mut creator = Inserter::new(Arc::clone(&registration), SelfWeigher);
+        let mut other = Inserter::new(Arc::clone(&registration), SelfWeigher);
         let (evictor, found) = (queue.clone(), Arc::clone(&registration));
         let inserting = thread::spawn(move || {
             let mut total_evicted = 0;
@@ -149,7 +149,7 @@ fn pushes_reuse_drained_cells() {
 fn cache_drop_racing_the_evictor() {
     model("cache drop racing the evictor", || {
         let (queue, registration) = queue_with_cache();
-        let mut inserter = Inserter::new(registration);
+        let mut inserter = Inserter::new(registration, SelfWeigher);
         inserter.insert((1, 0), weightless(), 0, LATE).unwrap();
         assert_eq!(queue.evict_before(LATE, LATE).unwrap().entries, 0, "this pass should only adopt the key");
         assert_eq!(queue.keys(), 1);

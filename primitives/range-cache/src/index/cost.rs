@@ -1,4 +1,5 @@
 //! Tests that bound the cost of operations on a cache of many logs, measured in accesses to index nodes.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use std::cell::Cell;
 
@@ -56,4 +57,20 @@ fn operations_on_the_whole_cache_are_linear_in_the_logs() {
         node_accesses(|| assert_eq!(cache.last(), None)),
     ];
     assert!(costs.iter().all(|cost| *cost < 10 * LOGS.cast_unsigned()), "{costs:?}");
+}
+
+#[test]
+fn eviction_visits_a_page_of_a_slow_log_once_for_several_entries() {
+    const LOGS: i64 = 200;
+    let cache = RangeCache::with_budget(16 * LOGS.cast_unsigned()).with_weigher(|(): &()| 1);
+    let mut tails: Vec<_> = (0..LOGS).map(|_| cache.inserter()).collect();
+    let mut append = |entries: std::ops::Range<i64>| {
+        for entry in entries {
+            (0..).zip(&mut tails).for_each(|(log, tail)| tail.put((log, entry), ()).unwrap());
+        }
+    };
+
+    append(0..20);
+    let cost = node_accesses(|| append(20..60));
+    assert!(cost < 30 * LOGS.cast_unsigned(), "{cost} accesses for {} inserts", 40 * LOGS);
 }

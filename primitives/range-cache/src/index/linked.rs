@@ -258,13 +258,17 @@ impl<'a, T> Counted<'a, T> {
         let counted = Self { page, word: Some(word) };
         counted.alive.with(|_| ());
         if found & READERS >= MOST_COUNTED {
-            // Switch to a reference so that the reader count does not overflow. The upper half of its range
-            // is headroom for readers that have incremented it but not switched yet.
-            let owned = counted.own();
-            drop(counted);
-            return Some(Self { page: owned.keep(), word: None });
+            return Some(counted.uncount());
         }
         Some(counted)
+    }
+
+    /// Switches to a reference, so that the reader count does not overflow.
+    ///
+    /// The upper half of the count's range is headroom for readers that have incremented it but not switched yet.
+    #[cold]
+    fn uncount(self) -> Self {
+        self.own().into()
     }
 
     /// Returns an owned reference to the page, which can outlive this handle.
@@ -332,6 +336,12 @@ impl<T> Owned<T> {
         let page = self.0;
         std::mem::forget(self);
         page
+    }
+}
+
+impl<T> From<Owned<T>> for Counted<'_, T> {
+    fn from(owned: Owned<T>) -> Self {
+        Self { page: owned.keep(), word: None }
     }
 }
 

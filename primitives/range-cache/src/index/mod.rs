@@ -109,11 +109,12 @@
 
 use std::fmt;
 
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use folio_sync::step;
 
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod cost;
+mod hint;
 mod key;
 mod linked;
 #[cfg(all(test, loom))]
@@ -148,6 +149,8 @@ pub(crate) struct Index<T> {
     root: [AtomicU64; WORDS],
     heads: Pool<Node>,
     leaves: Pool<Node>,
+    /// The number of the leaf to try first. See [`hint`].
+    hint: AtomicU32,
     /// Marks the index as the owner of the pages that its page words point to.
     pages: std::marker::PhantomData<Box<Linked<T>>>,
 }
@@ -158,6 +161,7 @@ impl<T> Index<T> {
             root: std::array::from_fn(|_| AtomicU64::new(0)),
             heads: Pool::new(),
             leaves: Pool::new(),
+            hint: AtomicU32::new(1),
             pages: std::marker::PhantomData,
         }
     }

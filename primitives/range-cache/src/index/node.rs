@@ -4,6 +4,7 @@ use folio_sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
+use super::key::PageKey;
 use super::pool::{Pool, Pooled, halves, high, low};
 use crate::size::NODE_BITS;
 
@@ -169,6 +170,13 @@ impl Node {
         // Relaxed: both fields were written before the link through which the caller reached the node, and
         // are not overwritten until the caller has left.
         (self.parent.load(Ordering::Relaxed), self.at.load(Ordering::Relaxed) as usize)
+    }
+
+    /// Returns `true` if a leaf covers `key`, or did when it was last in use.
+    #[inline]
+    pub(super) fn covers(&self, key: PageKey) -> bool {
+        // Relaxed: as in `key`.
+        self.key() == (key.ledger, key.region()) && self.at.load(Ordering::Relaxed) as usize == key.leaf_at()
     }
 
     /// Returns the ledger and region of a head.

@@ -46,6 +46,11 @@ pub(crate) const fn halves(high: u32, low: u32) -> u64 {
 /// Returns the index of a node's chunk and its offset in that chunk.
 #[inline]
 const fn place(number: u32) -> (usize, usize) {
+    // The first chunks hold one node each, and a cache of a few logs needs no others.
+    if number <= 1 << ALIKE_BITS {
+        return (number as usize - 1, 0);
+    }
+
     let shifted = number - 1 + (1 << ALIKE_BITS);
     let len_bits = shifted.ilog2() - ALIKE_BITS;
     let chunk = (len_bits << ALIKE_BITS) + (shifted >> len_bits) - (1 << ALIKE_BITS);
@@ -66,7 +71,8 @@ impl<N: Pooled> Pool<N> {
         }
     }
 
-    /// Returns the node with the given number, which must have come from [`take`](Self::take).
+    /// Returns the node with the given number, which must have come from [`take`](Self::take) or have been
+    /// checked by [`try_get`](Self::try_get).
     #[inline]
     pub(crate) fn get(&self, number: u32) -> &N {
         #[cfg(all(test, not(any(loom, shuttle))))]
@@ -75,11 +81,20 @@ impl<N: Pooled> Pool<N> {
         let (chunk, at) = place(number);
         // Acquire: pairs with the Release in `grow`, so the chunk's nodes are initialized.
         let chunk = self.chunks[chunk].load(Ordering::Acquire);
-        // SAFETY: every number comes from `take`, which allocated the chunk, and `at` is less than its
-        // length.
+        // SAFETY: `take` has allocated the chunk or `try_get` has seen it, and `at` is less than its length.
         let node = unsafe { chunk.add(at) };
         // SAFETY: nodes live as long as the pool and are never borrowed mutably.
         unsafe { &*node }
+    }
+
+    /// Returns the node with the given number, or `None` if this thread does not see its chunk yet.
+    ///
+    /// `number` must not be 0. The node may never have been taken.
+    #[inline]
+    pub(crate) fn try_get(&self, number: u32) -> Option<&N> {
+        // Relaxed: only a null check. `get` cannot load an older pointer, and acquires the nodes.
+        let is_allocated = !self.chunks[place(number).0].load(Ordering::Relaxed).is_null();
+        is_allocated.then(|| self.get(number))
     }
 
     /// Takes a free node, growing the pool if necessary, and returns its number. The node is not reset.

@@ -147,6 +147,7 @@ pub(crate) use overflow::Reclaimed;
 pub use values::Values;
 
 use crate::bits::Bits;
+use crate::near;
 use crate::size::PAGE_SLOTS;
 use life::Life;
 
@@ -259,6 +260,12 @@ impl<T> Page<T> {
     #[inline]
     pub(crate) const fn place_of(slot: u32) -> usize {
         std::mem::offset_of!(Self, slots) + slot as usize * size_of::<UnsafeCell<MaybeUninit<T>>>()
+    }
+
+    /// Prefetches the start of `slot`, which may lie beyond the page.
+    #[inline]
+    pub(crate) fn prefetch(&self, slot: u32) {
+        near::fetch(std::ptr::from_ref(self).wrapping_byte_add(Self::place_of(slot)));
     }
 
     /// Takes reservations for `count` inserts.

@@ -43,7 +43,7 @@ impl Fixture {
 
     fn put(&self, slot: u32) {
         self.insert(&self.page, slot);
-        self.core.trim(self.ranking(), self.page.key.position(slot));
+        self.core.trim(self.page.key.position(slot), 0, || 0);
     }
 
     fn release(&self, page: &Page) {
@@ -72,17 +72,34 @@ fn racing_inserters_end_within_the_budget() {
         let fixture = Fixture::new(3);
         // With separate pages, only the weight orders the two inserts.
         let second = fixture.core.open(key(1), 2);
-        // Two full trims are too many steps for loom, so a shuttle test covers them. This trim has a fixed
-        // victim.
+        // This trim has a fixed victim, which keeps the model small.
         let short_trim = move |fixture: &Fixture| {
             fixture.insert(&second, 0);
-            if fixture.core.synchronized_weight() > 3 {
+            fixture.ranking().generations.record(0, 3);
+            if fixture.core.weight() > 3 {
                 fixture.core.remove(&fixture.page, 0b10, &mut Reclaimed::new());
             }
         };
         race(&fixture, short_trim, |fixture| fixture.put(1));
         assert!(fixture.core.weight() <= 3, "the cache is over budget and no insert is in progress");
         assert_eq!(fixture.core.weight(), 2 * fixture.core.len() as u64);
+    });
+}
+
+/// Either the resize sees the entry, or the inserter sees the new budget.
+#[test]
+fn insert_racing_a_resize_ends_within_the_new_budget() {
+    model("trim: insert against resize", || {
+        let fixture = Fixture::new(2);
+        let short_trim = |fixture: &Fixture| {
+            fixture.insert(&fixture.page, 0);
+            fixture.ranking().generations.record(0, 3);
+            if fixture.core.budget.limit() < 2 {
+                fixture.core.remove(&fixture.page, 1, &mut Reclaimed::new());
+            }
+        };
+        race(&fixture, short_trim, |fixture| _ = fixture.core.resize(1));
+        assert_eq!((fixture.core.weight(), fixture.core.len()), (0, 0));
     });
 }
 

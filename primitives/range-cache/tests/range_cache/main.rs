@@ -19,13 +19,16 @@ mod expected_reads;
 mod faulty_value;
 mod history_checker;
 mod linearizability;
+mod many_logs;
 // These tests are single-threaded, and ThreadSanitizer cannot see the locks inside proptest.
 #[cfg(not(tsan))]
 mod properties;
 mod queue_keys;
 mod raft_log;
+mod resize;
 mod single_thread;
 mod stall_support;
 mod stalled_index;
 mod stalled_page;
+mod weigher;
 mod with_budget;

@@ -107,6 +107,15 @@ fn pages_are_evicted_in_insertion_order_and_an_insert_spares_its_own_entry() {
 }
 
 #[test]
+fn insert_spares_its_own_entry_in_the_oldest_page() {
+    let cache = RangeCache::with_budget(100);
+    cache.put((0, 5), bytes(10)).unwrap();
+    cache.put((1, 0), bytes(10)).unwrap();
+    cache.put((0, 4), bytes(90)).unwrap();
+    assert_eq!(positions(&cache), [(0, 4), (1, 0)]);
+}
+
+#[test]
 fn page_of_a_slow_writer_does_not_stay_first_in_eviction_order() {
     let cache = RangeCache::with_budget(1_000);
     let mut slow = cache.inserter();
@@ -213,4 +222,41 @@ fn overflow_pages_count_towards_the_page_limit() {
         cache.pages()
     };
     assert!(pages(true).abs_diff(pages(false) / 2) <= 1);
+}
+
+#[test]
+fn plain_put_makes_space_for_several_entries_in_a_large_cache() {
+    let cache = RangeCache::with_budget(32_000);
+    (0..320).for_each(|entry| cache.put((0, entry), bytes(100)).unwrap());
+    assert_eq!(rejection(cache.put((0, 7), bytes(100))), Some(Reason::Occupied));
+    assert_eq!((cache.len(), cache.weight()), (320, 32_000));
+
+    cache.put((0, 320), bytes(100)).unwrap();
+    assert_eq!((cache.first(), cache.weight()), (Some((0, 21)), 30_000));
+
+    cache.clear();
+    assert_cache_empty(&cache);
+}
+
+#[test]
+fn trim_returns_to_its_page_if_another_thread_removed_its_victims() {
+    let cache = RangeCache::with_budget(100);
+    cache.put((0, 0), bytes(10)).unwrap();
+    cache.put((0, 1), bytes(10)).unwrap();
+    cache.put((1, 0), bytes(80)).unwrap();
+
+    // The second insert adds to the excess, and stalls before it trims.
+    let choosing = Stop::new("trim.evict", When::Before);
+    let charged = Stop::new("trim.begin", When::Before);
+    std::thread::scope(|scope| {
+        let trimmer = scope.spawn(|| choosing.run(|| cache.put((2, 0), bytes(10)).unwrap()));
+        let chosen = choosing.stopped();
+        assert!(cache.remove((0, 0)));
+        scope.spawn(|| charged.run(|| cache.put((3, 0), bytes(10)).unwrap()));
+        let _stalled = charged.stopped();
+
+        drop(chosen);
+        trimmer.join().unwrap();
+        assert_eq!(positions(&cache), [(1, 0), (2, 0), (3, 0)]);
+    });
 }

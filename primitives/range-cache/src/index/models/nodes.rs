@@ -137,6 +137,26 @@ fn leaf_reuse_racing_a_prefetching_lookup() {
     });
 }
 
+/// The hint starts at a leaf whose chunk is not allocated yet, and then names a second such leaf.
+#[test]
+fn hinted_lookup_racing_new_leaves() {
+    model("hinted lookup racing new leaves", || {
+        let cache = TestCache::new();
+        let reads = spawn(&cache, |cache| {
+            let key = cache.0.find_hinted(TARGET).map(|page| page.key);
+            assert!(key.is_none_or(|key| key == TARGET), "found a page with the wrong key");
+        });
+        let pages = [OTHER_LEAF, TARGET].map(|key| cache.open(key));
+        cache.0.set_hint(&pages[1]);
+        reads.join().unwrap();
+
+        cache.0.set_hint(&pages[0]);
+        assert!(cache.0.find_hinted(TARGET).is_some(), "a wrong hint must not hide a page");
+        cache.close_all(pages);
+        cache.assert_empty();
+    });
+}
+
 fn check_leaf_reuse(name: &'static str, lookup: fn(&TestCache)) {
     Model::new(name).at_every_step().check(move || {
         let (cache, anchor) = with_open_pages([OTHER_LEAF, OTHER_REGION_AND_LEAF]);

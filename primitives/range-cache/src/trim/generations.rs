@@ -1,0 +1,94 @@
+//! The generations into which a self-trimming cache divides its entries, and the progress of their eviction.
+
+use crossbeam_utils::CachePadded;
+use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::step;
+use folio_sync::time::Instant;
+
+/// The number of generations that fill the budget.
+///
+/// More generations would evict closer to the order of insertion, but visit each page of a slow log more often.
+const GENERATIONS_PER_BUDGET: u64 = 2;
+
+/// Generations that are at least this much older than the current one are evicted as one.
+///
+/// They survive only if removals keep the cache below its budget, and a sweep for each could take long.
+const MAX_AGE: u64 = 2 * GENERATIONS_PER_BUDGET;
+
+/// The number of low bits of `Generations::rank` that hold the low bits of a generation.
+const TAG_BITS: u32 = 8;
+const TAG: u64 = (1 << TAG_BITS) - 1;
+
+/// The point from which eviction continues.
+#[derive(Clone, Copy)]
+pub(super) struct Hand {
+    /// The entries of this generation and all earlier ones are due.
+    pub(super) generation: u64,
+    /// The pages with a lower rank have been swept.
+    pub(super) rank: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Generations {
+    /// The generation of new entries. Every insert reads it.
+    current: AtomicU64,
+    /// The weight inserted in the current generation. Changed only by read-modify-writes.
+    filled: CachePadded<AtomicU64>,
+    /// The generation of the [`Hand`]. It never decreases.
+    due: AtomicU64,
+    /// The rank of the [`Hand`], tagged with its generation. A tag that does not match means rank 0, so racing
+    /// trimmers can move the hand back, but not past a page that is still to be swept.
+    rank: AtomicU64,
+}
+
+impl Generations {
+    #[inline]
+    pub(super) fn current(&self) -> u64 {
+        // Relaxed: a stale generation only changes the order of eviction.
+        self.current.load(Ordering::Relaxed)
+    }
+
+    /// Returns the current generation in the form in which an entry stores it.
+    #[inline]
+    pub(crate) fn timestamp(&self) -> Instant {
+        Instant::from_nanos(self.current())
+    }
+
+    /// Starts a new generation.
+    pub(super) fn advance(&self) {
+        // Relaxed: as in `current`.
+        self.current.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts `weight` as inserted, and starts a new generation if that fills the current one.
+    ///
+    /// Also orders this call with the same call in other threads.
+    #[inline]
+    pub(crate) fn record(&self, weight: u64, budget: u64) {
+        // AcqRel: the later of two callers sees the earlier one's charge, entries and budget.
+        let before = step!("trim.begin", self.filled.fetch_add(weight, Ordering::AcqRel));
+        let filled = before.wrapping_add(weight);
+
+        // Relaxed: only decides which thread advances. After a failure, the other thread tries.
+        if filled > budget / GENERATIONS_PER_BUDGET
+            && self.filled.compare_exchange(filled, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        {
+            self.advance();
+        }
+    }
+
+    /// Returns the hand, given the `current` generation.
+    pub(super) fn hand(&self, current: u64) -> Hand {
+        // Relaxed (both): a stale hand only repeats a part of a sweep.
+        let generation = self.due.load(Ordering::Relaxed).max(current.saturating_sub(MAX_AGE));
+        let tagged = self.rank.load(Ordering::Relaxed);
+        let rank = if tagged & TAG == generation & TAG { tagged >> TAG_BITS } else { 0 };
+        Hand { generation, rank }
+    }
+
+    pub(super) fn set_hand(&self, hand: Hand) {
+        // Relaxed (both): as in `hand`.
+        self.due.fetch_max(hand.generation, Ordering::Relaxed);
+        self.rank.store(hand.rank << TAG_BITS | hand.generation & TAG, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,134 @@
+//! One trim of a cache, which sweeps its pages until enough is evicted.
+
+use folio_sync::atomic::Ordering;
+use folio_sync::step;
+
+use super::Ranked;
+use super::generations::Hand;
+use crate::core::{Core, Removed};
+use crate::index::PageKey;
+use crate::page::Reclaimed;
+use crate::range::Position;
+
+/// What a trim evicts.
+pub(super) struct Goal {
+    /// The entry that the caller has just inserted, which is not evicted.
+    pub(super) spared: Option<Position>,
+    /// The weight to evict beyond the excess, so that later inserts need not evict.
+    pub(super) slack: u64,
+    /// The evicted weight at which to stop, even if the cache's weight still exceeds the budget.
+    pub(super) quota: u64,
+}
+
+/// The reason why a sweep ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    GoalReached,
+    NothingDue,
+}
+
+pub(super) struct Trim<'a, V> {
+    core: &'a Core<V>,
+    goal: Goal,
+    hand: Hand,
+    evicted: Removed,
+    /// The weight that remained to be evicted after the last page.
+    excess: u64,
+}
+
+impl<'a, V> Trim<'a, V> {
+    /// Evicts the oldest entries until `goal` is reached or no entry is left, and returns their totals.
+    #[cold]
+    pub(super) fn run(core: &'a Core<V>, goal: Goal) -> Removed {
+        let generations = &core.ranking().generations;
+        let newest = generations.current();
+        let mut trim =
+            Self { core, goal, hand: generations.hand(newest), evicted: Removed::default(), excess: 0 };
+        trim.excess = trim.measure_excess();
+        if trim.excess == 0 {
+            return trim.evicted;
+        }
+
+        loop {
+            // A page that the hand has passed must not gain due entries. They would outlive the entries that
+            // follow them in the next page, and leave a gap in the log.
+            if trim.hand.generation >= generations.current() {
+                generations.advance();
+            }
+
+            // The last sweep takes every entry, because racing inserters can rank pages out of generation order.
+            let is_last = trim.hand.generation >= newest && trim.hand.rank == 0;
+            let due = if is_last { u64::MAX } else { trim.hand.generation };
+            if trim.sweep(due) == End::GoalReached {
+                break;
+            }
+
+            trim.hand = Hand { generation: trim.hand.generation + 1, rank: 0 };
+            if is_last {
+                break;
+            }
+        }
+
+        generations.set_hand(trim.hand);
+        trim.evicted
+    }
+
+    /// Evicts the entries of generations up to `due`, from the pages at and after the hand.
+    fn sweep(&mut self, due: u64) -> End {
+        let end = self.core.ranking().search(self.hand.rank, |ranked| {
+            // This page and all later ones were ranked after the due entries had been inserted.
+            if ranked.generation > due {
+                return Some(End::NothingDue);
+            }
+
+            self.hand.rank = ranked.rank;
+            self.sweep_page(ranked, due)
+        });
+        end.unwrap_or(End::NothingDue)
+    }
+
+    /// Evicts the due entries of one page. Returns `None` if the sweep must continue with the next page.
+    fn sweep_page(&mut self, Ranked { rank, key, .. }: Ranked, due: u64) -> Option<End> {
+        // Relaxed: a stale rank only changes the order of eviction.
+        let page = self.core.index.find(key).filter(|page| page.rank.load(Ordering::Relaxed) <= rank)?;
+        let spared = match self.goal.spared.map(PageKey::of) {
+            Some((newest_page, newest_slot)) if newest_page == key => 1 << newest_slot,
+            _ => 0,
+        };
+
+        loop {
+            let excess = self.excess;
+            let mut victims = 0;
+            let mut freed = 0_u64;
+            self.core.read(&page, !spared, |slot, entry| {
+                if freed < excess && entry.generation() <= due {
+                    victims |= 1 << slot;
+                    freed += entry.weight;
+                }
+            });
+            self.evicted.add(step!("trim.evict", self.core.remove(&page, victims, &mut Reclaimed::new())));
+
+            self.excess = self.measure_excess();
+            if self.excess == 0 {
+                return Some(End::GoalReached);
+            }
+
+            // If the victims covered the excess, the page may have more due entries. They are needed because
+            // another thread has removed victims first, or has added to the excess.
+            if freed < excess {
+                return None;
+            }
+        }
+    }
+
+    /// Returns how much weight must still be evicted, or `u64::MAX` if there are too many pages.
+    fn measure_excess(&self) -> u64 {
+        if self.core.has_too_many_pages() {
+            return u64::MAX;
+        }
+
+        let target = self.core.budget.limit().saturating_sub(self.goal.slack);
+        let quota = self.goal.quota.saturating_sub(self.evicted.weight);
+        self.core.weight().saturating_sub(target).min(quota)
+    }
+}

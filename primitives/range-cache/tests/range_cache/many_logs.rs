@@ -1,0 +1,97 @@
+//! The eviction order of a cache that evicts by itself and holds many logs.
+
+use folio_range_cache::RangeCache;
+use folio_sync::Arc;
+use folio_test_support::Random;
+
+const LOGS: i64 = 200;
+
+/// The number of entries per log that fit in the budget, which is a quarter of a page.
+const ENTRIES_PER_LOG: i64 = 16;
+
+const ENTRY_BYTES: usize = 1024;
+
+fn cache() -> RangeCache<Arc<Vec<u8>>> {
+    RangeCache::with_budget((LOGS * ENTRIES_PER_LOG).cast_unsigned() * ENTRY_BYTES as u64)
+}
+
+/// Appends to all logs in turn through `put`, and asserts that each retains its newest entries without gaps.
+fn assert_tails_stay_cached(cache: &RangeCache<Arc<Vec<u8>>>, mut put: impl FnMut((i64, i64), Arc<Vec<u8>>)) {
+    let payload = Arc::new(vec![0; ENTRY_BYTES]);
+    for entry in 0..80 {
+        for log in 0..LOGS {
+            put((log, entry), Arc::clone(&payload));
+            let behind = (entry - 5).max(0);
+            assert!(cache.contains((log, behind)), "log {log} lost entry {behind} at entry {entry}");
+        }
+
+        let cached = cache.range((entry, 0)..=(entry, entry));
+        let ((_, first), _) = cached[0];
+        assert_eq!(cached.len() as u64, (first.abs_diff(entry) + 1), "log {entry} has a gap");
+    }
+}
+
+#[test]
+fn inserters_of_many_logs_retain_the_newest_entries_of_each() {
+    let cache = cache();
+    let mut tails: Vec<_> = (0..LOGS).map(|_| cache.inserter()).collect();
+    assert_tails_stay_cached(&cache, |position, value| {
+        tails[usize::try_from(position.0).unwrap()].put(position, value).unwrap();
+    });
+}
+
+#[test]
+fn plain_puts_to_many_logs_retain_the_newest_entries_of_each() {
+    let cache = cache();
+    assert_tails_stay_cached(&cache, |position, value| cache.put(position, value).unwrap());
+}
+
+#[test]
+fn short_lived_inserters_of_many_logs_retain_the_newest_entries_of_each() {
+    let cache = cache();
+    let payload = Arc::new(vec![0; ENTRY_BYTES]);
+    for start in (0..40).step_by(4) {
+        for log in 0..LOGS {
+            // Only the first insert trims, and it adds almost no weight.
+            let mut inserter = cache.inserter();
+            inserter.put((log, start), Arc::new(vec![0; 1])).unwrap();
+            (start + 1..start + 4)
+                .for_each(|entry| inserter.put((log, entry), Arc::clone(&payload)).unwrap());
+            assert!(cache.contains((log, (start - 1).max(0))), "log {log} lost its tail at entry {start}");
+        }
+    }
+}
+
+/// Heavy entries and resizes make eviction reach the generation that is still being inserted.
+#[test]
+fn logs_have_no_gaps_through_truncations_and_resizes() {
+    for seed in 0..4 {
+        let mut random = Random::new(seed);
+        let cache = RangeCache::with_budget(1_000).with_weigher(|weight: &u64| *weight);
+        let mut tails: Vec<_> = (0..3).map(|_| (cache.inserter(), 60)).collect();
+
+        for _ in 0..1_000 {
+            let log = random.below(3_i64);
+            let (inserter, next) = &mut tails[usize::try_from(log).unwrap()];
+            let max_weight = if random.below(20) == 0 { 400 } else { 10 };
+            let weight = 1 + random.below(max_weight);
+            match random.below(20) {
+                0 => _ = cache.set_budget(400 + random.below(1_000)).unwrap(),
+                1 => {
+                    *next -= random.below(8_i64);
+                    cache.truncate((log, *next));
+                }
+                choice => {
+                    let position = (log, *next);
+                    if choice < 10 { cache.put(position, weight) } else { inserter.put(position, weight) }
+                        .unwrap();
+                    *next += 1;
+                }
+            }
+
+            let cached = cache.range((log, i64::MIN)..(log, *next));
+            let first = cached.first().map_or(*next, |((_, entry), _)| *entry);
+            assert_eq!(first.abs_diff(*next), cached.len() as u64, "seed {seed}: {cached:?}");
+        }
+    }
+}
