@@ -3,7 +3,7 @@
 //! One operation clones a shared buffer and inserts it at the next position, with 50,000 entries per ledger.
 //! The cache is at its budget, so each insert also pays for evicting and dropping one entry. Both caches
 //! store the same `Bytes`, weigh it by its length and have the same budget. `quick_cache` uses its default
-//! hasher.
+//! hasher. `RangeCache` is measured through an inserter and through its own `put`.
 
 use std::hint::black_box;
 
@@ -15,6 +15,7 @@ use super::entry::{Position, numbered};
 use crate::runner::{Against, Block, Case, Mark, Metric, Row, Target, sample_between};
 
 const OURS: &str = "RangeCache::with_budget";
+const OURS_PLAIN: &str = "RangeCache::put";
 const PEER: &str = "quick_cache";
 
 /// Operations per full trial.
@@ -49,6 +50,21 @@ impl Budgeted for (RangeCache<Bytes>, folio_cache::Inserter<Bytes>) {
 
     fn weight(&self) -> u64 {
         self.0.weight()
+    }
+}
+
+impl Budgeted for RangeCache<Bytes> {
+    fn open(_: u64, budget: u64) -> Self {
+        Self::with_budget(budget)
+    }
+
+    #[inline]
+    fn put(&mut self, position: Position, value: Bytes) {
+        assert!(Self::put(self, position, value).is_ok(), "the cache should make space for every entry");
+    }
+
+    fn weight(&self) -> u64 {
+        Self::weight(self)
     }
 }
 
@@ -103,15 +119,21 @@ fn case<C: Budgeted>(name: &str, bytes: usize, budget: u64) -> Case {
 pub(super) fn blocks() -> Vec<Block> {
     let block = |(name, bytes, budget)| {
         let ours = case::<(RangeCache<Bytes>, _)>(OURS, bytes, budget);
-        Block::new(name, vec![ours, case::<Quick>(PEER, bytes, budget)])
+        let plain = case::<RangeCache<Bytes>>(OURS_PLAIN, bytes, budget);
+        Block::new(name, vec![ours, plain, case::<Quick>(PEER, bytes, budget)])
     };
     SETTINGS.map(block).into()
 }
 
 pub(super) fn targets() -> Vec<Target> {
-    let target = |(block, ..): (&str, usize, u64)| {
-        let against = Against::Row(Row::case(block, PEER));
-        Target::lower(format!("{block} vs {PEER}"), Row::case(block, OURS), against, Metric::Cpu, 0.5, 0.25)
-    };
-    SETTINGS.map(target).into()
+    let mut targets = Vec::new();
+    for (block, ..) in SETTINGS {
+        let target = |name: String, case: &str, gate: f64, goal: f64| {
+            let against = Against::Row(Row::case(block, PEER));
+            Target::lower(name, Row::case(block, case), against, Metric::Cpu, gate, goal)
+        };
+        targets.push(target(format!("{block} vs {PEER}"), OURS, 0.5, 0.25));
+        targets.push(target(format!("{block}, plain put vs {PEER}"), OURS_PLAIN, 0.7, 0.4));
+    }
+    targets
 }

@@ -23,6 +23,7 @@ mod entry;
 mod evict_cycle;
 mod floor;
 mod get;
+mod many_logs;
 mod maps;
 mod memory;
 mod ours;
@@ -91,6 +92,7 @@ pub fn group() -> Group {
     }));
     blocks.extend(get::blocks::<InArc>(OURS_ARC));
     blocks.extend(budget::blocks());
+    blocks.extend(many_logs::blocks());
     blocks.push(memory::block());
     Group { name: "cache", blocks, targets: targets() }
 }
@@ -198,6 +200,7 @@ fn targets() -> Vec<Target> {
     targets.extend(evict_cycle::Setting::ALL.map(|setting| of_best_peer(&setting.name(), OURS)));
     targets.push(of_best_peer(get::BLOCK, OURS_ARC));
     targets.extend(budget::targets());
+    targets.extend(many_logs::targets());
     targets.extend(memory::targets());
     targets
 }
