@@ -62,7 +62,6 @@ fn short_lived_inserters_of_many_logs_retain_the_newest_entries_of_each() {
     }
 }
 
-/// Heavy entries and resizes make eviction reach the generation that is still being inserted.
 #[test]
 fn logs_have_no_gaps_through_truncations_and_resizes() {
     for seed in 0..4 {

@@ -260,3 +260,37 @@ fn trim_returns_to_its_page_if_another_thread_removed_its_victims() {
         assert_eq!(positions(&cache), [(1, 0), (2, 0), (3, 0)]);
     });
 }
+
+#[test]
+fn emptied_page_that_stayed_open_follows_a_newer_page_of_its_generation() {
+    for resumes in [false, true] {
+        let cache = RangeCache::with_budget(1_000);
+        let mut tail = cache.inserter();
+        tail.put((0, 64), bytes(10)).unwrap();
+        cache.truncate((0, 63));
+
+        cache.put((0, 63), bytes(10)).unwrap();
+        if resumes { tail.put((0, 64), bytes(10)) } else { cache.put((0, 64), bytes(10)) }.unwrap();
+        cache.set_budget(10).unwrap();
+        assert_eq!(positions(&cache), [(0, 64)]);
+    }
+}
+
+#[test]
+fn log_has_no_gap_after_eviction_reaches_the_current_generation() {
+    // An idle inserter's credit leaves space for 3,000 bytes, which is much less than a generation.
+    let cache = RangeCache::with_budget(1 << 20);
+    let mut idle = cache.inserter();
+    idle.put((9, 0), bytes(1)).unwrap();
+    cache.remove((9, 0));
+    cache.set_budget(cache.weight() + 3_000).unwrap();
+
+    for position in [(0, 62), (1, 0), (1, 1)] {
+        cache.put(position, bytes(1_000)).unwrap();
+    }
+
+    // The sweep spares this entry, and moves on to the other log.
+    cache.put((0, 63), bytes(2_000)).unwrap();
+    (64..66).for_each(|entry| cache.put((0, entry), bytes(1_000)).unwrap());
+    assert_eq!(positions(&cache), [(0, 64), (0, 65)]);
+}
