@@ -1,8 +1,9 @@
 //! Checks each pair of the range cache's operations against a sequential specification, under shuttle.
 //!
-//! The documentation promises that inserts and reads are atomic within a page, and removals for each position.
-//! The specification therefore describes an operation as a list of atomic steps on an ordered map. The results
-//! of two concurrent operations, and the entries that they leave, must match some interleaving of their steps.
+//! The documentation promises that inserts and reads are atomic within a page, and removals for each
+//! position. The specification therefore describes an operation as a list of atomic steps on an ordered map.
+//! The results of two concurrent operations, and the entries that they leave, must match some interleaving of
+//! their steps.
 //!
 //! Eviction runs on a third thread, and may remove any entry at any time. `first`, `last` and `is_empty`
 //! promise less than atomicity, so they are checked against the states that an interleaving passes through.

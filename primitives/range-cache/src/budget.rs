@@ -101,8 +101,8 @@ impl Budget {
 
     /// Returns how much an inserter of a self-trimming cache charges in order to cover `need`.
     ///
-    /// The credit is cut to the space that `weight` leaves in the budget, so nothing is evicted before the cache
-    /// is full.
+    /// The credit is cut to the space that `weight` leaves in the budget, so nothing is evicted before the
+    /// cache is full.
     #[inline]
     pub(crate) fn trimming_credit(&self, need: u64, weight: u64) -> u64 {
         let credit = self.max_trimming_credit();

@@ -104,18 +104,19 @@ impl<V> RangeCache<V> {
     /// Inserts do the evicting, so the cache needs no thread, clock or [`EvictionQueue`]. Use
     /// [`put`](Self::put): timestamps and expected reads have no effect on this cache's eviction.
     ///
-    /// - **Weight.** An entry counts as its [`weight`](crate::Weigh::weight), which is the length of a buffer or
-    ///   string, unless you set a [weigher](Self::with_weigher). An entry that exceeds `bytes` is rejected with
-    ///   [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every entry.
-    /// - **Order.** Entries are evicted in generations, each of which weighs about half the budget. However many
-    ///   logs share the cache, its newest entries thus stay until about half the budget has been inserted after
-    ///   them. Within a generation, pages of 64 consecutive IDs are evicted in the order of their first insert,
-    ///   each from its lowest ID, and an emptied page counts as new. A log that is appended in order retains its
-    ///   newest entries, with no gaps. An insert never evicts its own entry, but a batch can evict its earlier
-    ///   entries.
+    /// - **Weight.** An entry counts as its [`weight`](crate::Weigh::weight), which is the length of a buffer
+    ///   or string, unless you set a [weigher](Self::with_weigher). An entry that exceeds `bytes` is rejected
+    ///   with [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every
+    ///   entry.
+    /// - **Order.** Entries are evicted in generations, each of which weighs about half the budget. However
+    ///   many logs share the cache, its newest entries thus stay until about half the budget has been
+    ///   inserted after them. Within a generation, pages of 64 consecutive IDs are evicted in the order of
+    ///   their first insert, each from its lowest ID, and an emptied page counts as new. A log that is
+    ///   appended in order retains its newest entries, with no gaps. An insert never evicts its own entry,
+    ///   but a batch can evict its earlier entries.
     /// - **Amount.** Nothing is evicted until an entry does not fit. An insert then makes space for several
-    ///   inserts at once: up to 1/16 of the budget, and at most 64 KiB. [`put`](Self::put) evicts only what its
-    ///   entry needs if the budget holds fewer than 256 such entries.
+    ///   inserts at once: up to 1/16 of the budget, and at most 64 KiB. [`put`](Self::put) evicts only what
+    ///   its entry needs if the budget holds fewer than 256 such entries.
     ///
     /// Fails to compile if `size_of::<V>()` is greater than 256.
     ///
@@ -149,10 +150,12 @@ impl<V> RangeCache<V> {
         Self { core, registration, weigher: SelfWeigher }
     }
 
-    /// Makes this handle weigh values with `weigher`, so that they need not implement [`Weigh`](crate::Weigh).
+    /// Makes this handle weigh values with `weigher`, so that they need not implement
+    /// [`Weigh`](crate::Weigh).
     ///
-    /// Clones and inserters of the returned handle use a clone of `weigher`. Existing entries keep their weight.
-    /// To name the cache's type, as in a struct field, pass a `fn(&V) -> u64` or implement [`Weigher`].
+    /// Clones and inserters of the returned handle use a clone of `weigher`. Existing entries keep their
+    /// weight. To name the cache's type, as in a struct field, pass a `fn(&V) -> u64` or implement
+    /// [`Weigher`].
     ///
     /// # Examples
     /// ```
@@ -178,9 +181,10 @@ impl<V, W> RangeCache<V, W> {
 
     /// Changes the budget, evicts the oldest entries that exceed it, and returns their totals.
     ///
-    /// An insert that is in progress can still add its entry under the old budget. An idle [`Inserter`] retains
-    /// its credit until it inserts again or [leaves](Inserter::leave). This call evicts nothing for that credit,
-    /// but the inserts of other writers do. Shrinking below the current weight walks all entries.
+    /// An insert that is in progress can still add its entry under the old budget. An idle [`Inserter`]
+    /// retains its credit until it inserts again or [leaves](Inserter::leave). This call evicts nothing for
+    /// that credit, but the inserts of other writers do. Shrinking below the current weight walks all
+    /// entries.
     ///
     /// # Errors
     /// Returns [`EvictError::SharedBudget`] unless the cache was made by [`with_budget`](Self::with_budget).
@@ -302,8 +306,8 @@ impl<V, W> RangeCache<V, W> {
     ///
     /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never
     /// joins entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it. To
-    /// ensure that, it stops early, at the end of a page, if a truncation reaches into that page meanwhile. It
-    /// also stops there if that page is emptied while any ledger is truncated.
+    /// ensure that, it stops early, at the end of a page, if a truncation reaches into that page meanwhile.
+    /// It also stops there if that page is emptied while any ledger is truncated.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The entries stay cached.

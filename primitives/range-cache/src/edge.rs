@@ -8,8 +8,8 @@
 //! therefore finds a later entry, unless it misses that entry's page. It can miss only a page that was linked
 //! after the search began.
 //!
-//! Every thread increments `links` after it finds or links a page and before it inserts there, unless the page
-//! already has entries. A search without a result starts again if `links` has changed.
+//! Every thread increments `links` after it finds or links a page and before it inserts there, unless the
+//! page already has entries. A search without a result starts again if `links` has changed.
 //!
 //! # Orderings
 //! - Incrementing `links` (`Release`) pairs with the first load (`Acquire`), so the search sees every counted
@@ -42,8 +42,8 @@ impl<V> Core<V> {
             let is_empty =
                 direction == Direction::Ascending || self.search_edge(Direction::Ascending).is_none();
 
-            // Acquire: pairs with the unlinking of the pages that the search missed, so the load below sees the
-            // links that preceded it.
+            // Acquire: pairs with the unlinking of the pages that the search missed, so the load below sees
+            // the links that preceded it.
             fence(Ordering::Acquire);
             if is_empty && self.links.load(Ordering::Relaxed) == links {
                 return None;
@@ -73,8 +73,9 @@ fn edge_slot<T>(page: &Page<T>, direction: Direction) -> Option<u32> {
         });
     }
 
-    // The pages of a list are loaded one by one, so a log can move from a later page to an earlier one unseen.
-    // It cannot move to a lower slot. A descending search is repeated after an ascending one has found the log.
+    // The pages of a list are loaded one by one, so a log can move from a later page to an earlier one
+    // unseen. It cannot move to a lower slot. A descending search is repeated after an ascending one has
+    // found the log.
     if direction == Direction::Ascending && page.has_overflow() {
         return (0..PAGE_SLOTS).find(|slot| page.list_present(1 << slot) != 0);
     }

@@ -6,8 +6,8 @@ use crate::error::{NotInserted, Reason};
 use crate::index::{Counted, PageKey};
 use crate::range::Position;
 
-/// An insert evicts for later ones only if the budget holds at least this many entries of its weight. A smaller
-/// cache would notice the loss of each entry.
+/// An insert evicts for later ones only if the budget holds at least this many entries of its weight. A
+/// smaller cache would notice the loss of each entry.
 const MIN_ENTRIES_FOR_SLACK: u64 = 256;
 
 impl<V> Core<V> {

@@ -4,9 +4,9 @@
 //! *Progress.* Trimming is lock-free. Any number of inserters trim at once, and none waits for another.
 //!
 //! *Order.* Entries are trimmed by *generation*. A new generation starts whenever half the budget has been
-//! inserted. Within a generation, pages are trimmed in creation order, and the entries of a page in slot order.
-//! A page that is emptied but stays open, because an inserter or a reader holds it, counts as newly created
-//! when it is next inserted into.
+//! inserted. Within a generation, pages are trimmed in creation order, and the entries of a page in slot
+//! order. A page that is emptied but stays open, because an inserter or a reader holds it, counts as newly
+//! created when it is next inserted into.
 //!
 //! *Memory.* There is one key per linked page, plus one per operation in progress.
 //!
@@ -15,8 +15,8 @@
 //! Trimming skips a key if its page is not linked, or has a higher `rank` word.
 //!
 //! 1. **Add.** A page's creator adds the key before it links the page, so every visible entry can be found.
-//! 2. **Move.** An inserter adds a key with a new rank, and replaces `rank` by compare-and-set. It then removes
-//!    the old key if that succeeded, and the new key if not.
+//! 2. **Move.** An inserter adds a key with a new rank, and replaces `rank` by compare-and-set. It then
+//!    removes the old key if that succeeded, and the new key if not.
 //! 3. **Remove.** The thread that unlinks the page swaps `rank` with `UNLINKED`, and removes that rank's key.
 //!
 //! An inserter charges the weight, publishes the entry and then trims, so a rejected insert evicts nothing.
@@ -28,8 +28,8 @@
 //!
 //! # Orderings
 //! - Moving (`Release`) pairs with the swap (`Acquire`), so the unlinking thread finds the new key.
-//! - Trimming starts with a read-modify-write of the generation's weight (`AcqRel`). Of two racing inserters or
-//!   resizers, the later one therefore sees the other's charge, entry and budget.
+//! - Trimming starts with a read-modify-write of the generation's weight (`AcqRel`). Of two racing inserters
+//!   or resizers, the later one therefore sees the other's charge, entry and budget.
 //! - The current generation and the hand are `Relaxed`. They decide only the order of eviction.
 //!
 //! # Limits
@@ -182,8 +182,8 @@ impl<V> Core<V> {
 
     /// Evicts the oldest entries if the cache exceeds its budget, but never the entry at `newest`.
     ///
-    /// `inserted` is the weight that the caller has inserted since it last trimmed. `slack` returns the weight
-    /// to evict beyond the excess.
+    /// `inserted` is the weight that the caller has inserted since it last trimmed. `slack` returns the
+    /// weight to evict beyond the excess.
     #[inline]
     pub(crate) fn trim(&self, newest: Position, inserted: u64, slack: impl FnOnce() -> u64) {
         self.ranking().generations.record(inserted, self.budget.limit());

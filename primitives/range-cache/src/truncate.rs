@@ -5,20 +5,21 @@
 //! that was inserted after that truncation. Neither operation waits for the other.
 //!
 //! # Protocol
-//! A truncation increments the `truncations` count of each linked page in its range, after removing the page's
-//! entries. It then increments the cache's count. It does both even if it removes nothing, because a reader
-//! may have copied entries that were evicted since.
+//! A truncation increments the `truncations` count of each linked page in its range, after removing the
+//! page's entries. It then increments the cache's count. It does both even if it removes nothing, because a
+//! reader may have copied entries that were evicted since.
 //!
 //! A reader loads the cache's count first, and a page's count before reading that page. After each further
 //! page, it discards that page's entries and stops if both of these hold:
 //!
 //! 1. The cache's count has changed.
-//! 2. The previous page's count has changed, or that page is unlinked, so that a truncation could not mark it.
+//! 2. The previous page's count has changed, or that page is unlinked, so that a truncation could not mark
+//!    it.
 //!
 //! # Orderings
-//! - Incrementing either count (`Release`) pairs with the reader's first load of it (`Acquire`), so the reader
-//!   sees the removals of the counted truncations. No loom model distinguishes this from `Relaxed`, because
-//!   both threads also update the page words.
+//! - Incrementing either count (`Release`) pairs with the reader's first load of it (`Acquire`), so the
+//!   reader sees the removals of the counted truncations. No loom model distinguishes this from `Relaxed`,
+//!   because both threads also update the page words.
 //! - The second loads are `Relaxed`. Reading an entry acquires everything that preceded its insert.
 //!
 //! # Limits

@@ -1,7 +1,7 @@
 //! Benchmarks of tail inserts into a full cache that evicts by itself and holds many logs.
 //!
-//! Each log has its own inserter. One operation clones a shared buffer and appends it to the next log in turn.
-//! The baseline runs the same code with one log.
+//! Each log has its own inserter. One operation clones a shared buffer and appends it to the next log in
+//! turn. The baseline runs the same code with one log.
 
 use std::hint::black_box;
 

@@ -135,8 +135,8 @@ pub enum EvictError {
     ZeroWeight,
     /// Another eviction pass is in progress.
     Busy,
-    /// [`RangeCache::set_budget`](crate::RangeCache::set_budget) was called on a cache that has no budget of its
-    /// own, because it belongs to an [`EvictionQueue`].
+    /// [`RangeCache::set_budget`](crate::RangeCache::set_budget) was called on a cache that has no budget of
+    /// its own, because it belongs to an [`EvictionQueue`].
     SharedBudget,
 }
 

@@ -1,7 +1,7 @@
 //! A shortcut to the leaf of the most recent page, which saves a writer without an inserter most of a lookup.
 //!
-//! The hint publishes nothing, so its accesses are `Relaxed`. A lookup through a wrong hint is like one through a
-//! reused leaf: it finds no page, or a page with another key.
+//! The hint publishes nothing, so its accesses are `Relaxed`. A lookup through a wrong hint is like one
+//! through a reused leaf: it finds no page, or a page with another key.
 
 use folio_sync::atomic::Ordering;
 

@@ -265,7 +265,8 @@ impl<'a, T> Counted<'a, T> {
 
     /// Switches to a reference, so that the reader count does not overflow.
     ///
-    /// The upper half of the count's range is headroom for readers that have incremented it but not switched yet.
+    /// The upper half of the count's range is headroom for readers that have incremented it but not switched
+    /// yet.
     #[cold]
     fn uncount(self) -> Self {
         self.own().into()

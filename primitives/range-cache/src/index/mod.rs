@@ -26,8 +26,8 @@
 //! stops at the region's head or at the first empty word. A missing head is linked at that empty word, so a
 //! region has at most one head.
 //!
-//! The regions of a ledger are assigned to 16 *lanes* in turn. On the first three levels, the hash covers only
-//! the ledger and the lane. A scan of one ledger therefore follows 16 paths, and visits few other heads.
+//! The regions of a ledger are assigned to 16 *lanes* in turn. On the first three levels, the hash covers
+//! only the ledger and the lane. A scan of one ledger therefore follows 16 paths, and visits few other heads.
 //!
 //! # Node protocol
 //! A node's `life` word holds a *generation*, a `SEALED` bit, and a count of linked children plus

@@ -54,8 +54,8 @@
 //!
 //! # Memory ordering
 //! `life` (the reservation count and sealed bit) is a single word that is changed only by read-modify-writes
-//! (RMWs), so the page needs no ordering from it. Decrements are `Release`, so that the owner of a sealed page
-//! can acquire the removals that emptied it.
+//! (RMWs), so the page needs no ordering from it. Decrements are `Release`, so that the owner of a sealed
+//! page can acquire the removals that emptied it.
 //!
 //! `claimed`:
 //!

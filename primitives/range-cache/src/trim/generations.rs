@@ -7,7 +7,8 @@ use folio_sync::time::Instant;
 
 /// The number of generations that fill the budget.
 ///
-/// More generations would evict closer to the order of insertion, but visit each page of a slow log more often.
+/// More generations would evict closer to the order of insertion, but visit each page of a slow log more
+/// often.
 const GENERATIONS_PER_BUDGET: u64 = 2;
 
 /// Generations that are at least this much older than the current one are evicted as one.
@@ -36,8 +37,8 @@ pub(crate) struct Generations {
     filled: CachePadded<AtomicU64>,
     /// The generation of the [`Hand`]. It never decreases.
     due: AtomicU64,
-    /// The rank of the [`Hand`], tagged with its generation. A tag that does not match means rank 0, so racing
-    /// trimmers can move the hand back, but not past a page that is still to be swept.
+    /// The rank of the [`Hand`], tagged with its generation. A tag that does not match means rank 0, so
+    /// racing trimmers can move the hand back, but not past a page that is still to be swept.
     rank: AtomicU64,
 }
 

@@ -56,7 +56,8 @@ impl<'a, V> Trim<'a, V> {
                 generations.advance();
             }
 
-            // The last sweep takes every entry, because racing inserters can rank pages out of generation order.
+            // The last sweep takes every entry, because racing inserters can rank pages out of generation
+            // order.
             let is_last = trim.hand.generation >= newest && trim.hand.rank == 0;
             let due = if is_last { u64::MAX } else { trim.hand.generation };
             if trim.sweep(due) == End::GoalReached {
