@@ -88,6 +88,8 @@ fn cache(adapter: &mut Adapter) {
         bench(block, &[IN_ARC, TREE]);
     }
     bench("get", &[IN_ARC, TREE, DASH_MAP, "quick_cache"]);
+    bench("budget of 1 MiB, 1 KiB entries", &["RangeCache::with_budget", "RangeCache::put", "quick_cache"]);
+    bench("logs in 16 MiB, 1 KiB entries", &["1 log", "1,000 logs"]);
 }
 
 fn ledger(adapter: &mut Adapter) {

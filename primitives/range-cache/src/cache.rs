@@ -128,8 +128,9 @@ impl<V> RangeCache<V> {
     /// The budget does not cover [removed values that readers still hold](Self::retired_weight), or the pages
     /// themselves. Pages, including overflow pages, are limited separately to `bytes` or 4 MiB, whichever is
     /// greater, plus one page per inserter. Sparse IDs, or entries lighter than their slot (`size_of::<V>()`
-    /// plus 24 bytes), can reach that limit first. The [index](Self::index_bytes) is not counted: it needs
-    /// about 1.3 KiB per ledger, and at most that much per page.
+    /// plus 24 bytes), can reach that limit first. The oldest pages are then evicted whole, even if one has the
+    /// newest entries of a slow log. The [index](Self::index_bytes) is not counted: it needs about 1.3 KiB per
+    /// ledger, and at most that much per page.
     ///
     /// # Examples
     /// ```
@@ -155,7 +156,7 @@ impl<V> RangeCache<V> {
     ///
     /// Clones and inserters of the returned handle use a clone of `weigher`. Existing entries keep their
     /// weight. To name the cache's type, as in a struct field, pass a `fn(&V) -> u64` or implement
-    /// [`Weigher`].
+    /// [`Weigher`]. A closure must state the type of its parameter.
     ///
     /// # Examples
     /// ```
@@ -179,12 +180,16 @@ impl<V, W> RangeCache<V, W> {
         self.core.budget.limit()
     }
 
-    /// Changes the budget, evicts the oldest entries that exceed it, and returns their totals.
+    /// Changes the budget, evicts the entries that exceed it, and returns their totals.
     ///
-    /// An insert that is in progress can still add its entry under the old budget. An idle [`Inserter`]
-    /// retains its credit until it inserts again or [leaves](Inserter::leave). This call evicts nothing for
-    /// that credit, but the inserts of other writers do. Shrinking below the current weight walks all
-    /// entries.
+    /// Entries are evicted in the [usual order](Self::with_budget), but their generations are still as large
+    /// as the old budget made them. Shrinking to less than half can therefore evict the newest entries of a
+    /// slow log. It also walks all entries. An insert that is in progress can still add its entry under the
+    /// old budget.
+    ///
+    /// An idle [`Inserter`] retains up to 64 KiB of the budget until it inserts again or
+    /// [leaves](Inserter::leave). If that is much of the new budget, make idle inserters leave, or little
+    /// remains for the entries of other writers.
     ///
     /// # Errors
     /// Returns [`EvictError::SharedBudget`] unless the cache was made by [`with_budget`](Self::with_budget).
@@ -306,8 +311,8 @@ impl<V, W> RangeCache<V, W> {
     ///
     /// Stops at the first position that is not cached, so the result is empty if `from` is not. It never
     /// joins entries that a [`truncate`](Self::truncate) removed to entries that were inserted after it. To
-    /// ensure that, it stops early, at the end of a page, if a truncation reaches into that page meanwhile.
-    /// It also stops there if that page is emptied while any ledger is truncated.
+    /// ensure that, it stops early at the end of a page if that page is truncated during the call, or is
+    /// emptied while any ledger is truncated.
     ///
     /// # Panics
     /// Panics if `V::clone` panics. The entries stay cached.

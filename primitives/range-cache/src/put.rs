@@ -6,8 +6,8 @@ use crate::error::{NotInserted, Reason};
 use crate::index::{Counted, PageKey};
 use crate::range::Position;
 
-/// An insert evicts for later ones only if the budget holds at least this many entries of its weight. A
-/// smaller cache would notice the loss of each entry.
+/// An insert evicts for later ones only if the budget holds at least this many entries of its weight. In a
+/// smaller cache, a batch would be too few entries to save work, and would cost a visible share of the hits.
 const MIN_ENTRIES_FOR_SLACK: u64 = 256;
 
 impl<V> Core<V> {

@@ -81,9 +81,12 @@ impl Generations {
     /// Returns the hand, given the `current` generation.
     pub(super) fn hand(&self, current: u64) -> Hand {
         // Relaxed (both): a stale hand only repeats a part of a sweep.
-        let generation = self.due.load(Ordering::Relaxed).max(current.saturating_sub(MAX_AGE));
+        let due = self.due.load(Ordering::Relaxed);
         let tagged = self.rank.load(Ordering::Relaxed);
-        let rank = if tagged & TAG == generation & TAG { tagged >> TAG_BITS } else { 0 };
+
+        // After skipping generations, the tag could match by wrapping around.
+        let generation = due.max(current.saturating_sub(MAX_AGE));
+        let rank = if generation == due && tagged & TAG == generation & TAG { tagged >> TAG_BITS } else { 0 };
         Hand { generation, rank }
     }
 

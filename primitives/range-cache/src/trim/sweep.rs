@@ -27,9 +27,17 @@ enum End {
     NothingDue,
 }
 
+/// The limit that a sweep enforces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    Pages,
+    Weight,
+}
+
 pub(super) struct Trim<'a, V> {
     core: &'a Core<V>,
     goal: Goal,
+    limit: Limit,
     hand: Hand,
     evicted: Removed,
     /// The weight that remained to be evicted after the last page.
@@ -42,8 +50,17 @@ impl<'a, V> Trim<'a, V> {
     pub(super) fn run(core: &'a Core<V>, goal: Goal) -> Removed {
         let generations = &core.ranking().generations;
         let newest = generations.current();
-        let mut trim =
-            Self { core, goal, hand: generations.hand(newest), evicted: Removed::default(), excess: 0 };
+        let hand = Hand { generation: 0, rank: 0 };
+        let mut trim = Self { core, goal, limit: Limit::Pages, hand, evicted: Removed::default(), excess: 0 };
+
+        // Evicting a generation frees no page that also has newer entries, so the oldest pages go whole.
+        trim.excess = trim.measure_excess();
+        if trim.excess > 0 {
+            trim.sweep(u64::MAX);
+        }
+
+        trim.limit = Limit::Weight;
+        trim.hand = generations.hand(newest);
         trim.excess = trim.measure_excess();
         if trim.excess == 0 {
             return trim.evicted;
@@ -122,10 +139,10 @@ impl<'a, V> Trim<'a, V> {
         }
     }
 
-    /// Returns how much weight must still be evicted, or `u64::MAX` if there are too many pages.
+    /// Returns how much weight must still be evicted. While there are too many pages, that is all of it.
     fn measure_excess(&self) -> u64 {
-        if self.core.has_too_many_pages() {
-            return u64::MAX;
+        if self.limit == Limit::Pages {
+            return if self.core.has_too_many_pages() { u64::MAX } else { 0 };
         }
 
         let target = self.core.budget.limit().saturating_sub(self.goal.slack);

@@ -25,10 +25,34 @@ fn assert_tails_stay_cached(cache: &RangeCache<Arc<Vec<u8>>>, mut put: impl FnMu
             assert!(cache.contains((log, behind)), "log {log} lost entry {behind} at entry {entry}");
         }
 
-        let cached = cache.range((entry, 0)..=(entry, entry));
-        let ((_, first), _) = cached[0];
-        assert_eq!(cached.len() as u64, (first.abs_diff(entry) + 1), "log {entry} has a gap");
+        for log in (entry % 10..LOGS).step_by(10) {
+            let cached = cache.range((log, 0)..=(log, entry));
+            let ((_, first), _) = cached[0];
+            assert_eq!(cached.len() as u64, (first.abs_diff(entry) + 1), "log {log} has a gap");
+        }
     }
+}
+
+#[test]
+fn one_page_too_many_evicts_only_the_oldest_page() {
+    let payload = Arc::new(vec![0_u8; 128]);
+
+    // A cache with one entry in each log shows how many pages fit.
+    let probe = RangeCache::with_budget(4 << 20);
+    (0..5_000).for_each(|log| probe.put((log, 0), Arc::clone(&payload)).unwrap());
+    let logs = i64::try_from(probe.len()).unwrap();
+    assert!(logs < 5_000);
+
+    // Three quarters of the budget are two generations, and every page has entries of both.
+    let cache = RangeCache::with_budget(4 << 20);
+    let entries_per_log = (3 << 20) / 128 / logs;
+    for entry in 0..entries_per_log {
+        (0..logs).for_each(|log| cache.put((log, entry), Arc::clone(&payload)).unwrap());
+    }
+
+    cache.put((logs, 0), payload).unwrap();
+    assert_eq!(i64::try_from(cache.len()).unwrap(), (logs - 1) * entries_per_log + 1);
+    assert_eq!(cache.first(), Some((1, 0)));
 }
 
 #[test]
