@@ -65,9 +65,9 @@ fn async_read_racing_append() {
     Model::new("async read racing append").few_executions("races on one lock and one atomic").check(|| {
         let (ledger, mut appender, worker) = ledger();
         let (cursor, _) = at_tail(&ledger);
-        let wakes = CompletionCounts::default();
+        let wake_ups = CompletionCounts::default();
         #[allow(clippy::disallowed_types, reason = "a waker is built from the standard library's `Arc`")]
-        let waker = Waker::from(std::sync::Arc::new(wakes.clone()));
+        let waker = Waker::from(std::sync::Arc::new(wake_ups.clone()));
         let mut context = Context::from_waker(&waker);
 
         let append_thread = thread::spawn(move || append(&mut appender));
@@ -76,7 +76,7 @@ fn async_read_racing_append() {
         append_thread.join().unwrap();
 
         if polled.is_pending() {
-            assert_eq!(wakes.counts(), (1, 0));
+            assert_eq!(wake_ups.counts(), (1, 0));
             polled = read.as_mut().poll(&mut context);
         }
         assert!(matches!(polled, Poll::Ready(Ok(entries)) if entries.len() == 1));

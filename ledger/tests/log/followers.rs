@@ -81,7 +81,7 @@ fn follower_beside_changing_leaders_never_joins_their_entries() {
     while replica != payloads(TERMS - 1, 0..10) {
         match wait(follower.next_entries(3)) {
             Ok(entries) => {
-                replica.extend(entries.iter().map(|entry| String::from_utf8_lossy(&entry.payload).into()))
+                replica.extend(entries.iter().map(|entry| String::from_utf8_lossy(&entry.payload).into()));
             }
             Err(LogError::Rewound { index: 0 }) => replica.clear(),
             Err(error) => panic!("{error}"),

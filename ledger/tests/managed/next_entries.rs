@@ -99,10 +99,10 @@ fn dropping_a_woken_read_leaves_the_next_one_waiting() {
 fn new_entry_wakes_the_waiting_task_or_else_calls_the_listener() {
     let harness = Harness::new();
     let ledger = harness.open(small_ledgers());
-    let (listened, woken) = (Arc::<Wakes>::default(), Arc::<Wakes>::default());
-    let listener = Waker::from(Arc::clone(&listened));
+    let (calls, woken) = (Arc::<Wakes>::default(), Arc::<Wakes>::default());
+    let listener = Waker::from(Arc::clone(&calls));
     let cursor = ledger.cursor(Position::EARLIEST, move || listener.wake_by_ref());
-    let counts = || [&woken, &listened].map(|wakes| wakes.0.load(Ordering::Relaxed));
+    let counts = || [&woken, &calls].map(|wakes| wakes.0.load(Ordering::Relaxed));
     let waker = Waker::from(Arc::clone(&woken));
 
     let mut read = Box::pin(cursor.next_entries(9));
@@ -124,7 +124,7 @@ fn reads_cross_ledgers_skip_acknowledged_entries_and_end_with_the_ledger() {
     let ledger = harness.open(small_ledgers());
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     harness.append(&ledger, 0..10);
-    cursor.delete(&[at(0, 3), at(1, 0), at(1, 2)]).unwrap();
+    cursor.delete([at(0, 3), at(1, 0), at(1, 2)]).unwrap();
     ledger.finish();
     harness.advance(Duration::ZERO);
 
