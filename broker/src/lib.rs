@@ -155,8 +155,12 @@ pub use transaction::{TransactionGuard, TransactionInfo, TransactionState, Trans
 pub use self::{
     AccessMode as Access, BacklogQuotaPolicy as OverQuota, Backpressure as Pressure, CloseReason as Closed,
     InitialPosition as Start, PayloadFormat as Contents, PendingPublish as OnItsWay,
-    ProducerListener as Receipts, SubscriptionType as Kind, WriteStatus as Handed,
+    SubscriptionType as Kind,
 };
+
+// With hidden aliases, the semver check would take `ProducerListener` and `Consumer` for sealed, and stop checking them.
+#[doc(no_inline)]
+pub use self::{ProducerListener as Receipts, WriteStatus as Handed};
 
 /// Runs the README example as a doctest.
 #[cfg(doctest)]
