@@ -74,7 +74,9 @@ pub struct Inserter<V, W = SelfWeigher> {
     /// In a self-trimming cache, the budget under which the credit was taken.
     budget: u64,
     /// In a self-trimming cache, the inserted weight that has not been added to a generation yet.
-    unrecorded: u64,
+    ///
+    /// It was covered by credit, which is small. The narrow type fits into padding.
+    unrecorded: u32,
     weigher: W,
 }
 

@@ -50,7 +50,8 @@ impl LedgerWriter {
         }
         let record = &self.metadata_writer.record;
         let listed = record.ledgers.iter().map(|listed| &listed.ledger);
-        let ledgers = record.garbage.iter().chain(&self.unlisted).chain(listed).copied().collect();
+        let unlisted = self.unlisted.iter().flat_map(|unlisted| &unlisted.0);
+        let ledgers = record.garbage.iter().chain(unlisted).chain(listed).copied().collect();
         self.delete_ledgers(turn, ledgers);
     }
 

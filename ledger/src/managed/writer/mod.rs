@@ -94,8 +94,8 @@ pub(crate) struct LedgerWriter {
     /// Allocated on first use, to keep idle managed ledgers small.
     reclaim: Option<Box<ReclaimState>>,
     metadata_writer: MetadataWriter,
-    /// Ledgers that an earlier release left unlisted. They are deleted only with the managed ledger.
-    unlisted: Box<[i64]>,
+    /// Allocated only if there are any, to keep idle managed ledgers small.
+    unlisted: Option<Box<UnlistedLedgers>>,
     cursor_writes: CursorWrites,
     lifecycle: Lifecycle,
     /// Fires when the oldest in-flight batch reaches `append_timeout` or, without that, when a backoff ends.
@@ -108,6 +108,9 @@ pub(crate) struct LedgerWriter {
     /// The most recently allocated request ID.
     last_request_id: u64,
 }
+
+/// The IDs of the ledgers that an earlier release left unlisted. They are deleted only with the managed ledger.
+struct UnlistedLedgers(Vec<i64>);
 
 impl LedgerWriter {
     /// Creates the writer of a newly opened managed ledger, whose `record` is stored at `version`.
@@ -131,7 +134,7 @@ impl LedgerWriter {
             stop,
             queue: Arc::new(Mutex::new(WriteQueue::new())),
             factory,
-            unlisted: unlisted.into(),
+            unlisted: (!unlisted.is_empty()).then(|| Box::new(UnlistedLedgers(unlisted))),
             reclaim: None,
             state: core.state(),
             inserter: None,

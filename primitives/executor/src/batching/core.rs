@@ -24,8 +24,13 @@ use crate::queue::{Ended, Next, Queue, Turn};
 pub(super) type Weigher<T> = Box<dyn Fn(&T) -> u64 + Send + Sync>;
 
 /// State shared between a `BatchingExecutor` and its batch jobs.
+///
+/// The order of the fields is fixed. The settings that producers read fill the cache line after the queue, and share
+/// it with nothing that every batch writes.
+#[repr(C)]
 pub(super) struct Core<T, const N: usize> {
     pub(super) queue: Queue<T, N>,
+
     pub(super) limits: Limits,
     /// The bounds on the queue, or `None` if only its hard limit applies.
     pub(super) capacity: Option<Box<Capacity>>,
@@ -34,15 +39,16 @@ pub(super) struct Core<T, const N: usize> {
     pub(super) delay: Option<Box<Delay>>,
     /// Set if there is no weigher or delay, so that a submission only has to count and push its task.
     pub(super) has_fast_path: bool,
-    pub(super) failed: Box<dyn Fn(Failure) + Send + Sync>,
-    /// Released on shutdown. Otherwise a batch job still queued on the delegate would form a reference cycle.
-    pub(super) delegate: Delegate,
     /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     pub(super) stop: AtomicBool,
     /// Set by `sender`. This flag and the next are Relaxed, because only the executor's destructor reads them.
     pub(super) has_senders: AtomicBool,
     /// Set by `finish`.
     pub(super) finishing: AtomicBool,
+
+    pub(super) failed: Box<dyn Fn(Failure) + Send + Sync>,
+    /// Released on shutdown. Otherwise a batch job still queued on the delegate would form a reference cycle.
+    pub(super) delegate: Delegate,
     pub(super) flushes: Flushes,
     pub(super) finish: Finish,
     pub(super) handlers: UnsafeCell<Handlers<T, N>>,

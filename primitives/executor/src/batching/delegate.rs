@@ -32,9 +32,6 @@ const GONE: usize = 1 << (usize::BITS - 1);
 const TAKEN: usize = 1 << (usize::BITS - 2);
 
 /// A delegate executor that can be released while in use. See the [module documentation](self).
-///
-/// Every batch writes to it, so it shares no cache line with the settings that producers read.
-#[repr(align(64))]
 pub(super) struct Delegate {
     /// The flags and the number of active callers.
     word: AtomicUsize,

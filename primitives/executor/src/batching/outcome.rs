@@ -74,13 +74,13 @@ impl fmt::Display for FinishError {
 
 impl Error for FinishError {}
 
-/// The failure that `try_finish` will report, if any.
+/// The failure that `try_finish` will report, if any. It is boxed to keep an executor small.
 #[derive(Default)]
-pub(super) struct Outcome(Option<FinishError>);
+pub(super) struct Outcome(Option<Box<FinishError>>);
 
 impl Outcome {
     pub(super) fn record_rejection(&mut self, reason: RejectReason) {
-        self.0.get_or_insert(FinishError::Rejected(reason));
+        self.0.get_or_insert_with(|| Box::new(FinishError::Rejected(reason)));
     }
 
     pub(super) fn record_panic(&mut self, part: Part, payload: &unwind::Payload) {
@@ -92,12 +92,12 @@ impl Outcome {
 
     /// Records a failure of the handler, unless it has failed before.
     pub(super) fn record_failure(&mut self, error: impl FnOnce() -> FinishError) {
-        if let None | Some(FinishError::Rejected(_)) = self.0 {
-            self.0 = Some(error());
+        if let None | Some(FinishError::Rejected(_)) = self.0.as_deref() {
+            self.0 = Some(Box::new(error()));
         }
     }
 
     pub(super) fn to_result(&self) -> Result<(), FinishError> {
-        self.0.clone().map_or(Ok(()), Err)
+        self.0.as_deref().cloned().map_or(Ok(()), Err)
     }
 }

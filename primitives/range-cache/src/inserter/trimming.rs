@@ -99,12 +99,14 @@ impl<V, W> Inserter<V, W> {
     /// `appended` is `true` if the insert added an overflow page.
     #[inline]
     pub(super) fn trim(&mut self, newest: Position, weight: u64, appended: bool) {
-        self.unrecorded = self.unrecorded.wrapping_add(weight);
+        let inserted = u64::from(self.unrecorded).wrapping_add(weight);
         if !self.must_trim && !appended {
+            self.unrecorded = u32::try_from(inserted).unwrap_or(u32::MAX);
             return;
         }
 
         self.must_trim = false;
+        self.unrecorded = 0;
         let core = &self.registration.core;
         if appended {
             core.ranking().overflowed(self.page());
@@ -112,7 +114,7 @@ impl<V, W> Inserter<V, W> {
 
         // Each of many inserters has too little credit to make up a batch.
         let slack = || core.budget.trim_batch().saturating_sub(core.budget.max_trimming_credit());
-        core.trim(newest, mem::take(&mut self.unrecorded), slack);
+        core.trim(newest, inserted, slack);
     }
 
     /// Adds the entries inserted since the last trim to the current generation.
@@ -121,7 +123,7 @@ impl<V, W> Inserter<V, W> {
     pub(super) fn record_inserts(&mut self) {
         if self.unrecorded != 0 {
             let core = &self.registration.core;
-            core.ranking().generations.record(mem::take(&mut self.unrecorded), core.budget.limit());
+            core.ranking().generations.record(mem::take(&mut self.unrecorded).into(), core.budget.limit());
         }
     }
 }
