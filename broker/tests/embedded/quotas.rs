@@ -80,7 +80,8 @@ fn held_producers_resume_within_a_second_of_the_backlog_being_consumed() {
 fn a_delayed_check_does_not_close_a_producer_that_came_after_the_backlog_was_consumed() {
     let node = with_quota(BacklogQuotaPolicy::RefuseProducers);
     fill(&node, &node.producer());
-    let (timers, stop) = (node.timers.clone(), Stop::new("quota.close", When::Before));
+    let timers = node.timers.clone();
+    let stop = Stop::new("quota.close", When::Before);
 
     let (listener, _producer) = thread::scope(|scope| {
         // The periodic maintenance finds the quota exceeded, and pauses before it closes the producers.

@@ -67,7 +67,8 @@ use crate::wait::wait;
 /// [`truncate_back`](Self::truncate_back) fails, and a later append could follow them.
 ///
 /// After a crash, the log has every change that had succeeded. A change that was in progress is applied whole
-/// or not at all, except that an append may be applied up to any of its entries.
+/// or not at all, except that an append may be applied up to any of its entries. A [`delete`](Self::delete), or a
+/// [`truncate_front`](Self::truncate_front) on a full disk, may have removed only the oldest entries.
 ///
 /// # Cancel safety
 /// The futures work with any executor, and [`wait`](crate::wait()) blocks on them without one. All can be

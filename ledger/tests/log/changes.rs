@@ -166,7 +166,9 @@ fn while_stalled<T: Send + 'static>(store: &LogStore, work: impl Fn() -> T + Clo
     let other = wait(store.log("other")).unwrap();
     loop {
         let (promise, result) = folio_ledger::Promise::<_, LogError>::new();
-        let (append, work, caller) = (other.append("x"), work.clone(), thread::current().id());
+        let append = other.append("x");
+        let work = work.clone();
+        let caller = thread::current().id();
         // A detached future continues on the thread that completes the append, unless that came first.
         detach(async move {
             append.await.unwrap();
@@ -213,7 +215,8 @@ fn merged_appends_fail_together_and_are_not_reported_as_truncated() {
     let store = small().open_in(directory.clone()).unwrap();
     let log = wait(store.log("log")).unwrap();
 
-    let (writer, disk) = (log.clone(), directory.clone());
+    let writer = log.clone();
+    let disk = directory.clone();
     let appends = while_stalled(&store, move || {
         disk.fail(Op::Sync, 1, ErrorKind::Other);
         ["a", "b", "c"].map(|entry| writer.append(entry))

@@ -35,7 +35,9 @@ fn cancelled_reads_lose_no_entry() {
 fn only_a_truncation_before_its_next_index_rewinds_a_follower() {
     let log = open(small(), &SimDirectory::new());
     fill(&log, 1, 0..10);
-    let (mut behind, mut ahead, mut late) = (log.follow(0), log.follow(0), log.follow(7));
+    let mut behind = log.follow(0);
+    let mut ahead = log.follow(0);
+    let mut late = log.follow(7);
     assert_eq!([next(&mut behind, 5).len(), next(&mut ahead, 8).len()], [5, 8]);
 
     wait(log.truncate_back(5)).unwrap();

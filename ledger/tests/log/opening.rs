@@ -15,7 +15,8 @@ fn open_file_store(directory: &SimDirectory) -> FileStorage<SimDirectory> {
 
 #[test]
 fn stores_of_logs_and_of_managed_ledgers_refuse_each_other() {
-    let (ledgers, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ledgers = tempfile::tempdir().unwrap();
+    let logs = tempfile::tempdir().unwrap();
     wait(LedgerFactory::open_dir(ledgers.path()).unwrap().close()).unwrap();
     fill(&Log::open(logs.path()).unwrap(), 1, 0..3);
 

@@ -99,7 +99,8 @@ fn dropping_a_woken_read_leaves_the_next_one_waiting() {
 fn new_entry_wakes_the_waiting_task_or_else_calls_the_listener() {
     let harness = Harness::new();
     let ledger = harness.open(small_ledgers());
-    let (calls, woken) = (Arc::<Wakes>::default(), Arc::<Wakes>::default());
+    let calls = Arc::<Wakes>::default();
+    let woken = Arc::<Wakes>::default();
     let listener = Waker::from(Arc::clone(&calls));
     let cursor = ledger.cursor(Position::EARLIEST, move || listener.wake_by_ref());
     let counts = || [&woken, &calls].map(|wakes| wakes.0.load(Ordering::Relaxed));

@@ -1,8 +1,8 @@
 //! The writer of a log, which applies its queued changes in order.
 //!
-//! Each change takes effect through one append to the file store, so it needs one sync and is atomic. Waiting
-//! appends are combined. Readers see a change only after its sync. Deleting the garbage that it leaves is a
-//! separate step, which [`load`] repeats after a crash.
+//! A change takes effect through one append to the file store, so it needs one sync. Waiting appends are combined.
+//! Readers see a change only after its sync. Deleting the garbage that it leaves is a separate step, which the next
+//! open repeats after a crash. Deleting a log, and truncating it on a full disk, instead delete one chunk at a time.
 
 mod append;
 mod truncate;

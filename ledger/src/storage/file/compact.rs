@@ -145,7 +145,8 @@ impl<D: Directory> LogWriter<D> {
             .min();
         let active = state.index.segments.get(&self.active.generation).map_or(0, |usage| usage.live_bytes);
         drop(state);
-        let (options, ledgers) = (&self.options, self.table.ledgers.len());
+        let options = &self.options;
+        let ledgers = self.table.ledgers.len();
         if self.active.size < options.segment_bytes
             || sealed.is_some_and(|live| self.fits(live, options.min_reserve(ledgers)))
         {

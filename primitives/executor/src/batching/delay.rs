@@ -193,7 +193,8 @@ pub(super) fn try_hold<T: Send + 'static, const N: usize>(
     let expiry = Expiry { core: Arc::clone(core), handle: Arc::clone(handle) };
     match unwind::catch(|| delay.timers.once(delay.timeout, Job::new(move || drop(expiry))).ok()) {
         Ok(Some(timer)) => {
-            let (core, handle) = (Arc::clone(core), Arc::clone(handle));
+            let core = Arc::clone(core);
+            let handle = Arc::clone(handle);
             let retry = Box::new(move || schedule_later(&core, handle));
             *delay.next_batch.lock() = NextBatch::Timed { timer, retry: Some(retry) };
         }
