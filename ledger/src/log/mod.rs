@@ -4,7 +4,7 @@
 //! its value and first index in a *state ledger* ([`record`]). The [`layout`] maps indexes to chunks.
 //!
 //! Changes wait in a queue ([`queue`]), from which the log's [`writer`] applies them in order. The writer has no
-//! thread. It starts on the thread that submits a change, and continues on the store's thread after each sync.
+//! thread. It starts on the thread that submits a change, and continues on the thread that has synced it.
 //!
 //! A stored entry never changes: an entry that replaces a truncated one goes into a new chunk. Reads therefore
 //! need no lock beyond a look at the layout, and the cache is keyed by chunk.
@@ -135,6 +135,40 @@ impl Log {
         entries: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Answer<Range<u64>, LogError> {
         self.submit(self.0.store.limits.prepare_append(Some(index), entries), Reply::Indexes)
+    }
+
+    /// Appends like [`append`](Self::append), and blocks until the entry is durable.
+    ///
+    /// If the store is idle, this thread writes and syncs the entry itself. That is faster than
+    /// [`wait`](crate::wait()), which leaves both to the store's thread.
+    ///
+    /// Do not call this in an async task or a callback. This thread may also complete other changes of the store, so
+    /// it must not hold a lock that their wakers or [detached](crate::detach) futures take.
+    ///
+    /// # Errors
+    /// Fails like `append`.
+    pub fn blocking_append(&self, entry: impl AsRef<[u8]>) -> Result<u64, LogError> {
+        self.blocking_append_all([entry]).map(|indexes| indexes.start)
+    }
+
+    /// Appends like [`append_all`](Self::append_all), and blocks like [`blocking_append`](Self::blocking_append).
+    ///
+    /// # Errors
+    /// Fails like `append_all`.
+    pub fn blocking_append_all(
+        &self,
+        entries: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Range<u64>, LogError> {
+        let change = self.0.store.limits.prepare_append(None, entries)?;
+        let (promise, answer) = Promise::new();
+
+        let mut queued = Some((change, Reply::Indexes(promise)));
+        self.0.store.storage.commit_here(&mut || {
+            if let Some((change, reply)) = queued.take() {
+                queue::submit(&self.0, change, reply);
+            }
+        });
+        wait(answer)
     }
 
     /// Removes the entries before `index`, for example after a snapshot. Writes nothing if that was done before.

@@ -22,7 +22,8 @@ use super::writer::Writer;
 use crate::future::ask;
 use crate::storage::layer::{Directory, RealDirectory, create_directory};
 use crate::storage::{
-    FileOptions, FileStorage, LogStorage, MAX_GROUP_BYTES, METADATA_FILE, OpenError, StoreError,
+    BlockingStorage, FileOptions, FileStorage, LogStorage, MAX_GROUP_BYTES, METADATA_FILE, OpenError,
+    StoreError,
 };
 use crate::wait::wait;
 
@@ -57,7 +58,7 @@ pub struct LogStoreBuilder {
 }
 
 pub(super) struct StoreCore {
-    pub(super) storage: Box<dyn LogStorage>,
+    pub(super) storage: Box<dyn BlockingStorage>,
     /// Recent entries, by ledger ID and entry ID.
     pub(super) cache: RangeCache<Bytes>,
     pub(super) limits: Limits,

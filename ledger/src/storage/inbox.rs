@@ -10,9 +10,12 @@
 //! it. A producer takes the waiter under the lock and then unparks it. The consumer rechecks the queue after
 //! every wakeup, so spurious wakeups are harmless.
 //!
+//! Another thread can take the waiter in order to receive in its place. It must then wake or restore the waiter, and
+//! keep the consumer from receiving meanwhile.
+//!
 //! # Limits
 //! Both the number of items and their total weight are bounded. Received items are in progress, and count
-//! towards the limits, until the next receive.
+//! towards the limits, until the next receive or wait.
 
 use std::time::Duration;
 
@@ -46,6 +49,16 @@ struct State<T> {
     /// Whether a push was rejected as `Busy` since the last receive.
     was_full: bool,
     closed: bool,
+}
+
+impl<T> State<T> {
+    /// Stops counting the items that are in progress.
+    fn release_received(&mut self) {
+        let (count, weight) = std::mem::take(&mut self.in_progress);
+        self.count -= count;
+        self.weight -= weight;
+        self.was_full = false;
+    }
 }
 
 impl<T> Inbox<T> {
@@ -102,11 +115,8 @@ impl<T> Inbox<T> {
     /// Moves all queued items into `batch`, which must be empty, and releases the previous batch's capacity.
     pub(crate) fn try_recv_all(&self, batch: &mut Vec<T>) {
         let mut state = self.state.lock();
-        let (count, weight) = state.in_progress;
-        state.count -= count;
-        state.weight -= weight;
+        state.release_received();
         state.in_progress = (state.count, state.weight);
-        state.was_full = false;
         std::mem::swap(&mut state.items, batch);
     }
 
@@ -133,12 +143,41 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Like [`recv_all`](Self::recv_all), but waits at most `timeout` and may leave `batch` empty.
-    pub(crate) fn recv_all_timeout(&self, batch: &mut Vec<T>, timeout: Duration) -> bool {
-        self.try_recv_all(batch);
-        self.linger(batch, timeout, |received| !received.is_empty());
-        let state = self.state.lock();
-        !(batch.is_empty() && state.closed && state.items.is_empty())
+    /// Releases the previous batch's capacity, and parks unless items are queued or the inbox is closed.
+    ///
+    /// Returns `false` if the inbox is closed and empty. May return before `timeout` without an item.
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
+        let mut state = self.state.lock();
+        state.release_received();
+        if state.items.is_empty() && !state.closed && timeout != Some(Duration::ZERO) {
+            state.waiter = Some(thread::current());
+            drop(state);
+            match timeout {
+                Some(timeout) => thread::park_timeout(timeout),
+                None => thread::park(),
+            }
+            state = self.state.lock();
+            state.waiter = None;
+        }
+        !(state.closed && state.items.is_empty())
+    }
+
+    /// Returns the consumer if it waits, and keeps pushes from waking it.
+    ///
+    /// The caller must then unpark it, or [restore](Self::restore_waiter) it.
+    pub(crate) fn take_waiter(&self) -> Option<Thread> {
+        self.state.lock().waiter.take()
+    }
+
+    /// Lets pushes wake `waiter` again, or wakes it now if it has missed a push or the close.
+    pub(crate) fn restore_waiter(&self, waiter: Thread) {
+        let mut state = self.state.lock();
+        if state.items.is_empty() && !state.closed {
+            state.waiter = Some(waiter);
+        } else {
+            drop(state);
+            waiter.unpark();
+        }
     }
 
     /// Adds items that arrive within `timeout` to `batch`.

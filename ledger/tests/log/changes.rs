@@ -234,7 +234,10 @@ fn concurrent_writers_get_the_indexes_of_their_own_entries() {
     let log = open(small(), &SimDirectory::new());
     let write = |writer| {
         let log = log.clone();
-        let append = move |entry| (wait(log.append(&entry)).unwrap(), entry);
+        let append = move |entry| {
+            let index = if writer == 0 { wait(log.append(&entry)) } else { log.blocking_append(&entry) };
+            (index.unwrap(), entry)
+        };
         thread::spawn(move || payloads(writer, 0..50).into_iter().map(append).collect::<Vec<_>>())
     };
 

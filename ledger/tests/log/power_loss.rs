@@ -91,6 +91,9 @@ impl Model {
 impl Change {
     fn start(&self, log: &Log) -> Pin<Box<dyn Future<Output = Result<(), LogError>>>> {
         match self {
+            Self::Append(entries) if entries.len() % 3 == 0 => {
+                Box::pin(std::future::ready(log.blocking_append_all(entries).map(drop)))
+            }
             Self::Append(entries) => {
                 let append = log.append_all(entries);
                 Box::pin(async { append.await.map(drop) })

@@ -35,6 +35,25 @@ fn short_log_stays_under_two_megabytes_through_long_use() {
 }
 
 #[test]
+fn zeros_are_written_once_ahead_of_small_commits_and_not_of_large_ones() {
+    let directory = SimDirectory::new();
+    let log = open(LogStore::builder(), &directory);
+    let written_by = |appends: usize, entry_bytes: usize| {
+        let before = directory.bytes_written();
+        for _ in 0..appends {
+            log.blocking_append(vec![1; entry_bytes]).unwrap();
+        }
+        directory.bytes_written() - before
+    };
+
+    // The first entry makes the segments large enough for all that follow.
+    written_by(1, 512 << 10);
+    assert!((400_000..410_000).contains(&written_by(10, 40_000)));
+    assert!((260_000..270_000).contains(&written_by(1, 1_000)));
+    assert!((100_000..110_000).contains(&written_by(100, 1_000)));
+}
+
+#[test]
 fn large_entry_fits_into_a_new_store() {
     let directory = SimDirectory::new();
     let options = LogStore::builder().segment_bytes(4 << 20);

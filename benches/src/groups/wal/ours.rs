@@ -27,7 +27,7 @@ impl Wal for Ours {
     }
 
     fn append(&self, append: &Append, (): &mut ()) -> u64 {
-        wait(self.logs[append.log].append(append.payload)).expect("the append should succeed")
+        self.logs[append.log].blocking_append(append.payload).expect("the append should succeed")
     }
 
     fn read(&self, append: &Append, index: u64) -> Vec<u8> {

@@ -159,7 +159,7 @@ impl<D: Directory> LogWriter<D> {
             sealed.into_iter().chain(is_mostly_garbage.then_some(active)).min().ok_or(StoreError::Full)?;
         let bytes = u32::try_from((start + live + options.control_reserve(ledgers)).next_multiple_of(4096));
         let (segment, file) = self.allocate_segment_of(bytes.map_err(|_| StoreError::Full)?)?;
-        self.roll_to(segment, file)
+        self.roll_to(segment, file, false)
     }
 
     fn is_sparse(&self, generation: u64, usage: &SegmentUsage) -> bool {

@@ -1,4 +1,4 @@
-//! A file-backed log store. All ledgers share one sequence of segment files, written by a single thread.
+//! A file-backed log store. All ledgers share one sequence of segment files, written by one thread at a time.
 //!
 //! # Guarantees
 //!
@@ -9,9 +9,10 @@
 //!
 //! # Writes and reads
 //!
-//! The writer thread uses group commit: it takes all queued requests, writes them together, syncs once, makes
-//! them visible, and completes them in order. The next batch accumulates during the sync. Reads run on an I/O
-//! pool (`read_pool`) and locate their records through an in-memory index, or through the archive.
+//! The writer uses group commit: it takes all queued requests, writes them together, syncs once, makes them
+//! visible, and completes them in order. The next batch accumulates during the sync. It runs on the store's thread,
+//! or for a blocking append to a write-ahead log on the caller's (`driver`). Reads run on an I/O pool (`read_pool`)
+//! and locate their records through an in-memory index, or through the archive.
 //!
 //! With `Durability::Memory`, appends are acknowledged before they are written and are served from memory
 //! until then. All other changes are written and synced before they complete, at every durability level.
@@ -27,8 +28,8 @@
 //! A background thread allocates the next segment once a quarter of the active one is written. The file
 //! system reserves the space without writing it, so later writes need no more space and unwritten ranges read
 //! as zeros. Syncs to a new file are slower, because each must also record which extents have been written.
-//! Zero-filling the file would avoid that but delay other I/O, so it is done only on file systems that cannot
-//! preallocate.
+//! Zero-filling the whole file would avoid that but delay other I/O, so it is done only on file systems that
+//! cannot preallocate. A store of write-ahead logs writes zeros just ahead of its small commits (`prefill`).
 //!
 //! # The archive
 //!
@@ -70,6 +71,7 @@ mod bit_flip_tests;
 mod codec;
 mod compact;
 mod control;
+mod driver;
 mod files;
 mod growth;
 mod index;
@@ -81,6 +83,7 @@ mod opening;
 mod options;
 pub(crate) mod pacer;
 mod pack;
+mod prefill;
 mod read;
 mod read_pool;
 mod record;
@@ -107,9 +110,9 @@ use std::time::Duration;
 use allocator::SegmentAllocator;
 use archive::Archive;
 use bytes::Bytes;
+use driver::Driver;
 use files::SegmentFiles;
-use folio_sync::thread::{Builder, JoinHandle, ThreadId};
-use folio_sync::time::{Clock, SystemClock};
+use folio_sync::thread::{Builder, JoinHandle};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
 use growth::Sizing;
@@ -118,7 +121,6 @@ use opening::OpenedStore;
 use read_pool::ReadPool;
 use request::{Effect, WriteRequest};
 use scan::ReadAheadCache;
-use writer::LogWriter;
 
 use super::done::Done;
 use super::error::StoreError;
@@ -140,8 +142,6 @@ pub(crate) use writer::capacity_error;
 
 /// The name of the store's lock file.
 const LOCK_FILE: &str = "LOCK";
-/// How long after a small commit the writer thread may start the jobs of idle workers.
-const INLINE_TIME: Duration = Duration::from_millis(1);
 
 /// A [`LogStorage`] that stores ledgers in segment files in one directory.
 ///
@@ -171,7 +171,8 @@ const INLINE_TIME: Duration = Duration::from_millis(1);
 /// ```
 pub struct FileStorage<D: Directory = RealDirectory> {
     shared: Arc<Shared<D>>,
-    writer_thread: Option<(JoinHandle<()>, ThreadId)>,
+    /// `None` in a stepped or read-only store.
+    writer_thread: Option<(JoinHandle<()>, Arc<Driver<D>>)>,
     /// `None` in a stepped store, which reads on the calling thread.
     read_pool: Option<ReadPool<D>>,
 }
@@ -275,13 +276,13 @@ impl<D: Directory> FileStorage<D> {
     ) -> Result<(Self, OpenReport), OpenError> {
         let mut store =
             Self { read_pool: Some(ReadPool::new(Arc::clone(&shared))), shared, writer_thread: None };
-        if let Some(writer) = writer {
-            let mut writer = writer;
+        if let Some(mut writer) = writer {
             writer.segment_pool.allocator = Some(SegmentAllocator::start(Arc::clone(&store.shared))?);
-            let thread =
-                Builder::new().name("folio-store".to_owned()).spawn(move || run_writer(writer, interval))?;
-            let id = thread.thread().id();
-            store.writer_thread = Some((thread, id));
+
+            let driver = Arc::new(Driver::new(writer, interval));
+            let own_driver = Arc::clone(&driver);
+            let thread = Builder::new().name("folio-store".to_owned()).spawn(move || own_driver.run())?;
+            store.writer_thread = Some((thread, driver));
         }
         Ok((store, report))
     }
@@ -348,59 +349,27 @@ impl<D: Directory> FileStorage<D> {
     }
 }
 
-/// Runs the writer thread until the inbox is closed.
-fn run_writer<D: Directory>(mut writer: LogWriter<D>, interval: Duration) {
-    let shared = Arc::clone(writer.shared());
-    let result = unwind::catch(move || {
-        let mut requests = Vec::new();
-        let (clock, mut appended_bytes) = (SystemClock::new(), 0);
-        let mut pacer = pacer::CommitPacer::for_store(&writer.shared().options, interval);
-        loop {
-            let is_open = match writer.maintain(clock.now(), appended_bytes) {
-                Some(delay) => writer.shared().inbox.recv_all_timeout(&mut requests, delay),
-                None => writer.shared().inbox.recv_all(&mut requests),
-            };
-            if !is_open {
-                break;
-            }
-            writer.shared().linger(&mut requests);
-            appended_bytes = requests.iter().map(WriteRequest::weight).sum();
-            // Other requests come in sequences, such as a rollover, that appends wait for.
-            let only_appends = requests.iter().all(|request| matches!(request, WriteRequest::Append { .. }));
-            let pacer = pacer.as_mut().filter(|_| only_appends && !requests.is_empty());
-            let next_commit =
-                pacer.and_then(|pacer| pacer.on_commit(clock.now(), requests.len(), appended_bytes));
-            // The work that follows a large commit is worth waking other threads for.
-            let mut deadline = None;
-            let has_time = || {
-                let now = clock.now();
-                appended_bytes < pacer::LARGE_COMMIT_BYTES && now < *deadline.get_or_insert(now + INLINE_TIME)
-            };
-            writer.process_requests(&mut requests, has_time);
-            if let Some(next_commit) = next_commit {
-                folio_sync::thread::sleep(next_commit.since(clock.now()));
-            }
+/// A store that can commit on the thread of a caller that is about to block.
+pub(crate) trait BlockingStorage: LogStorage {
+    /// Calls `submit` once, and commits the requests that it makes on this thread if the store is idle.
+    fn commit_here(&self, submit: &mut dyn FnMut());
+}
+
+impl<D: Directory> BlockingStorage for FileStorage<D> {
+    fn commit_here(&self, submit: &mut dyn FnMut()) {
+        match &self.writer_thread {
+            Some((_, driver)) => driver.commit_here(submit),
+            None => submit(),
         }
-        writer.shutdown();
-    });
-    if let Err(payload) = result {
-        unwind::discard(payload);
-    }
-    // Reject the remaining requests, so that no caller waits forever even after a panic.
-    shared.inbox.close();
-    let mut remaining = Vec::new();
-    shared.inbox.try_recv_all(&mut remaining);
-    for request in remaining {
-        request.reject(StoreError::Shut);
     }
 }
 
 impl<D: Directory> Drop for FileStorage<D> {
     fn drop(&mut self) {
         self.shared.inbox.close();
-        let Some((thread, id)) = self.writer_thread.take() else { return };
+        let Some((thread, _)) = self.writer_thread.take() else { return };
         // A completion may hold the last handle to the store, and the writer thread cannot join itself.
-        if folio_sync::thread::current().id() != id
+        if folio_sync::thread::current().id() != thread.thread().id()
             && let Err(payload) = thread.join()
         {
             unwind::discard(payload);

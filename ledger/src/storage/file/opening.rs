@@ -10,6 +10,7 @@ use super::archiver::Archiver;
 use super::files::SegmentFiles;
 use super::growth::Sizing;
 use super::options::{FileOptions, OpenError, OpenReport};
+use super::prefill::Prefill;
 use super::record::{self, MARKER_REOPENED, Record};
 use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
 use super::roll::{ActiveSegment, activate_segment};
@@ -134,6 +135,7 @@ fn try_open<D: Directory>(
             active,
             SegmentPool::new(unused_slots, next_slot),
             archiver,
+            Prefill::new(sizing == Sizing::Growing),
         );
         // Never reuse a generation, even one whose segment failed to activate.
         writer.last_generation = last_generation.max(writer.last_generation);

@@ -48,12 +48,18 @@ impl<D: Directory> LogWriter<D> {
         // A later scan of the sealed segment must not find a rejected write.
         self.undo_partial_write()?;
         self.grow_with_live_data()?;
+        let is_reused = self.segment_pool.is_next_reused();
         let (segment, file) = self.take_free_segment()?;
-        self.roll_to(segment, file)
+        self.roll_to(segment, file, is_reused)
     }
 
     /// Seals the active segment and continues in `segment`.
-    pub(super) fn roll_to(&mut self, segment: Arc<Segment>, file: Arc<D::File>) -> Result<(), StoreError> {
+    pub(super) fn roll_to(
+        &mut self,
+        segment: Arc<Segment>,
+        file: Arc<D::File>,
+        is_reused: bool,
+    ) -> Result<(), StoreError> {
         let size = u32::try_from(segment.size).expect("segment sizes are configured as u32");
         // The old segment must be durable before the new one is written, including any deletions that freed
         // the new one.
@@ -69,6 +75,7 @@ impl<D: Directory> LogWriter<D> {
                 // Written only now, so that an index proves that a newer segment exists.
                 self.persist_index();
                 let old = std::mem::replace(&mut self.active, active);
+                self.prefill.reset(is_reused);
                 (self.segment_pool.is_next_requested, self.must_roll) = (false, false);
                 self.compaction.is_queue_stale = true;
                 self.schedule.is_stale = true;

@@ -72,6 +72,11 @@ impl<D: Directory> SegmentPool<D> {
         }
     }
 
+    /// Returns `true` if the next roll gets a file that has been written before.
+    pub(super) fn is_next_reused(&self) -> bool {
+        self.free.last().is_some_and(|&(generation, _)| generation != 0)
+    }
+
     fn take_slot(&mut self) -> u32 {
         self.unallocated_slots.pop().unwrap_or_else(|| {
             self.next_slot += 1;

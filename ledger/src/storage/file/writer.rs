@@ -14,6 +14,7 @@ use super::compact::CompactionState;
 use super::control::Staged;
 use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
+use super::prefill::Prefill;
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
 use super::refusal::Refusal;
 use super::request::{Completion, Effect, WriteRequest};
@@ -31,7 +32,7 @@ use crate::storage::table::LedgerTable;
 /// The space that other records leave for checkpoints in a store with an archive.
 const CHECKPOINT_RESERVE: usize = 8 * record::encoded_len(0);
 
-/// The state owned by the writer thread.
+/// The state of the writer, which one thread at a time runs.
 pub(super) struct LogWriter<D: Directory> {
     pub(super) shared: Arc<Shared<D>>,
     /// The store's options, but with the size of the next segment, which is less while the store grows.
@@ -44,6 +45,7 @@ pub(super) struct LogWriter<D: Directory> {
     pub(super) archiver: Archiver,
     pub(super) schedule: Schedule,
     pub(super) pinned: Pinned,
+    pub(super) prefill: Prefill,
     /// The highest generation assigned to a segment, even if its activation failed.
     pub(super) last_generation: u64,
     pub(super) failure: Option<StoreError>,
@@ -87,6 +89,7 @@ impl<D: Directory> LogWriter<D> {
         active: ActiveSegment<D::File>,
         segment_pool: SegmentPool<D>,
         archiver: Archiver,
+        prefill: Prefill,
     ) -> Self {
         let last_generation = active.generation;
         let schedule = Schedule::new(!table.tombstones.is_empty(), table.ledgers.len());
@@ -100,6 +103,7 @@ impl<D: Directory> LogWriter<D> {
             archiver,
             schedule,
             pinned: Pinned::default(),
+            prefill,
             last_generation,
             failure: None,
             refusal: None,
@@ -145,6 +149,12 @@ impl<D: Directory> LogWriter<D> {
             self.trim_free_segments(now),
         ];
         delays.into_iter().flatten().min()
+    }
+
+    /// Returns `true` if [`maintain`](Self::maintain) may be due before the time that it last returned.
+    pub(super) fn has_new_background_work(&self) -> bool {
+        // Each roll and each deletion makes the compaction queue stale.
+        self.compaction.is_queue_stale || self.refusal.is_some() || self.segment_pool.is_exhausted
     }
 
     /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
@@ -460,7 +470,10 @@ impl<D: Directory> LogWriter<D> {
             }
             return Err(self.fail("could not write to a segment", &error));
         }
-        self.active.write_offset += length;
+
+        let written = self.active.write_offset..self.active.write_offset + length;
+        self.active.write_offset = written.end;
+        self.prefill.after_write(&*self.active.file, written, self.active.size);
         Ok(())
     }
 
