@@ -22,6 +22,7 @@ mod reader;
 mod repair;
 mod retire;
 mod row;
+mod scratch;
 mod seal;
 mod store;
 mod table;

@@ -10,6 +10,7 @@ use super::Log;
 use super::collect::Failure;
 use super::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of};
 use super::reader::{Fault, if_present};
+use super::scratch::Scratch;
 use super::table::{ObjectBuilder, SLICE_BYTES, Section, Slice, Table};
 use super::usage::Usage;
 
@@ -150,7 +151,7 @@ pub(super) async fn build_pack(
     let downloads = stream::iter(sources).map(|(source, slices)| download(log, writer, span, source, slices));
     let stored: Vec<_> = downloads.buffer_unordered(PARALLEL_SOURCES).try_concat().await?;
     let mut stored: BTreeMap<_, _> = stored.into_iter().collect();
-    let mut scratch = Vec::new();
+    let mut scratch = Scratch::default();
     let mut builder = ObjectBuilder::new(&mut scratch);
     for Section { tag, extent, slices, origin } in &table.sections {
         builder.section(*tag, *extent, origin.clone());

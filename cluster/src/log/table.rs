@@ -12,6 +12,7 @@ use prost::Message;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::names::{ObjectName, span_of};
+use super::scratch::Scratch;
 
 const MAGIC: [u8; 4] = *b"FOC1";
 const HEADER_BYTES: usize = 12;
@@ -225,31 +226,31 @@ impl Table {
         self
     }
 
-    /// Returns the object `name` that has this table and `slices`, and the table as it would be loaded.
-    pub(super) fn into_object(self, name: ObjectName, slices: &[u8]) -> (Bytes, Self) {
+    /// Returns the header and table with which the object `name` starts, and the table as it would be loaded.
+    pub(super) fn into_head(self, name: ObjectName) -> (Vec<u8>, Self) {
         let encoded = self.encode_to_vec();
-        let mut object = Vec::with_capacity(HEADER_BYTES + encoded.len() + slices.len());
-        object.put_slice(&MAGIC);
-        object.put_u32_le(u32::try_from(encoded.len()).expect("the limits on a span keep its table small"));
-        object.put_u32_le(crc32c::crc32c(&encoded));
-        object.put_slice(&encoded);
-        let table = self.locate(name, object.len() as u64);
-        object.put_slice(slices);
-        (object.into(), table)
+        let mut head = Vec::with_capacity(HEADER_BYTES + encoded.len());
+        head.put_slice(&MAGIC);
+        head.put_u32_le(u32::try_from(encoded.len()).expect("the limits on a span keep its table small"));
+        head.put_u32_le(crc32c::crc32c(&encoded));
+        head.put_slice(&encoded);
+
+        let table = self.locate(name, head.len() as u64);
+        (head, table)
     }
 }
 
 /// Collects the sections and slices of a data object or a pack.
 pub(super) struct ObjectBuilder<'a> {
     sections: Vec<Section>,
-    slices: &'a mut Vec<u8>,
+    scratch: &'a mut Scratch,
 }
 
 impl<'a> ObjectBuilder<'a> {
     /// Creates a builder that uses `scratch` for the slices.
-    pub(super) fn new(scratch: &'a mut Vec<u8>) -> Self {
-        scratch.clear();
-        Self { sections: Vec::new(), slices: scratch }
+    pub(super) fn new(scratch: &'a mut Scratch) -> Self {
+        scratch.reset();
+        Self { sections: Vec::new(), scratch }
     }
 
     /// Begins the section of the next greater tag.
@@ -260,19 +261,20 @@ impl<'a> ObjectBuilder<'a> {
     /// Adds the section's next entry.
     pub(super) fn entry(&mut self, id: i64, payload: &[u8]) {
         self.count(id, 1, encoded_len_varint(payload.len() as u64) + payload.len());
-        encode_varint(payload.len() as u64, self.slices);
-        self.slices.put_slice(payload);
+        encode_varint(payload.len() as u64, self.scratch.output());
+        self.scratch.output().put_slice(payload);
     }
 
     /// Adds the section's next entries from another object. Small slices are merged.
     pub(super) fn slice(&mut self, slice: &Slice, stored: &[u8]) {
         self.count(slice.first, slice.entries, stored.len());
-        self.slices.put_slice(stored);
+        self.scratch.output().put_slice(stored);
     }
 
     fn count(&mut self, first: i64, entries: i64, bytes: usize) {
         let slices = &mut self.sections.last_mut().expect("a section has begun").slices;
-        let (offset, length) = (self.slices.len() as u64, bytes as u64);
+        let offset = self.scratch.slices().len() as u64;
+        let length = bytes as u64;
         match slices.last_mut() {
             // A repair can pack a ledger that has gaps.
             Some(last) if last.end() == first && last.length + length <= SLICE_BYTES as u64 => {
@@ -290,7 +292,7 @@ impl<'a> ObjectBuilder<'a> {
         data_objects: u64,
         preceding: &[Bytes],
     ) -> (Bytes, Table) {
-        let mut rest = self.slices.as_slice();
+        let mut rest = self.scratch.slices();
         for slice in self.sections.iter_mut().flat_map(|section| &mut section.slices) {
             let stored;
             (stored, rest) = rest.split_at(usize::try_from(slice.length).expect("the slice is in memory"));
@@ -299,12 +301,14 @@ impl<'a> ObjectBuilder<'a> {
         let mut table = Table { sections: self.sections, data_objects, copies: Vec::new() };
         let table_bytes = HEADER_BYTES + table.encoded_len() + 4 * (preceding.len() + 1);
         for object in preceding.iter().rev() {
-            if table_bytes + self.slices.len() + object.len() > START_BYTES {
+            if table_bytes + self.scratch.slices().len() + object.len() > START_BYTES {
                 break;
             }
             table.copies.push(object.len() as u64);
-            self.slices.put_slice(object);
+            self.scratch.output().put_slice(object);
         }
-        table.into_object(name, self.slices)
+
+        let (head, table) = table.into_head(name);
+        (self.scratch.finish(&head), table)
     }
 }

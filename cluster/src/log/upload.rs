@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Log;
 use super::names::{ObjectName, SPAN_OBJECTS, carrier_of, first_object_of};
 use super::outage::Backoff;
+use super::scratch::Scratch;
 use super::table::{ObjectBuilder, START_BYTES, Section, Table};
 use super::writer::{Pending, Writer};
 
@@ -53,7 +54,7 @@ impl Span {
     }
 
     /// Copies the writer's oldest appends into the span's next data object.
-    fn flush(&mut self, writer: &Writer, scratch: &mut Vec<u8>) -> (u64, Bytes, Table, Vec<Pending>) {
+    fn flush(&mut self, writer: &Writer, scratch: &mut Scratch) -> (u64, Bytes, Table, Vec<Pending>) {
         let number = first_object_of(self.number) + self.data_objects;
         let mut appends = writer.flush(number);
         // The sort is stable, so each ledger's appends stay in order.
@@ -95,8 +96,8 @@ impl Span {
         let name = ObjectName::Index(number);
         let (contents, table) =
             Table { sections: sections.into_values().collect(), data_objects, copies: Vec::new() }
-                .into_object(name, &[]);
-        (name, contents, table)
+                .into_head(name);
+        (name, contents.into(), table)
     }
 }
 
@@ -108,7 +109,10 @@ enum Step {
 
 /// Starts the uploads of `writer` in order, until the log is closing and everything has been flushed.
 pub(super) async fn run(log: &Arc<Log>, writer: &Arc<Writer>, uploads: mpsc::UnboundedSender<Upload>) {
-    let (slots, mut span, mut scratch) = (Arc::new(Semaphore::new(MAX_UPLOADS)), Span::default(), Vec::new());
+    let slots = Arc::new(Semaphore::new(MAX_UPLOADS));
+    let mut span = Span::default();
+    let mut scratch = Scratch::default();
+
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         let (head, name, contents, table, appends) = match next_step(log, writer, &span).await {
             Step::Flush => {
@@ -117,6 +121,10 @@ pub(super) async fn run(log: &Arc<Log>, writer: &Arc<Writer>, uploads: mpsc::Unb
                 (number + 1, ObjectName::Data(number), contents, table, appends)
             }
             Step::EndSpan => {
+                // A writer with so little to do has no use for the buffers of an earlier burst.
+                if !span.is_full() {
+                    scratch = Scratch::default();
+                }
                 let (name, contents, table) = span.end(writer);
                 (first_object_of(span.number), name, contents, table, Vec::new())
             }

@@ -5,10 +5,11 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::log::scratch::Scratch;
 use crate::log::table::{Extent, ObjectBuilder, SLICE_BYTES, START_BYTES, Slice, Table};
 
 fn build(ledgers: &[Vec<Vec<u8>>]) -> (Bytes, Table) {
-    let mut scratch = Vec::new();
+    let mut scratch = Scratch::default();
     let mut builder = ObjectBuilder::new(&mut scratch);
     for (tag, entries) in (1..).zip(ledgers) {
         builder.section(tag, Extent::default(), None);
