@@ -369,13 +369,16 @@ impl<V, W> RangeCache<V, W> {
     #[inline]
     pub fn for_each_in_range(&self, range: impl RangeBounds<Position>, mut visit: impl FnMut(Position, &V)) {
         let Some(span) = Span::of(&range) else { return };
-        let extends = self.core.budget.extends_accessed();
-        self.core.visit_range(span, |position, entry| {
-            if extends {
+
+        // The compiler does not reliably move this branch out of the loop over the entries.
+        if self.core.budget.extends_accessed() {
+            self.core.visit_range(span, |position, entry| {
                 entry.mark_accessed();
-            }
-            visit(position, &entry.value);
-        });
+                visit(position, &entry.value);
+            });
+        } else {
+            self.core.visit_range(span, |position, entry| visit(position, &entry.value));
+        }
     }
 
     /// Removes the entry at `position`, like [`remove_range`](Self::remove_range).

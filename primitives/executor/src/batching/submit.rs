@@ -38,6 +38,17 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     #[inline(never)]
     fn submit_checked(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
+        // Branching before the task is used lets the other case move it straight into its slot.
+        if self.delay.is_some() {
+            return self.submit_delayed(task, handle);
+        }
+
+        let weight = self.weigh(&task);
+        self.fill(self.acquire(weight).and_then(|()| self.reserve(weight)), task, weight, handle)
+    }
+
+    #[inline(never)]
+    fn submit_delayed(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
         let weight = self.weigh(&task);
         self.push(self.acquire(weight), task, weight, handle)
     }
