@@ -119,15 +119,15 @@ fn first_finds_a_log_that_evicts_itself() {
 #[test]
 fn inserter_that_raced_a_resize_obeys_the_new_budget() {
     model("inserter that raced a resize obeys the new budget", || {
-        // The inserter has a credit of 10, which would cover both of its entries.
+        // The inserter has a credit of 10, which would cover all of its entries.
         let cache = RangeCache::with_budget(160);
         let mut tail = cache.inserter();
         tail.put((1, 0), "a".to_owned()).unwrap();
-        let writer = thread::spawn(move || (tail.put((1, 1), String::new()).unwrap(), tail));
+        let writer = thread::spawn(move || (tail.put((1, 1), "x".to_owned()).unwrap(), tail));
         cache.set_budget(2).unwrap();
 
         let ((), mut tail) = writer.join().unwrap();
         tail.put((1, 2), "bc".to_owned()).unwrap();
-        assert_eq!((cache.contains((1, 0)), cache.weight()), (false, 2));
+        assert_eq!((cache.range(..), cache.weight()), (vec![((1, 2), "bc".to_owned())], 2));
     });
 }
