@@ -7,9 +7,9 @@ use folio_sync::Mutex;
 use folio_sync::unwind::{contained, drop_all};
 
 use super::DispatchState;
-use super::compacted::CompactedEntries;
 use super::reader::ReadOutcome;
 use super::shared::RoutingParser;
+use super::snapshot::CompactedEntries;
 use crate::consumer::Message;
 use crate::options::{KeyShared, PayloadFormat};
 use crate::snapshot::{LastMessages, MessageId};

@@ -50,7 +50,6 @@
 
 mod ack_gate;
 mod batches;
-mod compacted;
 mod consumer_state;
 mod expiry;
 mod flow;
@@ -62,6 +61,7 @@ mod priority;
 mod reader;
 mod shared;
 mod single_active;
+mod snapshot;
 mod stalls;
 mod state;
 mod throttle;
@@ -77,7 +77,6 @@ use crate::options::SubscriptionOptions;
 
 pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::batches::{ClientId, Coverage, Selection};
-pub(crate) use self::compacted::start_property;
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::expiry::EntryAge;
 pub use self::holds::Acknowledgement;
@@ -86,6 +85,7 @@ pub(crate) use self::key_filter::{KeyFilter, LogSearch, SnapshotSearch};
 pub(crate) use self::membership::SubscriptionPhase;
 pub(crate) use self::notifier::Notifier;
 pub(crate) use self::priority::has_callback_debt;
+pub(crate) use self::snapshot::start_property;
 pub(crate) use self::state::{DispatchContext, DispatchState, subscription_event};
 pub(crate) use self::unacked_limiter::UnackedLimiter;
 

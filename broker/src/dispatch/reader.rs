@@ -6,8 +6,8 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
-use super::compacted::{CompactedEntries, CompactedSource, SnapshotRead};
 use super::priority::DispatchPriority;
+use super::snapshot::{CompactedEntries, CompactedSource, SnapshotRead};
 use super::throttle::Throttle;
 use super::{ConsumerState, DispatchState, Dispatcher, READ_DONE, RETRY, demand, subscription_event};
 use crate::consumer::Message;

@@ -6,9 +6,9 @@ use folio_sync::atomic::Ordering;
 use folio_turn::{Demand, Next, Turn};
 
 use super::batches::Outgoing;
-use super::compacted::{CompactedEntries, CompactedSource};
 use super::flow::ConsumerFlow;
 use super::reader::{ReadOutcome, Reader};
+use super::snapshot::{CompactedEntries, CompactedSource};
 use super::{ConsumerState, Dispatcher, FAILOVER, MEMBERSHIP, READ_DONE, REDELIVER};
 use crate::consumer::Message;
 use crate::options::{SubscriptionOptions, SubscriptionType};

@@ -8,12 +8,12 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Counter, Executor, Mutex, OnceLock};
 
 use super::ConsumerState;
-use super::compacted::Tracking;
 use super::expiry::ExpiryLog;
 use super::holds::{HoldEvents, Holds, Returned};
 use super::membership::Membership;
 use super::notifier::Notifier;
 use super::reader::ReadResult;
+use super::snapshot::Tracking;
 use super::stalls::StallNotes;
 use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;

@@ -111,7 +111,8 @@ impl<'a> Destination<'a> {
         }
         let end = copied.last().filter(|_| is_terminated);
         let terminated = end.map(|last| Position { ledger: last.ledger, entry: last.entries - 1 });
-        let (ledgers, rescued) = (LedgerList::new(copied), rescued.filter(|_| is_held || last.is_some()));
+        let ledgers = LedgerList::new(copied);
+        let rescued = rescued.filter(|_| is_held || last.is_some());
         let mut record = LedgerRecord {
             epoch,
             id: epoch,

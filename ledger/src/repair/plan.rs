@@ -68,7 +68,8 @@ impl Plan {
     /// Plans the repair and adds all losses to `report`.
     pub(super) fn new(log: &Source, catalog: Option<Catalog>, report: &mut RepairReport) -> Self {
         let catalog = usable_metadata(log, catalog, report);
-        let (next_id, has_metadata) = (next_ledger_id(log, &catalog), catalog.report.values > 0);
+        let next_id = next_ledger_id(log, &catalog);
+        let has_metadata = catalog.report.values > 0;
         let known_ids = ids_known_to(&catalog);
         let Catalog { report: checked, pairing, records, mut cursors, mut other_values, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
@@ -96,7 +97,9 @@ impl Plan {
                 claim(ledger);
             }
             for listed in record.ledgers.iter() {
-                let (ledger, closed_at, stored) = (listed.ledger, listed.closed_at, claim(listed.ledger));
+                let ledger = listed.ledger;
+                let closed_at = listed.closed_at;
+                let stored = claim(listed.ledger);
                 // Entries after the listed end of a closed ledger were never acknowledged.
                 let entries = if closed_at == 0 { stored.unwrap_or(0) } else { listed.entries };
                 let lost = match stored {
@@ -176,7 +179,8 @@ impl Plan {
             );
         }
         for managed in self.managed.values_mut() {
-            let (id, has_consumer) = (managed.record.id, managed.cursors.iter().any(is_consumer));
+            let id = managed.record.id;
+            let has_consumer = managed.cursors.iter().any(is_consumer);
             let is_cursor_lost =
                 is_key_lost || with_lost_cursor.contains(&id) || id == 0 && !with_lost_cursor.is_empty();
             managed.rescued_from = if is_cursor_lost || is_outdated && !has_consumer {

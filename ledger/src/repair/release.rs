@@ -32,7 +32,8 @@ fn release_selected(path: &Path, select: &mut dyn FnMut(&str) -> bool) -> Result
     }
     let metadata = RedbMetadata::open(&file, &RedbOptions::default())?;
     let released = wait(async {
-        let (mut names, mut changes) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut changes = Vec::new();
         for (key, version) in ask(|done| metadata.list(&record_key(""), done)).await? {
             if let Some(name) = parse_record_key(&key).filter(|name| select(name))
                 && let Some(stored) = ask(|done| metadata.get(&key, done)).await?

@@ -4,7 +4,7 @@
 //!
 //! | State | Recorded by |
 //! |---|---|
-//! | *Acknowledged* | The cursor. For compacted consumers also the [progress](super::compacted), in which a message that compaction has removed counts as acknowledged. |
+//! | *Acknowledged* | The cursor. For compacted consumers also the [progress](super::snapshot), in which a message that compaction has removed counts as acknowledged. |
 //! | *Held* by an open transaction | The [holds](super::holds) |
 //! | *Deliverable* | Neither |
 //!

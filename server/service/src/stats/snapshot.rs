@@ -172,14 +172,16 @@ impl TopicSnapshot {
 
     fn stored(name: TopicName, stored: StoredTopic) -> Self {
         let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
-            let (backlog, stalls, empty) =
-                (cursor.backlog, stalls::of_unused(&cursor), SubscriptionSnapshot::default());
+            let backlog = cursor.backlog;
+            let stalls = stalls::of_unused(&cursor);
+            let empty = SubscriptionSnapshot::default();
             (
                 cursor.name,
                 Box::new(SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, stalls, ..empty }),
             )
         });
-        let (subscriptions, remotes) = (subscriptions.collect(), stored.remotes);
+        let subscriptions = subscriptions.collect();
+        let remotes = stored.remotes;
         let replication_stalls = stalls::of_remotes(&remotes, false);
         Self { storage_bytes: stored.bytes, subscriptions, remotes, replication_stalls, ..Self::empty(name) }
             .with_backlog_bytes()
@@ -197,8 +199,10 @@ impl TopicSnapshot {
         with_properties: bool,
         keys: &Keys,
     ) -> Self {
-        let (statistics, ledger) = (topic.statistics(), topic.ledger().statistics());
-        let (transactions, remotes) = (topic.transactions(), topic.remotes());
+        let statistics = topic.statistics();
+        let ledger = topic.ledger().statistics();
+        let transactions = topic.transactions();
+        let remotes = topic.remotes();
         let mut snapshot = Self {
             ledger: Some(ledger),
             created_ms: topic.ledger().created_at_ms(),
@@ -278,7 +282,8 @@ impl TopicSnapshot {
             subscription.kind = listed.kind;
             subscription.consumers = listed.consumers.values().map(|consumer| consumer.snapshot()).collect();
             if let Some(consumer) = listed.consumers.values().next_back() {
-                let (backlog, is_shared) = (subscription.backlog, subscription.is_shared());
+                let backlog = subscription.backlog;
+                let is_shared = subscription.is_shared();
                 subscription.stalls =
                     stalls::of_subscription(consumer.handle.subscription(), backlog, is_shared, keys);
             }
@@ -347,7 +352,9 @@ impl ServerSnapshot {
             stats.closed.totals(&source.broker);
         }
 
-        let (mut topics, mut errors, mut open) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut topics = Vec::new();
+        let mut errors = Vec::new();
+        let mut open = HashSet::new();
         let mut visit = |topic: &Topic| {
             open.insert(topic.name().to_owned());
             let name = TopicName::from_stored(topic.name());
@@ -372,7 +379,8 @@ impl ServerSnapshot {
             }
         }
 
-        let (cluster, connections) = (source.settings.cluster.clone(), stats.connections.get());
+        let cluster = source.settings.cluster.clone();
+        let connections = stats.connections.get();
         let write_refusal = match member.cluster() {
             Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
             None => source.write_refusal().map(|error| error.to_string()),
