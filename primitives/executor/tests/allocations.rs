@@ -19,7 +19,10 @@ fn main() {
     count::batch_allocates_nothing();
     count::tasks_allocate_only_queue_blocks();
     count::burst_retains_at_most_three_blocks();
-    count::cancelled_calls_are_freed();
+    // Under ThreadSanitizer, every `Arc` leaks its counter.
+    if !cfg!(tsan) {
+        count::cancelled_calls_are_freed();
+    }
     println!("allocations: ok");
 }
 
@@ -192,13 +195,17 @@ mod count {
 
     /// The delegate never runs the batch, so every call has to wait.
     pub(super) fn cancelled_calls_are_freed() {
-        let executor = BatchingExecutor::builder(drop).max_queued(1).build(ManualExecutor::new()).unwrap();
+        let worker = ManualExecutor::new();
+        let executor = BatchingExecutor::builder(drop).max_queued(1).build(worker.clone()).unwrap();
         executor.submit(0).unwrap();
 
         assert_freed_on_cancellation("flushes", || executor.flush());
         assert_freed_on_cancellation("submissions", || executor.submit_async(1));
         assert_freed_on_cancellation("reservations", || executor.reserve());
         assert_freed_on_cancellation("finishes", || executor.finish());
+
+        // A finishing executor and its worker keep each other alive until the last batch has run.
+        worker.run_all();
     }
 
     /// Cancels calls one at a time and then all at once, while an earlier call keeps waiting.
