@@ -114,6 +114,8 @@ pub(crate) struct CursorState {
     pub(crate) acks: AckModel,
     /// The last persisted state, not counting a pending reset.
     pub(crate) written: AckModel,
+    /// The earlier value of `written`, if the last persisted state may have been the late write of a failed reset.
+    pub(crate) written_before_late_reset: Option<AckModel>,
     /// The inclusive range of offsets that the reset in flight may move the cursor to.
     pub(crate) pending_reset: Option<(i64, i64)>,
     /// The target of a reset that is persisted but has not completed.
@@ -152,11 +154,9 @@ impl CursorState {
             persisted.has_only_mark() && (first..=last).contains(&persisted.first_unacked)
         };
         let is_reset = self.pending_reset.as_ref().is_some_and(matches_reset);
-        let is_monotonic = if has_size_limit {
-            persisted.contains_mark(&self.written)
-        } else {
-            persisted.contains(&self.written)
-        };
+        let previous = self.written_before_late_reset.as_ref().unwrap_or(&self.written);
+        let is_monotonic =
+            if has_size_limit { persisted.contains_mark(previous) } else { persisted.contains(previous) };
         let was_in_memory = self.acks.contains(persisted) && is_monotonic;
         let is_late = self.failed_resets.iter().any(matches_reset);
         assert!(
@@ -166,9 +166,16 @@ impl CursorState {
         if is_reset {
             self.persisted_reset = Some(persisted.first_unacked);
         }
+
         if was_in_memory {
-            self.written = persisted.clone();
-            self.failed_resets.clear();
+            let before = std::mem::replace(&mut self.written, persisted.clone());
+            if is_late {
+                // The write that corrects a failed reset has the state of when it started, which can be older.
+                self.written_before_late_reset.get_or_insert(before);
+            } else {
+                self.written_before_late_reset = None;
+                self.failed_resets.clear();
+            }
         }
     }
 
@@ -183,6 +190,7 @@ impl CursorState {
         let to = to.expect("a reset succeeded without being persisted");
         self.acks.reset(to);
         self.written = self.acks.clone();
+        self.written_before_late_reset = None;
         self.failed_resets.clear();
         Some(to)
     }

@@ -139,6 +139,14 @@ fn random_schedules_match_the_model_on_cluster_like_stores() {
     }
 }
 
+/// Replays rare schedules: a close during a backoff whose timer is lost, and a failed reset that is written late.
+#[test]
+fn rare_schedules_match_the_model() {
+    for seed in [254, 1_634, 3_741] {
+        Run::new(FIRST_REMOTE_SEED + seed).run_to_end();
+    }
+}
+
 /// A seed produces the same trace on any thread.
 #[test]
 fn a_seed_replays_exactly() {

@@ -51,12 +51,14 @@ impl LedgerWriter {
         let mut previous = self.append_timer.take();
         self.cancel_timer(&mut previous);
         // A timer that was cancelled too late only ends a later backoff early.
-        self.append_timer = self.set_timer(turn, delay, |writer, _| {
-            let mut timer = writer.append_timer.take();
-            writer.cancel_timer(&mut timer);
-            writer.is_backing_off = false;
-        });
+        self.append_timer = self.set_timer(turn, delay, |writer, _| writer.end_backoff());
         self.is_backing_off = self.append_timer.is_some();
         self.is_backing_off
+    }
+
+    pub(super) fn end_backoff(&mut self) {
+        let mut timer = self.append_timer.take();
+        self.cancel_timer(&mut timer);
+        self.is_backing_off = false;
     }
 }
