@@ -52,8 +52,7 @@ fn run_passes_verification_with_each_setting() {
         correct(name, &["broker.completion=affine"]);
         correct(name, &["broker.format=raw"]);
         let batch = correct(name, &["broker.handover=single"]).batch;
-        // A worker may not have counted its last jobs yet.
-        assert!((0.9..=1.1).contains(&batch), "{batch} messages per job");
+        assert!((0.9..=1.0).contains(&batch), "{batch} messages per job");
         assert_eq!(correct(name, &["broker.cache=0"]).reads, (0, 20_000));
         correct(name, &["broker.deduplication=true", "consumers.acknowledge=each"]);
         correct(name, &["producers.batch=7", "payloadBytes=36", "consumers.durable=false"]);
