@@ -6,7 +6,7 @@ use bytes::Bytes;
 use folio_ledger::storage::{MetadataLimits, StoreError};
 use folio_ledger::{AppendError, LedgerOptions, LedgerState};
 
-use super::harness::{Fault, FaultyStores, Harness, NAME, Op, retain_all, small_ledgers};
+use super::harness::{Fault, FaultyStores, Harness, NAME, Op, cursor, retain_all, small_ledgers};
 
 const WINDOW: usize = 64 << 10;
 
@@ -144,4 +144,20 @@ fn overtaken_open_deletes_the_ledger_that_it_created() {
     stale.worker.run_all();
     assert!(opening.result().is_err());
     assert_eq!(harness.stores.ledgers(NAME), listed);
+}
+
+#[test]
+fn pause_ends_when_its_timer_is_dropped_but_not_with_an_earlier_pause() {
+    let harness = remote();
+    let ledger = harness.open(retain_all());
+    let cursor = cursor(&harness, &ledger);
+    drop(cursor.pause_writes());
+    let _pause = cursor.pause_writes();
+    harness.worker.run_all();
+    harness.append(&ledger, 0..2);
+    assert_eq!(acknowledged(&harness), []);
+
+    drop(harness.timers.close());
+    harness.worker.run_all();
+    assert_eq!(acknowledged(&harness), [0, 1]);
 }

@@ -303,7 +303,7 @@ impl Run {
                     expected.cloned().expect("the replay of a nonexistent entry succeeded");
                 let log = &self.model.logs[self.model.handles[handle].name];
                 // An entry can be acknowledged and trimmed while the replay is in flight.
-                let is_trimmed = |position: &Position| log.offsets.find(*position) < Some(log.first());
+                let is_trimmed = |position: &Position| log.offsets.find(*position) < Some(log.trimmed_end);
                 acked.extend(
                     unacked.extract_if(.., |position| !positions.contains(position) && is_trimmed(position)),
                 );

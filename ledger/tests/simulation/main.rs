@@ -139,11 +139,23 @@ fn random_schedules_match_the_model_on_cluster_like_stores() {
     }
 }
 
-/// Replays rare schedules: a close during a backoff whose timer is lost, and a failed reset that is written late.
+/// Replays schedules that are too rare for the other tests to meet.
 #[test]
 fn rare_schedules_match_the_model() {
-    for seed in [254, 1_634, 3_741] {
-        Run::new(FIRST_REMOTE_SEED + seed).run_to_end();
+    let seeds = [
+        // A crash drops the timer of a backoff before a close begins, or after that.
+        FIRST_REMOTE_SEED + 254,
+        FIRST_REMOTE_SEED + 3_741,
+        FIRST_REMOTE_SEED + 7_038,
+        // A failed reset is written late.
+        FIRST_REMOTE_SEED + 1_634,
+        // An entry is trimmed, and its managed ledger deleted, during its replay.
+        FIRST_REMOTE_SEED + 9_324,
+        // A fenced cursor rewinds after another owner has created the name again, with a lower ledger ID.
+        8_687,
+    ];
+    for seed in seeds {
+        Run::new(seed).run_to_end();
     }
 }
 

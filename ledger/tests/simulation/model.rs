@@ -81,6 +81,8 @@ pub(crate) struct Log {
     positions: HashMap<u64, Position>,
     /// Entries before this position are trimmed or deleted.
     pub(crate) floor: Option<Position>,
+    /// Entries before this offset are trimmed. A deletion does not change it.
+    pub(crate) trimmed_end: i64,
     deletions: u64,
     /// Every ledger that the record has ever listed.
     listed: HashSet<i64>,
@@ -261,6 +263,7 @@ impl Model {
                 let first = log.offsets.offset_of(floor);
                 check_trim(&self.handles, &self.readers, (name, owner), first);
                 log.forget_before(floor);
+                log.trimmed_end = log.trimmed_end.max(first);
             }
             let is_longer = new.ledgers.last().is_some_and(|listed| old.find(listed.ledger).is_none());
             let is_open = self.handles.iter().any(|handle| handle.name == name && handle.owner == owner);

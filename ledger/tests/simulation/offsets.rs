@@ -70,6 +70,11 @@ impl OffsetMap {
 
     /// Returns the offset of the first existing or future entry at or after `position`.
     pub(crate) fn offset_of(&self, position: Position) -> i64 {
+        if position == Position::EARLIEST {
+            // Another owner may have created the name again with a lower ledger ID.
+            return self.spans.values().map(|span| span.first).min().unwrap_or(i64::MAX);
+        }
+
         match self.spans.range(position.ledger..).next() {
             Some((ledger, span)) if *ledger == position.ledger => {
                 span.first.saturating_add(position.entry.max(0).min(span.entries.unwrap_or(i64::MAX)))

@@ -199,11 +199,6 @@ impl LedgerWriter {
                 writer.lifecycle.close_phase = ClosePhase::Forced;
             }
         });
-
-        // Timers that have been closed end no backoff either, and the close would wait for its appends forever.
-        if self.lifecycle.close_timer.is_none() && self.is_backing_off {
-            self.end_backoff();
-        }
     }
 
     /// Closes the managed ledger once earlier appends and operations have finished, then completes `done`.

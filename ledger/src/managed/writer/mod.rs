@@ -203,6 +203,19 @@ impl LedgerWriter {
         self.core.timers.once(delay, job).ok()
     }
 
+    /// Like [`set_timer`](Self::set_timer), but `handler` also runs if the timer is rejected, cancelled or dropped.
+    ///
+    /// Use this for a delay that holds back appends. Closed timers drop their jobs, and the delay would never end.
+    fn set_delay(
+        &self,
+        turn: &Turn<Self>,
+        delay: Duration,
+        handler: impl FnOnce(&mut Self) + Send + 'static,
+    ) -> Option<TimerId> {
+        let done = self.store_callback(turn, move |writer, _, _fired_or_dropped| handler(writer));
+        self.core.timers.once(delay, Job::new(move || done.complete(Ok(())))).ok()
+    }
+
     fn cancel_timer(&self, timer: &mut Option<TimerId>) {
         if let Some(timer) = timer.take() {
             let _cancelled = self.core.timers.cancel(timer);

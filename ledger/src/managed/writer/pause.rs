@@ -15,6 +15,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Pauses {
     ids: Vec<Arc<()>>,
     timer: TimerId,
+    /// Tells this timer's handler from that of an earlier one, which was cancelled.
+    request_id: u64,
 }
 
 impl LedgerWriter {
@@ -26,23 +28,22 @@ impl LedgerWriter {
     pub(crate) fn start_pause(&mut self, turn: &Turn<Self>, id: Arc<()>) {
         if let Some(pauses) = &mut self.pauses {
             pauses.ids.push(id);
-        } else {
-            // A timer that was cancelled too late only ends a later pause early.
-            let timer = self.set_timer(turn, MAX_PAUSE, |writer, _| writer.end_all_pauses());
-            self.pauses = timer.map(|timer| Box::new(Pauses { ids: vec![id], timer }));
+            return;
         }
+
+        let request_id = self.next_request_id();
+        let timer = self.set_delay(turn, MAX_PAUSE, move |writer| {
+            writer.pauses.take_if(|pauses| pauses.request_id == request_id);
+        });
+        self.pauses = timer.map(|timer| Box::new(Pauses { ids: vec![id], timer, request_id }));
     }
 
     pub(crate) fn end_pause(&mut self, id: &Arc<()>) {
         let Some(pauses) = &mut self.pauses else { return };
         pauses.ids.retain(|other| !Arc::ptr_eq(other, id));
         if pauses.ids.is_empty() {
-            self.end_all_pauses();
+            let mut timer = self.pauses.take().map(|pauses| pauses.timer);
+            self.cancel_timer(&mut timer);
         }
-    }
-
-    fn end_all_pauses(&mut self) {
-        let mut timer = self.pauses.take().map(|pauses| pauses.timer);
-        self.cancel_timer(&mut timer);
     }
 }

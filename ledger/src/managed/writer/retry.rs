@@ -46,17 +46,18 @@ impl LedgerWriter {
         self.back_off(turn, delay)
     }
 
-    /// Stops sending and creating ledgers for `delay`. Returns `false` if the timer cannot be set.
+    /// Stops sending and creating ledgers for `delay`, or until the current backoff ends.
+    ///
+    /// Returns `false` if the timer cannot be set.
     fn back_off(&mut self, turn: &Turn<Self>, delay: Duration) -> bool {
-        let mut previous = self.append_timer.take();
-        self.cancel_timer(&mut previous);
-        // A timer that was cancelled too late only ends a later backoff early.
-        self.append_timer = self.set_timer(turn, delay, |writer, _| writer.end_backoff());
-        self.is_backing_off = self.append_timer.is_some();
+        if !self.is_backing_off {
+            self.append_timer = self.set_delay(turn, delay, Self::end_backoff);
+            self.is_backing_off = self.append_timer.is_some();
+        }
         self.is_backing_off
     }
 
-    pub(super) fn end_backoff(&mut self) {
+    fn end_backoff(&mut self) {
         let mut timer = self.append_timer.take();
         self.cancel_timer(&mut timer);
         self.is_backing_off = false;
