@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use folio_ledger::storage::{LogStorage, MetadataStore};
+use folio_sync::atomic::AtomicU64;
 
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
@@ -24,6 +25,8 @@ pub struct Cluster {
     pub(crate) threads: Arc<Threads>,
     pub(crate) kv: Arc<dyn Kv>,
     pub(crate) log: Arc<Log>,
+    /// The number of claims on bundles that this process has adopted. See [`MetadataStore::takeovers`].
+    pub(crate) takeovers: Arc<AtomicU64>,
 }
 
 impl Cluster {
@@ -41,7 +44,7 @@ impl Cluster {
     ) -> Self {
         let kv: Arc<dyn Kv> = Arc::new(Batching::new(kv));
         let log = Log::start(&threads.handle, Arc::clone(&kv), objects, options);
-        Self { threads: Arc::new(threads), kv, log }
+        Self { threads: Arc::new(threads), kv, log, takeovers: Arc::default() }
     }
 
     /// Returns the log store, which keeps entries in the bucket and commits them in etcd.
@@ -51,7 +54,7 @@ impl Cluster {
 
     /// Returns the metadata store, which keeps its keys in etcd.
     pub fn metadata(&self) -> impl MetadataStore + use<> {
-        EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads))
+        EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads), Arc::clone(&self.takeovers))
     }
 
     /// Checks that the log is not stuck retrying an upload or a commit. This sends no request.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folio_ledger::storage::{Change, Done, Expected, MetadataLimits, MetadataStore, StoreError, Versioned};
+use folio_sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -47,11 +48,12 @@ pub(crate) struct EtcdMetadata {
     kv: Arc<dyn Kv>,
     threads: Arc<Threads>,
     in_flight: Arc<Semaphore>,
+    takeovers: Arc<AtomicU64>,
 }
 
 impl EtcdMetadata {
-    pub(crate) fn new(kv: Arc<dyn Kv>, threads: Arc<Threads>) -> Self {
-        Self { kv, threads, in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
+    pub(crate) fn new(kv: Arc<dyn Kv>, threads: Arc<Threads>, takeovers: Arc<AtomicU64>) -> Self {
+        Self { kv, threads, in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)), takeovers }
     }
 
     /// Runs `request` once fewer than [`MAX_IN_FLIGHT`] others are running.
@@ -151,6 +153,11 @@ impl MetadataStore for EtcdMetadata {
 
     fn limits(&self) -> MetadataLimits {
         LIMITS
+    }
+
+    fn takeovers(&self) -> u64 {
+        // Relaxed: the count grows under the lock of the ownership state, which a broker takes before it opens a topic.
+        self.takeovers.load(Ordering::Relaxed)
     }
 }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::test_util::{Faults, MemoryEngines};
 
 fn store(kv: impl Kv) -> EtcdMetadata {
-    EtcdMetadata::new(Arc::new(kv), Arc::new(Threads::borrowed(Handle::current())))
+    EtcdMetadata::new(Arc::new(kv), Arc::new(Threads::borrowed(Handle::current())), Arc::default())
 }
 
 fn put(key: &str, expected: Expected, bytes: usize) -> Change {

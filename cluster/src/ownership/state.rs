@@ -1,8 +1,10 @@
 //! What one broker knows about its lease, its bundles and the other brokers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use folio_sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
 use super::bundle::Bundle;
@@ -30,9 +32,15 @@ pub(super) struct State {
     pinned: BTreeMap<Bundle, (LeaseId, Instant)>,
     /// The number of times that `view` or `pinned` has changed.
     pub(super) generation: u64,
+    /// The number of claims that this process has adopted, which its metadata store reports.
+    takeovers: Arc<AtomicU64>,
 }
 
 impl State {
+    pub(super) fn new(takeovers: Arc<AtomicU64>) -> Self {
+        Self { takeovers, ..Self::default() }
+    }
+
     pub(super) fn start_session(&mut self, lease: LeaseId, deadline: Instant, view: View) {
         self.session = Some(Session { lease, deadline, claims: BTreeMap::new() });
         self.set_view(view);
@@ -96,9 +104,10 @@ impl State {
         let Some(session) = self.session.as_mut().filter(|session| session.lease == claim.lease) else {
             return false;
         };
-        let known = session.claims.entry(claim.bundle).or_insert(claim);
-        if claim.revision > known.revision {
-            *known = claim;
+        if session.claims.get(&claim.bundle).is_none_or(|known| claim.revision > known.revision) {
+            session.claims.insert(claim.bundle, claim);
+            // Relaxed: see `EtcdMetadata::takeovers`.
+            self.takeovers.fetch_add(1, Ordering::Relaxed);
         }
         self.owns(claim.bundle)
     }

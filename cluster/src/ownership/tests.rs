@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use folio_ledger::storage::MetadataStore;
 use folio_ledger::{Done, LedgerError};
 use folio_sync::Mutex;
 use tokio::runtime::Handle;
@@ -64,6 +65,7 @@ impl TopicHost for Host {
 struct Node {
     link: Link,
     ownership: Ownership,
+    metadata: Box<dyn MetadataStore>,
     host: Host,
     membership: Option<Membership>,
 }
@@ -72,7 +74,8 @@ impl Node {
     fn new(engines: &MemoryEngines) -> Self {
         let link = engines.link();
         let cluster = link.connect_with(Threads::borrowed(Handle::current()), LogOptions::default());
-        Self { link, ownership: cluster.ownership(), host: Host::default(), membership: None }
+        let metadata = Box::new(cluster.metadata());
+        Self { link, ownership: cluster.ownership(), metadata, host: Host::default(), membership: None }
     }
 
     async fn try_join(&mut self, options: JoinOptions) -> Result<(), Error> {

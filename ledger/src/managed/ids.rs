@@ -1,6 +1,7 @@
 //! Allocates ledger IDs that are unique across all factories that use the same stores.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,16 +42,31 @@ pub(crate) struct LedgerIdAllocator {
 
 #[derive(Default)]
 struct IdBlock {
-    /// The half-open range of available IDs.
-    range: (i64, i64),
+    available: Reserved,
     /// No block starts below this ID.
     floor: i64,
     /// Whether a refill request is in flight.
     is_refilling: bool,
     /// The ID of the latest refill request.
     request_id: u64,
-    /// The pending reservations: exclusive lower bound, retry timeout and callback.
-    waiters: Vec<(i64, Duration, Done<i64>)>,
+    /// The pending reservations, each with its retry timeout and callback.
+    waiters: Vec<(Wanted, Duration, Done<i64>)>,
+}
+
+/// IDs that no other factory allocates.
+#[derive(Clone, Default)]
+struct Reserved {
+    ids: Range<i64>,
+    /// The store's [takeovers](MetadataStore::takeovers) just before the IDs were reserved.
+    takeovers: u64,
+}
+
+/// The conditions that a ledger ID must meet.
+#[derive(Clone, Copy)]
+struct Wanted {
+    above: i64,
+    /// The ID must have been reserved after this many takeovers.
+    takeovers: u64,
 }
 
 /// The state of a waiter's retry timer.
@@ -63,12 +79,13 @@ enum RetryTimer {
 }
 
 impl IdBlock {
-    fn take(&mut self, above: i64) -> Option<i64> {
-        let ledger_id = self.range.0.max(above + 1);
-        if ledger_id >= self.range.1 {
+    fn take(&mut self, wanted: Wanted) -> Option<i64> {
+        let Reserved { ids, takeovers } = &mut self.available;
+        let ledger_id = ids.start.max(wanted.above + 1);
+        if ledger_id >= ids.end || *takeovers < wanted.takeovers {
             return None;
         }
-        self.range.0 = ledger_id + 1;
+        ids.start = ledger_id + 1;
         Some(ledger_id)
     }
 
@@ -98,13 +115,31 @@ impl LedgerIdAllocator {
     ///
     /// If the store does not respond within `timeout`, the request is retried once.
     pub(crate) fn reserve(&self, above: i64, timeout: Duration, done: Done<i64>) {
-        if above > MAX_LEDGER_ID {
+        self.allocate(Wanted { above, takeovers: 0 }, timeout, done);
+    }
+
+    /// Like [`reserve`](Self::reserve), for a new managed ledger.
+    ///
+    /// Another process may have deleted one with the same name. The ID is greater than all of its IDs, so that
+    /// a reader that resumes from one of its positions skips nothing.
+    pub(crate) fn reserve_first(&self, above: i64, timeout: Duration, done: Done<i64>) {
+        self.allocate(Wanted { above, takeovers: self.takeovers() }, timeout, done);
+    }
+
+    fn takeovers(&self) -> u64 {
+        let mut takeovers = 0;
+        contained(|| takeovers = self.metadata.takeovers());
+        takeovers
+    }
+
+    fn allocate(&self, wanted: Wanted, timeout: Duration, done: Done<i64>) {
+        if wanted.above > MAX_LEDGER_ID {
             return done.complete(Err(StoreError::Invalid(
                 "the last ledger ID or epoch is too large; the metadata may be damaged",
             )));
         }
         let mut block = self.block.lock();
-        if let Some(ledger_id) = block.take(above) {
+        if let Some(ledger_id) = block.take(wanted) {
             drop(block);
             return done.complete(Ok(ledger_id));
         }
@@ -117,7 +152,7 @@ impl LedgerIdAllocator {
             }
             done.complete(ledger_id);
         });
-        block.waiters.push((above, timeout, done));
+        block.waiters.push((wanted, timeout, done));
         let needs_refill = !block.is_refilling;
         let request_id = if needs_refill { block.begin_refill() } else { block.request_id };
         drop(block);
@@ -169,13 +204,14 @@ impl LedgerIdAllocator {
     fn commit_block(&self, expected: Expected, next: i64, (request_id, attempts): (u64, u32)) {
         let ids = self.clone();
         let block = self.block.lock();
-        let above = block.waiters.iter().map(|(above, ..)| *above).max().unwrap_or(-1);
+        let above = block.waiters.iter().map(|(wanted, ..)| wanted.above).max().unwrap_or(-1);
         let first = next.max(above + 1).max(block.floor);
         drop(block);
         let end = first + BLOCK_SIZE;
+        let reserved = Reserved { ids: first..end, takeovers: self.takeovers() };
         let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
         let written = Done::new(move |written: Result<Vec<_>, StoreError>| match written {
-            Ok(_) => ids.finish_refill(request_id, &Ok((first, end))),
+            Ok(_) => ids.finish_refill(request_id, &Ok(reserved)),
             // Another request reserved this block first.
             Err(StoreError::Conflict { .. }) if attempts < MAX_ATTEMPTS => {
                 ids.back_off(request_id, attempts);
@@ -208,7 +244,7 @@ impl LedgerIdAllocator {
     /// Installs the new block and serves the waiters, or fails them with the error.
     ///
     /// A waiter that the block cannot serve starts another refill.
-    fn finish_refill(&self, request_id: u64, result: &Result<(i64, i64), StoreError>) {
+    fn finish_refill(&self, request_id: u64, result: &Result<Reserved, StoreError>) {
         let mut block = self.block.lock();
         if result.is_err() && request_id != block.request_id {
             // A newer request has superseded this one.
@@ -216,13 +252,13 @@ impl LedgerIdAllocator {
         }
         block.is_refilling = false;
         let waiters = std::mem::take(&mut block.waiters);
-        if let Ok(range) = result {
-            block.range = *range;
+        if let Ok(reserved) = result {
+            block.available = reserved.clone();
         }
         drop(block);
-        for (above, timeout, done) in waiters {
+        for (wanted, timeout, done) in waiters {
             match result {
-                Ok(_) => self.reserve(above, timeout, done),
+                Ok(_) => self.allocate(wanted, timeout, done),
                 Err(error) => done.complete(Err(error.clone())),
             }
         }

@@ -276,12 +276,19 @@ impl OpenOp {
         let last = self.record.ledgers.last().map_or(-1, |listed| listed.ledger);
         let above = i64::try_from(above).map_or(i64::MAX, |above| above - 1).max(last);
         let timeout = self.options.metadata_timeout;
+        let is_new = self.record.id == 0;
         self.then(
-            move |context, done| context.ids.reserve(above, timeout, done),
+            move |context, done| {
+                if is_new {
+                    context.ids.reserve_first(above, timeout, done);
+                } else {
+                    context.ids.reserve(above, timeout, done);
+                }
+            },
             move |mut op, ledger_id| {
                 op.reserved_ledger_id = ledger_id;
                 op.record.epoch = ledger_id.cast_unsigned() + 1;
-                if op.record.id == 0 {
+                if is_new {
                     op.record.id = op.record.epoch;
                     if op.is_dated {
                         op.record.created_at = wall_millis(&**op.context.cache.clock());

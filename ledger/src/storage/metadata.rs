@@ -86,6 +86,16 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn write_refusal(&self) -> Option<StoreError> {
         None
     }
+
+    /// Returns a count that grows before this process opens names that another process may have used.
+    ///
+    /// Each process reserves ledger IDs in advance. After the count has grown, it reserves new ones before it
+    /// creates a managed ledger, whose positions then follow those of a deleted one with the same name.
+    ///
+    /// Must not block. The default returns 0. A store that wraps another must forward this method.
+    fn takeovers(&self) -> u64 {
+        0
+    }
 }
 
 impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
@@ -115,6 +125,10 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn write_refusal(&self) -> Option<StoreError> {
         (**self).write_refusal()
+    }
+
+    fn takeovers(&self) -> u64 {
+        (**self).takeovers()
     }
 }
 

@@ -45,6 +45,30 @@ impl MetadataStore for SlowMetadata {
     }
 }
 
+/// One process's view of a shared store.
+struct SharedMetadata {
+    store: Arc<MemoryMetadata>,
+    takeovers: Mutex<u64>,
+}
+
+impl MetadataStore for SharedMetadata {
+    fn get(&self, key: &str, done: Done<Option<Versioned>>) {
+        self.store.get(key, done);
+    }
+
+    fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
+        self.store.list(prefix, done);
+    }
+
+    fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
+        self.store.commit(changes, done);
+    }
+
+    fn takeovers(&self) -> u64 {
+        *self.takeovers.lock()
+    }
+}
+
 #[test]
 fn a_hundred_factories_that_start_together_all_get_their_own_ids() {
     for seed in 0..5 {
@@ -77,4 +101,41 @@ fn a_hundred_factories_that_start_together_all_get_their_own_ids() {
         drop(timers.close());
         worker.run_all();
     }
+}
+
+#[test]
+fn after_a_takeover_only_a_new_managed_ledger_needs_a_new_block() {
+    let clock = ManualClock::new();
+    let timers = ManualTimers::new(&clock);
+    let worker = ManualExecutor::new();
+    let cache = CacheManager::new(CacheOptions::default(), worker.clone(), timers.clone(), clock).unwrap();
+    let metadata = Arc::new(SharedMetadata { store: Arc::default(), takeovers: Mutex::new(0) });
+    let workers = Workers::one(worker.clone());
+    let parts =
+        FactoryParts::new(MemoryStorage::new(), Arc::clone(&metadata), &cache, timers.clone(), workers);
+    let [first, second] =
+        [(); 2].map(|()| LedgerFactory::new(LedgerOptions::default(), parts.clone()).unwrap());
+
+    // Opens `name`, and returns its ledger ID after closing or deleting it.
+    let ledger_id = |factory: &LedgerFactory, name: &str, deletes: bool| {
+        let opened = ask(|done| factory.open(name, Promises, done));
+        worker.run_all();
+        let ledger = opened.result().unwrap();
+        let ended = ask(|done| if deletes { ledger.delete(done) } else { ledger.close(done) });
+        let id = ledger.last_confirmed().ledger;
+        worker.run_all();
+        ended.result().unwrap();
+        drop(ledger);
+        worker.run_all();
+        id
+    };
+    let kept = ledger_id(&first, "kept", false);
+    let deleted = ledger_id(&second, "moved", true);
+    assert!(deleted > kept + 100, "each factory has its own block");
+
+    *metadata.takeovers.lock() += 1;
+    assert!(ledger_id(&first, "kept", false) < deleted);
+    let created_again = ledger_id(&first, "moved", false);
+    assert!(created_again > deleted, "{created_again} does not follow {deleted}");
+    assert_eq!(ledger_id(&first, "other", false), created_again + 1);
 }

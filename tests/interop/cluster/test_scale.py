@@ -27,6 +27,24 @@ def test_a_moved_topic_reports_its_last_message(servers: Servers) -> None:
             stream.verify(client)
 
 
+def test_a_reader_skips_nothing_of_a_topic_that_another_broker_created_again(servers: Servers) -> None:
+    with run_cluster(servers, "created-again", 2, "storageFlushIntervalMillis=5") as cluster:
+        cluster.admin("PUT", "again")
+        stale = None
+
+        # Both brokers have reserved ledger IDs by the second round, so one of the moves is to the lower ones.
+        for index, owner in enumerate(cluster.brokers * 2):
+            cluster.admin("DELETE", "again?force=true")
+            cluster.move("again", owner)
+            with cluster.client() as client:
+                producer = client.create_producer("again")
+                sent = producer.send(b"%d" % index)
+                if stale is not None:
+                    reader = client.create_reader("again", stale)
+                    assert reader.read_next(10_000).data() == b"%d" % index
+                stale = sent
+
+
 def test_a_slow_topic_is_replayed_with_few_requests(servers: Servers) -> None:
     streams = [Stream(f"slow-{index}", size=100) for index in range(20)]
     with run_proxy(servers.s3_url, 0) as proxy:

@@ -127,3 +127,24 @@ async fn a_repair_finds_a_running_broker_through_the_bucket() {
     node.leave().await.unwrap();
     crate::repair::call_roll(&*engines.objects).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_metadata_store_counts_each_takeover_of_a_bundle_once() {
+    let engines = MemoryEngines::new();
+    let a = Node::join(&engines, "a").await;
+    let moved = a.open_all(1).await;
+    assert_eq!(a.metadata.takeovers(), 1);
+
+    let b = Node::join(&engines, "b").await;
+    a.ownership.transfer(&moved, Some("b")).await.unwrap();
+    assert!(b.open(&moved[0]).await);
+    let before = a.metadata.takeovers();
+
+    b.ownership.transfer(&moved, Some("a")).await.unwrap();
+    assert!(a.open(&moved[0]).await);
+    assert_eq!(a.metadata.takeovers(), before + 1);
+
+    // The periodic check of the claims reads this one again.
+    sleep(200 * SECOND).await;
+    assert_eq!(a.metadata.takeovers(), before + 1);
+}

@@ -166,6 +166,11 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
     fn limits(&self) -> MetadataLimits {
         self.limits
     }
+
+    fn takeovers(&self) -> u64 {
+        let handle = self.handles.local().lock().clone();
+        handle.map_or(0, |handle| handle.0.takeovers())
+    }
 }
 
 #[cfg(test)]
