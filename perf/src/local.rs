@@ -71,7 +71,7 @@ impl Target for LocalBroker<'_> {
             reads = (reads.0 + cache.entries_hit, reads.1 + cache.storage_entries);
             ledgers = (ledgers.0 + of.created_ledgers, ledgers.1 + of.trimmed_ledgers);
         }
-        let jobs = self.pools.broker.ledger.workers().iter().map(Worker::jobs).sum();
+        let jobs = self.pools.broker.ledger.workers().iter().map(jobs_run).sum();
         Statistics { jobs, reads, ledgers, restarts: self.audience.restarts }
     }
 
@@ -82,4 +82,13 @@ impl Target for LocalBroker<'_> {
     fn data_folder(&self) -> Option<&Path> {
         self.place.source.folder.as_ref().map(TempDir::path)
     }
+}
+
+/// Returns the number of jobs that `worker` has run, after waiting for its current batch, which it counts at the end.
+fn jobs_run(worker: &Worker) -> u64 {
+    let batches = worker.batches();
+    while worker.depth() != 0 && worker.batches() == batches {
+        std::thread::yield_now();
+    }
+    worker.jobs()
 }
