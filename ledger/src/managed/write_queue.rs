@@ -101,7 +101,7 @@ impl<K> Batch<K> {
 
     /// Returns `true` if the batch can take another entry of `payload_len` bytes.
     pub(crate) fn can_fit_entry(&self, payload_len: usize, limits: BatchLimits) -> bool {
-        self.can_fit(1, payload_len.saturating_add(ENTRY_OVERHEAD), limits)
+        self.can_fit(1, payload_len + ENTRY_OVERHEAD, limits)
     }
 
     fn can_fit(&self, entries: usize, bytes: usize, limits: BatchLimits) -> bool {
@@ -113,7 +113,8 @@ impl<K> Batch<K> {
 
 impl<T> TypedBatch<T> {
     pub(crate) fn push(&mut self, payload: Bytes, token: T) {
-        self.bytes = self.bytes.saturating_add(payload.len()).saturating_add(ENTRY_OVERHEAD);
+        // Cannot overflow: the batch is empty or within its limit, and a payload has at most `isize::MAX` bytes.
+        self.bytes += payload.len() + ENTRY_OVERHEAD;
         self.payloads.push(payload);
         self.tokens.push(token);
     }

@@ -345,7 +345,7 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
             let weight = self.weigher.weigh(&value);
             let (key, slot) = PageKey::of(position);
             if page != Some(key) || values.mask() >> slot & 1 != 0 {
-                self.insert_page(page, &mut values, &mut refused);
+                self.insert_page(page, &mut values, pending, &mut refused);
                 (page, pending) = (Some(key), 0);
             }
 
@@ -363,20 +363,19 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
                 Err(reason) => refused.push(NotInserted { position, value, reason }),
             }
         }
-        self.insert_page(page, &mut values, &mut refused);
+        self.insert_page(page, &mut values, pending, &mut refused);
         refused
     }
 
-    /// Inserts the entries buffered for one page, and appends the rejected ones to `refused`.
+    /// Inserts the entries buffered for one page, which weigh `total`, and appends the rejected ones to `refused`.
     fn insert_page(
         &mut self,
         page: Option<PageKey>,
         values: &mut Values<Entry<V>>,
+        total: u64,
         refused: &mut Vec<NotInserted<V>>,
     ) {
         let Some(key) = page.filter(|_| values.mask() != 0) else { return };
-        let weights = |values: &Values<Entry<V>>| values.iter().map(|entry| entry.weight).sum::<u64>();
-        let before = weights(values);
         self.enter(key, values.mask().count_ones());
         if self.trims() {
             self.renew();
@@ -385,8 +384,8 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
         let Some((linked, left)) = &mut self.current else { unreachable!("`enter` sets the current page") };
         let (inserted, appended) = linked.page.list_insert_all(values);
         *left -= inserted.count_ones();
-        let rejected = weights(values);
-        self.credit -= before - rejected;
+        let rejected: u64 = values.iter().map(|entry| entry.weight).sum();
+        self.credit -= total - rejected;
 
         while values.mask() != 0 {
             let slot = values.mask().trailing_zeros();
@@ -397,7 +396,7 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
             self.keep_credit();
         }
         if let Some(slot) = inserted.checked_ilog2().filter(|_| self.trims()) {
-            self.trim(key.position(slot), before - rejected, appended);
+            self.trim(key.position(slot), total - rejected, appended);
         }
     }
 }

@@ -60,7 +60,7 @@ impl LedgerWriter {
         let first = self.rollover.span.position(self.confirmed);
         let (ledger, expected_reads) = (first.ledger, active.len());
         let entries = (first.entry..).zip(batch.payloads.drain(..));
-        let entries = entries.map(|(entry, payload)| ((ledger, entry), payload, expected_reads));
+        let entries = entries.map(move |(entry, payload)| ((ledger, entry), payload, expected_reads));
         // Entries that the cache rejects are read from storage.
         let inserter = self.inserter.get_or_insert_with(|| self.core.entry_cache().inserter());
         inserter.insert_batch(entries, now);

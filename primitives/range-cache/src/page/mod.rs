@@ -324,11 +324,7 @@ impl<T> Page<T> {
 
     /// Moves the values in `won` into their slots, which the caller has claimed, and publishes them.
     fn fill_all(&self, won: u64, values: &mut Values<T>) -> u64 {
-        for slot in Bits(won) {
-            if let Some(value) = values.take(slot) {
-                self.fill(slot, value);
-            }
-        }
+        values.take_each(won, |slot, value| self.fill(slot, value));
         self.publish(won);
         won
     }

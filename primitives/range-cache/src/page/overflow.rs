@@ -41,7 +41,7 @@ use folio_sync::atomic::Ordering;
 use folio_sync::step;
 
 use super::{Fate, Owner, Page, Values};
-use crate::bits::Bits;
+use crate::bits::Runs;
 
 /// Values that were moved out of a list of pages. Dropping it drops them.
 pub(crate) struct Reclaimed<T> {
@@ -298,9 +298,11 @@ impl<T> Page<T> {
         // Both cases share one loop, so that the visitor is inlined and its state stays in registers.
         let mut left = seen;
         loop {
-            for slot in Bits(run) {
-                // SAFETY: `snapshot` or else `inside` pinned `page` before the slot was seen present in it.
-                unsafe { page.visit(slot, &mut visit) };
+            for slots in Runs(run) {
+                for slot in slots {
+                    // SAFETY: `snapshot` or else `inside` pinned `page` before the slot was seen present in it.
+                    unsafe { page.visit(slot, &mut visit) };
+                }
             }
             left &= !run;
             match &snapshot {

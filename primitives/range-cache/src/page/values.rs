@@ -53,6 +53,17 @@ impl<T> Values<T> {
         Some(unsafe { self.values[slot as usize].assume_init_read() })
     }
 
+    /// Removes the values in `mask`, and passes each to `receive`. If that panics, the rest of them are leaked.
+    #[inline]
+    pub(super) fn take_each(&mut self, mask: u64, mut receive: impl FnMut(u32, T)) {
+        let taken = self.mask & mask;
+        self.mask &= !mask;
+        for slot in Bits(taken) {
+            // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
+            receive(slot, unsafe { self.values[slot as usize].assume_init_read() });
+        }
+    }
+
     /// Returns an iterator over the values in slot order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         // SAFETY: the slot's bit is set, so it is initialized.
