@@ -79,6 +79,8 @@ pub struct FactoryParts {
     /// The cache, whose memory limits apply to all managed ledgers together. It also provides their clock.
     pub cache: CacheManager<Bytes>,
     /// The timers that run timeouts and other delayed work.
+    ///
+    /// If you close them while they are in use, run the jobs that were pending, because retries wait for those.
     pub timers: Arc<dyn Timers>,
     /// The workers that run appends.
     pub workers: Workers,

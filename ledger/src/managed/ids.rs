@@ -120,8 +120,8 @@ impl LedgerIdAllocator {
 
     /// Like [`reserve`](Self::reserve), for a new managed ledger.
     ///
-    /// Another process may have deleted one with the same name. The ID is greater than all of its IDs, so that
-    /// a reader that resumes from one of its positions skips nothing.
+    /// Another process may have deleted one with the same name. If the store counts takeovers, the ID is greater
+    /// than all IDs of that one, so that a reader that resumes from one of its positions skips nothing.
     pub(crate) fn reserve_first(&self, above: i64, timeout: Duration, done: Done<i64>) {
         self.allocate(Wanted { above, takeovers: self.takeovers() }, timeout, done);
     }
@@ -205,7 +205,7 @@ impl LedgerIdAllocator {
         let ids = self.clone();
         let block = self.block.lock();
         let above = block.waiters.iter().map(|(wanted, ..)| wanted.above).max().unwrap_or(-1);
-        let first = next.max(above + 1).max(block.floor);
+        let first = next.max(above + 1).max(block.floor).max(block.available.ids.end);
         drop(block);
         let end = first + BLOCK_SIZE;
         let reserved = Reserved { ids: first..end, takeovers: self.takeovers() };
@@ -252,7 +252,10 @@ impl LedgerIdAllocator {
         }
         block.is_refilling = false;
         let waiters = std::mem::take(&mut block.waiters);
-        if let Ok(reserved) = result {
+        // The block of a late response may precede the current one, and IDs must not go backwards.
+        if let Ok(reserved) = result
+            && reserved.ids.start >= block.available.ids.end
+        {
             block.available = reserved.clone();
         }
         drop(block);

@@ -11,7 +11,7 @@ use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Job, Mutex};
 
-use super::harness::ask;
+use super::harness::{Fault, Harness, Op, ask, retain_all};
 
 /// A store that applies each request after 2 to 3 ms.
 struct SlowMetadata {
@@ -138,4 +138,30 @@ fn after_a_takeover_only_a_new_managed_ledger_needs_a_new_block() {
     let created_again = ledger_id(&first, "moved", false);
     assert!(created_again > deleted, "{created_again} does not follow {deleted}");
     assert_eq!(ledger_id(&first, "other", false), created_again + 1);
+}
+
+#[test]
+fn late_response_does_not_bring_back_an_earlier_block() {
+    let harness = Harness::new();
+    let open = |name: &str| {
+        let opened = ask(|done| harness.factory.open_with(name, retain_all(), harness.sink.clone(), done));
+        harness.worker.run_all();
+        opened
+    };
+    // Use up the first block.
+    for name in 0..1_000 {
+        drop(open(&name.to_string()).result().unwrap());
+    }
+    harness.worker.run_all();
+
+    harness.stores.inject(Op::Commit, Fault::HoldResponse);
+    let _timed_out = open("slow");
+    assert_eq!(harness.stores.held_count(), 1);
+    harness.advance(retain_all().metadata_timeout);
+    let earlier = open("earlier").result().unwrap().last_confirmed().ledger;
+
+    harness.stores.release_all();
+    harness.worker.run_all();
+    let later = open("later").result().unwrap().last_confirmed().ledger;
+    assert!(earlier >= 2_000 && later > earlier, "{later} does not follow {earlier}");
 }

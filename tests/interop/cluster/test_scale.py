@@ -29,20 +29,22 @@ def test_a_moved_topic_reports_its_last_message(servers: Servers) -> None:
 
 def test_a_reader_skips_nothing_of_a_topic_that_another_broker_created_again(servers: Servers) -> None:
     with run_cluster(servers, "created-again", 2, "storageFlushIntervalMillis=5") as cluster:
-        cluster.admin("PUT", "again")
-        stale = None
+        # Each broker takes its ledger IDs from its own block.
+        sent = {}
+        with cluster.client() as client:
+            for broker in cluster.brokers:
+                name = next(name for name in map(str, range(100)) if cluster.owner(name) is broker)
+                sent[name] = client.create_producer(name).send(b"old")
+        topic = max(sent, key=lambda name: sent[name].ledger_id())
 
-        # Both brokers have reserved ledger IDs by the second round, so one of the moves is to the lower ones.
-        for index, owner in enumerate(cluster.brokers * 2):
-            cluster.admin("DELETE", "again?force=true")
-            cluster.move("again", owner)
-            with cluster.client() as client:
-                producer = client.create_producer("again")
-                sent = producer.send(b"%d" % index)
-                if stale is not None:
-                    reader = client.create_reader("again", stale)
-                    assert reader.read_next(10_000).data() == b"%d" % index
-                stale = sent
+        leaver = cluster.owner(topic)
+        survivor = next(broker for broker in cluster.brokers if broker is not leaver)
+        cluster.admin("DELETE", f"{topic}?force=true")
+        leaver.stop()
+
+        with cluster.client(survivor) as client:
+            client.create_producer(topic).send(b"new")
+            assert client.create_reader(topic, sent[topic]).read_next(10_000).data() == b"new"
 
 
 def test_a_slow_topic_is_replayed_with_few_requests(servers: Servers) -> None:

@@ -15,7 +15,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Pauses {
     ids: Vec<Arc<()>>,
     timer: TimerId,
-    /// Tells this timer's handler from that of an earlier one, which was cancelled.
+    /// Distinguishes this timer's handler from that of an earlier one, which was cancelled.
     request_id: u64,
 }
 

@@ -46,7 +46,7 @@ impl LedgerWriter {
         self.back_off(turn, delay)
     }
 
-    /// Stops sending and creating ledgers for `delay`, or until the current backoff ends.
+    /// Stops sending and creating ledgers for `delay`. Does nothing during a backoff.
     ///
     /// Returns `false` if the timer cannot be set.
     fn back_off(&mut self, turn: &Turn<Self>, delay: Duration) -> bool {
