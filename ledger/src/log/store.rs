@@ -19,7 +19,7 @@ use super::layout::Layout;
 use super::queue::{Change, Limits, Queued, Reply, check_size};
 use super::record::{LedgerKind, STORE_ID};
 use super::writer::Writer;
-use crate::future::ask;
+use crate::future::{Answer, ask};
 use crate::storage::layer::{Directory, RealDirectory, create_directory};
 use crate::storage::{
     BlockingStorage, FileOptions, FileStorage, LogStorage, MAX_GROUP_BYTES, METADATA_FILE, OpenError,
@@ -29,7 +29,8 @@ use crate::wait::wait;
 
 /// A directory of [`Log`]s that share its files, its syncs and one cache.
 ///
-/// Appends to different logs are synced together, so a thousand Raft groups need about as many syncs as one. Clones refer to the same store.
+/// Appends to different logs are synced together, so a thousand Raft groups need about as many syncs as one. Clones
+/// refer to the same store.
 ///
 /// ```
 /// use folio_ledger::{LogStore, wait};
@@ -113,7 +114,8 @@ impl LogStore {
     /// A new log is stored with its first change.
     ///
     /// # Errors
-    /// Fails if the name has more than 512 bytes, or if the log's records cannot be read.
+    /// Fails if the name has more than 512 bytes, if the store is [busy](LogError::Busy), or if the log's records
+    /// cannot be read.
     pub async fn log(&self, name: &str) -> Result<Log, LogError> {
         check_size("name", name.len(), MAX_GROUP_BYTES)?;
 
@@ -125,10 +127,11 @@ impl LogStore {
     /// Deletes the log with this name like [`Log::delete`], even if it is too damaged to be opened.
     ///
     /// # Errors
-    /// Fails if the name has more than 512 bytes, or if the store cannot write. Call it again then.
-    pub async fn delete(&self, name: &str) -> Result<(), LogError> {
-        check_size("name", name.len(), MAX_GROUP_BYTES)?;
-        Log(Arc::new(OpenLog::new(&self.0, name))).delete().await
+    /// Fails if the name has more than 512 bytes. If the store is [busy](LogError::Busy) or cannot write, call it
+    /// again.
+    pub fn delete(&self, name: &str) -> Answer<(), LogError> {
+        let change = check_size("name", name.len(), MAX_GROUP_BYTES).map(|()| Change::Delete);
+        Log(Arc::new(OpenLog::new(&self.0, name))).submit(change, Reply::Done)
     }
 
     /// Returns the names of the stored logs, in order.
@@ -156,8 +159,8 @@ impl LogStoreBuilder {
 
     /// Sets the size of the unfinished changes of all logs at which appends fail with [`LogError::Busy`].
     ///
-    /// Other changes fail at twice this size. A change counts as 256 bytes plus its payloads, and 64 bytes for each entry. A single change may exceed
-    /// the limit. Defaults to 256 MiB.
+    /// Other changes fail at twice this size. A change counts as 256 bytes plus its payloads, and 64 bytes for each
+    /// entry. A single change may exceed the limit. Defaults to 256 MiB.
     pub fn max_queued_bytes(mut self, bytes: usize) -> Self {
         self.max_queued_bytes = bytes;
         self

@@ -292,3 +292,15 @@ fn handles_of_one_name_share_a_log_and_deletion_resets_it() {
     drop(store);
     assert_eq!(contents(&open(small(), &directory)), payloads(3, 0..2));
 }
+
+#[test]
+fn deletion_by_name_applies_before_an_append_that_is_called_later() {
+    let store = small().open_in(SimDirectory::new()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+    fill(&log, 1, 0..3);
+
+    let deleted = store.delete("log");
+    assert_eq!(wait(log.append("kept")).unwrap(), 0);
+    wait(deleted).unwrap();
+    assert_eq!(contents(&log), ["kept"]);
+}
