@@ -89,7 +89,7 @@ def read_groups(page: str) -> dict[str, list[Bar]]:
             block_bar("Executor: submit from threads", "the fastest channel", handover),
             block_bar("Executor: submit from async tasks", "tokio's mpsc", submit_async),
             block_bar("Range cache: insert at the tail", "RwLock<BTreeMap>", tail),
-            block_bar("Range cache: insert with a size limit", "quick_cache", budget),
+            block_bar("Range cache: inserter with a size limit", "quick_cache", budget),
             block_bar("Completer: complete inline", "a boxed callback", completion),
         ],
         "Server: small messages, synced to disk": [

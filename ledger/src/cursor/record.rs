@@ -71,7 +71,7 @@ pub const INTERNAL_CURSOR_PROPERTY: &str = "folio.kind";
 
 /// The name reserved for a cursor that stores the state of deduplication.
 ///
-/// A repair treats this cursor as internal even without [`INTERNAL_CURSOR_PROPERTY`].
+/// A repair treats this cursor as internal even without [`INTERNAL_CURSOR_PROPERTY`], which older stores lack.
 #[doc(hidden)]
 pub const DEDUPLICATION_CURSOR: &str = "folio.deduplication";
 
