@@ -103,6 +103,7 @@ mod consumer;
 mod delivery_limits;
 mod dispatch;
 mod error;
+mod memory;
 mod options;
 mod publish;
 mod replicate;
@@ -132,6 +133,7 @@ pub use error::{
     AckError, CloseReason, Error, ErrorKind, MAX_PRODUCER_NAME_BYTES, OptionsError, ProducerError,
     PublishError, RemoteError, ReplicationError, SubscribeError, TopicError,
 };
+pub use memory::{MemoryReservation, MemoryUsage};
 pub use options::{
     BacklogQuota, BacklogQuotaPolicy, BrokerOptions, CompactionOptions, ConsumerOptions, Deduplication,
     DelayedDelivery, DispatchRate, InitialPosition, KeyOf, KeyShared, PayloadFormat, PublishRate,

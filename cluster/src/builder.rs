@@ -158,6 +158,12 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets the size of the cache of what was read from the bucket. The default is 128 MiB.
+    pub fn cache_bytes(mut self, bytes: usize) -> Self {
+        self.log.cache_bytes = bytes;
+        self
+    }
+
     /// Sets the maximum size of an entry, up to 256 MiB. The default is 5 MiB plus 64 KiB.
     pub fn max_entry_bytes(mut self, bytes: usize) -> Self {
         self.log.max_entry_bytes = bytes;

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore};
+use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore, RedbOptions};
 use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactory, StartError, ask, detach};
 use folio_sync::{Arc, Mutex};
 
-use super::{Broker, BrokerParts, Housekeeping, InheritedPolicies, OwnershipCheck};
+use super::{Broker, BrokerParts, Budget, Housekeeping, InheritedPolicies, OwnershipCheck};
 use crate::error::Error;
 use crate::options::{
     BrokerOptions, CompactionOptions, Deduplication, TopicOptions, TopicPolicies, TransactionOptions,
@@ -41,6 +41,7 @@ pub struct BrokerBuilder {
     ownership: Option<OwnershipCheck>,
     unload_idle_after: Option<Duration>,
     delete_on_unload: bool,
+    memory_budget: Option<u64>,
     splits_ranges: bool,
 }
 
@@ -120,6 +121,31 @@ impl BrokerBuilder {
         F: Future<Output = bool> + Send + 'static,
     {
         Self { ownership: Some(OwnershipCheck(Box::new(move |topic| Box::pin(may_open(topic))))), ..self }
+    }
+
+    /// Sets the memory that the broker stays within, in bytes. Defaults to no budget.
+    ///
+    /// As topics, subscriptions and [reservations](Broker::reserve_memory) grow towards 5/8 of the budget, the broker:
+    ///
+    /// 1. shrinks the [cache](Self::cache) and its limit on reads, and queues entries for Shared and `Key_Shared`
+    ///    consumers by position, to read them again;
+    /// 2. unloads idle topics early, unless they are [never unloaded](Self::unload_idle_after) or
+    ///    [would be deleted](Self::delete_on_unload);
+    /// 3. pauses the reading of the subscriptions that have many delayed messages;
+    /// 4. refuses new producers and subscriptions with [`LimitExceeded`](crate::ErrorKind::LimitExceeded).
+    ///
+    /// Nothing is lost, and acknowledgements and deletions still work. The budget also limits the metadata cache,
+    /// and the defaults of [`BrokerOptions::max_publish_bytes`] and [`CompactionOptions::max_key_bytes`]. It does not
+    /// cover the messages of an [in-memory](Self::in_memory) store, or those that client producers and consumers
+    /// buffer. Below about 128 MiB, the buffers that have a minimum size can exceed it.
+    ///
+    /// ```
+    /// let broker = folio_broker::Broker::builder().memory_budget(256 << 20).in_memory()?;
+    /// assert_eq!(broker.memory_usage().map(|usage| usage.topics), Some(0));
+    /// # Ok::<(), folio_broker::Error>(())
+    /// ```
+    pub fn memory_budget(self, bytes: u64) -> Self {
+        Self { memory_budget: Some(bytes), ..self }
     }
 
     /// Sets the options of the cache that all topics share.
@@ -202,7 +228,8 @@ impl BrokerBuilder {
 
     /// Starts a broker on the caller's stores, threads, timers and clock.
     ///
-    /// The settings for threads, the cache and files do not apply.
+    /// The settings for threads, the cache and files do not apply. A [budget](Self::memory_budget) resizes the
+    /// factory's cache.
     ///
     /// # Errors
     /// Fails if an option is invalid.
@@ -218,7 +245,8 @@ impl BrokerBuilder {
         let mut topic = self.policies.apply_to(&self.options.topic);
         topic.deduplication = topic.deduplication.map(|settings| self.deduplication.unwrap_or(settings));
         topic.validate()?;
-        Ok(BrokerOptions { topic, ..self.options.clone() })
+        let max_publish_bytes = self.options.max_publish_bytes.or(self.memory_budget.map(|bytes| bytes / 32));
+        Ok(BrokerOptions { topic, max_publish_bytes, ..self.options.clone() })
     }
 
     fn start(
@@ -226,7 +254,12 @@ impl BrokerBuilder {
         build: impl FnOnce(FactoryBuilder) -> Result<LedgerFactory, StartError>,
     ) -> Result<Broker, Error> {
         let options = self.validated_options()?;
-        let factory = build(std::mem::replace(&mut self.factory, LedgerFactory::builder()))?;
+        let mut factory = std::mem::replace(&mut self.factory, LedgerFactory::builder());
+        if let Some(budget) = self.memory_budget {
+            let cache_bytes = RedbOptions::default().cache_bytes.min(to_usize(budget / 32));
+            factory = factory.metadata_cache_bytes(cache_bytes);
+        }
+        let factory = build(factory)?;
         // Spread a topic's work over the threads, so that its producers do not slow down its consumers.
         let [dispatchers, producers] =
             [1, 2].map(|offset| Dispatchers::after_ledgers(factory.owned_workers(), offset));
@@ -245,7 +278,16 @@ impl BrokerBuilder {
         parts: BrokerParts,
         producer_executors: Option<Dispatchers>,
     ) -> Result<Broker, Error> {
+        let mut compaction = self.compaction;
+        if let Some(budget) = self.memory_budget
+            && compaction.max_key_bytes == CompactionOptions::default().max_key_bytes
+        {
+            compaction.max_key_bytes = compaction.max_key_bytes.min(to_usize(budget / 16));
+        }
+
+        let configured_cache = parts.factory.parts().cache.options();
         let housekeeping = Housekeeping {
+            budget: self.memory_budget.map(|bytes| Budget { bytes, configured_cache }),
             producer_executors,
             unload_idle_after: self.unload_idle_after,
             delete_on_unload: self.delete_on_unload,
@@ -254,14 +296,19 @@ impl BrokerBuilder {
             ownership: self.ownership,
             policies: self.policies,
             deduplication: self.deduplication,
-            compaction: self.compaction,
+            compaction,
             transactions: self.transactions,
             sweep: Mutex::default(),
         };
         let broker = Broker::with_housekeeping(options, parts, Some(housekeeping))?;
+        broker.start_balancing();
         broker.schedule_maintenance();
         Ok(broker)
     }
+}
+
+fn to_usize(bytes: u64) -> usize {
+    bytes.try_into().unwrap_or(usize::MAX)
 }
 
 impl Broker {
@@ -297,6 +344,7 @@ impl Broker {
             ownership: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
             delete_on_unload: false,
+            memory_budget: None,
             splits_ranges: false,
         }
     }

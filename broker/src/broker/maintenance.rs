@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use folio_ledger::Done;
+use folio_sync::time::Instant;
 
 use super::Broker;
 use crate::topic::{Topic, TopicState};
@@ -12,6 +13,13 @@ use crate::util::retry::schedule;
 /// The interval between maintenance runs, unless idle topics are unloaded sooner than that.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A topic that nothing uses.
+pub(super) struct IdleTopic {
+    pub(super) topic: Topic,
+    /// When it was first found idle, or `None` if that is now.
+    pub(super) since: Option<Instant>,
+}
 
 impl Broker {
     /// Sets the maintenance timer, unless it is already set or the broker is shut down.
@@ -46,6 +54,7 @@ impl Broker {
         if let Some(idle_limit) = self.unload_idle_after() {
             self.unload_idle_topics(idle_limit);
         }
+        self.balance_memory();
         let topics = self.0.registry.lock().open();
         for topic in &topics {
             if self.ownership_check().is_some() && !topic.is_usable() {
@@ -67,21 +76,33 @@ impl Broker {
 
     /// Unloads the topics that have been idle, and not requested, for `idle_limit`.
     fn unload_idle_topics(&self, idle_limit: Duration) {
-        let (now, mut topics) = (self.clock().now(), self.0.registry.lock().open());
+        let now = self.clock().now();
+        for IdleTopic { topic, since } in self.mark_idle_topics() {
+            if since.is_some_and(|since| now.since(since) >= idle_limit) {
+                self.unload_idle(&topic);
+            }
+        }
+    }
+
+    /// Records which topics are idle, and returns them. A request for a topic removes its mark.
+    pub(super) fn mark_idle_topics(&self) -> Vec<IdleTopic> {
+        let now = self.clock().now();
+        let mut topics = self.0.registry.lock().open();
         topics.retain(|topic| topic.0.is_idle(|| self.topic_defaults(topic.name())));
+
         let mut registry = self.0.registry.lock();
         let previous = std::mem::take(&mut registry.idle_since);
         let since = |topic: &Topic| previous.get(topic.name()).copied();
         registry.idle_since =
             topics.iter().map(|topic| (topic.name().to_owned(), since(topic).unwrap_or(now))).collect();
         drop(registry);
-        for topic in &topics {
-            match since(topic) {
-                // A closed topic frees nothing, so trim the consumed entries first.
-                None => topic.ledger().reclaim(),
-                Some(since) if now.since(since) >= idle_limit => self.unload_idle(topic),
-                Some(_) => {}
-            }
+
+        let idle: Vec<_> =
+            topics.into_iter().map(|topic| IdleTopic { since: since(&topic), topic }).collect();
+        for newly_idle in idle.iter().filter(|idle| idle.since.is_none()) {
+            // A closed topic frees nothing, so trim the consumed entries first.
+            newly_idle.topic.ledger().reclaim();
         }
+        idle
     }
 }

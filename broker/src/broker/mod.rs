@@ -8,6 +8,7 @@ mod connector;
 mod inherited;
 mod inspect;
 mod maintenance;
+mod memory;
 mod ownership;
 mod parts;
 mod registry;
@@ -27,6 +28,7 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
 use self::inherited::InheritedPolicies;
+use self::memory::Budget;
 use self::ownership::OwnershipCheck;
 use self::registry::TopicRegistry;
 use self::sweep::Sweep;
@@ -34,6 +36,7 @@ use self::transactions::Resolver;
 use crate::compact;
 use crate::dispatch::UnackedLimiter;
 use crate::error::OptionsError;
+use crate::memory::Memory;
 use crate::options::{BrokerOptions, CompactionOptions, Deduplication, TopicPolicies, TransactionOptions};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::topic::{Dispatchers, SharedOptions, TopicContext};
@@ -56,6 +59,7 @@ struct Housekeeping {
     producer_executors: Option<Dispatchers>,
     unload_idle_after: Option<Duration>,
     delete_on_unload: bool,
+    budget: Option<Budget>,
     splits_ranges: bool,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
@@ -134,7 +138,10 @@ impl Broker {
             housekeeping.as_ref().map(|housekeeping| housekeeping.transactions).unwrap_or_default(),
             housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.ownership.is_none()),
         ));
+        let budget = housekeeping.as_ref().and_then(|housekeeping| housekeeping.budget.as_ref());
+        let memory = budget.map(|budget| Arc::new(Memory::new(budget.bytes, Arc::clone(&timers))));
         let context = TopicContext {
+            memory,
             records,
             compaction,
             factory,

@@ -32,7 +32,10 @@ pub(super) fn after_topic_error(error: &TopicError) -> bool {
 pub(super) fn after_producer_error(error: &SendError, is_waiting: bool) -> bool {
     match error {
         SendError::Producer(
-            ProducerError::Busy | ProducerError::TooMany | ProducerError::Closed(CloseReason::Quota),
+            ProducerError::Busy
+            | ProducerError::TooMany
+            | ProducerError::MemoryBudget { .. }
+            | ProducerError::Closed(CloseReason::Quota),
         ) => !is_waiting,
         SendError::Topic(error) if !is_waiting => after_topic_error(error),
         error => error.is_retryable(),

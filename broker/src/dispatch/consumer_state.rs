@@ -56,6 +56,8 @@ pub(crate) struct ConsumerState {
     /// Set if the consumer stands for a remote client.
     batch_acks: OnceLock<BatchAcks>,
     pub(crate) ack_gate: AckGate,
+    /// In a Failover subscription, how far the consumer is from its topic on the hash ring.
+    pub(super) ring_distance: OnceLock<u32>,
     /// The consumer's index in the shared dispatcher plus 1, or 0 for none. Only the dispatcher uses it.
     index: AtomicU32,
 }
@@ -93,6 +95,7 @@ impl ConsumerState {
             key_filter: OnceLock::new(),
             batch_acks: OnceLock::new(),
             ack_gate: AckGate::default(),
+            ring_distance: OnceLock::new(),
             index: AtomicU32::new(0),
         }
     }

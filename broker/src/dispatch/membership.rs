@@ -130,27 +130,30 @@ impl Membership {
     fn failover_consumer(&self, topic: &str) -> Option<Arc<ConsumerState>> {
         let priority = self.consumers.iter().map(|consumer| consumer.options.priority).min()?;
         let candidates = self.consumers.iter().filter(|consumer| consumer.options.priority == priority);
-        let mut candidates: Vec<_> = candidates.collect();
-        // The sort is stable, so consumers with the same name stay in join order.
-        candidates.sort_by(|left, right| left.options.name.cmp(&right.options.name));
         let partition = topic.rsplit_once("-partition-").and_then(|(_, number)| number.parse::<usize>().ok());
-        let selected = if let Some(partition) = partition {
-            partition % candidates.len()
-        } else {
-            candidates.dedup_by_key(|consumer| consumer.options.name.clone());
-            let points_of = |(index, consumer): (usize, &&Arc<ConsumerState>)| {
-                let name = consumer.options.name.clone();
-                // If points collide, the last consumer gets them.
-                (0..RING_POINTS).map(move |point| (ring_hash(&format!("{name}{point}")), Reverse(index)))
-            };
-            let ring: Vec<_> = candidates.iter().enumerate().flat_map(points_of).collect();
-            let topic = ring_hash(&full_name(topic));
-            // Take the first point at or after the topic's hash, wrapping around the end of the ring.
-            let next = ring.iter().filter(|(point, _)| *point >= topic).min();
-            next.or_else(|| ring.iter().min())?.1.0
+        if let Some(partition) = partition {
+            // Consumers with the same name stay in join order.
+            let mut candidates: Vec<_> = candidates.enumerate().collect();
+            let index = partition % candidates.len();
+            let (_, (_, selected), _) = candidates.select_nth_unstable_by(index, |left, right| {
+                (&left.1.options.name, left.0).cmp(&(&right.1.options.name, right.0))
+            });
+            return Some(Arc::clone(selected));
+        }
+
+        // If points collide, the last name gets them. Of consumers with the same name, the first to join does.
+        let topic_hash = ring_hash(&full_name(topic));
+        let rank = |consumer: &'_ Arc<ConsumerState>| {
+            *consumer.ring_distance.get_or_init(|| ring_distance(&consumer.options.name, topic_hash))
         };
-        candidates.get(selected).map(|consumer| Arc::clone(consumer))
+        candidates.min_by_key(|&consumer| (rank(consumer), Reverse(&consumer.options.name))).map(Arc::clone)
     }
+}
+
+/// Returns the distance from `topic_hash` to the next point of the consumer `name`, around the end of the ring.
+fn ring_distance(name: &str, topic_hash: u32) -> u32 {
+    let points = (0..RING_POINTS).map(|point| ring_hash(&format!("{name}{point}")));
+    points.map(|point| point.wrapping_sub(topic_hash)).min().unwrap_or(u32::MAX)
 }
 
 /// Returns the hash of `text` on the Failover ring. Like Pulsar's, it has no sign bit.

@@ -19,6 +19,7 @@ use super::unacked_limiter::UnackedLimiter;
 use crate::consumer::Message;
 use crate::delivery_limits::DeliveryLimits;
 use crate::error::CloseReason;
+use crate::memory::Charge;
 use crate::options::{PayloadFormat, SubscriptionOptions};
 
 /// The counters and gauges for a subscription's statistics.
@@ -111,6 +112,8 @@ pub(crate) struct DispatchState {
     pub(super) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(super) unacked_limiter: Option<Arc<UnackedLimiter>>,
+    /// Counts the subscription against the memory budget, if the broker has one.
+    pub(super) charge: Option<Charge>,
     /// Whether `Key_Shared` splits ranges, instead of using consistent hashing.
     pub(super) splits_ranges: bool,
     pub(super) notifier: Arc<Notifier>,
@@ -139,6 +142,7 @@ pub(crate) struct DispatchContext {
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
+    pub(crate) charge: Option<Charge>,
     pub(crate) splits_ranges: bool,
 }
 
@@ -158,6 +162,7 @@ impl DispatchState {
             timers,
             clock,
             unacked_limiter,
+            charge,
             splits_ranges,
         } = context;
         Self {
@@ -171,6 +176,7 @@ impl DispatchState {
             timers,
             clock,
             unacked_limiter,
+            charge,
             splits_ranges,
             notifier,
             closed: AtomicBool::new(false),

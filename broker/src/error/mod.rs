@@ -136,6 +136,13 @@ pub enum ProducerError {
     /// The request was dropped because the topic was closed or its threads have stopped.
     #[error("the request was dropped: the topic was closed, or its threads have stopped")]
     Unanswered,
+    /// The broker has reached its [memory budget](crate::BrokerBuilder::memory_budget).
+    #[error("the broker's memory budget of {} MiB has no room for another producer", budget >> 20)]
+    #[non_exhaustive]
+    MemoryBudget {
+        /// The budget, in bytes.
+        budget: u64,
+    },
 }
 
 impl ProducerError {
@@ -145,7 +152,7 @@ impl ProducerError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Closed(reason) => reason.is_retryable(),
-            Self::Busy | Self::TooMany | Self::Unanswered => true,
+            Self::Busy | Self::TooMany | Self::Unanswered | Self::MemoryBudget { .. } => true,
             Self::Fenced | Self::Name { .. } | Self::Storage(_) => false,
         }
     }
@@ -246,6 +253,13 @@ pub enum SubscribeError {
         "a compacted consumer needs an Exclusive or Failover subscription of a topic whose messages have keys"
     )]
     NotCompactable,
+    /// The broker has reached its [memory budget](crate::BrokerBuilder::memory_budget).
+    #[error("the broker's memory budget of {} MiB has no room for another subscription", budget >> 20)]
+    #[non_exhaustive]
+    MemoryBudget {
+        /// The budget, in bytes.
+        budget: u64,
+    },
 }
 
 impl SubscribeError {
@@ -254,7 +268,7 @@ impl SubscribeError {
         match self {
             Self::Closed(reason) => reason.is_retryable(),
             Self::Cursor(error) => is_retryable_after_reopen(error),
-            Self::Busy | Self::Moving | Self::Unanswered => true,
+            Self::Busy | Self::Moving | Self::Unanswered | Self::MemoryBudget { .. } => true,
             Self::Hashes | Self::RetryDelays | Self::OtherKind | Self::RawTopic | Self::NotCompactable => {
                 false
             }

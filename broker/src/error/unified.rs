@@ -17,7 +17,7 @@ pub enum ErrorKind {
     InUse,
     /// A name, setting or message is invalid or too large.
     InvalidInput,
-    /// The backlog quota is exceeded, the topic has too many producers, or a limit on transactions is reached.
+    /// The backlog quota, the memory budget, or a limit on producers or transactions is reached.
     LimitExceeded,
     /// The topic is terminated.
     Terminated,
@@ -245,6 +245,7 @@ impl Cause for SubscribeError {
                 ErrorKind::InvalidInput
             }
             Self::Busy | Self::OtherKind => ErrorKind::InUse,
+            Self::MemoryBudget { .. } => ErrorKind::LimitExceeded,
             Self::Moving | Self::Unanswered => ErrorKind::Interrupted,
             Self::Closed(reason) => reason.kind(),
             Self::Cursor(error) => cursor_kind(error),
@@ -259,7 +260,7 @@ impl Cause for ProducerError {
             Self::Busy => ErrorKind::InUse,
             Self::Fenced => ErrorKind::Closed,
             Self::Name { .. } => ErrorKind::InvalidInput,
-            Self::TooMany => ErrorKind::LimitExceeded,
+            Self::TooMany | Self::MemoryBudget { .. } => ErrorKind::LimitExceeded,
             Self::Closed(reason) => reason.kind(),
             Self::Storage(_) => ErrorKind::Storage,
             Self::Unanswered => ErrorKind::Interrupted,

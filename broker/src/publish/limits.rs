@@ -64,6 +64,11 @@ impl PublishBufferLimiter {
         self.bytes.wait(|| resume(&self.paused));
     }
 
+    /// Returns the bytes in flight, plus what threads have reserved in advance.
+    pub(crate) fn reserved(&self) -> u64 {
+        self.bytes.reserved()
+    }
+
     /// Returns `true` if any of `producers` is paused.
     pub(super) fn has_paused(&self, producers: &[Arc<ProducerState>]) -> bool {
         let paused = self.paused.lock();

@@ -150,11 +150,12 @@ impl Publisher {
     fn remove_dead_conflicts(this: &Arc<Self>, options: &ProducerOptions) {
         let is_shared = |access| access == AccessMode::Shared;
         let live: Vec<_> = {
-            let conflicts = |other: &&Arc<ProducerState>| {
-                let has_same_name = options.name.as_deref() == Some(&other.name);
-                has_same_name || !is_shared(options.access) || !is_shared(other.access)
-            };
-            this.registry.lock().live.values().filter(conflicts).map(Arc::clone).collect()
+            let registry = this.registry.lock();
+            if is_shared(options.access) && !registry.has_exclusive() {
+                options.name.iter().filter_map(|name| registry.live.get(name)).map(Arc::clone).collect()
+            } else {
+                registry.live.values().map(Arc::clone).collect()
+            }
         };
         // Waiting requests go first. Otherwise, removing a dead producer could admit a dead request.
         this.remove_dead_requests(|other| !is_shared(other.access));
@@ -267,19 +268,19 @@ impl Publisher {
         {
             sequences.get_or_init(|| tracked);
         }
-        let producer = Arc::new(ProducerState {
+        let is_chunking = this.has_unfinished_message(&name);
+        let producer = this.producers.insert(|index| ProducerState {
             name: name.clone(),
             epoch: request.options.epoch,
             access: request.options.access,
             listener: Arc::clone(&request.listener),
             gate: Gate::default(),
-            index: this.producers.free_index(),
+            index,
             close_reason: AtomicU8::new(CloseReason::ByOwner as u8),
-            is_chunking: AtomicBool::new(this.has_unfinished_message(&name)),
+            is_chunking: AtomicBool::new(is_chunking),
             sequences,
             publisher: Arc::clone(this),
         });
-        this.producers.insert(&producer);
         registry.live.insert(name, Arc::clone(&producer));
         Ok(Producer(producer))
     }

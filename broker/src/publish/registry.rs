@@ -153,6 +153,11 @@ impl ProducerRegistry {
         self.producers().next().is_some() || !self.waiting.is_empty() || self.awaiting_epoch.is_some()
     }
 
+    /// Returns `true` if a producer has exclusive access. It is then the only one that is connected.
+    pub(super) fn has_exclusive(&self) -> bool {
+        self.live.values().next().is_some_and(|producer| producer.access != AccessMode::Shared)
+    }
+
     pub(super) fn is_draining(&self, name: &str) -> bool {
         self.draining.iter().any(|(producer, _)| producer.name == name)
     }
@@ -224,14 +229,13 @@ impl ProducerRegistry {
             return Decision::Wait;
         }
         let name = options.name.as_deref();
-        let mut others = self.live.values().filter(|other| Some(other.name.as_str()) != name).peekable();
+        let has_others = self.live.keys().any(|other| Some(other.as_str()) != name);
         let has_conflict = match options.access {
             AccessMode::Shared => {
                 let is_exclusive = |request: &ProducerRequest| request.options.access != AccessMode::Shared;
-                others.any(|other| other.access != AccessMode::Shared)
-                    || self.waiting.iter().any(is_exclusive)
+                has_others && self.has_exclusive() || self.waiting.iter().any(is_exclusive)
             }
-            AccessMode::Exclusive => others.peek().is_some(),
+            AccessMode::Exclusive => has_others,
             AccessMode::ExclusiveWithFencing | AccessMode::WaitForExclusive => false,
         };
         let existing = name.and_then(|name| self.live.get(name));

@@ -8,29 +8,52 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
 use super::ProducerState;
+use crate::util::StdArc;
 
-/// Number of slots in a page, which is copied whenever one of its slots changes.
+/// Number of slots in a page, which is copied if one of its slots changes while a snapshot has it.
 const PAGE_LEN: usize = 32;
 
-type Page = Arc<Vec<Option<Arc<ProducerState>>>>;
+type Page = StdArc<Vec<Option<Arc<ProducerState>>>>;
 
-/// An immutable snapshot of a [`ProducerTable`].
 #[derive(Clone, Default)]
-pub(super) struct TableSnapshot(Option<Arc<Vec<Page>>>);
+struct Slots {
+    pages: Vec<Page>,
+    /// The number of slots that have ever been used.
+    len: u32,
+    /// The indexes below `len` that have no producer.
+    vacant: Vec<u32>,
+}
 
-impl TableSnapshot {
-    fn pages(&self) -> &[Page] {
-        self.0.as_ref().map_or(&[], |pages| pages)
-    }
+impl Slots {
+    /// Returns the slot `index`, which must be at most `len`.
+    fn slot_mut(&mut self, index: u32) -> &mut Option<Arc<ProducerState>> {
+        let page_index = index as usize / PAGE_LEN;
+        if page_index == self.pages.len() {
+            self.pages.push(Page::default());
+        }
 
-    #[inline]
-    pub(super) fn producer(&self, index: u32) -> Option<&Arc<ProducerState>> {
-        let index = index as usize;
-        self.pages().get(index / PAGE_LEN)?.get(index % PAGE_LEN)?.as_ref()
+        let page = StdArc::make_mut(&mut self.pages[page_index]);
+        if index == self.len {
+            self.len += 1;
+            page.push(None);
+        }
+        &mut page[index as usize % PAGE_LEN]
     }
 }
 
-/// The producers of a topic, by index. The lock is held only to take a snapshot or replace a page.
+/// An immutable snapshot of a [`ProducerTable`].
+#[derive(Clone, Default)]
+pub(super) struct TableSnapshot(Option<StdArc<Slots>>);
+
+impl TableSnapshot {
+    #[inline]
+    pub(super) fn producer(&self, index: u32) -> Option<&Arc<ProducerState>> {
+        let index = index as usize;
+        self.0.as_ref()?.pages.get(index / PAGE_LEN)?.get(index % PAGE_LEN)?.as_ref()
+    }
+}
+
+/// The producers of a topic, by index. The lock is held only to take a snapshot or change a slot.
 #[derive(Clone, Default)]
 pub(crate) struct ProducerTable(Arc<Mutex<TableSnapshot>>);
 
@@ -39,38 +62,30 @@ impl ProducerTable {
         self.0.lock().clone()
     }
 
-    /// Returns the lowest unused index, without reserving it. The caller must serialize insertions.
-    pub(super) fn free_index(&self) -> u32 {
-        let snapshot = self.snapshot();
-        (0..=u32::MAX).find(|index| snapshot.producer(*index).is_none()).unwrap_or(u32::MAX)
-    }
+    /// Inserts the producer that `create` makes with an unused index. `create` runs under the lock.
+    pub(super) fn insert(&self, create: impl FnOnce(u32) -> ProducerState) -> Arc<ProducerState> {
+        let mut current = self.0.lock();
+        let slots = StdArc::make_mut(current.0.get_or_insert_default());
 
-    pub(super) fn insert(&self, producer: &Arc<ProducerState>) {
-        self.set(producer.index, Some(Arc::clone(producer)));
+        let index = slots.vacant.pop().unwrap_or(slots.len);
+        Arc::clone(slots.slot_mut(index).insert(Arc::new(create(index))))
     }
 
     /// Removes `producer`. Must not be called under a lock, because it may drop the producer.
-    pub(super) fn remove(&self, producer: &ProducerState) {
-        self.set(producer.index, None);
-    }
-
-    fn set(&self, index: u32, producer: Option<Arc<ProducerState>>) {
-        let slot = index as usize;
+    pub(super) fn remove(&self, producer: &Arc<ProducerState>) {
         let mut current = self.0.lock();
-        let mut pages = current.pages().to_vec();
-        if pages.len() <= slot / PAGE_LEN {
-            pages.resize_with(slot / PAGE_LEN + 1, Page::default);
+        if !current.producer(producer.index).is_some_and(|found| Arc::ptr_eq(found, producer)) {
+            return;
         }
-        let mut page = (*pages[slot / PAGE_LEN]).clone();
-        if page.len() <= slot % PAGE_LEN {
-            page.resize_with(slot % PAGE_LEN + 1, || None);
+
+        let slots = StdArc::make_mut(current.0.get_or_insert_default());
+        let removed = slots.slot_mut(producer.index).take();
+        slots.vacant.push(producer.index);
+        if slots.vacant.len() == slots.len as usize {
+            current.0 = None;
         }
-        page[slot % PAGE_LEN] = producer;
-        pages[slot / PAGE_LEN] = Arc::new(page);
-        // An empty table frees all of its pages.
-        let is_used = pages.iter().any(|page| page.iter().any(Option::is_some));
-        let previous = std::mem::replace(&mut *current, TableSnapshot(is_used.then(|| Arc::new(pages))));
+
         drop(current);
-        contained(|| drop(previous));
+        contained(|| drop(removed));
     }
 }

@@ -354,10 +354,12 @@ impl Subscription {
     }
 
     /// Makes the dispatcher free its spare buffers, if it has delivered anything since it last did.
+    ///
+    /// Also makes it drop its queued payloads if other subscriptions may need the memory.
     pub(crate) fn shrink(&self) {
         let counters = &self.0.state.counters;
         let delivered = counters.delivered.get();
-        if delivered != counters.delivered_at_shrink.get() {
+        if delivered != counters.delivered_at_shrink.get() || self.0.state.should_shed_payloads() {
             counters.delivered_at_shrink.set(delivered);
             self.0.demand(SHRINK);
         }

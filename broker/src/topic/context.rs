@@ -10,6 +10,7 @@ use folio_sync::{Arc, Executor, arc_dyn};
 
 use crate::compact;
 use crate::dispatch::UnackedLimiter;
+use crate::memory::Memory;
 use crate::options::{Deduplication, TopicOptions, TopicPolicies};
 use crate::publish::{PublishBufferLimiter, RateLimiter};
 use crate::replicate::Clusters;
@@ -70,6 +71,8 @@ pub(crate) struct TopicContext {
     pub(crate) dispatchers: Dispatchers,
     pub(crate) timers: Arc<dyn Timers>,
     pub(crate) clock: Arc<dyn Clock>,
+    /// `None` if the broker has no budget.
+    pub(crate) memory: Option<Arc<Memory>>,
     pub(crate) buffer_limiter: Option<Arc<PublishBufferLimiter>>,
     pub(crate) rate_limiter: Option<Arc<RateLimiter>>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
@@ -80,6 +83,16 @@ pub(crate) struct TopicContext {
     pub(crate) policy_changes: SerialQueue,
     pub(crate) compaction: Arc<compact::Shared>,
     pub(crate) records: Arc<Records>,
+}
+
+impl TopicContext {
+    /// Fails with the size of the memory budget, unless that has room for `bytes` more.
+    pub(super) fn check_memory(&self, bytes: u64) -> Result<(), u64> {
+        match &self.memory {
+            Some(memory) if !Memory::admits(memory, bytes) => Err(memory.budget()),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Topic and ledger options, reference-counted so that topics can share them.

@@ -21,6 +21,7 @@ use self::replication::Remotes;
 use self::subscriptions::SubscriptionRegistry;
 use self::transactions::Transactions;
 use crate::error::{CloseReason, ProducerError, TopicError};
+use crate::memory::{Memory, Purpose, TOPIC_BYTES};
 use crate::options::{TopicOptions, TopicPolicies};
 use crate::publish::{
     Dedup, PendingPublish, Producer, ProducerListener, ProducerOptions, ProducerRequest, ProducerTable,
@@ -138,6 +139,10 @@ impl Topic {
             producers,
             dedup,
         );
+        // Dropping the state releases this. A topic is never refused, because it must be open to be deleted.
+        if let Some(memory) = &context.memory {
+            Memory::add(memory, Purpose::Topics, TOPIC_BYTES);
+        }
         let topic = Self(StdArc::new(TopicState {
             publisher: Arc::new(publisher),
             subscriptions: Mutex::default(),
@@ -183,6 +188,9 @@ impl Topic {
         listener: impl ProducerListener,
         done: Done<Producer, ProducerError>,
     ) {
+        if let Err(budget) = self.0.context.check_memory(0) {
+            return done.complete(Err(ProducerError::MemoryBudget { budget }));
+        }
         Publisher::add_producer(&self.0.publisher, ProducerRequest::new(options, listener, done));
     }
 
@@ -369,6 +377,14 @@ impl TopicState {
     /// Returns `true` if the topic has any producers or consumers.
     pub(crate) fn is_in_use(&self) -> bool {
         self.publisher.has_producers() || self.has_consumers()
+    }
+}
+
+impl Drop for TopicState {
+    fn drop(&mut self) {
+        if let Some(memory) = &self.context.memory {
+            memory.subtract(Purpose::Topics, TOPIC_BYTES);
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use folio_sync::Arc;
 use crate::backlog;
 use crate::dispatch::{DispatchContext, ENTRIES, Notifier, start_property};
 use crate::error::{CloseReason, SubscribeError};
+use crate::memory::{Charge, Purpose, SUBSCRIPTION_BYTES};
 use crate::options::{PayloadFormat, SubscriptionOptions, SubscriptionType};
 use crate::subscription::{Subscription, SubscriptionStatistics, find_time, from_cursor, to_cursor};
 use crate::topic::{Topic, TopicState};
@@ -116,7 +117,12 @@ impl Topic {
             drop(registry);
             return done.complete(Err(SubscribeError::Closed(reason)));
         }
+        let is_open = options.is_durable && registry.durable.contains_key(name);
         drop(registry);
+        if !is_open && let Err(budget) = this.context.check_memory(SUBSCRIPTION_BYTES) {
+            return done.complete(Err(SubscribeError::MemoryBudget { budget }));
+        }
+
         let mut properties = to_cursor(properties);
         // The snapshot may have entries at `start`, although the cursor cannot start there.
         properties.extend(this.features.compactor().and_then(|_| start_property(start)));
@@ -196,10 +202,18 @@ impl Topic {
         let weak = StdArc::downgrade(&subscription.0);
         let upgrade: WeakSubscription = Box::new(move || weak.upgrade().map(Subscription::from_inner));
         // An upgraded reference may be the last one, so keep them all until the lock is released.
+        let mut strong_refs = Vec::new();
         let mut registry = this.subscriptions.lock();
-        let strong_refs: Vec<_> = registry.non_durable.iter().map(|upgrade| upgrade()).collect();
-        let mut is_alive = strong_refs.iter().map(Option::is_some);
-        registry.non_durable.retain(|_| is_alive.next().unwrap_or(true));
+        // Ended subscriptions are removed only when the list would grow, which keeps the total cost linear.
+        if registry.non_durable.len() == registry.non_durable.capacity() {
+            strong_refs.extend(registry.non_durable.iter().map(|upgrade| upgrade()));
+            let mut is_alive = strong_refs.iter().map(Option::is_some);
+            registry.non_durable.retain(|_| is_alive.next().unwrap_or(true));
+
+            let alive = registry.non_durable.len();
+            registry.non_durable.shrink_to(2 * alive);
+            registry.non_durable.reserve(alive);
+        }
         registry.non_durable.push(upgrade);
         let close_reason = registry.close_reason;
         drop(registry);
@@ -403,7 +417,9 @@ impl TopicState {
     }
 
     fn dispatch_context(&self, subscription: &str) -> DispatchContext {
+        let memory = self.context.memory.as_ref();
         DispatchContext {
+            charge: memory.map(|memory| Charge::new(memory, Purpose::Topics, SUBSCRIPTION_BYTES)),
             topic: self.ledger.name().to_owned(),
             subscription: subscription.to_owned(),
             format: self.publisher.options.contents,

@@ -18,6 +18,7 @@ mod helpers;
 mod inherited;
 mod keys;
 mod lifecycle;
+mod memory;
 mod ownership;
 mod producers;
 mod quotas;

@@ -298,8 +298,15 @@ pub(crate) struct TestNode {
     pub(crate) metadata_reads: Arc<Mutex<usize>>,
     cache_bytes: u64,
     /// Set if the builder started the broker.
-    compaction: Option<CompactionOptions>,
+    built: Option<Built>,
     pub(crate) cache: CacheManager<Bytes>,
+}
+
+/// The settings that only the builder has.
+#[derive(Clone, Copy, Default)]
+struct Built {
+    compaction: CompactionOptions,
+    memory_budget: Option<u64>,
 }
 
 /// Returns topic options that retain all messages, even acknowledged ones.
@@ -330,8 +337,17 @@ impl TestNode {
         let options = BrokerOptions { topic, ..BrokerOptions::default() };
         Self::start(
             (FaultyStorage::default(), Arc::new(MemoryMetadata::new())),
-            (1 << 20, Some(compaction)),
+            (1 << 20, Some(Built { compaction, ..Built::default() })),
             options,
+        )
+    }
+
+    /// Like [`built`](Self::built), with a memory budget and a cache that could fill it.
+    pub(crate) fn with_memory_budget(bytes: u64) -> Self {
+        Self::start(
+            (FaultyStorage::default(), Arc::new(MemoryMetadata::new())),
+            (bytes, Some(Built { memory_budget: Some(bytes), ..Built::default() })),
+            BrokerOptions::default(),
         )
     }
 
@@ -348,7 +364,7 @@ impl TestNode {
 
     fn start(
         (storage, metadata): (FaultyStorage, Arc<MemoryMetadata>),
-        (cache_bytes, compaction): (u64, Option<CompactionOptions>),
+        (cache_bytes, built): (u64, Option<Built>),
         mut options: BrokerOptions,
     ) -> Self {
         let (worker, clock) = (ManualExecutor::new(), ManualClock::new());
@@ -371,12 +387,12 @@ impl TestNode {
         let broker_clock = FaultyClock(clock.clone(), Arc::default());
         let dispatchers = Dispatchers::one(hooked_dispatcher.clone());
         let parts = BrokerParts::new(&factory, dispatchers, timers.clone(), broker_clock.clone());
-        let broker = if let Some(compaction) = compaction {
-            Broker::builder()
-                .options(options)
-                .compaction(compaction)
-                .with_parts(parts)
-                .expect("the options should be valid")
+        let broker = if let Some(Built { compaction, memory_budget }) = built {
+            let mut builder = Broker::builder().options(options).compaction(compaction);
+            if let Some(bytes) = memory_budget {
+                builder = builder.memory_budget(bytes);
+            }
+            builder.with_parts(parts).expect("the options should be valid")
         } else {
             Broker::new(options, parts).expect("the options should be valid")
         };
@@ -394,7 +410,7 @@ impl TestNode {
             commits_left,
             metadata_reads,
             cache_bytes,
-            compaction,
+            built,
             cache,
         }
     }
@@ -403,7 +419,7 @@ impl TestNode {
     pub(crate) fn successor(&self) -> Self {
         Self::start(
             (self.storage.clone(), Arc::clone(&self.metadata)),
-            (self.cache_bytes, self.compaction),
+            (self.cache_bytes, self.built),
             self.broker.options(),
         )
     }

@@ -41,7 +41,7 @@ impl SharedDispatcher {
     /// Releases everything that is held for the entries before the first unacknowledged one.
     pub(super) fn release_skipped(&mut self, reader: &Reader) {
         let first_unacked = reader.state.cursor.first_unacked();
-        self.delayed.remove_if(|position| position < first_unacked);
+        self.delayed.remove_before(first_unacked);
         self.queue.remove_if(|position| position < first_unacked, &self.router, &mut self.consumers);
         let delivered = self.pending.positions_before(first_unacked);
         self.apply_acks(&delivered, reader.options.max_unacked_per_consumer);

@@ -13,6 +13,9 @@ use crate::dispatch::reader::Reader;
 /// Minimum time until the filter sees an entry again after it returned [`Filtered::Later`].
 const FILTER_RETRY_MS: u64 = 1_000;
 
+/// Due entries are queued up to this length even if `max_held` is lower, so that one consumer's do not block the others'.
+const MIN_DUE_ENTRIES: usize = 20_000;
+
 impl SharedDispatcher {
     /// Drops a marker or a held entry, and delays or drops an entry if its delivery time or the filter requires that.
     ///
@@ -90,9 +93,11 @@ impl SharedDispatcher {
         let mut parsed = std::mem::take(&mut self.parsed);
         parsed.clear();
         let had_delayed = self.delayed.len() > 0;
-        if let Some(selector) = &mut self.router.selector {
+        let may_build_table = self.router.is_key_shared() && !self.are_indexes_full();
+        if let Some(selector) = self.router.selector.as_mut().filter(|_| may_build_table) {
             selector.expect_lookups(messages.len());
         }
+        let mut max_payload_bytes = None;
         // Parsing all payloads in one loop lets the CPU overlap their cache misses.
         parsed.extend(messages.iter().map(|message| self.parser.parse(&message.payload)));
         for (message, metadata) in messages.drain(..).zip(&parsed) {
@@ -108,7 +113,9 @@ impl SharedDispatcher {
             }
             // Drops the entry's in-flight read permit, so that queued entries do not block other reads.
             let Message { position, payload, .. } = message;
-            self.enqueue(QueuedEntry { position, info, payload: Some(payload), was_delivered: false });
+            let max_bytes = *max_payload_bytes.get_or_insert_with(|| self.max_payload_bytes());
+            let payload = self.payload_to_queue(payload, max_bytes);
+            self.enqueue(QueuedEntry { position, info, payload, was_delivered: false });
         }
         let is_delayed = |metadata: &RoutingMetadata| metadata.deliver_at_ms.is_some();
         if self.delayed.len() > 0 {
@@ -162,20 +169,33 @@ impl SharedDispatcher {
         }
     }
 
-    /// Queues the delayed entries that are due, and sets the timer for the next one.
-    pub(super) fn enqueue_due(&mut self, reader: &Reader) {
-        // Entries are early only to share the wake-up of one that is due, and not whenever the dispatcher runs.
-        if self.delayed.next_due_ms().is_some_and(|due_ms| has_passed(reader, due_ms)) {
-            self.enqueue_delayed(due_cutoff_ms(reader));
-        }
-        self.delay_timer.set(&reader.state, self.delayed.next_due_ms());
+    /// Returns `true` if the queue can take more due entries. A queued entry takes ten times the memory of a delayed one.
+    fn has_room_for_due(&self, reader: &Reader) -> bool {
+        self.queue.size().entries < reader.options.max_held.max(MIN_DUE_ENTRIES)
     }
 
-    /// Queues the delayed entries whose delivery time is `cutoff_ms` or earlier.
-    pub(super) fn enqueue_delayed(&mut self, cutoff_ms: u64) {
-        while let Some((position, info)) = self.delayed.take_due(cutoff_ms) {
+    /// Queues the delayed entries that are due, as far as the queue has room.
+    pub(super) fn enqueue_due(&mut self, reader: &Reader) {
+        self.has_overdue = false;
+        // Entries are early only to share the wake-up of one that is due, and not whenever the dispatcher runs.
+        if !self.delayed.next_due_ms().is_some_and(|due_ms| has_passed(reader, due_ms)) {
+            return;
+        }
+
+        let cutoff_ms = due_cutoff_ms(reader);
+        while self.has_room_for_due(reader)
+            && let Some((position, info)) = self.delayed.take_due(cutoff_ms)
+        {
             self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: false });
         }
+        self.has_overdue = self.delayed.next_due_ms().is_some_and(|due_ms| has_passed(reader, due_ms));
+    }
+
+    /// Sets the timer for the next delayed entry. Must follow everything in a step that can shorten the queue.
+    pub(super) fn set_delay_timer(&mut self, reader: &Reader) {
+        // Only another step can make room for overdue entries, and the timer would fire continuously until then.
+        let is_waiting_for_room = self.has_overdue && !self.has_room_for_due(reader);
+        self.delay_timer.set(&reader.state, self.delayed.next_due_ms().filter(|_| !is_waiting_for_room));
     }
 
     /// Assigns queued entries until no ready consumer has a deliverable one.

@@ -13,6 +13,7 @@
 
 mod acked;
 mod assign;
+mod budget;
 mod consumers;
 mod delay;
 mod events;
@@ -32,6 +33,7 @@ use folio_sync::unwind::contained;
 use folio_turn::{Demand, Next, Turn};
 
 use self::acked::AckedRange;
+use self::budget::Charges;
 use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
@@ -50,6 +52,7 @@ use crate::options::SubscriptionType;
 pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS, RoutingParser};
 
 /// Distributes a cursor's entries over several consumers.
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub(super) struct SharedDispatcher {
     consumers: Consumers,
     router: KeyRouter,
@@ -57,10 +60,14 @@ pub(super) struct SharedDispatcher {
     queue: RedeliveryQueue,
     delayed: DelayedEntries,
     delay_timer: DelayTimer,
+    /// Whether delayed entries are due, but have not been queued because the queue was full.
+    has_overdue: bool,
     withheld: BTreeMap<Position, EntryInfo>,
     returned: ReturnedBatches,
     has_logged_max_delayed: bool,
     limits: UnackedLimits,
+    /// `None` if the broker has no memory budget.
+    charges: Option<Charges>,
     parser: RoutingParser,
     /// The membership generation that the attached consumers belong to.
     generation: Option<u64>,
@@ -93,10 +100,12 @@ impl SharedDispatcher {
             queue: RedeliveryQueue::default(),
             delayed: DelayedEntries::default(),
             delay_timer: DelayTimer::default(),
+            has_overdue: false,
             withheld: BTreeMap::new(),
             returned: ReturnedBatches::default(),
             has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
+            charges: Charges::new(state),
             parser: RoutingParser::new(state.format, policy, state.splits_ranges),
             generation: None,
             replaying: Vec::new(),
@@ -151,6 +160,8 @@ impl SharedDispatcher {
         }
         self.enqueue_due(reader);
         self.assign_queued(reader);
+        self.set_delay_timer(reader);
+        self.update_charges();
         if self.consumers.has_batches() {
             reader
                 .priority
@@ -190,7 +201,7 @@ impl SharedDispatcher {
             self.limits.on_limit_changed();
         }
         if !reader.is_delay_enabled {
-            self.enqueue_delayed(u64::MAX);
+            self.delayed.make_all_due();
         }
     }
 
@@ -203,10 +214,15 @@ impl SharedDispatcher {
             // Their acknowledgements will leave spare capacity again, so ask for another call.
             state.counters.delivered_at_shrink.set(0);
         }
+        if state.should_shed_payloads() {
+            self.queue.drop_payloads();
+        }
         self.queue.shrink();
+        self.delayed.shrink();
         if let Some(selector) = &mut self.router.selector {
             selector.shrink();
         }
+        self.update_charges();
     }
 
     #[inline]

@@ -71,25 +71,29 @@ impl SharedDispatcher {
         // If delivery times ascend, the unread entries are assumed to be due after those already tracked.
         self.delayed.len() >= options.max_same_delay.max(1) && self.delayed.is_in_order()
             || self.delayed.len() >= options.max_delayed.max(1)
+            || self.is_delayed_over_budget()
     }
 
     /// Returns how many new entries to read: 0 if no consumer is ready or a limit is reached.
     fn entries_to_read(&mut self, reader: &Reader) -> usize {
         let Some(first) = self.consumers.first_ready() else { return 0 };
         let (options, queued, totals) = (&reader.options, self.queue.size(), self.consumers.totals());
-        let is_at_max_delayed = self.delayed.len() >= options.max_delayed.max(1);
+        let is_at_max_delayed =
+            self.delayed.len() >= options.max_delayed.max(1) || self.is_delayed_over_budget();
         if is_at_max_delayed && !std::mem::replace(&mut self.has_logged_max_delayed, true) {
             let entries = self.delayed.len();
             subscription_event!(
                 warn,
                 reader.state,
                 entries,
-                "reading pauses at `max_delayed` delayed entries"
+                "reading pauses, because the delayed entries have reached `max_delayed` or the memory budget"
             );
         }
         let max_queued =
             options.max_held_per_consumer.max(1).saturating_mul(totals.attached).min(options.max_held.max(1));
-        self.is_full = self.has_max_delayed(options)
+        // A new entry must not overtake an overdue one with the same key.
+        self.is_full = self.has_overdue
+            || self.has_max_delayed(options)
             || queued.payload_bytes >= options.max_held_bytes.max(1)
             || queued.entries >= max_queued;
         if self.limits.is_blocked() || self.is_full {

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use folio_ledger::Position;
-use folio_sync::unwind::contained;
+use folio_sync::unwind::{contained, drop_all};
 
 use super::consumers::Consumers;
 use super::routing::{ConsumerIndex, DispatchQueue, EntryInfo, KeyRouter, QueuedEntry};
 
 /// Entries that wait for a consumer, each queue in topic order.
 ///
-/// An entry that no consumer was ready for keeps its payload. An entry that is redelivered, or whose delay
-/// has passed, is queued without one and replayed from the ledger when it can be delivered.
+/// An entry that no consumer was ready for keeps its payload, if the memory budget allows. An entry that is
+/// redelivered, or whose delay has passed, is queued without one and replayed from the ledger when it can be delivered.
 #[derive(Default)]
 pub(super) struct RedeliveryQueue {
     /// Entries that must go to one consumer, by consumer index.
@@ -64,6 +64,17 @@ impl RedeliveryQueue {
             }
         }
         self.blocked.shrink_to_fit();
+    }
+
+    /// Drops all payloads, so that the entries are replayed when they can be delivered.
+    pub(super) fn drop_payloads(&mut self) {
+        for queue in
+            self.by_consumer.iter_mut().chain(self.blocked.values_mut()).chain([&mut self.unassigned])
+        {
+            drop_all(queue.take_payloads());
+        }
+        self.size.to_replay = self.size.entries;
+        self.size.payload_bytes = 0;
     }
 
     pub(super) fn has_blocked(&self) -> bool {

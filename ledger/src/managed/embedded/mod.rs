@@ -60,6 +60,7 @@ pub struct FactoryBuilder {
     options: LedgerOptions,
     cache: CacheOptions,
     files: FileOptions,
+    metadata: RedbOptions,
     allowed_entry_bytes: usize,
 }
 
@@ -99,6 +100,12 @@ impl FactoryBuilder {
         self
     }
 
+    /// Sets the size of the metadata cache of the store that [`open`](Self::open) opens. Defaults to 64 MiB.
+    pub fn metadata_cache_bytes(mut self, bytes: usize) -> Self {
+        self.metadata.cache_bytes = bytes;
+        self
+    }
+
     /// Raises the store's limit on the size of an entry to at least `bytes`.
     ///
     /// This applies to [`open`](Self::open) and [`in_memory`](Self::in_memory), whose default limit is 5 MiB
@@ -123,6 +130,7 @@ impl FactoryBuilder {
     /// Not generic, so that it is compiled once instead of in each calling crate.
     fn open_path(self, path: &Path) -> Result<LedgerFactory, StartError> {
         let files = self.files.clone().allowing_entry_bytes(self.allowed_entry_bytes);
+        let metadata = self.metadata.clone();
         let interval = if self.allow_inline { pacer::INLINE_INTERVAL } else { pacer::INTERVAL };
         self.start(None, || {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
@@ -130,7 +138,7 @@ impl FactoryBuilder {
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
             }
-            Ok((log, RedbMetadata::open(path.join(METADATA_FILE), &RedbOptions::default())?))
+            Ok((log, RedbMetadata::open(path.join(METADATA_FILE), &metadata)?))
         })
     }
 
@@ -235,6 +243,7 @@ impl LedgerFactory {
             options: LedgerOptions::default(),
             cache: CacheOptions::default(),
             files: FileOptions::default(),
+            metadata: RedbOptions::default(),
             allowed_entry_bytes: 0,
         }
     }

@@ -68,6 +68,11 @@ impl DispatchQueue {
         std::mem::take(&mut self.entries)
     }
 
+    /// Removes and returns the payloads, and leaves the entries queued.
+    pub(crate) fn take_payloads(&mut self) -> impl Iterator<Item = Bytes> {
+        self.entries.iter_mut().filter_map(|entry| entry.payload.take())
+    }
+
     /// Returns the entries at the front that must be replayed before any later entry can be popped.
     pub(crate) fn leading_replays(&mut self) -> impl Iterator<Item = &QueuedEntry> {
         self.sort();

@@ -96,6 +96,12 @@ impl HashSelector {
         self.table.resize(HASH_RANGE, self.ring.first().map_or(0, |(.., consumer)| consumer + 1));
     }
 
+    /// Returns the size of the table and the ring.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        // Each point is in a tree that is about half full, and in its consumer's assignment.
+        size_of_val(&self.table[..]) + self.ring.len() * 3 * size_of::<RingPoint>()
+    }
+
     /// Frees the table, unless sticky ranges need it.
     pub(crate) fn shrink(&mut self) {
         if !self.assignments.values().any(|assignment| matches!(assignment, Assignment::Sticky(_))) {

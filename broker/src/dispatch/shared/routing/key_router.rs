@@ -39,6 +39,12 @@ impl KeyRouter {
         self.unacked_hashes.is_some()
     }
 
+    /// Returns the size of the tables.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.selector.as_ref().map_or(0, HashSelector::memory_bytes)
+            + self.unacked_hashes.as_ref().map_or(0, |_| UnackedHashes::BYTES)
+    }
+
     /// Returns the number of draining hashes.
     pub(crate) fn draining(&self) -> usize {
         self.draining.len()

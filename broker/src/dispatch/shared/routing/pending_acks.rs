@@ -35,6 +35,8 @@ const PAGE_LEN: usize = 512;
 const MAX_PAGES: usize = 128;
 /// Maximum number of empty pages that are retained for reuse.
 const MAX_SPARE_PAGES: usize = 8;
+/// Maximum number of entries that are stored without a page while there is none, so that a quiet subscription needs none.
+const MAX_PAGELESS: usize = 7;
 
 /// The consumer and [`EntryInfo`] of one entry, flattened into 16 bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -98,7 +100,7 @@ pub(crate) struct PendingAcks {
     /// Index of the page that is checked first, because it was used last.
     recent: usize,
     spare_pages: Vec<Page>,
-    /// The entries of pages that were dissolved to stay within [`MAX_PAGES`].
+    /// The first few entries, and those of pages that were dissolved to stay within [`MAX_PAGES`].
     overflow: HashMap<Position, Slot, BuildHasherDefault<PositionHasher>>,
 }
 
@@ -159,10 +161,29 @@ impl PendingAcks {
     pub(crate) fn add(&mut self, position: Position, consumer: ConsumerIndex, info: EntryInfo) {
         debug_assert_eq!(self.consumer_of(position), None, "{position} is already pending");
         let (first, slot) = locate(position);
-        let index = self.find_page(first).unwrap_or_else(|| self.insert_page(first));
+        let index = match self.find_page(first) {
+            Some(index) => index,
+            None if self.needs_no_page() => return self.add_pageless(position, Slot::new(consumer, info)),
+            None => self.insert_page(first),
+        };
         let page = &mut self.pages[index];
         page.slots[slot] = Slot::new(consumer, info);
         page.occupied += 1;
+    }
+
+    fn needs_no_page(&self) -> bool {
+        self.pages.is_empty() && self.spare_pages.is_empty() && self.overflow.len() < MAX_PAGELESS
+    }
+
+    #[cold]
+    fn add_pageless(&mut self, position: Position, slot: Slot) {
+        self.overflow.insert(position, slot);
+    }
+
+    /// Returns the size of the pages and the map.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        (self.pages.len() + self.spare_pages.len()) * size_of::<[Slot; PAGE_LEN]>()
+            + self.overflow.capacity() * size_of::<(Position, Slot)>()
     }
 
     /// Returns the slot of the entry at `position` if it is pending.

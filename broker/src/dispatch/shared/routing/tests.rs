@@ -9,6 +9,7 @@ use folio_ledger::Position;
 use folio_test_support::Random;
 use folio_wire::{Entry, Metadata};
 
+use super::delayed::RUN_LEN;
 use super::*;
 use crate::options::{KeyShared, PayloadFormat};
 use crate::util::hash::murmur3_32;
@@ -259,6 +260,77 @@ fn delayed_entries_are_returned_in_delivery_time_order() {
     assert!(fixed_delay.is_in_order());
     fixed_delay.add(3, at(10), entry_info(1));
     assert!(!fixed_delay.is_in_order());
+}
+
+/// Enough entries for several runs, with extreme values in each field, come back as a sorted map returns them.
+#[test]
+fn encoded_delayed_entries_match_a_sorted_map() {
+    for seed in 0..8 {
+        let mut random = Random::new(seed);
+        let mut delayed = DelayedEntries::default();
+        let mut model = BTreeMap::new();
+
+        for step in 0..6 * i64::try_from(RUN_LEN).unwrap() {
+            let times = [0, 5, random.below(100_000), u64::MAX - random.below(2)];
+            let due_ms = random.pick(times).unwrap();
+            let ledger = random.pick([step / 700, step / 700, i64::MAX, i64::MIN]).unwrap();
+            let position = Position { ledger, entry: random.pick([step, i64::MAX - step]).unwrap() };
+            let (bytes, rounded) = random
+                .pick([(0, 1), (1, 1), (100, 128), (128, 128), (129, 256), (u32::MAX, 1 << 31)])
+                .unwrap();
+            let hash = random.pick([NO_HASH, 1, u16::MAX]).unwrap();
+            let info =
+                EntryInfo { hash, messages: 7, bytes, redeliveries: random.pick([0, 1, u32::MAX]).unwrap() };
+            delayed.add(due_ms, position, info);
+            model.insert((due_ms, position), EntryInfo { messages: 1, bytes: rounded, ..info });
+
+            match random.below(1_000) {
+                0 => {
+                    let end = Position { ledger: step / 1_400, entry: step / 2 };
+                    delayed.remove_before(end);
+                    model.retain(|(_, position), _| *position >= end);
+                }
+                1 => {
+                    delayed.remove_if(|position| position.entry % 5 == 0);
+                    model.retain(|(_, position), _| position.entry % 5 != 0);
+                }
+                2 if seed == 0 => {
+                    delayed.make_all_due();
+                    model = model.into_iter().map(|((_, position), info)| ((0, position), info)).collect();
+                }
+                3..200 => {
+                    let first = model.pop_first().map(|((_, position), info)| (position, info));
+                    assert_eq!(delayed.take_due(u64::MAX), first);
+                }
+                _ => {}
+            }
+            assert_eq!(delayed.len(), model.len());
+            assert_eq!(delayed.next_due_ms(), model.keys().next().map(|(due_ms, _)| *due_ms));
+        }
+
+        assert!(model.len() > RUN_LEN);
+        for ((due_ms, position), info) in model {
+            assert_eq!(delayed.take_due(due_ms), Some((position, info)));
+        }
+        delayed.shrink();
+        assert_eq!((delayed.len(), delayed.memory_bytes()), (0, 0));
+    }
+}
+
+#[test]
+fn a_delayed_entry_takes_less_than_ten_bytes_and_frees_them_when_it_is_due() {
+    const ENTRIES: usize = 100 * RUN_LEN;
+    const DAY_MS: u64 = 86_400_000;
+    let mut random = Random::new(0);
+    let mut delayed = DelayedEntries::default();
+    for entry in 0..ENTRIES as u64 {
+        delayed.add(random.below(DAY_MS), at(entry), EntryInfo { hash: 1, ..entry_info(1) });
+    }
+    let full_bytes = delayed.memory_bytes();
+    assert!(full_bytes < 10 * ENTRIES, "{full_bytes} bytes");
+
+    while delayed.take_due(DAY_MS / 10 * 9).is_some() {}
+    assert!(delayed.memory_bytes() < full_bytes / 3, "{} bytes", delayed.memory_bytes());
 }
 
 /// The lowest priority level is served round-robin, and higher levels only while it has no ready consumer.

@@ -12,6 +12,8 @@ pub(crate) struct UnackedHashes {
 }
 
 impl UnackedHashes {
+    pub(crate) const BYTES: usize = HASH_RANGE * size_of::<u64>();
+
     /// Creates an empty table. It is allocated zeroed, so its pages are touched only as hashes are used.
     pub(crate) fn new() -> Self {
         Self { words: vec![0; HASH_RANGE] }

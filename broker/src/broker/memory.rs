@@ -1,0 +1,127 @@
+//! Keeps a broker within its memory budget, by resizing the cache and unloading idle topics.
+
+use folio_ledger::CacheOptions;
+use folio_sync::Arc;
+
+use super::Broker;
+use crate::memory::{Charge, Memory, MemoryReservation, MemoryUsage, Purpose, TOPIC_BYTES};
+use crate::util::StdArc;
+
+/// A broker's budget, and the sizes that the cache had before the budget reduced them.
+pub(super) struct Budget {
+    pub(super) bytes: u64,
+    pub(super) configured_cache: CacheOptions,
+}
+
+impl Broker {
+    /// Returns where the broker's memory is, or `None` if it has no [budget](crate::BrokerBuilder::memory_budget).
+    pub fn memory_usage(&self) -> Option<MemoryUsage> {
+        let context = &self.0.context;
+        let memory = context.memory.as_ref()?;
+        let cache = context.factory.parts().cache.snapshot();
+        Some(MemoryUsage {
+            budget: memory.budget(),
+            cache: cache.charged_weight,
+            reads: cache.reads.in_use,
+            publishing: context.buffer_limiter.as_ref().map_or(0, |limiter| limiter.reserved()),
+            queued: memory.charged(Purpose::Queued),
+            indexes: memory.charged(Purpose::Indexes),
+            topics: memory.charged(Purpose::Topics),
+            reserved: memory.charged(Purpose::Reserved),
+            admission_limit: memory.standing_limit(),
+        })
+    }
+
+    /// Counts `bytes` of the application's memory, such as that of a connection, against the broker's budget.
+    ///
+    /// Returns `None` if the [budget](crate::BrokerBuilder::memory_budget) has no room. The broker then unloads idle
+    /// topics, so a later call may succeed. Concurrent calls can together exceed the room. Without a budget, this
+    /// always succeeds.
+    ///
+    /// ```
+    /// let broker = folio_broker::Broker::builder().memory_budget(256 << 20).in_memory()?;
+    /// let reservation = broker.reserve_memory(100 << 20);
+    /// assert!(reservation.is_some() && broker.reserve_memory(100 << 20).is_none());
+    /// # Ok::<(), folio_broker::Error>(())
+    /// ```
+    pub fn reserve_memory(&self, bytes: u64) -> Option<MemoryReservation> {
+        let Some(memory) = &self.0.context.memory else { return Some(MemoryReservation(None)) };
+        Memory::admits(memory, bytes)
+            .then(|| MemoryReservation(Some(Charge::new(memory, Purpose::Reserved, bytes))))
+    }
+
+    /// Applies the budget to the cache, and again whenever the standing memory has grown.
+    #[cfg(not(any(loom, shuttle)))]
+    pub(super) fn start_balancing(&self) {
+        let Some(memory) = &self.0.context.memory else { return };
+        let inner = StdArc::downgrade(&self.0);
+        memory.set_balance(move || {
+            if let Some(inner) = inner.upgrade() {
+                Self(inner).balance_memory();
+            }
+        });
+        self.balance_memory();
+    }
+
+    /// Gives the cache what the standing memory leaves, and unloads idle topics if that is too much.
+    pub(super) fn balance_memory(&self) {
+        let Some(memory) = &self.0.context.memory else { return };
+        self.resize_cache(memory);
+
+        let has_excess = memory.excess() > 0;
+        let has_idle_topics = has_excess && self.unload_oldest_idle(memory);
+        memory.set_balance_futile(has_excess && !has_idle_topics);
+        if has_idle_topics {
+            Memory::request_balance(memory);
+        }
+    }
+
+    fn resize_cache(&self, memory: &Memory) {
+        let Some(budget) = self.0.housekeeping.as_ref().and_then(|housekeeping| housekeeping.budget.as_ref())
+        else {
+            return;
+        };
+        let configured = &budget.configured_cache;
+        let limits = memory.elastic_limits();
+        let cache = &self.0.context.factory.parts().cache;
+
+        let current = cache.options();
+        let mut options = current;
+        options.budget = configured.budget.min(limits.cache);
+        options.reads.budget = match configured.reads.budget {
+            0 => limits.reads,
+            bytes => bytes.min(limits.reads),
+        };
+        if options != current {
+            let _closed_by_shutdown = cache.set_options(options);
+        }
+    }
+
+    /// Unloads as many idle topics as the excess needs, longest idle first. Returns `false` if there are none.
+    ///
+    /// A topic is unloaded only if an earlier pass has found it idle too, so that one in brief use stays open.
+    fn unload_oldest_idle(&self, memory: &Arc<Memory>) -> bool {
+        // Memory is no reason to delete a topic.
+        let may_unload = self.0.housekeeping.as_ref().is_some_and(|housekeeping| {
+            housekeeping.unload_idle_after.is_some() && !housekeeping.delete_on_unload
+        });
+        if !may_unload {
+            return false;
+        }
+
+        let mut idle = self.mark_idle_topics();
+        // The registry has the other reference. A topic with more is not unloaded.
+        idle.retain(|idle| StdArc::strong_count(&idle.topic.0) <= 2);
+        let has_idle_topics = !idle.is_empty();
+
+        idle.retain(|idle| idle.since.is_some());
+        idle.sort_by_key(|idle| idle.since);
+        // Going below the threshold leaves room for the next topics, so that not each of them causes a pass.
+        let bytes = memory.excess() + memory.standing_limit() / 8;
+        let count = usize::try_from(bytes.div_ceil(TOPIC_BYTES)).unwrap_or(usize::MAX);
+        for idle in idle.iter().take(count) {
+            self.unload_idle(&idle.topic);
+        }
+        has_idle_topics
+    }
+}

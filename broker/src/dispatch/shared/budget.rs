@@ -1,0 +1,113 @@
+//! Keeps the queue and the indexes of a shared dispatcher within the broker's memory budget.
+
+use bytes::Bytes;
+use folio_sync::unwind::contained;
+
+use super::SharedDispatcher;
+use super::routing::QueuedEntry;
+use crate::dispatch::DispatchState;
+use crate::memory::{Charge, Memory, Purpose};
+
+/// Indexes are charged in multiples of this size, so that most steps change no shared counter.
+const INDEX_STEP_BYTES: usize = 16 << 10;
+
+/// The length from which a queue copies its payloads.
+///
+/// A payload is usually a slice of a whole read. A short queue soon releases it, but a long one would retain the
+/// entries of all other consumers too.
+const MIN_COPYING_ENTRIES: usize = 256;
+/// A payload of this size takes up most of its read.
+const MAX_COPIED_BYTES: usize = 64 << 10;
+
+/// The number of delayed entries that a subscription may have even at the budget.
+const MIN_DELAYED_ENTRIES: usize = 512;
+
+/// What a dispatcher has charged to the budget.
+pub(super) struct Charges {
+    payloads: Charge,
+    indexes: Charge,
+}
+
+impl Charges {
+    /// Returns `None` if the broker has no budget.
+    pub(super) fn new(state: &DispatchState) -> Option<Self> {
+        let memory = state.charge.as_ref()?.memory();
+        Some(Self {
+            payloads: Charge::new(memory, Purpose::Queued, 0),
+            indexes: Charge::new(memory, Purpose::Indexes, 0),
+        })
+    }
+}
+
+/// Returns the payload bytes that all queues together may still add.
+fn queue_room(memory: &Memory) -> u64 {
+    memory.elastic_limits().queued.saturating_sub(memory.charged(Purpose::Queued))
+}
+
+impl DispatchState {
+    /// Returns `true` if the subscription has queued entries, and all queues together have nearly used their share.
+    ///
+    /// Otherwise one stuck consumer could keep the share, and make all others read their entries twice.
+    pub(crate) fn should_shed_payloads(&self) -> bool {
+        let is_nearly_full = |memory: &Memory| queue_room(memory) < memory.charged(Purpose::Queued) / 4;
+        self.counters.held.get() > 0
+            && self.charge.as_ref().is_some_and(|charge| is_nearly_full(charge.memory()))
+    }
+}
+
+impl SharedDispatcher {
+    fn memory(&self) -> Option<&Memory> {
+        Some(self.charges.as_ref()?.payloads.memory())
+    }
+
+    /// Returns the payload bytes that this queue may hold. Reads shared counters, so call it once for each read.
+    pub(super) fn max_payload_bytes(&self) -> usize {
+        let Some(Charges { payloads, .. }) = &self.charges else { return usize::MAX };
+        (payloads.bytes() + queue_room(payloads.memory())).try_into().unwrap_or(usize::MAX)
+    }
+
+    /// Returns the payload to queue, or `None` if it would exceed `max_bytes` and must be read again.
+    #[inline]
+    pub(super) fn payload_to_queue(&self, payload: Bytes, max_bytes: usize) -> Option<Bytes> {
+        if self.charges.is_none() {
+            return Some(payload);
+        }
+
+        let queued = self.queue.size();
+        let replacement = if queued.payload_bytes + payload.len() > max_bytes {
+            None
+        } else if queued.entries >= MIN_COPYING_ENTRIES && payload.len() < MAX_COPIED_BYTES {
+            Some(Bytes::copy_from_slice(&payload))
+        } else {
+            return Some(payload);
+        };
+        contained(|| drop(payload));
+        replacement
+    }
+
+    /// Returns `true` if the budget has no room for indexes that delivery can do without.
+    pub(super) fn are_indexes_full(&self) -> bool {
+        self.memory().is_some_and(Memory::are_indexes_full)
+    }
+
+    /// Returns `true` if the budget has no room for more delayed entries.
+    ///
+    /// Nothing signals that it has room again, but the timer of the delayed entries wakes the dispatcher regularly.
+    pub(super) fn is_delayed_over_budget(&self) -> bool {
+        self.delayed.len() >= MIN_DELAYED_ENTRIES && self.are_indexes_full()
+    }
+
+    /// Brings the charges up to date.
+    #[inline]
+    pub(super) fn update_charges(&mut self) {
+        let Some(charges) = &mut self.charges else { return };
+        let queued = self.queue.size();
+        charges.payloads.set(queued.payload_bytes as u64);
+
+        let index_bytes = queued.entries * size_of::<QueuedEntry>()
+            + self.delayed.memory_bytes()
+            + self.pending.memory_bytes()
+            + self.router.memory_bytes();
+        charges.indexes.set((index_bytes - index_bytes % INDEX_STEP_BYTES) as u64);
+    }
+}

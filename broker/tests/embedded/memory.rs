@@ -1,0 +1,236 @@
+//! A broker with a memory budget drops what it can read again, unloads topics, and then pauses or refuses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use folio_broker::client::Consumer;
+use folio_broker::{ErrorKind, MemoryReservation, MemoryUsage};
+
+use crate::helpers::{HOUR, MINUTE, SECOND, broker};
+use crate::support::node::TestNode;
+
+const BUDGET: u64 = 16 << 20;
+/// Longer than the delay of a balancing pass.
+const MOMENT: Duration = Duration::from_millis(60);
+
+fn usage(node: &TestNode) -> MemoryUsage {
+    node.broker.memory_usage().unwrap()
+}
+
+/// Reserves all that the budget admits, except for `bytes`.
+fn reserve_all_but(node: &TestNode, bytes: u64) -> MemoryReservation {
+    let usage = usage(node);
+    let room = usage.admission_limit - usage.topics - usage.indexes - usage.reserved;
+    node.broker.reserve_memory(room - bytes).unwrap()
+}
+
+/// Drains `consumer`, and returns the number at the start of each payload.
+fn numbers(node: &TestNode, consumer: &Consumer) -> Vec<u32> {
+    node.drain(consumer).iter().map(|payload| payload.trim_end().parse().unwrap()).collect()
+}
+
+fn padded(number: u32, bytes: usize) -> String {
+    let mut payload = number.to_string();
+    payload.extend(std::iter::repeat_n(' ', bytes - payload.len()));
+    payload
+}
+
+#[test]
+fn without_a_budget_nothing_is_counted_or_refused() {
+    let node = broker();
+    assert_eq!(node.broker.memory_usage(), None);
+    assert!(node.broker.reserve_memory(u64::MAX).is_some());
+}
+
+#[test]
+fn the_queues_of_all_subscriptions_share_one_limit_and_keep_the_order_of_keys() {
+    const MESSAGES: u32 = 200;
+    const KEYS: u32 = 20;
+
+    let node = TestNode::with_memory_budget(BUDGET);
+    let join = |subscription: u32, name: &str| {
+        let builder = node.broker.consumer("orders", &subscription.to_string());
+        node.ok(builder.key_shared().name(name).queue_size(2))
+    };
+    let pairs: Vec<_> = (0..4).map(|index| [join(index, "fast"), join(index, "stuck")]).collect();
+    let producer = node.producer();
+    for number in 0..MESSAGES {
+        node.ok(producer.message(padded(number, 50_000)).key((number % KEYS).to_string()).send());
+    }
+
+    let received: Vec<_> = pairs.iter().map(|[fast, _]| numbers(&node, fast)).collect();
+    let queued = usage(&node).queued;
+    assert!(queued > 0 && queued <= BUDGET / 8, "{queued} bytes are queued");
+
+    for (of_fast, [fast, stuck]) in received.into_iter().zip(&pairs) {
+        let of_stuck = numbers(&node, stuck);
+        assert!(of_stuck.len() as u64 * 50_000 > BUDGET / 8, "only {} messages have waited", of_stuck.len());
+        assert_eq!(numbers(&node, fast), [0; 0], "the stuck consumer has held up the other");
+
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        for number in of_fast.into_iter().chain(of_stuck) {
+            by_key.entry(number % KEYS).or_default().push(number);
+        }
+        let expected = (0..KEYS).map(|key| (key, (key..MESSAGES).step_by(KEYS as usize).collect()));
+        assert_eq!(by_key, expected.collect());
+    }
+    assert_eq!(usage(&node).queued, 0);
+}
+
+/// Publishes `count` messages that are due within a minute of an hour from now, in no particular order.
+fn send_delayed(node: &TestNode, count: u32) {
+    let producer = node.producer();
+    for number in 0..count {
+        let delay = HOUR + Duration::from_millis(u64::from(number) * 7_919 % 60_000);
+        node.ok(producer.message(number.to_string()).deliver_after(delay).enqueue());
+    }
+    node.ok(producer.flush());
+}
+
+fn delayed(node: &TestNode) -> u64 {
+    node.pass(SECOND, SECOND);
+    node.topic().subscriptions()[0].statistics.as_ref().unwrap().delayed
+}
+
+/// Lets the messages of [`send_delayed`] become due, and asserts that each arrives once.
+#[track_caller]
+fn assert_delayed_arrive(node: &TestNode, consumer: &Consumer, count: u32) {
+    assert_eq!(numbers(node, consumer), [0; 0]);
+    node.jump(HOUR + 2 * MINUTE);
+    node.pass(2 * SECOND, SECOND);
+
+    let mut received = numbers(node, consumer);
+    received.sort_unstable();
+    assert!(received.iter().copied().eq(0..count), "{} of {count} have arrived", received.len());
+}
+
+#[test]
+fn a_delayed_message_takes_few_bytes() {
+    const MESSAGES: u32 = 100_000;
+
+    let node = TestNode::with_memory_budget(BUDGET);
+    let consumer = node.ok(node.broker.consumer("orders", "billing").shared());
+    send_delayed(&node, MESSAGES);
+
+    assert_eq!(delayed(&node), u64::from(MESSAGES));
+    let bytes_each = usage(&node).indexes / u64::from(MESSAGES);
+    assert!((1..=12).contains(&bytes_each), "{bytes_each} bytes");
+    assert_delayed_arrive(&node, &consumer, MESSAGES);
+}
+
+#[test]
+fn at_the_budget_delayed_messages_stay_unread_and_arrive_later() {
+    const MESSAGES: u32 = 5_000;
+
+    let node = TestNode::with_memory_budget(BUDGET);
+    let consumer = node.ok(node.broker.consumer("orders", "billing").shared());
+    let _reserved = reserve_all_but(&node, 100 << 10);
+    send_delayed(&node, MESSAGES);
+
+    let indexed = delayed(&node);
+    assert!((1..1_000).contains(&indexed), "{indexed} are indexed");
+    assert_delayed_arrive(&node, &consumer, MESSAGES);
+}
+
+#[test]
+fn reading_resumes_when_the_budget_has_room_again() {
+    let node = TestNode::with_memory_budget(BUDGET);
+    let consumer = node.ok(node.broker.consumer("orders", "billing").shared());
+    let reserved = reserve_all_but(&node, 100 << 10);
+    send_delayed(&node, 2_000);
+    node.send(&node.producer(), "7");
+    node.pass(5 * SECOND, SECOND);
+    assert_eq!(numbers(&node, &consumer), [0; 0]);
+
+    drop(reserved);
+    node.pass(2 * SECOND, SECOND);
+    assert_eq!(numbers(&node, &consumer), [7]);
+}
+
+#[test]
+fn at_the_budget_only_new_clients_are_refused() {
+    let node = TestNode::with_memory_budget(BUDGET);
+    let consumer = node.consumer();
+    let producer = node.producer();
+    drop(node.ok(node.broker.consumer("old", "billing")));
+    let reserved = reserve_all_but(&node, 0);
+    assert!(node.broker.reserve_memory(1).is_none());
+
+    for error in
+        [node.error(node.broker.producer("new")), node.error(node.broker.consumer("orders", "audit"))]
+    {
+        assert_eq!(error.kind(), ErrorKind::LimitExceeded);
+        assert!(error.is_retryable() && error.to_string().contains("memory budget of 16 MiB"), "{error}");
+    }
+
+    node.send_numbers(&producer, 0..3);
+    assert_eq!(numbers(&node, &consumer), [0, 1, 2]);
+    node.pass(SECOND, SECOND);
+    assert_eq!(node.topic().subscriptions()[0].backlog, 0);
+    node.ok(node.broker.force_delete_topic("old"));
+
+    drop(reserved);
+    node.ok(node.broker.consumer("orders", "audit"));
+}
+
+#[test]
+fn idle_topics_are_unloaded_early_and_lose_nothing() {
+    const TOPICS: u32 = 2_000;
+
+    let node = TestNode::with_memory_budget(BUDGET);
+    let busy = node.consumer();
+    let topic = node.topic();
+    for number in 0..TOPICS {
+        let name = format!("topic-{number}");
+        drop(node.ok(node.broker.consumer(&name, "billing")));
+        node.send(&node.ok(node.broker.producer(&name)), number.to_string());
+        if number % 20 == 0 {
+            node.pass(MOMENT, MOMENT);
+        }
+    }
+
+    let mut open = 0;
+    node.broker.visit_open_topics(|_| open += 1);
+    assert!((100..TOPICS / 3).contains(&open), "{open} topics are open");
+    assert!(topic.closed().is_none(), "a topic in use was unloaded");
+
+    for number in 0..TOPICS {
+        let consumer = node.ok(node.broker.consumer(&format!("topic-{number}"), "billing"));
+        assert_eq!(numbers(&node, &consumer), [number]);
+        if number % 20 == 0 {
+            node.pass(MOMENT, MOMENT);
+        }
+    }
+    drop(busy);
+}
+
+#[test]
+fn the_cache_gets_what_the_rest_leaves() {
+    let node = TestNode::with_memory_budget(BUDGET);
+    let cache_limit = || node.cache.options().budget;
+    assert_eq!(cache_limit(), BUDGET / 8 * 3);
+
+    let reserved = node.broker.reserve_memory(BUDGET / 2).unwrap();
+    node.pass(MOMENT, MOMENT);
+    assert_eq!(cache_limit(), BUDGET / 8);
+
+    drop(reserved);
+    node.pass(MINUTE, SECOND);
+    assert_eq!(cache_limit(), BUDGET / 8 * 3);
+}
+
+#[test]
+fn deleting_a_topic_releases_all_that_it_was_charged() {
+    let node = TestNode::with_memory_budget(BUDGET);
+    let consumer = node.ok(node.broker.consumer("orders", "billing").key_shared().queue_size(1));
+    send_delayed(&node, 10_000);
+    node.pass(SECOND, SECOND);
+    let charged = usage(&node);
+    assert!(charged.topics > 0 && charged.indexes > 0, "{charged:?}");
+
+    drop(consumer);
+    node.ok(node.broker.force_delete_topic("orders"));
+    node.pass(MINUTE, SECOND);
+    let MemoryUsage { topics, indexes, queued, reads, publishing, .. } = usage(&node);
+    assert_eq!([topics, indexes, queued, reads, publishing], [0; 5]);
+}
