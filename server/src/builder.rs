@@ -43,7 +43,8 @@ impl ServerBuilder {
 
     /// Sets the limits on messages, clients and buffers.
     ///
-    /// Without this call, a broker of a cluster has twice the default [`Limits::max_buffered_bytes`].
+    /// Without this call, [`Limits::max_buffered_bytes`] is at most 1/32 of the setting `memoryBudgetMB`, and a
+    /// broker of a cluster has twice as much.
     ///
     /// ```
     /// let mut limits = folio::Limits::default();

@@ -10,11 +10,11 @@ use folio_service::config::Listeners;
 use folio_service::error::Error;
 use folio_service::refusal::Refusal;
 use folio_service::security::Principal;
+use folio_service::security::may_revoke;
 use folio_service::security::tls::{self, ServerTls};
 use folio_service::service::Service;
 use folio_service::transport::Client;
 use futures_util::future::LocalBoxFuture;
-use tokio::io::DuplexStream;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -22,20 +22,19 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{Connection, Mailbox};
-use crate::socket::{self, Buffers};
+use crate::pipe::Pipe;
+use crate::socket;
 
 /// How long a stopping server waits for its clients to take their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 4_096;
-/// The capacity of each direction of a connection within the process.
-const PIPE_BYTES: usize = 64 << 10;
 
 /// A request for a connection within the process.
 pub struct Arrival {
     client: Client,
     principal: Principal,
-    reply: oneshot::Sender<Result<DuplexStream, Refusal>>,
+    reply: oneshot::Sender<Result<Pipe, Refusal>>,
 }
 
 /// Opens connections within the process, which are limited, checked and drained like those of the ports.
@@ -50,11 +49,7 @@ impl Entrance {
     }
 
     /// Opens a connection for a client that has been authenticated as `principal`.
-    pub(crate) async fn connect(
-        &self,
-        client: Client,
-        principal: Principal,
-    ) -> Result<DuplexStream, Refusal> {
+    pub(crate) async fn connect(&self, client: Client, principal: Principal) -> Result<Pipe, Refusal> {
         let (reply, replied) = oneshot::channel();
         let _sent = self.0.send(Arrival { client, principal, reply });
         replied.await.unwrap_or_else(|_| Err(Refusal::temporary("the server is stopping")))
@@ -146,9 +141,8 @@ async fn accept_and_drain(
     consuming: Handle,
     mut stop: LocalBoxFuture<'_, bool>,
 ) {
-    let buffers = Arc::new(Buffers::new(service.limits.max_buffered_bytes));
     let (mut tasks, mut mailboxes) = (JoinSet::new(), HashMap::<_, Arc<Mailbox>>::new());
-    let mut changes = service.catalog.changes();
+    let mut revocations = service.catalog.changes_where(may_revoke);
     let mut is_full = false;
 
     let can_drain = loop {
@@ -159,38 +153,47 @@ async fn accept_and_drain(
             Some(ended) = tasks.join_next_with_id() => {
                 mailboxes.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
             }
-            Ok(()) = changes.changed(), if service.settings.security.is_authorizing => {
+            Ok(()) = revocations.changed(), if service.settings.security.is_authorizing => {
                 for mailbox in mailboxes.values() {
                     mailbox.check_permissions();
                 }
             }
             Some(Arrival { client, principal, reply }) = arrivals.recv() => {
-                let max = service.limits.max_connections;
-                let (near, far) = tokio::io::duplex(PIPE_BYTES);
-                if tasks.len() >= max {
-                    let _sent = reply.send(Err(Refusal::temporary(limit_reached(max))));
-                } else if reply.send(Ok(far)).is_ok() {
+                let admitted = match service.admit_connection(false) {
+                    Ok(admitted) => admitted,
+                    Err(refusal) => {
+                        let _sent = reply.send(Err(Refusal::temporary(refusal.message)));
+                        continue;
+                    }
+                };
+                let [near, far] = Pipe::pair();
+                if reply.send(Ok(far)).is_ok() {
                     let mut connection = Connection::new(Arc::clone(&service), client);
                     connection.set_principal(principal);
                     let mailbox = Arc::clone(connection.mailbox());
-                    let served = socket::serve(Box::new(near), connection, Arc::clone(&buffers), consuming.clone());
+                    let served = socket::serve(Box::new(near), connection, admitted, consuming.clone());
                     mailboxes.insert(tasks.spawn(served).id(), mailbox);
                 }
             }
             (stream, tls) = ports.next() => {
-                let max = service.limits.max_connections;
-                let was_full = std::mem::replace(&mut is_full, tasks.len() >= max);
-                if is_full {
-                    refuse(stream, max, !was_full);
-                } else if let (Ok(address), Ok(server_address)) = (stream.peer_addr(), stream.local_addr()) {
+                let admitted = service.admit_connection(tls.is_some());
+                let was_full = std::mem::replace(&mut is_full, admitted.is_err());
+                let admitted = match admitted {
+                    Ok(admitted) => admitted,
+                    Err(refusal) => {
+                        refuse(stream, refusal, !was_full);
+                        continue;
+                    }
+                };
+                if let (Ok(address), Ok(server_address)) = (stream.peer_addr(), stream.local_addr()) {
                     let client = Client::new(address, server_address, tls.is_some());
                     let mut connection = Connection::new(Arc::clone(&service), client);
                     let mailbox = Arc::clone(connection.mailbox());
-                    let (buffers, consuming) = (Arc::clone(&buffers), consuming.clone());
+                    let consuming = consuming.clone();
                     let task = tasks.spawn(async move {
                         if let Some((stream, name)) = tls::accept(tls, stream).await {
                             connection.set_common_name(name);
-                            socket::serve(stream, connection, buffers, consuming).await;
+                            socket::serve(stream, connection, admitted, consuming).await;
                         }
                     });
                     mailboxes.insert(task.id(), mailbox);
@@ -206,17 +209,12 @@ async fn accept_and_drain(
     tasks.shutdown().await;
 }
 
-fn limit_reached(max: usize) -> String {
-    format!("the server has reached its limit of {max} connections")
-}
-
-/// Closes a connection over the limit, after an attempt to send the reason.
-fn refuse(stream: TcpStream, max: usize, should_log: bool) {
-    let message = limit_reached(max);
+/// Closes a connection that was not admitted, after an attempt to send the reason.
+fn refuse(stream: TcpStream, refusal: Refusal, should_log: bool) {
     if should_log {
-        tracing::warn!("{message}");
+        tracing::warn!("{}", refusal.message);
     }
     let mut frame = Vec::new();
-    Refusal::permanent(message).into_command(u64::MAX).encode_frame(0, &mut frame);
+    refusal.into_command(u64::MAX).encode_frame(0, &mut frame);
     let _sent = stream.into_std().and_then(|mut stream| io::Write::write(&mut stream, &frame));
 }

@@ -14,5 +14,6 @@
 
 pub mod accept;
 pub mod connection;
+mod pipe;
 mod socket;
 pub mod websocket;

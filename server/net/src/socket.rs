@@ -6,16 +6,17 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use folio_executor::inline;
-use folio_service::limits::{SMALL_FRAME_BYTES, Share, Total};
+use folio_service::limits::{SMALL_FRAME_BYTES, Share};
+use folio_service::memory::Admitted;
 use folio_service::transport::Stream;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use self::lend::{Flush, Lender, Reclaimed};
@@ -37,29 +38,11 @@ thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_FRAME_BYTES]);
 }
 
-/// The limits on the bytes that all connections buffer.
-pub(crate) struct Buffers {
-    /// One permit for each byte of a large frame that is being received.
-    input: Arc<Semaphore>,
-    /// The number of connections that wait for `input`.
-    waiting: Total,
-    /// The output of the connections whose sockets are full.
-    blocked_output: Total,
-    max_bytes: usize,
-}
-
-impl Buffers {
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        let input = Arc::new(Semaphore::new(max_bytes.min(Semaphore::MAX_PERMITS)));
-        Self { input, waiting: Total::default(), blocked_output: Total::default(), max_bytes }
-    }
-}
-
 /// The buffer space for the frame that a connection is receiving.
 enum Reservation {
     None,
-    Waiting(Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>),
-    Held(Option<OwnedSemaphorePermit>),
+    Waiting(BoxFuture<'static, OwnedSemaphorePermit>),
+    Held(OwnedSemaphorePermit),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +62,6 @@ enum End {
 struct Driver {
     stream: Stream,
     connection: Connection,
-    buffers: Arc<Buffers>,
     keep_alive: Pin<Box<Sleep>>,
     /// Set if the client's token expires.
     token_timer: Option<Pin<Box<Sleep>>>,
@@ -94,17 +76,17 @@ struct Driver {
     progress: usize,
     /// Whether all output has reached the socket. TLS has a buffer of its own.
     is_flushed: bool,
+    _admitted: Admitted,
 }
 
 /// Serves `connection` until either side closes it.
 ///
 /// Once it has a consumer, it moves to the runtime `consuming`. Otherwise it would get one turn for each turn
 /// of every producer's connection, and fall behind many producers.
-pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<Buffers>, consuming: Handle) {
+pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admitted, consuming: Handle) {
     let driver = Box::new(Driver {
         stream,
         connection,
-        buffers,
         keep_alive: Box::pin(sleep(STALL_TIMEOUT)),
         token_timer: None,
         reservation: Reservation::None,
@@ -113,6 +95,7 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, buffers: Arc<B
         stall_timer: None,
         progress: 0,
         is_flushed: true,
+        _admitted: admitted,
     });
     let Some(mut driver) = run(driver, Connection::has_consumers).await else { return };
     let moved = consuming.spawn(async move {
@@ -253,19 +236,15 @@ impl Driver {
     ///
     /// The whole frame is reserved at once, so connections cannot wait for each other's remaining bytes.
     fn reserve_next_frame(&mut self) {
-        if let Reservation::Held(permit) = &mut self.reservation {
-            self.storing = permit.take();
-        }
-        self.reservation = match self.connection.partial_frame() {
+        let next = match self.connection.partial_frame() {
             Some((_, size)) if size > SMALL_FRAME_BYTES => {
-                let buffers = Arc::clone(&self.buffers);
-                Reservation::Waiting(Box::pin(async move {
-                    let _waiting = buffers.waiting.add(1);
-                    Arc::clone(&buffers.input).acquire_many_owned(size.try_into().ok()?).await.ok()
-                }))
+                Reservation::Waiting(self.connection.service().buffers.frames.acquire(size))
             }
             _ => Reservation::None,
         };
+        if let Reservation::Held(permit) = std::mem::replace(&mut self.reservation, next) {
+            self.storing = Some(permit);
+        }
     }
 
     /// Writes once, if there is output. Returns `true` if the socket took bytes.
@@ -286,7 +265,8 @@ impl Driver {
             stream.poll_write_vectored(context, &slices[..count])
         };
         let Poll::Ready(bytes) = written? else {
-            self.blocked = Some(self.buffers.blocked_output.add(output.len()));
+            let unwritten = output.len();
+            self.blocked = Some(self.connection.service().buffers.blocked_output.add(unwritten));
             return Ok(false);
         };
         output.advance(bytes);
@@ -324,8 +304,19 @@ impl Driver {
             return Ok(false);
         }
         self.stall_timer = None;
-        let is_needed = is_receiving && self.buffers.waiting.get() > 0
-            || self.blocked.is_some() && self.buffers.blocked_output.get() > self.buffers.max_bytes;
-        if is_needed && self.progress < MIN_PROGRESS_BYTES { Err(End::Stalled) } else { Ok(true) }
+        if self.progress < MIN_PROGRESS_BYTES && self.is_holding_up_others(is_receiving) {
+            return Err(End::Stalled);
+        }
+        Ok(true)
+    }
+
+    /// Returns `true` if other clients need the buffers that this connection holds.
+    fn is_holding_up_others(&mut self, is_receiving: bool) -> bool {
+        let holds_reads = self.connection.output().holds_reads();
+        let service = self.connection.service();
+        let is_output_full = service.buffers.blocked_output.get() > service.limits.max_buffered_bytes;
+
+        is_receiving && service.buffers.frames.waiters() > 0
+            || self.blocked.is_some() && (is_output_full || holds_reads && service.are_reads_waiting())
     }
 }

@@ -36,7 +36,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
 
-use folio_service::limits::Total;
 use folio_service::security::Principal;
 use folio_service::service::Service;
 use folio_service::transport::Client;
@@ -57,13 +56,11 @@ pub use self::session::OpenSession;
 pub struct Gateway {
     service: Arc<Service>,
     entrance: Entrance,
-    /// The total size of the buffers of all sessions whose clients are stalled.
-    stalled_bytes: Total,
 }
 
 impl Gateway {
     pub fn new(service: Arc<Service>, entrance: Entrance) -> Self {
-        Self { service, entrance, stalled_bytes: Total::default() }
+        Self { service, entrance }
     }
 }
 

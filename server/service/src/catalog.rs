@@ -107,6 +107,9 @@ impl Key {
 /// Returns `false` if a stored field of a record is damaged. Must accept the fields that it does not know.
 pub(crate) type FieldCheck = fn(&Key, &str, &Value) -> bool;
 
+/// Decides whether a change matters, from the key and the record before and after it. A missing record is empty.
+pub type ChangeFilter = fn(&Key, &Record, &Record) -> bool;
+
 /// The fields of a record. A record without fields is not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record(BTreeMap<String, Value>);
@@ -115,6 +118,11 @@ impl Record {
     /// Returns the value of `field`, or `None` if it is missing. Its type was [checked](Self::validate).
     pub fn get<T: DeserializeOwned>(&self, field: &str) -> Option<T> {
         T::deserialize(self.0.get(field)?).ok()
+    }
+
+    /// Returns the JSON of `field`, which is `null` if it is missing.
+    pub(crate) fn json(&self, field: &str) -> &Value {
+        self.0.get(field).unwrap_or(&Value::Null)
     }
 
     /// Sets `field`, or removes it if `value` serializes as `null`, as `None` does.
@@ -153,6 +161,8 @@ pub struct Catalog {
     /// Held while a record is being stored.
     writing: tokio::sync::Mutex<()>,
     changes: watch::Sender<()>,
+    /// The receivers that want only some changes. Locked after the records.
+    filtered_changes: Mutex<Vec<(ChangeFilter, watch::Sender<()>)>>,
     /// `None` on a single server.
     cluster_lock: Option<ClusterLock>,
     /// Set from the start in a cluster, and by [`load`](Self::load) on a single server.
@@ -171,6 +181,7 @@ impl Catalog {
             changing: Arc::default(),
             writing: tokio::sync::Mutex::default(),
             changes: watch::Sender::default(),
+            filtered_changes: Mutex::default(),
             cluster_lock: cluster.map(|cluster| ClusterLock::new(cluster.lock(lock::NAME))),
             shared: shared.map_or_else(OnceLock::new, OnceLock::from),
         }
@@ -216,6 +227,32 @@ impl Catalog {
     /// Returns a receiver that is notified after each change of a record.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Returns a receiver that is notified after each change that `filter` selects.
+    pub fn changes_where(&self, filter: ChangeFilter) -> watch::Receiver<()> {
+        let (sender, receiver) = watch::channel(());
+        let mut filtered = self.filtered_changes.lock();
+        filtered.retain(|(_, sender)| !sender.is_closed());
+        filtered.push((filter, sender));
+        receiver
+    }
+
+    /// Notifies the receivers whose filters select a change. The caller holds the records, so they find it applied.
+    fn notify_filtered(&self, key: &Key, previous: Option<&Record>, current: Option<&Record>) {
+        let missing = Record::default();
+        for (filter, sender) in self.filtered_changes.lock().iter() {
+            if filter(key, previous.unwrap_or(&missing), current.unwrap_or(&missing)) {
+                sender.send_replace(());
+            }
+        }
+    }
+
+    /// Passes the JSON of a field to `read`, which must not use the catalogue. A missing field is `null`.
+    ///
+    /// Unlike [`get`](Self::get), this does not copy a large field to look at one of its entries.
+    pub(crate) fn inspect<T>(&self, key: &Key, field: &str, read: impl FnOnce(&Value) -> T) -> T {
+        read(self.records.lock().get(key).map_or(&Value::Null, |record| record.json(field)))
     }
 
     /// Returns one field of a record.

@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod config;
 pub mod error;
 pub mod limits;
+pub mod memory;
 pub mod names;
 pub mod policy;
 pub mod refusal;

@@ -113,6 +113,17 @@ impl Total {
     }
 }
 
+impl Share {
+    /// Changes the amount. Does not touch the total if it is unchanged.
+    pub fn set(&mut self, amount: usize) {
+        let previous = std::mem::replace(&mut self.amount, amount);
+        if amount != previous {
+            // Both wrap, so this also subtracts.
+            self.total.fetch_add(amount.wrapping_sub(previous), Ordering::Relaxed);
+        }
+    }
+}
+
 impl Drop for Share {
     fn drop(&mut self) {
         self.total.fetch_sub(self.amount, Ordering::Relaxed);

@@ -41,6 +41,7 @@ use crate::cluster::Member;
 use crate::config::Settings;
 use crate::error::Error;
 use crate::limits::{Limits, Total};
+use crate::memory::Buffers;
 use crate::names::TopicName;
 use crate::policy::Policies;
 use crate::refusal::Refusal;
@@ -69,6 +70,9 @@ pub struct Service {
     scans: browse::Scans,
     pub transient: TransientSubscriptions,
     pub watchers: Watchers,
+    pub buffers: Buffers,
+    /// The connections of the binary protocol, and the HTTP connections beyond those that are always allowed.
+    pub(crate) connections: Total,
     pub producers: Total,
     pub consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
@@ -118,6 +122,7 @@ impl Service {
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
         let service = Arc::new(Self {
             limits: settings.limits,
+            buffers: Buffers::new(settings.limits.max_buffered_bytes),
             settings,
             security,
             catalog,
@@ -133,6 +138,7 @@ impl Service {
             scans: browse::Scans::default(),
             transient: TransientSubscriptions::default(),
             watchers: Watchers::default(),
+            connections: Total::default(),
             producers: Total::default(),
             consumers: Total::default(),
             next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),

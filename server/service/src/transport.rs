@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
@@ -47,12 +47,6 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
 impl Transport for TcpStream {
     fn socket(&mut self) -> Option<&mut TcpStream> {
         Some(self)
-    }
-}
-
-impl Transport for DuplexStream {
-    fn socket(&mut self) -> Option<&mut TcpStream> {
-        None
     }
 }
 

@@ -1,6 +1,8 @@
 //! Each of the `Limits` is enforced, and affects only the clients that reach it.
 
+mod http;
 mod large;
+mod memory;
 
 use std::io::Write;
 use std::time::Duration;

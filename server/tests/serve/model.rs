@@ -35,6 +35,7 @@ mod expiry;
 mod key_ranges;
 mod lifecycle;
 mod link;
+mod memory;
 mod process;
 mod properties;
 mod proxies;
@@ -108,6 +109,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("change setting", 12, settings::change),
     ("change admission", 4, admission::change),
     ("reach limits", 4, admission::reach_limits),
+    ("exhaust memory", 2, memory::exhaust),
     ("change delivery policy", 6, delivery::change),
     ("change expiry policy", 4, expiry::change),
     ("delete inactive topic", 1, expiry::delete_inactive),

@@ -256,7 +256,7 @@ pub(super) async fn guard_unknown(
 }
 
 async fn run(
-    Admin { service, requests, published_bytes, .. }: &Admin,
+    Admin { service, requests, turns, published_bytes, .. }: &Admin,
     (access, placement): (Access, Placement),
     target: &Target,
     request: Request,
@@ -284,6 +284,9 @@ async fn run(
         } else {
             (if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES }, None)
         };
+    let needs_turn = authorized.is_ok() && reserved.is_none() && placement != Placement::ThisProcess;
+    let turn = if needs_turn { Arc::clone(turns).acquire_owned().await.ok() } else { None };
+
     // Read even if the request is denied, because closing with unread input can discard the response.
     let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
     match authorized {
@@ -325,7 +328,7 @@ async fn run(
 
     // In its own task, so that a client that disconnects does not interrupt a change.
     let response = tokio::spawn(async move {
-        let _permits = (permit, reserved);
+        let _permits = (permit, reserved, turn);
         let response = next.run(Request::from_parts(head, body.into())).await;
 
         // The handler has released the cluster's lock, so a slow broker does not delay other changes.

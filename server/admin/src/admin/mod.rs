@@ -30,16 +30,21 @@ mod topics;
 mod transactions;
 mod websocket;
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use axum::Router;
 use folio_net::accept::{Entrance, Ports};
 use folio_net::websocket::Gateway;
-use folio_service::security::{Access, tls};
+use folio_service::security::Access;
+use folio_service::security::tls::{self, ServerTls};
 use folio_service::service::Service;
 use folio_service::transport::Client;
 use futures_util::future::BoxFuture;
+use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use self::failure::Failure;
@@ -47,7 +52,7 @@ use self::guard::{MAX_HEAD_BYTES, READ_TIMEOUT};
 use self::placement::Placement;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
-use self::slots::{MAX_CLUSTER_REQUESTS, Slots};
+use self::slots::{Eviction, MAX_CLUSTER_REQUESTS, MAX_REQUESTS, Slot, Slots};
 
 /// How long a client may leave a response unread, before Linux closes its connection.
 #[cfg(target_os = "linux")]
@@ -59,6 +64,8 @@ struct Admin {
     service: Arc<Service>,
     /// One permit for each request in progress that can wait for other brokers. Used only in a cluster.
     requests: Arc<Semaphore>,
+    /// One permit for each request in progress, except for those that have other limits or must never wait.
+    turns: Arc<Semaphore>,
     /// One permit for each byte of the requests that the REST producer is receiving or publishing.
     published_bytes: Arc<Semaphore>,
     gateway: Arc<Gateway>,
@@ -69,6 +76,7 @@ impl Admin {
         let bytes = service.limits.max_buffered_bytes.max(produce::max_body_bytes(&service));
         Self {
             requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)),
+            turns: Arc::new(Semaphore::new(MAX_REQUESTS)),
             published_bytes: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
             gateway: Arc::new(Gateway::new(Arc::clone(&service), entrance)),
             service,
@@ -105,8 +113,9 @@ pub fn serve(ports: Ports, service: Arc<Service>, entrance: Entrance) -> BoxFutu
         if !service.member.is_single() {
             peers::add_routes(&mut table);
         }
+        let mut slots = Slots::new(Arc::clone(&service));
         let router = table.into_router(Admin::new(service, entrance));
-        let (mut slots, mut http) = (Slots::new(), hyper::server::conn::http1::Builder::new());
+        let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(MAX_HEAD_BYTES);
         // The buffer can grow past its limit in one read.
         http.max_header_size(MAX_HEAD_BYTES);
@@ -117,34 +126,54 @@ pub fn serve(ports: Ports, service: Arc<Service>, entrance: Entrance) -> BoxFutu
             };
             #[cfg(target_os = "linux")]
             let _limited = socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
-            let Some(slot) = slots.acquire().await else { return };
+            let slot = slots.acquire(tls.is_some()).await;
             let client = Arc::new(Client::new(address, server_address, tls.is_some()));
-            let (http, router) = (http.clone(), TowerToHyperService::new(router.clone()));
-            tokio::spawn(async move {
-                let serving = async {
-                    let Some((stream, name)) = tls::accept(tls, socket).await else { return };
-                    let service =
-                        hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
-                            request.extensions_mut().insert(Arc::clone(&client));
-                            request.extensions_mut().insert(Arc::downgrade(&slot));
-                            if let Some(name) = &name {
-                                request.extensions_mut().insert(name.clone());
-                            }
-                            guard::normalize_path(request.uri_mut());
-                            hyper::service::Service::call(&router, request)
-                        });
-                    // An upgrade ends this future, which frees the slot.
-                    if let Err(error) =
-                        http.serve_connection(TokioIo::new(stream), service).with_upgrades().await
-                    {
-                        tracing::debug!(%error, "HTTP connection closed");
-                    }
-                };
-                tokio::select! {
-                    () = serving => {}
-                    () = slot.evicted() => tracing::debug!(client = %address, "HTTP connection evicted"),
-                }
-            });
+            tokio::spawn(serve_connection(socket, tls, client, slot, http.clone(), router.clone()));
         }
     })
+}
+
+/// Serves the requests of one connection, until it is closed, upgraded or evicted.
+async fn serve_connection(
+    socket: TcpStream,
+    tls: Option<Arc<ServerTls>>,
+    client: Arc<Client>,
+    slot: Arc<Slot>,
+    http: http1::Builder,
+    router: Router,
+) {
+    let accepted = tokio::select! {
+        accepted = tls::accept(tls, socket) => accepted,
+        _ = slot.evicted() => None,
+    };
+    let Some((stream, name)) = accepted else { return };
+
+    let router = TowerToHyperService::new(router);
+    let service = hyper::service::service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&client));
+        request.extensions_mut().insert(Arc::downgrade(&slot));
+        if let Some(name) = &name {
+            request.extensions_mut().insert(name.clone());
+        }
+        guard::normalize_path(request.uri_mut());
+        hyper::service::Service::call(&router, request)
+    });
+
+    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());
+    let served = tokio::select! {
+        // A request that has already arrived is answered.
+        biased;
+        served = &mut connection => served,
+        eviction = slot.evicted() => {
+            tracing::debug!(client = %client.address, ?eviction, "HTTP connection evicted");
+            if eviction == Eviction::Stranger {
+                return;
+            }
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = served {
+        tracing::debug!(%error, "HTTP connection closed");
+    }
 }

@@ -2,6 +2,8 @@
 
 pub(super) mod report;
 
+use std::collections::BTreeMap;
+
 use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -10,7 +12,9 @@ use axum::response::{IntoResponse, Response};
 use folio_service::names::TopicName;
 use folio_service::security::{Access, Principal, Resource};
 use folio_service::service::steps::Step;
-use folio_service::stats::{self, JsonOptions, Report};
+use folio_service::stats::{self, JsonOptions, PartitionSum, Report};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
 
 use self::report::Reports;
@@ -18,6 +22,9 @@ use super::topics::{existing, properties};
 use super::{Admin, Failure, Placement, Routes, TOPIC, TopicPath};
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
+
+/// The number of partitions whose reports are in memory at a time.
+const PARTITIONS_PER_ROUND: usize = 256;
 
 pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{TOPIC}/stats")).get(Access::Lookup, topic_stats);
@@ -66,11 +73,38 @@ pub(super) fn stats_report(
     Report::Stats(options)
 }
 
-/// Responds with the result of `render`, which runs off the network threads because it may list many clients.
-async fn respond(render: impl FnOnce() -> Value + Send + 'static) -> Result<Response, Failure> {
-    let body = tokio::task::spawn_blocking(move || render().to_string()).await;
-    let body = body.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+/// Runs `work` off the network threads, because statistics may list many clients.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))
+}
+
+/// Responds with the result of `render` as JSON.
+async fn respond<T: Serialize>(render: impl FnOnce() -> T + Send + 'static) -> Result<Response, Failure> {
+    let body = run_blocking(move || serde_json::to_vec(&render()).expect("all keys are strings")).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// Passes `state` and the report of each of `names`, in order, to `add`.
+pub(super) async fn fold_reports<T: Send + 'static>(
+    admin: &Admin,
+    names: &[TopicName],
+    report: Report,
+    mut state: T,
+    add: fn(&mut T, &TopicName, Value),
+) -> Result<T, Failure> {
+    for names in names.chunks(PARTITIONS_PER_ROUND) {
+        let reports = admin.service.values_from_owners(names, Step::Report(report)).await?;
+        let names = names.to_vec();
+        let add_all = move || {
+            for (name, report) in names.iter().zip(reports) {
+                add(&mut state, name, report);
+            }
+            state
+        };
+        state = run_blocking(add_all).await?;
+    }
+    Ok(state)
 }
 
 /// Responds with the statistics of a topic without partitions, or of a partition.
@@ -82,38 +116,64 @@ async fn single(admin: &Admin, name: TopicName, report: Report) -> Result<Respon
     respond(move || reports.pop().unwrap_or_default()).await
 }
 
-/// The statistics of each partition of a topic.
-struct Partitioned {
-    names: Vec<TopicName>,
-    reports: Vec<Value>,
-    metadata: Value,
+/// The reports of the partitions that have been read.
+struct Collected {
+    /// `None` if the response has no sum.
+    sum: Option<PartitionSum>,
+    /// As text, which is much smaller than a parsed report. `None` if the response lists no partitions.
+    reports: Option<BTreeMap<String, Box<RawValue>>>,
 }
 
-impl Partitioned {
-    async fn read(admin: &Admin, name: &TopicName, report: Report) -> Result<Self, Failure> {
-        let names: Vec<_> =
-            (0..admin.service.topics.partitions(name)).map(|index| name.partition(index)).collect();
-        if names.is_empty() {
-            let reason = format!("the partitioned topic {name} does not exist");
-            return Err(Failure::new(StatusCode::NOT_FOUND, reason));
+impl Collected {
+    fn add(&mut self, name: &TopicName, report: &Value) {
+        if let Some(sum) = &mut self.sum {
+            sum.add(report);
         }
-        let (mut metadata, properties) =
-            (json!({ "partitions": names.len(), "deleted": false }), properties::of(admin, name));
-        if !properties.is_empty() {
-            metadata["properties"] = json!(properties);
+        if let Some(reports) = &mut self.reports {
+            reports.insert(name.to_string(), to_raw_value(report).expect("all keys are strings"));
         }
-        let reports = admin.service.values_from_owners(&names, Step::Report(report)).await?;
-        Ok(Self { names, reports, metadata })
+    }
+}
+
+#[derive(Serialize)]
+struct Partitioned {
+    #[serde(flatten)]
+    sum: Map<String, Value>,
+    metadata: Value,
+    partitions: BTreeMap<String, Box<RawValue>>,
+}
+
+/// Responds with the parts of a partitioned topic's statistics that `collected` has room for.
+async fn partitioned(
+    admin: &Admin,
+    name: &TopicName,
+    report: Report,
+    collected: Collected,
+) -> Result<Response, Failure> {
+    let names: Vec<_> =
+        (0..admin.service.topics.partitions(name)).map(|index| name.partition(index)).collect();
+    if names.is_empty() {
+        let reason = format!("the partitioned topic {name} does not exist");
+        return Err(Failure::new(StatusCode::NOT_FOUND, reason));
     }
 
-    /// Returns the object `sum` with the fields `metadata` and `partitions`.
-    fn add_to(self, sum: Value) -> Value {
-        let mut fields = if let Value::Object(fields) = sum { fields } else { Map::new() };
-        let each = self.names.iter().map(ToString::to_string).zip(self.reports);
-        fields.insert("metadata".to_owned(), self.metadata);
-        fields.insert("partitions".to_owned(), each.collect::<Map<_, _>>().into());
-        fields.into()
+    let mut metadata = json!({ "partitions": names.len(), "deleted": false });
+    let properties = properties::of(admin, name);
+    if !properties.is_empty() {
+        metadata["properties"] = json!(properties);
     }
+
+    let add = |collected: &mut Collected, name: &TopicName, report| collected.add(name, &report);
+    let Collected { sum, reports } = fold_reports(admin, &names, report, collected, add).await?;
+    let render = move || {
+        let sum = if let Some(Value::Object(fields)) = sum.map(PartitionSum::into_json) {
+            fields
+        } else {
+            Map::new()
+        };
+        Partitioned { sum, metadata, partitions: reports.unwrap_or_default() }
+    };
+    respond(render).await
 }
 
 async fn topic_stats(
@@ -144,23 +204,16 @@ async fn partitioned_stats(
     let options = parameters(query)?;
     let name = path.name()?;
     let report = stats_report(&admin, &principal, &name, options);
-    let mut partitioned = Partitioned::read(&admin, &name, report).await?;
-    let render = move || {
-        let sum = stats::sum_partitions(&partitioned.reports);
-        if options.per_partition == Some(false) {
-            partitioned.reports.clear();
-        }
-        partitioned.add_to(sum)
-    };
-    respond(render).await
+    let reports = (options.per_partition != Some(false)).then(BTreeMap::new);
+    partitioned(&admin, &name, report, Collected { sum: Some(PartitionSum::default()), reports }).await
 }
 
 async fn partitioned_internal_stats(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
 ) -> Result<Response, Failure> {
-    let partitioned = Partitioned::read(&admin, &path.name()?, Report::InternalStats).await?;
-    respond(move || partitioned.add_to(json!({}))).await
+    let collected = Collected { sum: None, reports: Some(BTreeMap::new()) };
+    partitioned(&admin, &path.name()?, Report::InternalStats, collected).await
 }
 
 async fn metrics(admin: Admin, reports: Reports) -> Result<Response, Failure> {

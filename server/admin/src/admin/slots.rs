@@ -1,73 +1,119 @@
-//! Limits the number of HTTP connections, without letting clients that have no token take all of them.
+//! Limits the number of HTTP connections, so that neither idle clients nor those without a token keep others out.
+//!
+//! A fixed number of *basic* slots needs no room in any other limit, so health checks reach a full server. Further
+//! connections count like those of the binary protocol. If they have no room, a basic slot is freed.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use folio_service::memory::Admitted;
+use folio_service::service::Service;
+use folio_sync::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
-/// The number of open connections at which new ones wait.
-const MAX_CONNECTIONS: usize = 128;
+const BASIC_SLOTS: usize = 128;
+/// The number of requests in progress at which further ones wait, except for publishes and health checks.
+pub(super) const MAX_REQUESTS: usize = 128;
 /// The number of client requests that a broker of a cluster serves at a time.
 ///
 /// These may be waiting for calls between brokers, so they must leave connections free for those calls.
-pub(super) const MAX_CLUSTER_REQUESTS: usize = MAX_CONNECTIONS / 2;
+pub(super) const MAX_CLUSTER_REQUESTS: usize = BASIC_SLOTS / 2;
 /// The time that a connection has to make an authenticated request, before a waiting one can replace it.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long a new connection waits for a slot before another connection is asked to close.
+const PATIENCE: Duration = Duration::from_millis(20);
+
+/// Why a connection must close to make room for another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Eviction {
+    /// It has not authenticated in time, and closes at once.
+    Stranger,
+    /// It has waited longest for another request, and closes after any that is in progress.
+    Idle,
+}
 
 /// The right to keep a connection open.
 pub(super) struct Slot {
-    is_authenticated: AtomicBool,
+    opened_at: Instant,
+    /// When the last authenticated request arrived, or `None` if there was none.
+    used_at: Mutex<Option<Instant>>,
+    is_evicted: AtomicBool,
     eviction: Notify,
-    _permit: OwnedSemaphorePermit,
+    _basic: Option<OwnedSemaphorePermit>,
+    _extra: Option<Admitted>,
 }
 
 impl Slot {
-    /// Protects the connection from eviction.
-    pub(super) fn mark_authenticated(&self) {
-        // Relaxed: the flag publishes no other data.
-        self.is_authenticated.store(true, Ordering::Relaxed);
+    fn new(basic: Option<OwnedSemaphorePermit>, extra: Option<Admitted>) -> Arc<Self> {
+        Arc::new(Self {
+            opened_at: Instant::now(),
+            used_at: Mutex::new(None),
+            is_evicted: AtomicBool::new(false),
+            eviction: Notify::new(),
+            _basic: basic,
+            _extra: extra,
+        })
     }
 
-    /// Completes when the connection must be closed to make room for another.
-    pub(super) async fn evicted(&self) {
+    /// Records an authenticated request.
+    pub(super) fn mark_authenticated(&self) {
+        *self.used_at.lock() = Some(Instant::now());
+    }
+
+    /// Completes when the connection must close.
+    pub(super) async fn evicted(&self) -> Eviction {
         self.eviction.notified().await;
+        if self.used_at.lock().is_some() { Eviction::Idle } else { Eviction::Stranger }
     }
 }
 
 pub(super) struct Slots {
+    service: Arc<Service>,
     permits: Arc<Semaphore>,
-    /// The connections that may not have authenticated, oldest first, each with the end of its grace period.
-    candidates: VecDeque<(Instant, Weak<Slot>)>,
+    /// The basic slots, oldest first.
+    basic: Vec<Weak<Slot>>,
 }
 
 impl Slots {
-    pub(super) fn new() -> Self {
-        Self { permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)), candidates: VecDeque::new() }
+    pub(super) fn new(service: Arc<Service>) -> Self {
+        Self { service, permits: Arc::new(Semaphore::new(BASIC_SLOTS)), basic: Vec::new() }
     }
 
-    /// Waits for a free slot, and evicts connections that have not authenticated until there is one.
-    pub(super) async fn acquire(&mut self) -> Option<Arc<Slot>> {
-        let mut acquiring = std::pin::pin!(Arc::clone(&self.permits).acquire_owned());
-        let permit = loop {
-            // Relaxed: see `mark_authenticated`.
-            let is_candidate = |slot: Arc<Slot>| !slot.is_authenticated.load(Ordering::Relaxed);
-            self.candidates.retain(|(_, slot)| slot.upgrade().is_some_and(is_candidate));
-            let Some((deadline, oldest)) = self.candidates.front() else { break acquiring.await };
-            if let Ok(permit) = timeout_at(*deadline, &mut acquiring).await {
-                break permit;
+    /// Returns a slot for a new connection, and evicts others until there is one.
+    pub(super) async fn acquire(&mut self, has_tls: bool) -> Arc<Slot> {
+        loop {
+            if self.permits.available_permits() == 0 {
+                if let Some(admitted) = self.service.admit_extra_http_connection(has_tls) {
+                    return Slot::new(None, Some(admitted));
+                }
+                self.evict_one();
             }
-            if let Some(slot) = oldest.upgrade().filter(|slot| is_candidate(Arc::clone(slot))) {
-                slot.eviction.notify_one();
-                drop(slot);
-                break acquiring.await;
+
+            if let Ok(permit) = timeout(PATIENCE, Arc::clone(&self.permits).acquire_owned()).await {
+                let slot = Slot::new(Some(permit.expect("the semaphore is never closed")), None);
+                self.basic.retain(|slot| slot.strong_count() > 0);
+                self.basic.push(Arc::downgrade(&slot));
+                return slot;
             }
-        };
-        let slot = Slot { is_authenticated: false.into(), eviction: Notify::new(), _permit: permit.ok()? };
-        let slot = Arc::new(slot);
-        self.candidates.push_back((Instant::now() + GRACE, Arc::downgrade(&slot)));
-        Some(slot)
+        }
+    }
+
+    /// Evicts the oldest stranger whose grace period has passed, or else the connection that has been idle longest.
+    fn evict_one(&self) {
+        // Relaxed: only this task uses the flag.
+        let candidates = self
+            .basic
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|slot| !slot.is_evicted.load(Ordering::Relaxed));
+        let candidates = candidates.filter(|slot| slot.opened_at.elapsed() >= GRACE);
+
+        // `None` sorts first, and the first of equal keys is chosen.
+        if let Some(slot) = candidates.min_by_key(|slot| *slot.used_at.lock()) {
+            slot.is_evicted.store(true, Ordering::Relaxed);
+            slot.eviction.notify_one();
+        }
     }
 }

@@ -167,9 +167,13 @@ impl Handshake {
 
         // The upgrade completes only after the response has been sent, so the handler cannot wait for it.
         tokio::spawn(async move {
-            let Ok(upgraded) = upgrade.await else { return };
-            let Ok(parts) = upgraded.downcast::<TokioIo<Stream>>() else { return };
-            session.serve(parts.io.into_inner(), parts.read_buf).await;
+            // The block frees the HTTP connection's buffer before the session runs.
+            let serving = {
+                let Ok(upgraded) = upgrade.await else { return };
+                let Ok(parts) = upgraded.downcast::<TokioIo<Stream>>() else { return };
+                session.serve(parts.io.into_inner(), &parts.read_buf)
+            };
+            serving.await;
         });
 
         let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, "websocket")];

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
+use folio_broker::Message;
 use folio_wire::protocol::Command;
 
 /// The size up to which copying a payload is cheaper than writing it as a separate slice.
@@ -20,6 +21,17 @@ pub(crate) struct Output {
     tail: Vec<u8>,
     /// The bytes of responses that were added since the queue was last empty.
     response_bytes: usize,
+    /// Whether a [`HeldEntry`] was added since `chunks` was last empty.
+    holds_reads: bool,
+}
+
+/// The payload of an entry that still counts against the broker's limit on reads.
+struct HeldEntry(Message);
+
+impl AsRef<[u8]> for HeldEntry {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.payload
+    }
 }
 
 impl Output {
@@ -45,16 +57,31 @@ impl Output {
         self.response_bytes += self.tail.len() - start;
     }
 
-    /// Appends a frame that consists of what `encode` writes, followed by `payload`.
+    /// Appends a frame that consists of what `encode` writes, followed by the payload of `entry`.
+    ///
+    /// With `should_hold`, a large entry counts against the broker's limit on reads until it has been written. Each
+    /// consumer of a congested connection can have a delivery here, so nothing else would limit their sum.
     #[inline]
-    pub(super) fn push_message(&mut self, encode: impl FnOnce(&mut Vec<u8>), payload: &Bytes) {
+    pub(super) fn push_message(
+        &mut self,
+        encode: impl FnOnce(&mut Vec<u8>),
+        entry: Message,
+        should_hold: bool,
+    ) {
         encode(&mut self.tail);
-        if payload.len() <= MAX_COPIED_BYTES {
-            return self.tail.extend_from_slice(payload);
+        if entry.payload.len() <= MAX_COPIED_BYTES {
+            return self.tail.extend_from_slice(&entry.payload);
         }
+
         self.seal_tail(0);
-        self.chunk_bytes += payload.len();
-        self.chunks.push_back(payload.clone());
+        self.chunk_bytes += entry.payload.len();
+        self.holds_reads |= should_hold;
+        self.chunks.push_back(if should_hold { Bytes::from_owner(HeldEntry(entry)) } else { entry.payload });
+    }
+
+    /// Returns `true` if the queue may hold entries that count against the broker's limit on reads.
+    pub(crate) fn holds_reads(&self) -> bool {
+        self.holds_reads
     }
 
     /// Reserves capacity for `bytes` of commands and small payloads.
@@ -96,6 +123,7 @@ impl Output {
             }
             self.chunks.pop_front();
         }
+        self.holds_reads = false;
         if bytes < self.tail.len() {
             self.seal_tail(bytes);
         } else {

@@ -13,7 +13,7 @@ use folio_broker::{
     AccessMode, Position, Producer, ProducerError, ProducerOptions, SubscriptionOptions, SubscriptionType,
     Topic,
 };
-use folio_service::limits::Share;
+use folio_service::memory::Admitted;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::service::Service;
@@ -63,7 +63,7 @@ pub(super) struct ProducerSlot {
     is_exclusive: bool,
     /// Whether the broker has closed the producer before its creation was reported.
     is_closed_early: bool,
-    _counted: Arc<Share>,
+    _counted: Arc<Admitted>,
 }
 
 impl Drop for ProducerSlot {
@@ -86,10 +86,9 @@ impl Connection {
             Ok(source) => source,
             Err(refusal) => return self.refuse(request_id, refusal),
         };
-        let max = self.service.limits.max_producers;
-        let Some(counted) = self.service.producers.try_add_one(max).map(Arc::new) else {
-            let message = format!("the server has reached its limit of {max} producers");
-            return self.refuse(request_id, Refusal::permanent(message));
+        let counted = match self.service.admit_producer() {
+            Ok(admitted) => Arc::new(admitted),
+            Err(refusal) => return self.refuse(request_id, refusal),
         };
         let key = self.next_key(request.producer_id);
         let listener = Arc::new(Listener::new(Arc::clone(&self.mailbox), key));
@@ -255,7 +254,7 @@ async fn create(
     client: &Arc<Client>,
     request: command::Producer,
     listener: Arc<Listener>,
-    counted: Arc<Share>,
+    counted: Arc<Admitted>,
 ) -> Result<Created, Refusal> {
     let topic_name = TopicName::parse(&request.topic)?;
     if request.txn_enabled() {

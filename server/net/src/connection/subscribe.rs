@@ -9,7 +9,7 @@ use folio_broker::{
     BatchAcks, ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription,
     SubscriptionOptions, SubscriptionType, Topic,
 };
-use folio_service::limits::Share;
+use folio_service::memory::Admitted;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::service::Service;
@@ -107,7 +107,7 @@ pub(super) struct ConsumerSlot {
     state: ConsumerState,
     /// The transient subscription that a seek has moved, until the consumer has joined it again.
     seeked: Option<Arc<Transient>>,
-    _counted: Arc<Share>,
+    _counted: Arc<Admitted>,
 }
 
 impl ConsumerSlot {
@@ -139,10 +139,9 @@ impl Connection {
             }
             _ => self.consumers.remove(&id).and_then(|slot| slot.seeked),
         };
-        let max = self.service.limits.max_consumers;
-        let Some(counted) = self.service.consumers.try_add_one(max).map(Arc::new) else {
-            let message = format!("the server has reached its limit of {max} consumers");
-            return self.refuse(request_id, Refusal::permanent(message));
+        let counted = match self.service.admit_consumer() {
+            Ok(admitted) => Arc::new(admitted),
+            Err(refusal) => return self.refuse(request_id, refusal),
         };
         let key = self.next_key(id);
         let state = ConsumerState::Creating { request_id, epoch: request.consumer_epoch };
@@ -175,7 +174,7 @@ impl Connection {
                     consumer.unearned_permits += delivery.skipped_messages();
                 }
                 consumer.log_oversized(&delivery, &self.service.limits);
-                return consumer.write(consumer_id, &delivery, &mut self.output);
+                return consumer.write(consumer_id, delivery, &mut self.output);
             }
             (ConsumerEvent::Opened(opened), &mut ConsumerState::Creating { request_id, epoch }) => {
                 // Joining here, not in the background, puts the response ahead of the consumer's events.

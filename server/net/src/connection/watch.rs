@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use folio_broker::ledger::detach;
 use folio_service::limits;
+use folio_service::memory::Holder;
 use folio_service::refusal::Refusal;
 use folio_service::service::watchers::{Change, Report, Watcher};
 use folio_wire::message;
@@ -40,7 +41,10 @@ impl Connection {
         }
         let mailbox = Arc::clone(&self.mailbox);
         let report = move |report| mailbox.post(Event::Watcher(key, Box::new((request_id, Ok(report)))));
-        let watcher = match self.service.watchers.add(&request.namespace, &request.pattern, report) {
+        let added = self.service.reserve_memory(Holder::Watcher).and_then(|memory| {
+            self.service.watchers.add(&request.namespace, &request.pattern, memory, report)
+        });
+        let watcher = match added {
             Ok(watcher) => watcher,
             Err(refusal) => {
                 tracing::info!(client = %self.client.address, error = refusal.message, "topic watcher refused");

@@ -16,8 +16,10 @@ use tokio::time::Instant;
 const READ_BYTES: usize = 16 << 10;
 /// Exceeds every valid `maxMessageSize`, because the setting may have been higher when an entry was stored.
 const MAX_FRAME_BYTES: usize = 64 << 20;
-/// The capacity that an empty buffer may retain.
-const MAX_IDLE_CAPACITY: usize = 64 << 10;
+/// The size of a payload above which the input that follows it is moved to another buffer.
+const MAX_SHARED_PAYLOAD_BYTES: usize = 64 << 10;
+/// The capacity that an empty output buffer may retain.
+const MAX_IDLE_CAPACITY: usize = 1 << 10;
 
 /// A buffered connection to a broker.
 pub(super) struct Link {
@@ -140,7 +142,7 @@ impl Link {
                 continue;
             };
 
-            if payload.len() > MAX_IDLE_CAPACITY {
+            if payload.len() > MAX_SHARED_PAYLOAD_BYTES {
                 // Otherwise the buffer would retain the large allocation after the payload is dropped.
                 self.input = BytesMut::from(&self.input[..]);
             }
@@ -160,7 +162,13 @@ impl Link {
         let missing_bytes = frame_bytes.saturating_sub(self.input.len());
         self.input.reserve(missing_bytes.max(READ_BYTES));
 
-        let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(context));
+        let Poll::Ready(read) = pin!(self.stream.read_buf(&mut self.input)).poll(context) else {
+            if self.input.is_empty() {
+                // An idle link has no buffer.
+                self.input = BytesMut::new();
+            }
+            return Poll::Pending;
+        };
         if read.map_err(connection_lost)? == 0 {
             return Poll::Ready(Err(connection_lost("the broker has closed it")));
         }

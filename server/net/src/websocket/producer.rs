@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use folio_service::limits::Share;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::util::lenient;
@@ -25,6 +26,8 @@ const MALFORMED_PAYLOAD: &str = "send-error:7";
 const NOT_STORED: &str = "send-error:8";
 /// The size of unread results at which the client's messages are no longer read.
 const MAX_RESULT_BYTES: usize = 1 << 20;
+/// The size of the messages without a receipt that a producer may have even if the server's total is at its limit.
+const MIN_PENDING_BYTES: usize = 8 << 10;
 
 /// The parts of a reply that are known before the message's outcome.
 struct ReplyTag {
@@ -74,6 +77,9 @@ struct Reply {
 pub(super) struct Producer {
     publisher: Publisher<ReplyTag>,
     encryption_keys: Vec<EncryptionKey>,
+    caller: Arc<Caller>,
+    /// This producer's part of the messages that have no receipt, as of its last turn.
+    pending: Share,
 }
 
 impl Producer {
@@ -84,9 +90,21 @@ impl Producer {
         options: ProducerOptions,
     ) -> Result<Self, Refusal> {
         let encryption_keys = options.encryption_keys.clone();
-        let mut publisher = Publisher::new(caller, topic, options).await?;
+        let mut publisher = Publisher::new(Arc::clone(&caller), topic, options).await?;
         publisher.open(usize::MAX).await?;
-        Ok(Self { publisher, encryption_keys })
+
+        let pending = caller.service().buffers.websocket_pending.add(0);
+        Ok(Self { publisher, encryption_keys, caller, pending })
+    }
+
+    /// Returns `true` if neither this producer nor all of them together have too many messages without a receipt.
+    ///
+    /// A producer that waits for the total has messages of its own, whose outcomes wake it.
+    fn has_capacity(&self) -> bool {
+        let service = self.caller.service();
+        let has_room = self.publisher.buffered_bytes() < MIN_PENDING_BYTES
+            || service.buffers.websocket_pending.get() < service.limits.max_buffered_bytes;
+        has_room && self.publisher.has_capacity()
     }
 
     /// Decodes the fields of a message. The error says which field is invalid.
@@ -145,7 +163,7 @@ fn take_compression(fields: &mut Fields) -> Result<Option<Compression>, &'static
 
 impl Endpoint for Producer {
     fn wants_input(&self, outbox: &Outbox) -> bool {
-        self.publisher.has_capacity() && outbox.bytes() < MAX_RESULT_BYTES
+        self.has_capacity() && outbox.bytes() < MAX_RESULT_BYTES
     }
 
     fn on_text(&mut self, text: &str, _: &mut Outbox) -> Result<(), Closure> {
@@ -173,17 +191,26 @@ impl Endpoint for Producer {
 
     fn poll(&mut self, context: &mut Context<'_>, outbox: &mut Outbox) -> Result<bool, Closure> {
         let had_capacity = self.publisher.has_capacity();
+        let earlier_bytes = self.publisher.buffered_bytes();
         let polled = self.publisher.poll(context);
 
         // The receipts that have arrived before a failure are still reported.
         let has_replied = self.queue_replies(outbox);
         polled?;
 
+        let bytes = self.publisher.buffered_bytes();
+        self.pending.set(bytes);
+
         // The session does not poll its input without capacity, so it needs a turn when capacity returns.
-        Ok(has_replied || self.publisher.has_capacity() != had_capacity)
+        let has_reached_minimum = bytes < MIN_PENDING_BYTES && earlier_bytes >= MIN_PENDING_BYTES;
+        Ok(has_replied || has_reached_minimum || self.publisher.has_capacity() != had_capacity)
     }
 
     fn buffered_bytes(&self) -> usize {
+        self.publisher.buffered_bytes()
+    }
+
+    fn unstored_bytes(&self) -> usize {
         self.publisher.buffered_bytes()
     }
 

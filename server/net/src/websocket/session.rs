@@ -1,5 +1,6 @@
 //! Drives an [`Endpoint`] on a WebSocket, and limits what a slow client can make the server buffer.
 
+mod frames;
 mod metered;
 
 use std::future::poll_fn;
@@ -8,7 +9,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use folio_broker::MemoryReservation;
 use folio_service::limits::{SMALL_FRAME_BYTES, Share};
+use folio_service::memory::Holder;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::transport::Stream;
@@ -37,8 +40,10 @@ const MAX_IDLE_BYTES: usize = 2 << 20;
 /// How long a client may accept no output.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size of the header and the mask of a client's ping or pong.
-const CONTROL_HEADER_BYTES: usize = 6;
+/// How long a session may wait for a broker, while other sessions wait for the buffer space that it holds.
+const MAX_HOLD: Duration = Duration::from_secs(10);
+/// The bytes transferred after which tungstenite's buffers are replaced, once the client is idle.
+const MAX_BYTES_BEFORE_RENEWAL: usize = 8 << 10;
 
 /// A producer, consumer or reader.
 pub(super) trait Endpoint: Send + 'static {
@@ -54,6 +59,11 @@ pub(super) trait Endpoint: Send + 'static {
     /// Returns the size of the messages that the endpoint buffers.
     fn buffered_bytes(&self) -> usize;
 
+    /// Returns how many of those bytes the client has sent, and a broker has not stored.
+    fn unstored_bytes(&self) -> usize {
+        0
+    }
+
     /// Completes the client's requests, and closes the endpoint's producers or consumers.
     fn close(&mut self) -> BoxFuture<'_, ()>;
 }
@@ -64,6 +74,11 @@ pub(super) trait Endpoint: Send + 'static {
 pub struct OpenSession {
     endpoint: Box<dyn Endpoint>,
     caller: Arc<Caller>,
+    memory: MemoryReservation,
+}
+
+fn reserve_memory(caller: &Caller) -> Result<MemoryReservation, Refusal> {
+    caller.service().reserve_memory(Holder::Session { has_tls: caller.client.has_tls })
 }
 
 impl OpenSession {
@@ -74,8 +89,9 @@ impl OpenSession {
         options: ProducerOptions,
     ) -> BoxFuture<'static, Result<Self, Refusal>> {
         Box::pin(async move {
+            let memory = reserve_memory(&caller)?;
             let producer = Producer::open(Arc::clone(&caller), topic, options).await?;
-            Ok(Self { endpoint: Box::new(producer), caller })
+            Ok(Self { endpoint: Box::new(producer), caller, memory })
         })
     }
 
@@ -85,14 +101,15 @@ impl OpenSession {
         options: ConsumerOptions,
     ) -> BoxFuture<'static, Result<Self, Refusal>> {
         Box::pin(async move {
+            let memory = reserve_memory(&caller)?;
             let consumer = Consumer::open(Arc::clone(&caller), options).await?;
-            Ok(Self { endpoint: Box::new(consumer), caller })
+            Ok(Self { endpoint: Box::new(consumer), caller, memory })
         })
     }
 
     /// Runs the session on an upgraded connection. `unread` is input that was already taken from `stream`.
-    pub fn serve(self, stream: Stream, unread: Bytes) -> BoxFuture<'static, ()> {
-        Box::pin(serve(stream, unread, self.endpoint, self.caller))
+    pub fn serve(self, stream: Stream, unread: &[u8]) -> BoxFuture<'static, ()> {
+        Box::pin(serve(stream, Bytes::copy_from_slice(unread), self))
     }
 }
 
@@ -133,11 +150,19 @@ struct Session {
     active_at: Instant,
     next_tick: Instant,
     tick_timer: Timer,
-    /// This session's share of the gateway's `stalled_bytes`, while its client is stalled.
+    /// This session's share of the stalled sessions' buffers, while its client is stalled.
     stalled_share: Option<Share>,
+    /// Since when other sessions have waited for buffer space, while this one has released none.
+    holding_since: Option<Instant>,
+    /// The bytes that the ticks have counted since tungstenite's buffers were new.
+    bytes_since_renewal: usize,
+    /// Whether tungstenite's buffers should be replaced, because the client has become idle after using them.
+    is_idle_after_use: bool,
 }
 
-async fn serve(mut stream: Stream, unread: Bytes, endpoint: Box<dyn Endpoint>, caller: Arc<Caller>) {
+async fn serve(mut stream: Stream, unread: Bytes, opened: OpenSession) {
+    let OpenSession { endpoint, caller, memory: _memory } = opened;
+
     #[cfg(target_os = "linux")]
     if let Some(socket) = stream.socket() {
         // The HTTP port's limit is too short for a consumer that reads between slow tasks.
@@ -154,7 +179,7 @@ async fn serve(mut stream: Stream, unread: Bytes, endpoint: Box<dyn Endpoint>, c
         .max_message_size(Some(max_bytes))
         .max_frame_size(Some(max_bytes));
 
-    let metered = Metered::new(stream, unread);
+    let metered = Metered::new(stream, unread, Arc::clone(&caller.gateway.service), max_bytes);
     let mut session = Session {
         socket: WebSocketStream::from_raw_socket(metered, Role::Server, Some(config)).await,
         endpoint,
@@ -166,69 +191,103 @@ async fn serve(mut stream: Stream, unread: Bytes, endpoint: Box<dyn Endpoint>, c
         next_tick: Instant::now() + STALL_TIMEOUT,
         tick_timer: Timer::default(),
         stalled_share: None,
+        holding_since: None,
+        bytes_since_renewal: 0,
+        is_idle_after_use: false,
     };
 
-    let end = poll_fn(|context| match session.poll(context) {
-        Ok(()) => Poll::Pending,
-        Err(end) => Poll::Ready(end),
-    })
-    .await;
+    let end = loop {
+        if let Err(end) = poll_fn(|context| session.poll(context)).await {
+            break end;
+        }
+
+        // Tungstenite never shrinks its buffers. Between messages it has no other state, so it can be replaced.
+        let mut metered = session.socket.into_inner();
+        metered.has_read_large_message = false;
+        session.socket = WebSocketStream::from_raw_socket(metered, Role::Server, Some(config)).await;
+        session.bytes_since_renewal = 0;
+        session.is_idle_after_use = false;
+    };
 
     // Closing takes time, during which this session's share must not cause others to be closed too.
     session.stalled_share = None;
+    session.socket.get_mut().release_space();
     if let End::Server(Closure { code, reason }) = &end {
         tracing::info!(client = address, %code, reason, "WebSocket session closed");
     }
     session.close(end).await;
 }
 
+fn stalled() -> Closure {
+    Closure::new(CloseCode::Again, "the client is stalled while the server's buffers are full")
+}
+
+/// How a turn's reading has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Input {
+    /// Tungstenite has no complete message left, and more input wakes the task.
+    Drained,
+    /// The endpoint wants no input.
+    Paused,
+    /// Messages were read, and more may be ready.
+    Unfinished,
+}
+
 impl Session {
     /// Takes one turn, and arranges for the task to be woken for the next.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        let has_read = self.read(context)?;
-        let is_busy = self.endpoint.poll(context, &mut self.outbox)?;
+    ///
+    /// Completes without an error if tungstenite's buffers are empty, and should be replaced.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
+        let input = self.read(context)?;
+        let is_busy = self.endpoint.poll(context, &mut self.outbox).map_err(End::from)?;
+        if self.socket.get_mut().retain_received(self.endpoint.unstored_bytes()) {
+            self.holding_since = None;
+        }
 
         let has_ticked = self.tick_timer.has_passed(self.next_tick, context);
         if has_ticked {
-            self.on_tick()?;
+            self.on_tick().map_err(End::from)?;
         }
 
-        let has_written = self.write(context)?;
+        let has_written = self.write(context).map_err(End::from)?;
 
         // Yielding instead of looping lets the thread's other tasks run between turns.
-        if has_written || has_read || is_busy || has_ticked {
+        if has_written || input == Input::Unfinished || is_busy || has_ticked {
             context.waker().wake_by_ref();
         }
-        Ok(())
+
+        let metered = self.socket.get_ref();
+        let is_empty = input == Input::Drained && metered.is_at_boundary() && !self.is_blocked;
+        if is_empty && (metered.has_read_large_message || self.is_idle_after_use) {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
     }
 
-    /// Passes the client's messages to the endpoint. Returns `true` if it has read some, and more may be ready.
-    fn read(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    /// Passes the client's messages to the endpoint.
+    fn read(&mut self, context: &mut Context<'_>) -> Result<Input, End> {
         for count in 0..READS_PER_TURN {
             if !self.endpoint.wants_input(&self.outbox) {
-                return Ok(count > 0);
+                self.socket.get_mut().cancel_waiting();
+                return Ok(if count > 0 { Input::Unfinished } else { Input::Paused });
             }
 
-            let Poll::Ready(message) = self.socket.poll_next_unpin(context) else { return Ok(false) };
-            let partial_bytes = &mut self.socket.get_mut().partial_message_bytes;
+            let Poll::Ready(message) = self.socket.poll_next_unpin(context) else {
+                return Ok(Input::Drained);
+            };
             match message.ok_or(End::Client)?? {
-                Message::Text(text) => {
-                    *partial_bytes = 0;
-                    self.endpoint.on_text(&text, &mut self.outbox)?;
-                }
+                Message::Text(text) => self.endpoint.on_text(&text, &mut self.outbox)?,
                 Message::Binary(_) => {
                     return Err(
                         Closure::new(CloseCode::Unsupported, "only text messages are accepted").into()
                     );
                 }
                 Message::Close(_) => return Err(End::Client),
-                // A ping or pong may arrive within a fragmented message, whose bytes must stay counted.
-                control => {
-                    *partial_bytes = partial_bytes.saturating_sub(control.len() + CONTROL_HEADER_BYTES);
-                }
+                // Tungstenite answers pings.
+                _ => {}
             }
         }
-        Ok(true)
+        Ok(Input::Unfinished)
     }
 
     /// Writes as many frames as the socket accepts. Returns `true` if the session needs another turn.
@@ -256,13 +315,16 @@ impl Session {
     /// Pings a silent client, and ends the session if its client is stalled for too long or costs too much memory.
     fn on_tick(&mut self) -> Result<(), Closure> {
         self.next_tick = Instant::now() + STALL_TIMEOUT;
-        let gateway = &self.caller.gateway;
-        let limits = &gateway.service.limits;
+        let service = self.caller.service();
+        let limits = &service.limits;
 
         let progress_bytes = std::mem::take(&mut self.socket.get_mut().progress_bytes);
         if progress_bytes > 0 {
             self.active_at = Instant::now();
         }
+        self.bytes_since_renewal = self.bytes_since_renewal.saturating_add(progress_bytes);
+        self.is_idle_after_use =
+            progress_bytes < MAX_BYTES_BEFORE_RENEWAL && self.bytes_since_renewal > MAX_BYTES_BEFORE_RENEWAL;
 
         // The pong is not awaited, because some libraries send it only when the application reads. The ping
         // makes TCP notice a host that has gone.
@@ -272,12 +334,29 @@ impl Session {
 
         // The previous tick's share is released first, so that the session never counts twice.
         self.stalled_share = None;
-        if progress_bytes < MIN_PROGRESS_BYTES && self.is_waiting_for_client() {
-            self.stalled_share = Some(gateway.stalled_bytes.add(self.buffered_bytes()));
-            if gateway.stalled_bytes.get() > limits.max_buffered_bytes {
-                let reason = "the client is stalled while the server's buffers are full";
+        let is_slow = progress_bytes < MIN_PROGRESS_BYTES;
+        if is_slow && self.is_waiting_for_client() {
+            self.stalled_share = Some(service.buffers.websocket_stalled.add(self.buffered_bytes()));
+            if service.buffers.websocket_stalled.get() > limits.max_buffered_bytes {
+                return Err(stalled());
+            }
+        }
+
+        let metered = self.socket.get_ref();
+        if is_slow && metered.is_holding_up_others() {
+            // The first tick only starts the clock, because the space may just have been granted.
+            let held = self.holding_since.get_or_insert_with(Instant::now).elapsed();
+            let is_client_late =
+                metered.is_receiving_large_message() && self.endpoint.wants_input(&self.outbox);
+            if is_client_late && held >= STALL_TIMEOUT / 2 {
+                return Err(stalled());
+            }
+            if held >= MAX_HOLD {
+                let reason = "the client's messages are not being stored, and the server's buffers are full";
                 return Err(Closure::new(CloseCode::Again, reason));
             }
+        } else {
+            self.holding_since = None;
         }
 
         if self.is_blocked && self.active_at.elapsed() >= WRITE_TIMEOUT {
@@ -288,7 +367,7 @@ impl Session {
 
     /// Returns `true` if the session has buffers that only the client's progress can free.
     fn is_waiting_for_client(&self) -> bool {
-        let is_within_large_message = self.socket.get_ref().partial_message_bytes > SMALL_FRAME_BYTES;
+        let is_within_large_message = self.socket.get_ref().partial_message_bytes() > SMALL_FRAME_BYTES;
         // An endpoint that takes no input waits for a broker, not for its client.
         let is_endpoint_waiting =
             self.endpoint.buffered_bytes() > MAX_IDLE_BYTES && self.endpoint.wants_input(&self.outbox);
@@ -297,7 +376,7 @@ impl Session {
     }
 
     fn buffered_bytes(&self) -> usize {
-        self.socket.get_ref().partial_message_bytes + self.outbox.bytes() + self.endpoint.buffered_bytes()
+        self.socket.get_ref().partial_message_bytes() + self.outbox.bytes() + self.endpoint.buffered_bytes()
     }
 
     async fn close(mut self, end: End) {
@@ -319,7 +398,7 @@ impl Session {
         let _flushed = self.socket.flush().await;
 
         // Closing a socket with unread input resets it, which can discard the close frame.
-        let stream = self.socket.get_mut();
+        let stream = &mut self.socket.get_mut().stream;
         stream.shutdown().await?;
         tokio::io::copy(stream, &mut tokio::io::sink()).await?;
         Ok(())

@@ -7,6 +7,9 @@ use crate::config::Settings;
 use crate::error::Error;
 use crate::limits::{self, SMALL_FRAME_BYTES};
 
+/// The size of the cache of what was read from the bucket, if the memory budget allows it.
+const MAX_CACHE_BYTES: usize = 128 << 20;
+
 /// Connects to the etcd servers and the bucket that `settings` name.
 pub fn connect(settings: &Settings) -> Result<Cluster, Error> {
     // Checked first, because connecting to an empty bucket creates a cluster in it.
@@ -19,7 +22,11 @@ pub fn connect(settings: &Settings) -> Result<Cluster, Error> {
         .max_buffered_bytes
         .saturating_mul(3)
         .saturating_add(limits.max_connections.saturating_mul(SMALL_FRAME_BYTES));
-    let builder = settings.storage.builder().map_err(Error::Config)?;
+    let mut builder = settings.storage.builder().map_err(Error::Config)?;
+    if let Some(budget) = settings.memory_budget {
+        builder =
+            builder.cache_bytes(usize::try_from(budget / 16).unwrap_or(usize::MAX).min(MAX_CACHE_BYTES));
+    }
     let buffer_bytes =
         admitted.saturating_add(settings.storage.object_bytes).max(limits::max_entry_bytes(&limits));
     Ok(builder.buffer_bytes(buffer_bytes).max_entry_bytes(limits::max_entry_bytes(&limits)).connect()?)

@@ -1,6 +1,7 @@
 //! The server's settings, and their sources.
 
 mod advertised;
+mod budget;
 pub mod dynamic;
 mod expiry;
 mod file;

@@ -83,6 +83,10 @@ pub struct Settings {
     /// `clusterName`
     pub cluster: String,
     pub limits: Limits,
+    /// `memoryBudgetMB`, in bytes. A server that starts without one chooses it.
+    pub memory_budget: Option<u64>,
+    /// The maximum size of a message for a WebSocket consumer, after joining and decompression.
+    pub max_unpacked_bytes: usize,
     /// The number of publishes without a response at which a connection stops reading.
     pub max_unanswered: usize,
     pub security: SecuritySettings,
@@ -151,6 +155,8 @@ impl Default for Settings {
             websocket_origins: BTreeSet::new(),
             cluster: "standalone".to_owned(),
             limits: Limits::default(),
+            memory_budget: None,
+            max_unpacked_bytes: Limits::default().max_buffered_bytes,
             max_unanswered: MAX_UNANSWERED,
             security: SecuritySettings::default(),
             storage: Box::default(),

@@ -11,9 +11,6 @@ const PULSAR_PREFIX: &str = "PULSAR_PREFIX_";
 /// Longer than `FOLIO_`, which scripts and container platforms use for variables of their own.
 const FOLIO_PREFIX: &str = "FOLIO_SET_";
 
-/// The default publish buffer of a cluster, whose receipts take longer. Producers resume at half of it.
-const CLUSTER_BUFFER_BYTES: usize = 128 << 20;
-
 const MAX_KEY_BYTES: usize = 128;
 /// The number of edits within which an unknown key counts as a misspelt security setting.
 const MAX_TYPOS: usize = 2;
@@ -26,7 +23,7 @@ pub struct Config {
     pub(super) ignored: BTreeSet<String>,
     /// The settings that environment variables name without a prefix. They are not applied.
     pub(super) unprefixed: BTreeSet<&'static str>,
-    /// Whether `max_buffered_bytes` was chosen, so that the default of a cluster does not apply.
+    /// Whether `max_buffered_bytes` was chosen, so that no default replaces it.
     pub has_buffer_limit: bool,
 }
 
@@ -226,10 +223,9 @@ impl Config {
     pub fn finish(self, store: Store) -> Result<Settings, String> {
         let Self { mut settings, ignored, unprefixed, has_buffer_limit } = self;
         check_cluster_settings(&settings, store)?;
-        if matches!(store, Store::ConfiguredCluster | Store::GivenCluster) {
-            if !has_buffer_limit {
-                settings.limits.max_buffered_bytes = CLUSTER_BUFFER_BYTES;
-            }
+        let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
+        settings.apply_memory_budget(has_buffer_limit, is_cluster);
+        if is_cluster {
             settings.raise_limits_for_cluster();
         }
         if !ignored.is_empty() {

@@ -134,6 +134,11 @@ const GENERAL: &[Setting] = &[
     field!("brokerMaxConnections", COUNT.max(MAX_INT).min(1), limits.max_connections).default_if("0"),
     field!("brokerMaxProducers", COUNT.max(MAX_INT).min(1), limits.max_producers),
     field!("brokerMaxConsumers", COUNT.max(MAX_INT).min(1), limits.max_consumers),
+    field!(
+        "memoryBudgetMB",
+        Optional(MEBIBYTES.min(super::budget::MIN_BUDGET_MEBIBYTES).max(1 << 30)),
+        memory_budget
+    ),
     field!("maxMessagePublishBufferSizeInMB", MEBIBYTES.min(1).max(1 << 20), limits.max_buffered_bytes)
         .default_if(""),
     field!("keepAliveIntervalSeconds", SECONDS.min(1).max(DAY), limits.keep_alive),

@@ -74,6 +74,7 @@ fn each_setting_changes_its_own_value_and_no_other() {
         // A number would be looked up as a host name.
         let candidates = match *name {
             "bindAddress" => &candidates[7..],
+            "memoryBudgetMB" => &["256"],
             "authenticationProviders" => {
                 &["org.apache.pulsar.broker.authentication.AuthenticationProviderTls"]
             }

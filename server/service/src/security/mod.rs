@@ -26,7 +26,7 @@ use crate::refusal::Refusal;
 pub use self::login::{Login, Plugin};
 pub use self::permissions::{
     ADMIN_ROLES, Access, Action, Grant, PERMISSIONS, Permissions, Resource, SUBSCRIPTION_ROLES,
-    SubscriptionRoles, validate_actions, validate_role,
+    SubscriptionRoles, may_revoke, validate_actions, validate_role,
 };
 
 pub use self::providers::Proof;

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use folio_wire::protocol::command::ErrorCode;
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Principal, Security};
-use crate::catalog::{Catalog, Key};
+use crate::catalog::{Catalog, Key, Record};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
@@ -104,6 +106,35 @@ pub fn validate_role(role: &str) -> Result<(), String> {
     Err(format!("a role must be 1 to {MAX_ROLE_BYTES} bytes long, without control characters"))
 }
 
+/// Returns the items of a JSON array, and none for any other value.
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn lists_role(list: &Value, role: &str) -> bool {
+    items(list).iter().any(|listed| listed == role)
+}
+
+/// Returns the actions that the record `key` grants to `role`.
+fn granted_actions(catalog: &Catalog, key: &Key, role: &str) -> BTreeSet<Action> {
+    catalog.inspect(key, PERMISSIONS, |permissions| {
+        BTreeSet::deserialize(&permissions[role]).unwrap_or_default()
+    })
+}
+
+/// Returns `true` if changing a record from `previous` to `current` can take a permission from a client.
+pub fn may_revoke(_: &Key, previous: &Record, current: &Record) -> bool {
+    let has_lost_item = |previous: &Value, current: &Value| {
+        previous != current && items(previous).iter().any(|item| !items(current).contains(item))
+    };
+    let has_lost_action = |(role, actions)| has_lost_item(actions, &current.json(PERMISSIONS)[role]);
+
+    previous.json(PERMISSIONS).as_object().into_iter().flatten().any(has_lost_action)
+        || has_lost_item(previous.json(ADMIN_ROLES), current.json(ADMIN_ROLES))
+        // Reserving a subscription for one role takes it from all others.
+        || previous.json(SUBSCRIPTION_ROLES) != current.json(SUBSCRIPTION_ROLES)
+}
+
 impl Security {
     /// Returns `true` if `access` needs no credentials.
     pub fn is_public(&self, access: Access) -> bool {
@@ -141,8 +172,8 @@ impl Security {
         }
         let scope = resource.scope();
         let tenant = scope.split('/').next().unwrap_or(scope);
-        let admins = catalog.get::<BTreeSet<String>>(&Key::tenant(tenant), ADMIN_ROLES);
-        if access <= Access::TenantAdmin && admins.is_some_and(|admins| admins.contains(role)) {
+        let is_admin = catalog.inspect(&Key::tenant(tenant), ADMIN_ROLES, |admins| lists_role(admins, role));
+        if access <= Access::TenantAdmin && is_admin {
             let resource = Resource::Scope(tenant.to_owned());
             return Ok(Some(Grant { access: Access::TenantAdmin, resource }));
         }
@@ -157,8 +188,8 @@ impl Security {
             Access::Superuser | Access::Metrics => (&[], "make this request, which needs a superuser"),
         };
         let is_granted = |key: Key| {
-            let actions = catalog.get::<Permissions>(&key, PERMISSIONS).and_then(|mut all| all.remove(role));
-            actions.is_some_and(|actions| sufficient.iter().any(|action| actions.contains(action)))
+            let actions = granted_actions(catalog, &key, role);
+            sufficient.iter().any(|action| actions.contains(action))
         };
         if is_granted(Key::namespace(scope)) {
             return Ok(Some(Grant { access, resource: Resource::Scope(scope.to_owned()) }));
@@ -182,24 +213,8 @@ impl Security {
         principal: &Principal,
         grant: &Grant,
     ) -> Result<(), Refusal> {
-        principal.roles().try_for_each(|role| self.check_role_grant(catalog, role, grant))
-    }
-
-    fn check_role_grant(&self, catalog: &Catalog, role: &str, grant: &Grant) -> Result<(), Refusal> {
-        // A connection can have many of these, and the permissions of a namespace are costly to read.
-        if let Resource::Topic(name) = &grant.resource
-            && let Some(permissions) = catalog.get::<Permissions>(&Key::topic(name), PERMISSIONS)
-            && let Some(actions) = permissions.get(role)
-            && actions.iter().any(|action| {
-                matches!(
-                    (grant.access, action),
-                    (Access::Produce, Action::Produce) | (Access::Consume, Action::Consume)
-                )
-            })
-        {
-            return Ok(());
-        }
-        self.authorize_role(catalog, role, grant.access, &grant.resource).map(drop)
+        let check = |role| self.authorize_role(catalog, role, grant.access, &grant.resource).map(drop);
+        principal.roles().try_for_each(check)
     }
 
     /// Checks that no subscription of `namespace` that `is_used` selects is reserved for other roles.
@@ -213,10 +228,12 @@ impl Security {
         is_used: impl Fn(&str) -> bool,
     ) -> Result<(), Refusal> {
         for role in principal.roles().filter(|role| !self.is_superuser_role(role)) {
-            let reserved = catalog.get::<SubscriptionRoles>(&Key::namespace(namespace), SUBSCRIPTION_ROLES);
-            let denied =
-                reserved.into_iter().flatten().find(|(name, roles)| !roles.contains(role) && is_used(name));
-            let Some((name, _)) = denied else { continue };
+            let denied = catalog.inspect(&Key::namespace(namespace), SUBSCRIPTION_ROLES, |reserved| {
+                let mut reserved = reserved.as_object().into_iter().flatten();
+                let denied = reserved.find(|(name, roles)| is_used(name) && !lists_role(roles, role));
+                denied.map(|(name, _)| name.clone())
+            });
+            let Some(name) = denied else { continue };
 
             let scope = Resource::Scope(namespace.to_owned());
             if self.authorize_role(catalog, role, Access::NamespaceAdmin, &scope).is_err() {
@@ -226,5 +243,42 @@ impl Security {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_change_that_can_remove_access_counts_as_a_revocation() {
+        let changes = [
+            (PERMISSIONS, json!(null), json!({ "a": ["produce"] }), false),
+            (
+                PERMISSIONS,
+                json!({ "a": ["produce"] }),
+                json!({ "a": ["consume", "produce"], "b": [] }),
+                false,
+            ),
+            (PERMISSIONS, json!({ "a": ["consume", "produce"] }), json!({ "a": ["consume"] }), true),
+            (PERMISSIONS, json!({ "a": ["produce"] }), json!({ "b": ["produce"] }), true),
+            (PERMISSIONS, json!({ "a": ["admin"] }), json!(null), true),
+            (ADMIN_ROLES, json!(["b"]), json!(["a", "b"]), false),
+            (ADMIN_ROLES, json!(["a", "b"]), json!(["b"]), true),
+            (ADMIN_ROLES, json!(["a"]), json!(null), true),
+            (SUBSCRIPTION_ROLES, json!(null), json!({ "s": ["a"] }), true),
+            ("partitions", json!(4), json!(null), false),
+        ];
+        for (field, before, after, is_revocation) in changes {
+            let [previous, current] = [&before, &after].map(|value| {
+                let mut record = Record::default();
+                record.set(field, value);
+                record
+            });
+            let key = Key::namespace("public/default");
+            assert_eq!(may_revoke(&key, &previous, &current), is_revocation, "{field}: {before} to {after}");
+        }
     }
 }

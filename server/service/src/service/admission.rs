@@ -21,6 +21,7 @@ use self::rate::Windows;
 pub use self::seats::Seat;
 use self::seats::{Callback, Occupant, Seats};
 use super::Service;
+use crate::catalog::Kind;
 use crate::names::TopicName;
 use crate::policy::Policy;
 use crate::policy::table::admission::{
@@ -90,7 +91,7 @@ impl Service {
 
     /// Closes the producers that do not encrypt whenever their namespace requires it. Never completes.
     pub(super) async fn close_unencrypted_producers(&self) {
-        let mut changes = self.catalog.changes();
+        let mut changes = self.catalog.changes_where(|key, _, _| key.kind() == Kind::Namespace);
         while changes.changed().await.is_ok() {
             for topics in self.admission.producers.topics().chunk_by(|a, b| a.namespace == b.namespace) {
                 if self.requires_encryption(&topics[0]) {

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use folio_broker::MemoryReservation;
 use folio_sync::Mutex;
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
@@ -50,6 +51,7 @@ pub struct Watcher {
     /// The number of listings of the namespace that had started when this watcher was created.
     earlier_listings: u64,
     _counted: Share,
+    _memory: MemoryReservation,
 }
 
 impl Watcher {
@@ -112,6 +114,7 @@ impl Watchers {
         &self,
         name: &str,
         pattern: &str,
+        memory: MemoryReservation,
         report: impl Fn(Report) + Send + Sync + 'static,
     ) -> Result<Arc<Watcher>, Refusal> {
         let full =
@@ -132,6 +135,7 @@ impl Watchers {
             report: Box::new(report),
             earlier_listings,
             _counted: counted,
+            _memory: memory,
         }))
     }
 

@@ -12,6 +12,7 @@ use super::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSna
 use super::stalls::Stall;
 use super::storage::StorageActivity;
 use super::traffic::float;
+use crate::memory::MemoryReport;
 
 /// A metric's name, its help text, and its value for one subject. It is a counter if the name ends in `_total`.
 type Definition<T> = (&'static str, &'static str, fn(&T) -> f64);
@@ -55,6 +56,19 @@ const CLUSTER: &[Definition<Membership>] = &[
     ("folio_cluster_member", "1 while this broker holds its lease in etcd.", |m| m.is_member.into()),
     ("folio_cluster_brokers", "Live brokers, when this one last reached etcd.", |m| count(m.live_brokers)),
 ];
+
+#[rustfmt::skip]
+const MEMORY: &[Definition<MemoryReport>] = &[
+    ("folio_memory_budget_bytes", "The memory budget.", |m| float(m.budget)),
+    ("folio_memory_admission_limit_bytes", "The memory of topics, clients and indexes at which clients are refused.",
+        |m| float(m.admission_limit)),
+];
+
+const MEMORY_PART: &[Definition<u64>] =
+    &[("folio_memory_used_bytes", "The memory that is used for a purpose.", |bytes| float(*bytes))];
+
+const RESIDENT: &[Definition<u64>] =
+    &[("process_resident_memory_bytes", "The resident memory of the process.", |bytes| float(*bytes))];
 
 const NAMESPACE: &[Definition<usize>] = &[("pulsar_topics_count", "Open topics.", |open| count(*open))];
 
@@ -235,6 +249,14 @@ pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()
     )?;
     write_all(out, SERVER, [(server, labelled(&[cluster]))])?;
     write_all(out, CLUSTER, server.membership.iter().map(|membership| (membership, labelled(&[cluster]))))?;
+
+    if let Some(memory) = &server.memory {
+        write_all(out, MEMORY, [(memory, labelled(&[cluster]))])?;
+        let parts =
+            memory.parts.iter().map(|part| (&part.bytes, labelled(&[cluster, ("purpose", part.name)])));
+        write_all(out, MEMORY_PART, parts)?;
+        write_all(out, RESIDENT, memory.resident.iter().map(|bytes| (bytes, labelled(&[cluster]))))?;
+    }
 
     let mut namespaces = BTreeMap::new();
     for topic in &server.topics {

@@ -37,7 +37,7 @@ pub use self::report::Report;
 pub(crate) use self::report::report;
 pub use self::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
 pub use self::stalls::Stall;
-pub use self::sum::sum_partitions;
+pub use self::sum::PartitionSum;
 pub use self::traffic::{Traffic, float};
 
 /// The period over which rates are averaged.

@@ -16,11 +16,18 @@ use super::registry::TopicEntry;
 use super::stalls::{self, Keys, Stall};
 use super::storage::StorageActivity;
 use super::traffic::Traffic;
+use crate::memory::MemoryReport;
 use crate::names::TopicName;
-use crate::topics::Topics;
+use crate::service::Service;
 
-/// Each listed topic takes kilobytes of memory and of the response, so a report cannot list a million.
-const CLOSED_TOPICS: ReportLimit = ReportLimit { all_up_to: 250_000, otherwise: 10_000 };
+/// The memory that a report needs for each closed topic that it lists.
+const CLOSED_TOPIC_BYTES: u64 = 2 << 10;
+
+/// Returns how many closed topics a report may list. It may use an eighth of the memory budget for them.
+fn closed_topics_limit(budget: Option<u64>) -> ReportLimit {
+    let affordable = budget.map_or(u64::MAX, |bytes| bytes / 8 / CLOSED_TOPIC_BYTES);
+    ReportLimit { all_up_to: affordable.min(250_000), otherwise: affordable.min(10_000) }
+}
 
 #[derive(Clone)]
 pub struct ProducerSnapshot {
@@ -340,13 +347,18 @@ pub struct ServerSnapshot {
     pub errors: Vec<String>,
     /// Why the store is refusing writes, if it is.
     pub write_refusal: Option<String>,
+    /// `None` if the server has no memory budget.
+    pub memory: Option<MemoryReport>,
 }
 
 impl ServerSnapshot {
     /// Reads the statistics without opening any topic. Blocks while it reads the metadata store.
     ///
     /// In a cluster it reads only memory, so that it works during an outage and does not load etcd.
-    pub fn take(stats: &Stats, source: &Topics) -> Self {
+    pub fn take(service: &Service) -> Self {
+        let stats = &*service.stats;
+        let source = &*service.topics;
+
         // Any long wait for the closed topics must come first, or the open ones would be out of date by its end.
         if source.member.is_single() {
             stats.closed.totals(&source.broker);
@@ -368,11 +380,11 @@ impl ServerSnapshot {
 
         let mut omitted = Totals::default();
         if membership.is_none() {
-            let reported =
-                stats.closed.report(&source.broker, &open, CLOSED_TOPICS, |name, stored| match stored {
-                    Ok(stored) => topics.push(TopicSnapshot::stored(name, stored)),
-                    Err(error) => errors.push(format!("cannot read {name}: {error}")),
-                });
+            let limit = closed_topics_limit(source.settings.memory_budget);
+            let reported = stats.closed.report(&source.broker, &open, limit, |name, stored| match stored {
+                Ok(stored) => topics.push(TopicSnapshot::stored(name, stored)),
+                Err(error) => errors.push(format!("cannot read {name}: {error}")),
+            });
             match reported {
                 Ok(totals) => omitted = totals,
                 Err(error) => errors.push(format!("cannot list the stored topics: {error}")),
@@ -385,6 +397,15 @@ impl ServerSnapshot {
             Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
             None => source.write_refusal().map(|error| error.to_string()),
         };
-        Self { cluster, membership, connections, topics, omitted, errors, write_refusal }
+        Self {
+            cluster,
+            membership,
+            connections,
+            topics,
+            omitted,
+            errors,
+            write_refusal,
+            memory: service.memory_report(),
+        }
     }
 }

@@ -15,7 +15,7 @@ use folio_broker::ledger::{CursorError, CursorInfo};
 use folio_broker::{RemoteState, RemoteStatus, StallCause, Subscription, Topic};
 
 pub(super) use self::keys::{Keys, read_keys};
-pub(super) use self::partitions::merge_partitions;
+pub(super) use self::partitions::MergedReasons;
 use self::text::{clip, entries};
 use self::words::{Subject, describe};
 

@@ -1,34 +1,117 @@
 //! Adds up the statistics of partitions. They are JSON, because they may come from other brokers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::stalls::merge_partitions;
+use super::stalls::MergedReasons;
 
 const INBOUND: [&str; 2] = ["msgRateIn", "msgThroughputIn"];
 const OUTBOUND: [&str; 5] =
     ["msgRateOut", "msgThroughputOut", "msgOutCounter", "bytesOutCounter", "msgRateRedeliver"];
 const LAST_FLOW: &str = "lastConsumedFlowTimestamp";
 
-/// Returns the statistics of a partitioned topic from those of its partitions, in the order of their indexes.
-pub fn sum_partitions(partitions: &[Value]) -> Value {
-    let Some((first, others)) = partitions.split_first() else { return Value::Null };
-    let mut sum = first.clone();
-    for other in others {
-        add_topic(&mut sum, other);
+/// The fields of a topic whose entries have reasons for stalls.
+const STALLING: [&str; 2] = ["subscriptions", "replication"];
+
+/// The statistics of a partitioned topic. Adding a partition costs only as much as that partition's statistics.
+#[derive(Default)]
+pub struct PartitionSum {
+    sum: Value,
+    partitions: usize,
+    producers: Clients,
+    /// By subscription.
+    consumers: HashMap<String, Clients>,
+    publish_stalls: MergedReasons,
+    /// By field of [`STALLING`], and by subscription or remote.
+    stalls: [HashMap<String, MergedReasons>; 2],
+}
+
+impl PartitionSum {
+    /// Adds the statistics of the next partition, in the order of their indexes.
+    pub fn add(&mut self, partition: &Value) {
+        self.publish_stalls.add(self.partitions, &partition["publishStallReasons"]);
+        for (field, stalls) in STALLING.into_iter().zip(&mut self.stalls) {
+            for (name, entry) in partition[field].as_object().into_iter().flatten() {
+                stalls.entry(name.clone()).or_default().add(self.partitions, &entry["stallReasons"]);
+            }
+        }
+
+        if self.partitions == 0 {
+            self.sum = partition.clone();
+        } else {
+            self.add_to_sum(partition);
+        }
+        self.partitions += 1;
     }
-    if let Some(reasons) = sum.get_mut("publishStallReasons") {
-        *reasons = merge_partitions(partitions, |each| &each["publishStallReasons"]);
+
+    fn add_to_sum(&mut self, other: &Value) {
+        let sum = &mut self.sum;
+        add_topic(sum, other);
+        self.producers.add(sum, other, ("publishers", "producerName"), add_inbound);
+        add_entries(sum, other, "replication", |_, sum, other| add_remote(sum, other));
+        add_entries(sum, other, "subscriptions", |name, sum, other| {
+            add_subscription(sum, other);
+            let consumers = self.consumers.entry(name.to_owned()).or_default();
+            consumers.add(sum, other, ("consumers", "consumerName"), add_consumer);
+        });
     }
-    for field in ["subscriptions", "replication"] {
-        for (name, entry) in sum.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
-            if let Some(reasons) = entry.get_mut("stallReasons") {
-                *reasons = merge_partitions(partitions, |each| &each[field][name]["stallReasons"]);
+
+    pub fn into_json(self) -> Value {
+        let mut sum = self.sum;
+        if let Some(reasons) = sum.get_mut("publishStallReasons") {
+            *reasons = self.publish_stalls.into_json();
+        }
+        for (field, mut stalls) in STALLING.into_iter().zip(self.stalls) {
+            for (name, entry) in sum.get_mut(field).and_then(Value::as_object_mut).into_iter().flatten() {
+                if let Some(reasons) = entry.get_mut("stallReasons") {
+                    *reasons = stalls.remove(name).unwrap_or_default().into_json();
+                }
+            }
+        }
+        sum
+    }
+}
+
+/// Finds the producers or consumers in an array of the sum by their names.
+#[derive(Default)]
+struct Clients {
+    indexes: HashMap<String, Vec<usize>>,
+    /// The number of items that `indexes` covers.
+    indexed: usize,
+}
+
+impl Clients {
+    /// Adds each item of the array `field` of `other` to the one of `sum` that has its `name`, or appends it.
+    ///
+    /// Items of `other` that share a name stay separate.
+    fn add(
+        &mut self,
+        sum: &mut Value,
+        other: &Value,
+        (field, name): (&str, &str),
+        add: fn(&mut Value, &Value),
+    ) {
+        let (Some(Value::Array(sum)), Value::Array(others)) = (sum.get_mut(field), &other[field]) else {
+            return;
+        };
+        for (index, item) in sum.iter().enumerate().skip(self.indexed) {
+            self.indexes.entry(item[name].to_string()).or_default().push(index);
+        }
+        self.indexed = sum.len();
+
+        // For each name, the items of the sum that this partition has not yet added to.
+        let mut unmatched = HashMap::new();
+        for other in others {
+            let indexes = unmatched
+                .entry(other[name].to_string())
+                .or_insert_with_key(|name| self.indexes.get(name).map_or(&[][..], Vec::as_slice).iter());
+            match indexes.next() {
+                Some(index) => add(&mut sum[*index], other),
+                None => sum.push(other.clone()),
             }
         }
     }
-    sum
 }
 
 fn add_numbers(sum: &mut Value, other: &Value, fields: &[&str]) {
@@ -60,29 +143,12 @@ fn fill(sum: &mut Value, other: &Value, field: &str, unset: impl Into<Value>) {
 }
 
 /// Adds each entry of the object `field` of `other` to the one of `sum` that has its key, or inserts it.
-fn add_entries(sum: &mut Value, other: &Value, field: &str, add: fn(&mut Value, &Value)) {
+fn add_entries(sum: &mut Value, other: &Value, field: &str, mut add: impl FnMut(&str, &mut Value, &Value)) {
     let (Some(Value::Object(sum)), Value::Object(others)) = (sum.get_mut(field), &other[field]) else {
         return;
     };
     for (key, other) in others {
-        sum.entry(key).and_modify(|sum| add(sum, other)).or_insert_with(|| other.clone());
-    }
-}
-
-/// Adds each item of the array `field` of `other` to the one of `sum` that has its `name`, or appends it.
-///
-/// Items of `other` that share a name stay separate.
-fn add_items(sum: &mut Value, other: &Value, (field, name): (&str, &str), add: fn(&mut Value, &Value)) {
-    let (Some(Value::Array(sum)), Value::Array(others)) = (sum.get_mut(field), &other[field]) else { return };
-    let mut indexes: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
-    for (index, item) in sum.iter().enumerate() {
-        indexes.entry(item[name].to_string()).or_default().push_back(index);
-    }
-    for other in others {
-        match indexes.get_mut(&other[name].to_string()).and_then(VecDeque::pop_front) {
-            Some(index) => add(&mut sum[index], other),
-            None => sum.push(other.clone()),
-        }
+        sum.entry(key).and_modify(|sum| add(key, sum, other)).or_insert_with(|| other.clone());
     }
 }
 
@@ -103,9 +169,6 @@ fn add_topic(sum: &mut Value, other: &Value) {
     select_time(sum, other, "lastPublishTimeStamp", u64::max);
     fill(sum, other, "backlogQuotaLimitSize", -1);
     fill(sum, other, "deduplicationStatus", "Disabled");
-    add_items(sum, other, ("publishers", "producerName"), add_inbound);
-    add_entries(sum, other, "subscriptions", add_subscription);
-    add_entries(sum, other, "replication", add_remote);
     if let Some(sum) = sum.get_mut("compaction") {
         add_numbers(sum, &other["compaction"], &["lastCompactionRemovedEventCount"]);
         for field in ["SucceedTimestamp", "FailedTimestamp", "DurationTimeInMills"] {
@@ -127,22 +190,23 @@ fn add_subscription(sum: &mut Value, other: &Value) {
     ];
     add_numbers(sum, other, &counts);
     select_time(sum, other, LAST_FLOW, u64::max);
-    add_entries(sum, other, "subscriptionProperties", Value::clone_from);
+    add_entries(sum, other, "subscriptionProperties", |_, sum, other| sum.clone_from(other));
     fill(sum, other, "type", "None");
     fill(sum, other, "isDurable", false);
     fill(sum, other, "durable", false);
     fill(sum, other, "blockedSubscriptionOnUnackedMsgs", false);
     fill(sum, other, "activeConsumerName", Value::Null);
-    add_items(sum, other, ("consumers", "consumerName"), |sum, other| {
-        add_numbers(sum, other, &OUTBOUND);
-        add_numbers(sum, other, &["availablePermits", "unackedMessages"]);
-        select_time(sum, other, LAST_FLOW, u64::max);
-        fill(sum, other, "blockedConsumerOnUnackedMsgs", false);
-        // Pulsar's clients read this field as a 32-bit integer.
-        if let Some(permits) = sum.get_mut("availablePermits") {
-            *permits = permits.as_i64().unwrap_or_default().min(i32::MAX.into()).into();
-        }
-    });
+}
+
+fn add_consumer(sum: &mut Value, other: &Value) {
+    add_numbers(sum, other, &OUTBOUND);
+    add_numbers(sum, other, &["availablePermits", "unackedMessages"]);
+    select_time(sum, other, LAST_FLOW, u64::max);
+    fill(sum, other, "blockedConsumerOnUnackedMsgs", false);
+    // Pulsar's clients read this field as a 32-bit integer.
+    if let Some(permits) = sum.get_mut("availablePermits") {
+        *permits = permits.as_i64().unwrap_or_default().min(i32::MAX.into()).into();
+    }
 }
 
 fn add_remote(sum: &mut Value, other: &Value) {
@@ -159,6 +223,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn sum_partitions(partitions: &[Value]) -> Value {
+        let mut sum = PartitionSum::default();
+        for partition in partitions {
+            sum.add(partition);
+        }
+        sum.into_json()
+    }
 
     #[test]
     fn counts_are_added_and_clients_are_matched_by_name() {
@@ -195,5 +267,19 @@ mod tests {
             "replication": { "eu": { "connected": false, "replicationBacklog": 3, "lastError": "refused" } },
         });
         assert_eq!(sum_partitions(&[first, second]), expected);
+    }
+
+    #[test]
+    fn clients_that_first_appear_in_a_later_partition_are_matched_too() {
+        let partition = |producers: &[(&str, u32)]| {
+            let producer = |(name, rate): &(&str, u32)| json!({ "producerName": name, "msgRateIn": rate });
+            json!({ "publishers": producers.iter().map(producer).collect::<Vec<_>>() })
+        };
+        let partitions = [
+            partition(&[("a", 1)]),
+            partition(&[("b", 2), ("b", 4)]),
+            partition(&[("b", 8), ("a", 16), ("b", 32), ("b", 64)]),
+        ];
+        assert_eq!(sum_partitions(&partitions), partition(&[("a", 17), ("b", 10), ("b", 36), ("b", 64)]));
     }
 }

@@ -64,13 +64,21 @@ impl Topics {
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Self, folio_broker::Error> {
         let policies = Arc::new(Policies::new(Arc::clone(&catalog), settings.policy_defaults.clone()));
+        let mut cache = CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() };
+        let mut builder = Broker::builder();
+        if let Some(bytes) = settings.memory_budget {
+            // The budget is then the only limit on reads.
+            cache.reads.budget = 0;
+            builder = builder.memory_budget(bytes);
+        }
+
         let builder = member
-            .restrict(&catalog, Broker::builder())
+            .restrict(&catalog, builder)
             .allow_inline(true)
             .allow_entry_bytes(limits::max_entry_bytes(&settings.limits))
             .split_hash_ranges(!settings.uses_consistent_hashing)
             .options(broker_options(settings.broker.clone(), &settings.limits))
-            .cache(CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() })
+            .cache(cache)
             .default_policies(
                 settings.policies.or(settings.policy_defaults.for_broker()).or(delay_policy(&settings)),
             )

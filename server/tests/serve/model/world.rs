@@ -35,6 +35,9 @@ const SETTINGS: &[&str] = &[
     "proxyRoles=proxy",
 ];
 
+/// The smallest memory budget, which a few thousand clients fill.
+pub(super) const SMALL_BUDGET_MEBIBYTES: u32 = 16;
+
 pub(super) struct World {
     pub(super) server: Process,
     pub(super) cluster: Option<Cluster>,
@@ -69,6 +72,7 @@ impl World {
             format!("autoNamespaceCreationEnabled={}", seed % 4 < 2),
             format!("managedLedgerCacheSizeMB={}", random.pick([0, 64]).unwrap()),
             format!("subscriptionKeySharedUseConsistentHashing={}", seed.is_multiple_of(2)),
+            format!("memoryBudgetMB={}", if seed % 5 < 2 { SMALL_BUDGET_MEBIBYTES } else { 4_096 }),
         ];
         let history = vec![format!("seed {seed}: {}", settings.join(" "))];
         settings.extend(SETTINGS.iter().map(ToString::to_string));

@@ -125,7 +125,8 @@ fn a_password_that_a_browser_has_saved_opens_no_admin_route() {
 
 #[test]
 fn clients_without_a_token_cannot_take_all_http_connections() {
-    let server = secured(&[]).in_memory().unwrap();
+    // This leaves only the 128 connections that are always allowed.
+    let server = secured(&[("brokerMaxConnections", "1")]).in_memory().unwrap();
     let request = |client: &mut Client, path: &str, header: &str| {
         let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n");
         let (mut response, mut byte) = (Vec::new(), [0]);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use folio_test_support::wait_until;
 use serde_json::json;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{CONSUMER, PRODUCER, READER, Session, TOPIC, open, post, stats};
@@ -42,6 +44,61 @@ fn a_message_over_the_maximum_size_is_refused() {
     // Only the header of a text frame of 1 MiB.
     producer.0.get_mut().write_all(&[0x81, 0xff, 0, 0, 0, 0, 0, 0x10, 0, 0, 1, 2, 3, 4]).unwrap();
     producer.assert_closed(1009, "1048576");
+}
+
+#[test]
+fn large_messages_of_many_sessions_take_turns_and_keep_their_order() {
+    // The buffer has room for one such message.
+    let server = server_with(|limits| {
+        limits.max_message_bytes = 200_000;
+        limits.max_buffered_bytes = 300_000;
+    });
+    let mut consumer = open(&server, CONSUMER);
+    let sizes = [150_000, 10, 150_000, 150_000, 49_000, 10];
+    let payload = |session: usize, index: usize| format!("{session}{index}{}", "x".repeat(sizes[index]));
+
+    std::thread::scope(|scope| {
+        for session in 0..4 {
+            let mut producer = open(&server, PRODUCER);
+            scope.spawn(move || {
+                for index in 0..sizes.len() {
+                    producer.send_payload(&payload(session, index));
+                    producer.0.send(Message::Ping("between".into())).unwrap();
+                }
+                for _ in sizes {
+                    assert_eq!(producer.receive()["result"], "ok");
+                }
+            });
+        }
+    });
+
+    let mut next = [0; 4];
+    for _ in 0..next.len() * sizes.len() {
+        let received = consumer.take();
+        let session: usize = received[..1].parse().unwrap();
+        assert!(received == payload(session, next[session]), "{} is out of order", &received[..2]);
+        next[session] += 1;
+    }
+}
+
+#[test]
+fn a_large_message_may_arrive_in_fragments_with_pings_between_them() {
+    let server = server();
+    let mut consumer = open(&server, CONSUMER);
+    let mut producer = open(&server, PRODUCER);
+    let text = json!({ "payload": "eHh4".repeat(100_000) }).to_string();
+
+    for _ in 0..2 {
+        let fragments: Vec<_> = text.as_bytes().chunks(50_000).collect();
+        for (index, fragment) in fragments.iter().enumerate() {
+            let kind = if index == 0 { Data::Text } else { Data::Continue };
+            let frame = Frame::message(fragment.to_vec(), OpCode::Data(kind), index == fragments.len() - 1);
+            producer.0.send(Message::Frame(frame)).unwrap();
+            producer.0.send(Message::Ping("between".into())).unwrap();
+        }
+        assert_eq!(producer.receive()["result"], "ok");
+        assert!(consumer.take() == "x".repeat(300_000));
+    }
 }
 
 /// Returns the number of messages that the broker has dispatched, once that has stopped growing.

@@ -2,6 +2,7 @@
 
 mod chart;
 mod groups;
+mod memory;
 mod selection;
 mod table;
 
@@ -134,6 +135,7 @@ pub(super) fn page(service: &Service, server: &ServerSnapshot, selection: &Selec
             (chart::charts(&service.stats.history.samples()))
             div { (replication(server)) }
             (table::topics(groups, selection, server.membership.is_some()))
+            div { @if let Some(report) = &server.memory { (memory::section(report)) } }
         }
     };
 

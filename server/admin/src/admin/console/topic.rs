@@ -4,8 +4,7 @@
 
 use folio_service::names::COMPACTION_SUBSCRIPTION;
 use folio_service::security::Principal;
-use folio_service::service::steps::Step;
-use folio_service::stats::{JsonOptions, sum_partitions};
+use folio_service::stats::{JsonOptions, PartitionSum};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -14,7 +13,7 @@ use super::format::{number, rate, size, time};
 use super::layout::{Tile, stall, tiles, topic_link};
 use super::render_blocking;
 use super::subject::{Subject, Tab};
-use crate::admin::monitoring::stats_report;
+use crate::admin::monitoring::{fold_reports, stats_report};
 use crate::admin::{Admin, Failure};
 
 /// The maximum number of rows in a table, and of subscriptions.
@@ -182,7 +181,9 @@ fn partitions(subject: &Subject, reports: &[Value]) -> Markup {
             td { (size(amount(report, "storageSize"))) }
         }
     };
-    let rows: Vec<_> = (0..subject.partitions).zip(reports).collect();
+    // The rows without a report are only counted.
+    let padded = reports.iter().chain(std::iter::repeat(&Value::Null));
+    let rows: Vec<_> = (0..subject.partitions).zip(padded).collect();
 
     html! {
         @if !rows.is_empty() {
@@ -221,9 +222,18 @@ fn figures(subject: &Subject, topic: &Value) -> Vec<Tile> {
     figures
 }
 
-/// Shows the statistics of a topic. `reports` has one report for each partition, or one for the whole topic.
-fn summary(subject: &Subject, reports: &[Value]) -> Markup {
-    let sum = subject.is_partitioned().then(|| sum_partitions(reports));
+/// The reports of a topic's partitions, or the one report of a topic without partitions.
+#[derive(Default)]
+struct Collected {
+    sum: PartitionSum,
+    /// The first [`MAX_LISTED`] reports.
+    listed: Vec<Value>,
+}
+
+/// Shows the statistics of a topic.
+fn summary(subject: &Subject, collected: Collected) -> Markup {
+    let reports = &collected.listed;
+    let sum = subject.is_partitioned().then(|| collected.sum.into_json());
     let topic = sum.as_ref().unwrap_or_else(|| &reports[0]);
 
     // If the list has to be cut, the stalled subscriptions come first.
@@ -256,8 +266,14 @@ fn summary(subject: &Subject, reports: &[Value]) -> Markup {
 
 pub(super) async fn page(admin: &Admin, subject: Subject, principal: &Principal) -> Result<Markup, Failure> {
     let parts = admin.service.topics.parts(&subject.name);
-    let step = Step::Report(stats_report(admin, principal, &subject.name, JsonOptions::default()));
-    let reports = admin.service.values_from_owners(&parts, step).await?;
+    let report = stats_report(admin, principal, &subject.name, JsonOptions::default());
+    let add = |collected: &mut Collected, _: &_, report| {
+        collected.sum.add(&report);
+        if collected.listed.len() < MAX_LISTED {
+            collected.listed.push(report);
+        }
+    };
+    let collected = fold_reports(admin, &parts, report, Collected::default(), add).await?;
 
-    render_blocking(move || Ok(subject.page(Tab::Summary, &summary(&subject, &reports)))).await
+    render_blocking(move || Ok(subject.page(Tab::Summary, &summary(&subject, collected)))).await
 }

@@ -133,7 +133,7 @@ impl Consumer {
     fn try_unpack(&mut self, received: Received) -> Result<Option<Unpacker>, String> {
         let EntryKey { source, position } = received.key();
         let Entry { metadata, payload, .. } = Entry::parse(&received.entry).map_err(corrupt)?;
-        let max_bytes = self.client.caller.service().limits.max_buffered_bytes;
+        let max_bytes = self.client.caller.service().settings.max_unpacked_bytes;
 
         let mut payload = received.entry.slice_ref(payload);
         let mut earlier_chunks = Vec::new();

@@ -25,51 +25,57 @@ fn name_partitions(indexes: &[usize]) -> String {
 }
 
 /// The partitions that report the same message.
-struct SameMessage<'a> {
-    message: &'a str,
+struct SameMessage {
+    message: String,
     indexes: Vec<usize>,
 }
 
 /// The partitions that report the same code.
 #[derive(Default)]
-struct Group<'a> {
-    by_message: Vec<SameMessage<'a>>,
+struct Group {
+    by_message: Vec<SameMessage>,
     /// The partitions whose message is not among the first [`MAX_MESSAGES`].
     others: Vec<usize>,
 }
 
-/// Merges the reasons that `select` finds in each partition. `partitions` must be ordered by index.
-pub(in crate::stats) fn merge_partitions(partitions: &[Value], select: impl Fn(&Value) -> &Value) -> Value {
-    let mut groups = BTreeMap::<_, Group<'_>>::new();
-    for (index, reasons) in partitions.iter().map(select).enumerate() {
+/// The reasons of the partitions so far, by code.
+#[derive(Default)]
+pub(in crate::stats) struct MergedReasons(BTreeMap<String, Group>);
+
+impl MergedReasons {
+    /// Adds the `reasons` of the partition `index`. Partitions must be added in the order of their indexes.
+    pub(in crate::stats) fn add(&mut self, index: usize, reasons: &Value) {
         for reason in reasons.as_array().into_iter().flatten() {
             let Some(code) = reason["code"].as_str() else { continue };
             let Some(message) = reason["message"].as_str() else { continue };
 
-            let Group { by_message, others } = groups.entry(code).or_default();
+            let Group { by_message, others } = self.0.entry(code.to_owned()).or_default();
             match by_message.iter().position(|known| known.message == message) {
                 Some(found) => by_message[found].indexes.push(index),
                 None if by_message.len() < MAX_MESSAGES => {
-                    by_message.push(SameMessage { message, indexes: vec![index] });
+                    by_message.push(SameMessage { message: message.to_owned(), indexes: vec![index] });
                 }
                 None => others.push(index),
             }
         }
     }
 
-    let mut merged = Vec::new();
-    for (code, Group { mut by_message, others }) in groups {
-        if !others.is_empty() {
-            let message = "The same reason, with other details in each partition's statistics.";
-            by_message.push(SameMessage { message, indexes: others });
-        }
+    pub(in crate::stats) fn into_json(self) -> Value {
+        let mut merged = Vec::new();
+        for (code, Group { mut by_message, others }) in self.0 {
+            if !others.is_empty() {
+                let message =
+                    "The same reason, with other details in each partition's statistics.".to_owned();
+                by_message.push(SameMessage { message, indexes: others });
+            }
 
-        for SameMessage { message, indexes } in by_message {
-            let message = format!("{}: {message}", name_partitions(&indexes));
-            merged.push(json!({ "code": code, "message": message }));
+            for SameMessage { message, indexes } in by_message {
+                let message = format!("{}: {message}", name_partitions(&indexes));
+                merged.push(json!({ "code": code, "message": message }));
+            }
         }
+        Value::Array(merged)
     }
-    Value::Array(merged)
 }
 
 #[cfg(test)]
@@ -94,6 +100,10 @@ mod tests {
             reason("b", "Partition 4: 4."),
             reason("b", others),
         ]);
-        assert_eq!(merge_partitions(&partitions, |reasons| reasons), expected);
+        let mut merged = MergedReasons::default();
+        for (index, reasons) in partitions.iter().enumerate() {
+            merged.add(index, reasons);
+        }
+        assert_eq!(merged.into_json(), expected);
     }
 }

@@ -1,0 +1,93 @@
+//! Chooses the memory budget, and the defaults that follow from it.
+
+use super::Settings;
+use crate::limits::{self, Limits};
+use crate::memory::machine;
+
+/// The smallest budget, in MiB. A process needs more than this for its code and threads.
+pub(super) const MIN_BUDGET_MEBIBYTES: u64 = 16;
+/// The budget on a system that does not report its memory.
+const FALLBACK_BUDGET: u64 = 4 << 30;
+const MEBIBYTE: u64 = 1 << 20;
+
+/// Returns the budget for a process that may use `available` bytes.
+///
+/// The remaining quarter is for the allocator's overhead and the kernel's socket buffers, which a container pays for.
+fn default_budget(available: Option<u64>) -> u64 {
+    let bytes = available.map_or(FALLBACK_BUDGET, |bytes| bytes / 4 * 3);
+    (bytes / MEBIBYTE).max(MIN_BUDGET_MEBIBYTES) * MEBIBYTE
+}
+
+/// Returns the default of `max_buffered_bytes`. That of a cluster is larger, because its receipts take longer.
+fn default_buffer_bytes(budget: u64, limits: &Limits, is_cluster: bool) -> usize {
+    let share = usize::try_from(budget / 32 / MEBIBYTE * MEBIBYTE).unwrap_or(usize::MAX);
+    let of_one_server = share.min(Limits::default().max_buffered_bytes);
+    let bytes = if is_cluster { 2 * of_one_server } else { of_one_server };
+    bytes.max(limits::max_frame_bytes(limits).next_multiple_of(1 << 20))
+}
+
+impl Settings {
+    /// Chooses a budget if none is set, and fits the settings that were not chosen to it.
+    pub(super) fn apply_memory_budget(&mut self, has_buffer_limit: bool, is_cluster: bool) {
+        let budget = *self.memory_budget.get_or_insert_with(|| default_budget(machine::available_bytes()));
+
+        // Lowering this with the budget would make stored messages undeliverable.
+        self.max_unpacked_bytes = if has_buffer_limit {
+            self.limits.max_buffered_bytes
+        } else {
+            default_buffer_bytes(u64::MAX, &self.limits, is_cluster)
+        };
+
+        let default_buffer = default_buffer_bytes(budget, &self.limits, is_cluster);
+        if !has_buffer_limit {
+            self.limits.max_buffered_bytes = default_buffer;
+        } else if self.limits.max_buffered_bytes > default_buffer
+            && self.limits.max_buffered_bytes as u64 > budget / 16
+        {
+            tracing::warn!(
+                "`maxMessagePublishBufferSizeInMB` is more than 1/16 of `memoryBudgetMB`, which is {}, so full \
+                 buffers can exceed the budget",
+                budget / MEBIBYTE
+            );
+        }
+
+        let max_cache_bytes = budget / 8 * 3;
+        if self.cache_bytes > max_cache_bytes && self.cache_bytes != Self::default().cache_bytes {
+            tracing::warn!(
+                "`memoryBudgetMB` limits the cache to {} MiB, which is less than `managedLedgerCacheSizeMB`",
+                max_cache_bytes / MEBIBYTE
+            );
+        }
+
+        // The budget limits the delayed messages of all subscriptions together.
+        self.subscription.max_delayed = usize::MAX;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_budget_is_three_quarters_of_the_available_memory() {
+        assert_eq!(default_budget(Some(512 << 20)), 384 << 20);
+        assert_eq!(default_budget(Some((512 << 20) + 4096)), 384 << 20);
+        assert_eq!(default_budget(Some(1)), 16 << 20);
+        assert_eq!(default_budget(None), 4 << 30);
+    }
+
+    #[test]
+    fn only_a_buffer_limit_that_was_not_chosen_follows_the_budget() {
+        let applied = |mebibytes: u64, has_buffer_limit, is_cluster| {
+            let mut settings = Settings { memory_budget: Some(mebibytes << 20), ..Settings::default() };
+            settings.apply_memory_budget(has_buffer_limit, is_cluster);
+            [settings.limits.max_buffered_bytes >> 20, settings.max_unpacked_bytes >> 20]
+        };
+        assert_eq!(applied(8_192, false, false), [64, 64]);
+        assert_eq!(applied(8_192, false, true), [128, 128]);
+        assert_eq!(applied(256, false, false), [8, 64]);
+        assert_eq!(applied(256, false, true), [16, 128]);
+        assert_eq!(applied(16, false, false), [6, 64], "the largest frame must fit");
+        assert_eq!(applied(256, true, true), [64, 64]);
+    }
+}

@@ -1,0 +1,79 @@
+//! The totals of what all connections have in transit.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::limits::Total;
+
+/// Each of these is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes).
+pub struct Buffers {
+    /// The large frames of the binary protocol that are being received.
+    pub frames: Pool,
+    /// The output of the connections whose sockets are full.
+    pub blocked_output: Total,
+    /// The large WebSocket messages that are being received or published.
+    ///
+    /// These become frames, so sharing that pool could deadlock.
+    pub websocket_messages: Pool,
+    /// The messages that WebSocket producers have sent, and that have no receipt.
+    pub websocket_pending: Total,
+    /// The buffers of the WebSocket sessions whose clients are stalled.
+    pub websocket_stalled: Total,
+}
+
+impl Buffers {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self {
+            frames: Pool::new(max_bytes),
+            blocked_output: Total::default(),
+            websocket_messages: Pool::new(max_bytes),
+            websocket_pending: Total::default(),
+            websocket_stalled: Total::default(),
+        }
+    }
+
+    pub(super) fn input_bytes(&self) -> usize {
+        // A large WebSocket message that is being published counts in both totals.
+        self.frames.used_bytes() + self.websocket_messages.used_bytes().max(self.websocket_pending.get())
+    }
+
+    pub(super) fn output_bytes(&self) -> usize {
+        self.blocked_output.get() + self.websocket_stalled.get()
+    }
+}
+
+/// Buffer space that connections wait for in turn, with one permit for each byte.
+pub struct Pool {
+    permits: Arc<Semaphore>,
+    waiting: Total,
+    max_bytes: usize,
+}
+
+impl Pool {
+    fn new(max_bytes: usize) -> Self {
+        let max_bytes = max_bytes.min(Semaphore::MAX_PERMITS);
+        Self { permits: Arc::new(Semaphore::new(max_bytes)), waiting: Total::default(), max_bytes }
+    }
+
+    /// Waits for `bytes`, or for the whole pool if that is smaller.
+    pub fn acquire(&self, bytes: usize) -> BoxFuture<'static, OwnedSemaphorePermit> {
+        let count = u32::try_from(bytes.min(self.max_bytes)).unwrap_or(u32::MAX);
+        let permits = Arc::clone(&self.permits);
+        let waiting = self.waiting.add(1);
+        Box::pin(async move {
+            let _waiting = waiting;
+            permits.acquire_many_owned(count).await.expect("the semaphore is never closed")
+        })
+    }
+
+    /// Returns the number of [`acquire`](Self::acquire) calls that have not completed.
+    pub fn waiters(&self) -> usize {
+        self.waiting.get()
+    }
+
+    fn used_bytes(&self) -> usize {
+        self.max_bytes - self.permits.available_permits()
+    }
+}

@@ -1,0 +1,130 @@
+//! `memoryBudgetMB` bounds what clients can make the server hold, and the server says where its memory is.
+
+use folio::Server;
+use folio_test_support::wait_until;
+use folio_wire::message;
+use folio_wire::protocol::Command;
+use folio_wire::protocol::command::{self, ErrorCode};
+
+use crate::client::{Client, ID, change, connect, frame, http, producer, subscribe};
+use crate::http::Request;
+
+fn budgeted(mebibytes: u32) -> Server {
+    Server::builder().set("memoryBudgetMB", &mebibytes.to_string()).unwrap().in_memory().unwrap()
+}
+
+/// Returns the value of the first metric whose line contains `text`.
+fn metric(server: &Server, text: &str) -> u64 {
+    let metrics = Request::get("/metrics").send(server.http_address()).text();
+    let line = metrics.lines().find(|line| !line.starts_with('#') && line.contains(text));
+    line.expect(text).rsplit_once(' ').unwrap().1.parse().unwrap()
+}
+
+fn used(server: &Server, purpose: &str) -> u64 {
+    metric(server, &format!("purpose=\"{purpose}\""))
+}
+
+fn runtime_setting(server: &Server, name: &str) -> u64 {
+    let (_, body) = http(server, "GET", "brokers/configuration/runtime", "");
+    serde_json::from_str::<serde_json::Value>(&body).unwrap()[name].as_str().unwrap().parse().unwrap()
+}
+
+#[track_caller]
+fn assert_over_budget(response: &Command, noun: &str) {
+    let Command::Error(error) = response else { panic!("expected an error, not {response:?}") };
+    let expected = format!("memory budget of 16 MiB has no room for another {noun}");
+    assert_eq!(error.error(), ErrorCode::ServiceNotReady, "{error:?}");
+    assert!(error.message.contains(&expected) && error.message.contains("`memoryBudgetMB`"), "{error:?}");
+}
+
+#[test]
+fn a_server_always_has_a_budget_which_its_buffers_follow() {
+    let server = Server::builder().in_memory().unwrap();
+    assert_eq!(
+        metric(&server, "folio_memory_budget_bytes"),
+        runtime_setting(&server, "memoryBudgetMB") << 20
+    );
+
+    let server = budgeted(256);
+    assert_eq!(metric(&server, "folio_memory_budget_bytes"), 256 << 20);
+    assert_eq!(runtime_setting(&server, "maxMessagePublishBufferSizeInMB"), 8);
+
+    let builder = Server::builder().set("maxMessagePublishBufferSizeInMB", "64").unwrap();
+    let server = builder.set("memoryBudgetMB", "256").unwrap().in_memory().unwrap();
+    assert_eq!(runtime_setting(&server, "maxMessagePublishBufferSizeInMB"), 64);
+
+    for invalid in ["0", "15", "-1", "1.5", "256M"] {
+        let error = Server::builder().set("memoryBudgetMB", invalid).unwrap_err().to_string();
+        assert!(error.contains("`memoryBudgetMB` must be") && error.contains("16"), "{error}");
+    }
+}
+
+#[test]
+fn at_the_budget_clients_are_refused_and_the_rest_still_works() {
+    let server = budgeted(16);
+    let mut consumer = Client::consumer(&server, "orders", "billing");
+    let mut first = Client::producer(&server, "orders");
+    change(&server, "PUT", "persistent/public/default/old", "");
+    let holder = Client::producer(&server, "old");
+
+    let mut crowd = Client::connect(server.address());
+    let mut responses = (0..10_000).map(|id| crowd.request(&producer("orders", id)));
+    let refusal = responses.find(|response| matches!(response, Command::Error(_))).unwrap();
+    assert_over_budget(&refusal, "producer");
+    assert_over_budget(&crowd.request(&subscribe("orders", "audit", ID)), "consumer");
+    assert_over_budget(&Client::open(server.address()).response(), "connection");
+    let standing = used(&server, "clients") + used(&server, "topics");
+    assert!(standing.abs_diff(metric(&server, "folio_memory_admission_limit_bytes")) < 16 << 10);
+
+    first.publish(0, b"stored");
+    consumer.flow(1);
+    let (message, _, payload) = consumer.message();
+    assert_eq!(payload, b"stored");
+    let ack = message!(command::Ack { consumer_id: ID, message_ids: vec![message.message_id] });
+    consumer.write(&frame(&Command::Ack(ack), &[]));
+    wait_until("the acknowledgement counts", || metric(&server, "pulsar_broker_msg_backlog") == 0);
+    assert_eq!(http(&server, "GET", "brokers/health", "").0, 200);
+    change(&server, "DELETE", "persistent/public/default/old?force=true", "");
+
+    drop((crowd, holder));
+    wait_until("the clients' memory is released", || used(&server, "clients") < 100 << 10);
+    assert!(matches!(Client::open(server.address()).request(&connect()), Command::Connected(_)));
+}
+
+#[test]
+fn consumers_that_read_nothing_cannot_keep_the_limit_on_reads() {
+    const MESSAGES: u64 = 40;
+
+    let builder = Server::builder().set("managedLedgerCacheSizeMB", "0").unwrap();
+    // The limit on unread output would otherwise close the stalled clients.
+    let builder = builder.set("maxMessagePublishBufferSizeInMB", "1024").unwrap();
+    let server = builder.set("memoryBudgetMB", "64").unwrap().in_memory().unwrap();
+    let mut reading = Client::consumer(&server, "orders", "reading");
+    let mut stalled: Vec<_> =
+        (0..10).map(|index| Client::consumer(&server, "orders", &index.to_string())).collect();
+    let mut publisher = Client::producer(&server, "orders");
+    for sequence in 0..MESSAGES {
+        publisher.publish(sequence, &vec![7; 1 << 20]);
+    }
+
+    for client in &mut stalled {
+        socket2::SockRef::from(&client.0).set_recv_buffer_size(64 << 10).unwrap();
+        client.flow(1_000);
+    }
+    wait_until("the stalled consumers hold reads", || used(&server, "reads") > 8 << 20);
+
+    reading.flow(1_000);
+    for sequence in 0..MESSAGES {
+        assert_eq!(reading.message().1, sequence);
+        let reads = used(&server, "reads");
+        assert!(reads <= 17 << 20, "{reads} bytes are being read");
+    }
+}
+
+#[test]
+fn the_console_shows_where_the_memory_is() {
+    let server = budgeted(256);
+    let page = Request::get("/").send(server.http_address()).text();
+    let section = page.split_once("id=\"memory\"").unwrap().1;
+    assert!(section.contains("Budget <b>256") && section.contains("Cached messages"), "{section}");
+}
