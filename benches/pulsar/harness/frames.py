@@ -19,4 +19,6 @@ def frame(kind: int, *fields: bytes) -> bytes:
     return struct.pack(">II", len(command) + 4, len(command)) + command
 
 
-CONNECT = frame(2, field(1, b"benchmark"), field(4, 21))
+# The fields of a CONNECT command that name the client and its version of the protocol.
+CLIENT = field(1, b"benchmark") + field(4, 21)
+CONNECT = frame(2, CLIENT)
