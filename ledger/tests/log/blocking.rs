@@ -2,12 +2,12 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 
 use folio_ledger::storage::StoreError;
 use folio_ledger::storage::layer::{Directory, Hold, Mode, SimDirectory, StoreFile};
 use folio_ledger::{Log, LogError, LogStore, wait};
+use folio_sync::{Arc, Mutex, arc_dyn};
 use folio_test_support::wait_until;
 
 use crate::support::{contents, is_pending, open, payload, payloads, small};
@@ -35,18 +35,19 @@ impl Hooked<SimDirectory> {
         let caller = thread::current().id();
         let has_run = Arc::new(AtomicBool::new(false));
         let own_flag = Arc::clone(&has_run);
-        *self.hook.lock().unwrap() = Some(Arc::new(move || {
+        let once = move || {
             if thread::current().id() == caller && !own_flag.swap(true, Ordering::Relaxed) {
                 hook();
             }
-        }));
+        };
+        *self.hook.lock() = Some(arc_dyn!(once => dyn Fn() + Send + Sync));
 
         let mut result = None;
         wait_until("an append syncs on its caller's thread", || {
             result = Some(log.blocking_append("entry"));
             has_run.load(Ordering::Relaxed)
         });
-        *self.hook.lock().unwrap() = None;
+        *self.hook.lock() = None;
         result.unwrap()
     }
 }
@@ -86,7 +87,7 @@ impl<F: StoreFile> StoreFile for Hooked<F> {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let hook = self.hook.lock().unwrap().clone();
+        let hook = self.hook.lock().clone();
         if let Some(hook) = hook {
             hook();
         }
