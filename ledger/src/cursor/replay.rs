@@ -85,7 +85,8 @@ impl ManagedCursor {
     /// Reads the entries at `positions` without moving the read position.
     ///
     /// The positions may be in any order, and duplicates are ignored. Those that are acknowledged, or whose
-    /// ledger was trimmed or lost, are reported in [`Replayed::deleted`] instead of being read.
+    /// ledger was trimmed or lost, are reported in [`Replayed::deleted`] instead of being read. Unless the
+    /// positions are consecutive, the entries are [detached](Entry::detach).
     ///
     /// `done` is called once, with the complete result or an error. It runs on the thread chosen by the
     /// [completion policy](crate::LedgerOptions::completion) and must not block.
@@ -109,6 +110,7 @@ impl ManagedCursor {
         let op =
             ReplayOp { pending_reads: ranges.len(), results, error: None, completion: Some((deleted, done)) };
         let op = Arc::new(Mutex::new(op));
+        let is_split = ranges.len() > 1;
         for (index, range) in ranges.into_iter().enumerate() {
             let (op, core) = (Arc::clone(&op), Arc::clone(&self.ledger));
             let (ledger, entries) = (range.ledger, range.first..range.first + i64::from(range.count));
@@ -118,7 +120,12 @@ impl ManagedCursor {
                 let is_removed = read.is_err() && core.spans.lock().is_removed(ledger);
                 let removed =
                     entries.filter(|_| is_removed).map(|entry| Position { ledger, entry }).collect();
-                let read = if is_removed { Ok(Vec::new()) } else { read };
+                let read = match read {
+                    Err(_) if is_removed => Ok(Vec::new()),
+                    // The other ranges may be waiting for this one's permit.
+                    Ok(entries) if is_split => Ok(entries.into_iter().map(Entry::detach).collect()),
+                    read => read,
+                };
                 on_range_read(&core, &op, index, (read, removed));
             });
         }

@@ -237,6 +237,26 @@ fn detaching_entries_releases_their_read_permits() {
 }
 
 #[test]
+fn replay_of_several_ranges_does_not_wait_for_its_own_permits() {
+    let harness = Harness::uncached();
+    let mut options = CacheOptions::default();
+    options.budget = 0;
+    options.reads.budget = 1;
+    harness.cache.set_options(options).unwrap();
+    let ledger = harness.open(inline());
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    harness.append(&ledger, 0..8);
+
+    let replayed = Arc::new(Mutex::new(None));
+    let slot = Arc::clone(&replayed);
+    cursor.replay([at(0, 0), at(0, 2), at(1, 1)], move |result| *slot.lock() = Some(result));
+    harness.worker.run_all();
+
+    let replayed = replayed.lock().take().expect("the replay is waiting").unwrap();
+    assert_eq!(numbers(&replayed.entries), [0, 2, 5]);
+}
+
+#[test]
 fn read_of_a_lost_ledger_fails() {
     let harness = Harness::uncached();
     let ledger = harness.open(inline());
