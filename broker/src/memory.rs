@@ -32,12 +32,12 @@ pub(crate) const SUBSCRIPTION_BYTES: u64 = 6 << 10;
 
 /// More queued payloads than this do not make delivery faster.
 const MAX_QUEUED_BYTES: u64 = 128 << 20;
-/// A replay waits for the permits of all its entries, so the limit on reads must exceed the largest replay.
+/// Lets a few reads of the largest size run at once.
 const MIN_READ_BYTES: u64 = 16 << 20;
 
 /// The time between a change and the balancing pass that follows it.
-const BALANCE_DELAY: Duration = Duration::from_millis(50);
-/// The same time after a pass that found nothing to unload, because each pass visits all topics.
+pub(crate) const BALANCE_DELAY: Duration = Duration::from_millis(50);
+/// The same time after two passes that could not reduce an excess, because each pass visits all topics.
 const FUTILE_BALANCE_DELAY: Duration = Duration::from_secs(1);
 
 /// What a [`Charge`] pays for.
@@ -69,7 +69,8 @@ pub(crate) struct Memory {
     /// Resizes the cache and unloads idle topics. Runs on a timer.
     balance: OnceLock<Box<dyn Fn() + Send + Sync>>,
     is_balance_scheduled: AtomicBool,
-    was_balance_futile: AtomicBool,
+    /// The number of consecutive passes that had an excess, and unloaded no topic.
+    futile_passes: AtomicU64,
 }
 
 impl Memory {
@@ -80,7 +81,7 @@ impl Memory {
             timers,
             balance: OnceLock::new(),
             is_balance_scheduled: AtomicBool::new(false),
-            was_balance_futile: AtomicBool::new(false),
+            futile_passes: AtomicU64::new(0),
         }
     }
 
@@ -151,9 +152,13 @@ impl Memory {
         self.balance.get_or_init(|| Box::new(balance));
     }
 
-    /// Records whether the last balancing pass had an excess, and no topic to unload.
-    pub(crate) fn set_balance_futile(&self, is_futile: bool) {
-        self.was_balance_futile.store(is_futile, Ordering::Relaxed);
+    /// Records whether a balancing pass had an excess, and unloaded no topic.
+    pub(crate) fn record_pass(&self, is_futile: bool) {
+        if is_futile {
+            self.futile_passes.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.futile_passes.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Sets the timer for a balancing pass, unless it is set.
@@ -164,7 +169,8 @@ impl Memory {
             return;
         }
 
-        let was_futile = this.was_balance_futile.load(Ordering::Relaxed);
+        // The first pass may only have marked the topics that the second unloads.
+        let was_futile = this.futile_passes.load(Ordering::Relaxed) >= 2;
         let delay = if was_futile { FUTILE_BALANCE_DELAY } else { BALANCE_DELAY };
         let memory = Arc::clone(this);
         let timer = schedule(&*this.timers, delay, move || {

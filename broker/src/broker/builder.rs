@@ -135,9 +135,10 @@ impl BrokerBuilder {
     /// 4. refuses new producers and subscriptions with [`LimitExceeded`](crate::ErrorKind::LimitExceeded).
     ///
     /// Nothing is lost, and acknowledgements and deletions still work. The budget also limits the metadata cache,
-    /// and the defaults of [`BrokerOptions::max_publish_bytes`] and [`CompactionOptions::max_key_bytes`]. It does not
-    /// cover the messages of an [in-memory](Self::in_memory) store, or those that client producers and consumers
-    /// buffer. Below about 128 MiB, the buffers that have a minimum size can exceed it.
+    /// the default of [`CompactionOptions::max_key_bytes`], and that of [`BrokerOptions::max_publish_bytes`] unless it
+    /// is [tuned for the log](BrokerOptions::tuned_for_log). It does not cover the messages of an
+    /// [in-memory](Self::in_memory) store, or those that client producers and consumers buffer. Below about 128 MiB,
+    /// the buffers that have a minimum size can exceed it.
     ///
     /// ```
     /// let broker = folio_broker::Broker::builder().memory_budget(256 << 20).in_memory()?;

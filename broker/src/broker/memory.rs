@@ -4,7 +4,7 @@ use folio_ledger::CacheOptions;
 use folio_sync::Arc;
 
 use super::Broker;
-use crate::memory::{Charge, Memory, MemoryReservation, MemoryUsage, Purpose, TOPIC_BYTES};
+use crate::memory::{BALANCE_DELAY, Charge, Memory, MemoryReservation, MemoryUsage, Purpose, TOPIC_BYTES};
 use crate::util::StdArc;
 
 /// A broker's budget, and the sizes that the cache had before the budget reduced them.
@@ -69,9 +69,10 @@ impl Broker {
         self.resize_cache(memory);
 
         let has_excess = memory.excess() > 0;
-        let has_idle_topics = has_excess && self.unload_oldest_idle(memory);
-        memory.set_balance_futile(has_excess && !has_idle_topics);
-        if has_idle_topics {
+        let has_unloaded = has_excess && self.unload_oldest_idle(memory);
+        memory.record_pass(has_excess && !has_unloaded);
+        if has_excess && !self.0.registry.lock().idle_since.is_empty() {
+            // Another pass unloads the topics that this one has only marked.
             Memory::request_balance(memory);
         }
     }
@@ -97,7 +98,7 @@ impl Broker {
         }
     }
 
-    /// Unloads as many idle topics as the excess needs, longest idle first. Returns `false` if there are none.
+    /// Unloads as many idle topics as the excess needs, longest idle first. Returns `false` if it unloads none.
     ///
     /// A topic is unloaded only if an earlier pass has found it idle too, so that one in brief use stays open.
     fn unload_oldest_idle(&self, memory: &Arc<Memory>) -> bool {
@@ -112,9 +113,9 @@ impl Broker {
         let mut idle = self.mark_idle_topics();
         // The registry has the other reference. A topic with more is not unloaded.
         idle.retain(|idle| StdArc::strong_count(&idle.topic.0) <= 2);
-        let has_idle_topics = !idle.is_empty();
 
-        idle.retain(|idle| idle.since.is_some());
+        let now = self.clock().now();
+        idle.retain(|idle| idle.since.is_some_and(|since| now.since(since) >= BALANCE_DELAY));
         idle.sort_by_key(|idle| idle.since);
         // Going below the threshold leaves room for the next topics, so that not each of them causes a pass.
         let bytes = memory.excess() + memory.standing_limit() / 8;
@@ -122,6 +123,6 @@ impl Broker {
         for idle in idle.iter().take(count) {
             self.unload_idle(&idle.topic);
         }
-        has_idle_topics
+        !idle.is_empty()
     }
 }

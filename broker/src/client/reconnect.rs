@@ -43,12 +43,15 @@ pub(super) fn after_producer_error(error: &SendError, is_waiting: bool) -> bool 
 }
 
 /// Returns `true` if a consumer tries to subscribe again. A busy subscription is reported instead.
-pub(super) fn after_subscribe_error(error: &SubscribeError) -> bool {
-    matches!(
-        error,
+///
+/// So is a lack of memory, if the application `is_waiting` for the subscription.
+pub(super) fn after_subscribe_error(error: &SubscribeError, is_waiting: bool) -> bool {
+    match error {
         SubscribeError::Moving
-            | SubscribeError::Unanswered
-            | SubscribeError::Cursor(CursorError::Ledger(_) | CursorError::Resetting)
-            | SubscribeError::Closed(CloseReason::Unloaded)
-    )
+        | SubscribeError::Unanswered
+        | SubscribeError::Cursor(CursorError::Ledger(_) | CursorError::Resetting)
+        | SubscribeError::Closed(CloseReason::Unloaded) => true,
+        SubscribeError::MemoryBudget { .. } => !is_waiting,
+        _ => false,
+    }
 }

@@ -226,7 +226,17 @@ impl Reader {
     }
 
     /// Starts a replay of the entries at `positions`, which may complete before this returns.
-    pub(super) fn replay(&mut self, turn: &Turn<Dispatcher>, positions: Vec<Position>) {
+    ///
+    /// The entries that were `read_before` have already counted towards the dispatch rate.
+    pub(super) fn replay(
+        &mut self,
+        turn: &Turn<Dispatcher>,
+        positions: Vec<Position>,
+        read_before: Vec<Position>,
+    ) {
+        if let Some(throttle) = &mut self.throttle {
+            throttle.exempt_from_next_charge(read_before);
+        }
         self.priority.end_pause();
         self.state.note_read(self.state.clock.now());
         let mut completion = self.begin_read(turn, None);

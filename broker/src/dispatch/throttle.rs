@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use folio_ledger::ReadBounds;
+use folio_ledger::{Position, ReadBounds};
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
@@ -116,6 +116,8 @@ pub(super) struct Throttle {
     has_waited: bool,
     /// The average number of messages and bytes in an entry of the last read, or `None` before the first.
     entry_size: Option<[u64; 2]>,
+    /// The sorted positions in the last replay that an earlier read was charged for.
+    exempt: Vec<Position>,
 }
 
 impl Throttle {
@@ -145,6 +147,7 @@ impl Throttle {
                 is_timer_early: false,
                 has_waited: false,
                 entry_size: None,
+                exempt: Vec::new(),
             })
         });
     }
@@ -216,7 +219,12 @@ impl Throttle {
         let due_ms = (options.kind.is_shared() && is_delay_enabled)
             .then(|| unix_millis(&*state.clock).saturating_add(millis(tick)));
         let (mut count, mut messages, mut bytes) = (0, 0, 0);
-        for entry in entries {
+        let mut exempt = std::mem::take(&mut self.exempt);
+        if !matches!(read, ReadOutcome::Replayed(_)) {
+            // The replay has failed.
+            exempt.clear();
+        }
+        for entry in entries.iter().filter(|entry| exempt.binary_search(&entry.position).is_err()) {
             if let Some(deliverable) = deliverable_messages(state, entry, due_ms) {
                 count += 1;
                 messages += u64::from(deliverable);
@@ -224,6 +232,12 @@ impl Throttle {
             }
         }
         self.charge_entries(state, count, messages, bytes);
+    }
+
+    /// Leaves `positions` out of the charge for the replay that is about to start.
+    pub(super) fn exempt_from_next_charge(&mut self, mut positions: Vec<Position>) {
+        positions.sort_unstable();
+        self.exempt = positions;
     }
 
     fn charge_entries(&mut self, state: &DispatchState, count: u64, messages: u64, bytes: u64) {

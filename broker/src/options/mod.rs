@@ -207,8 +207,8 @@ pub struct BrokerOptions {
     /// Number of in-flight payload bytes, across all topics, above which producers are paused.
     ///
     /// They resume at half of the limit. The count includes what threads have reserved in advance: up to
-    /// 1/512 of the limit each, and 1/8 in total. Cannot be changed on a running broker. Defaults to `None`
-    /// (no limit).
+    /// 1/512 of the limit each, and 1/8 in total. Cannot be changed on a running broker. Defaults to `None`,
+    /// which is 1/32 of the builder's memory budget, or no limit without one.
     pub max_publish_bytes: Option<u64>,
     /// The publish rate, across all topics, above which producers are paused.
     ///

@@ -169,6 +169,7 @@ impl ConsumerInner {
         let mut queue = this.queue.lock();
         options.epoch = queue.consumer_epoch;
         queue.link.connection_id += 1;
+        let is_awaited = this.config.is_built && queue.link.target.is_none();
         let (connection_id, mut replaced) = (queue.link.connection_id, None);
         if let (Ok(subscription), false) = (&subscription, queue.is_dropped) {
             queue.link.target = Some(target);
@@ -194,7 +195,7 @@ impl ConsumerInner {
         };
         match subscription.and_then(join) {
             Ok(handle) => this.on_attached(&Arc::new(handle), connection_id),
-            Err(error) if reconnect::after_subscribe_error(&error) => {
+            Err(error) if reconnect::after_subscribe_error(&error, is_awaited) => {
                 if error != SubscribeError::Moving {
                     this.release_non_durable();
                 }

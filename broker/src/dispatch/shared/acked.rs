@@ -54,9 +54,9 @@ impl SharedDispatcher {
     /// Returns `false` if nothing was acknowledged that could be among them.
     pub(super) fn release_unmatched(&mut self, reader: &Reader) -> bool {
         let acked = std::mem::take(&mut self.unmatched_acks);
-        if acked.0.is_some() {
+        if let Some((first, last)) = acked.0 {
             let is_acked = |position| acked.is_acked(&reader.state.cursor, position);
-            self.delayed.remove_if(is_acked);
+            self.delayed.remove_if(&(first..=last), is_acked);
             self.queue.remove_if(is_acked, &self.router, &mut self.consumers);
         }
         acked.0.is_some()

@@ -13,8 +13,8 @@ use crate::dispatch::reader::Reader;
 /// Minimum time until the filter sees an entry again after it returned [`Filtered::Later`].
 const FILTER_RETRY_MS: u64 = 1_000;
 
-/// Due entries are queued up to this length even if `max_held` is lower, so that one consumer's do not block the others'.
-const MIN_DUE_ENTRIES: usize = 20_000;
+/// The interval at which due entries check whether the memory budget has room to queue them.
+const BUDGET_RETRY_MS: u64 = 1_000;
 
 impl SharedDispatcher {
     /// Drops a marker or a held entry, and delays or drops an entry if its delivery time or the filter requires that.
@@ -115,7 +115,7 @@ impl SharedDispatcher {
             let Message { position, payload, .. } = message;
             let max_bytes = *max_payload_bytes.get_or_insert_with(|| self.max_payload_bytes());
             let payload = self.payload_to_queue(payload, max_bytes);
-            self.enqueue(QueuedEntry { position, info, payload, was_delivered: false });
+            self.enqueue(QueuedEntry { position, info, payload, was_delivered: false, was_read: true });
         }
         let is_delayed = |metadata: &RoutingMetadata| metadata.deliver_at_ms.is_some();
         if self.delayed.len() > 0 {
@@ -169,11 +169,6 @@ impl SharedDispatcher {
         }
     }
 
-    /// Returns `true` if the queue can take more due entries. A queued entry takes ten times the memory of a delayed one.
-    fn has_room_for_due(&self, reader: &Reader) -> bool {
-        self.queue.size().entries < reader.options.max_held.max(MIN_DUE_ENTRIES)
-    }
-
     /// Queues the delayed entries that are due, as far as the queue has room.
     pub(super) fn enqueue_due(&mut self, reader: &Reader) {
         self.has_overdue = false;
@@ -183,19 +178,32 @@ impl SharedDispatcher {
         }
 
         let cutoff_ms = due_cutoff_ms(reader);
-        while self.has_room_for_due(reader)
+        let max_entries = self.max_due_entries(reader);
+        while self.queue.size().entries < max_entries
             && let Some((position, info)) = self.delayed.take_due(cutoff_ms)
         {
-            self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: false });
+            self.enqueue(QueuedEntry {
+                position,
+                info,
+                payload: None,
+                was_delivered: false,
+                was_read: false,
+            });
         }
         self.has_overdue = self.delayed.next_due_ms().is_some_and(|due_ms| has_passed(reader, due_ms));
     }
 
     /// Sets the timer for the next delayed entry. Must follow everything in a step that can shorten the queue.
     pub(super) fn set_delay_timer(&mut self, reader: &Reader) {
-        // Only another step can make room for overdue entries, and the timer would fire continuously until then.
-        let is_waiting_for_room = self.has_overdue && !self.has_room_for_due(reader);
-        self.delay_timer.set(&reader.state, self.delayed.next_due_ms().filter(|_| !is_waiting_for_room));
+        let is_waiting_for_room =
+            self.has_overdue && self.queue.size().entries >= self.max_due_entries(reader);
+        let deadline_ms = if is_waiting_for_room {
+            // Consumers that make room cause a step, but nothing signals that the budget has room again.
+            self.are_indexes_full().then(|| due_cutoff_ms(reader).saturating_add(BUDGET_RETRY_MS))
+        } else {
+            self.delayed.next_due_ms()
+        };
+        self.delay_timer.set(&reader.state, deadline_ms);
     }
 
     /// Assigns queued entries until no ready consumer has a deliverable one.
@@ -223,7 +231,7 @@ impl SharedDispatcher {
 
     /// Assigns `entry`, unless it was acknowledged while queued. Requeues it if its hash is held elsewhere.
     fn assign_dequeued(&mut self, reader: &Reader, consumer: ConsumerIndex, entry: QueuedEntry) {
-        let QueuedEntry { position, info, payload, was_delivered } = entry;
+        let QueuedEntry { position, info, payload, was_delivered, was_read } = entry;
         let Some(payload) = payload else { return };
         let cursor = &reader.state.cursor;
         if was_delivered && cursor.is_deleted(position) || self.unmatched_acks.is_acked(cursor, position) {
@@ -232,7 +240,7 @@ impl SharedDispatcher {
         if self.router.try_claim_hash(consumer, info.hash) {
             self.assign(reader, consumer, Message::new(position, payload), info);
         } else {
-            self.enqueue(QueuedEntry { position, info, payload: Some(payload), was_delivered });
+            self.enqueue(QueuedEntry { position, info, payload: Some(payload), was_delivered, was_read });
         }
     }
 

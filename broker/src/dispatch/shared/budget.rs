@@ -6,6 +6,7 @@ use folio_sync::unwind::contained;
 use super::SharedDispatcher;
 use super::routing::QueuedEntry;
 use crate::dispatch::DispatchState;
+use crate::dispatch::reader::Reader;
 use crate::memory::{Charge, Memory, Purpose};
 
 /// Indexes are charged in multiples of this size, so that most steps change no shared counter.
@@ -21,6 +22,8 @@ const MAX_COPIED_BYTES: usize = 64 << 10;
 
 /// The number of delayed entries that a subscription may have even at the budget.
 const MIN_DELAYED_ENTRIES: usize = 512;
+/// The number of due entries that are queued at a time, even if `max_held` is lower.
+const DUE_ENTRIES_PER_STEP: usize = 20_000;
 
 /// What a dispatcher has charged to the budget.
 pub(super) struct Charges {
@@ -95,6 +98,26 @@ impl SharedDispatcher {
     /// Nothing signals that it has room again, but the timer of the delayed entries wakes the dispatcher regularly.
     pub(super) fn is_delayed_over_budget(&self) -> bool {
         self.delayed.len() >= MIN_DELAYED_ENTRIES && self.are_indexes_full()
+    }
+
+    /// Returns the length up to which due entries are queued. They take ten times as much memory as delayed ones.
+    pub(super) fn max_due_entries(&self, reader: &Reader) -> usize {
+        if self.charges.is_none() {
+            return usize::MAX;
+        }
+        let usual = reader.options.max_held.max(DUE_ENTRIES_PER_STEP);
+        let queued = self.queue.size().entries;
+        if queued < usual || !self.router.is_key_shared() || self.are_indexes_full() {
+            return usual;
+        }
+
+        // The entries of a stalled consumer must not keep the others from theirs.
+        let is_starving = |index| self.consumers.is_ready(index) && !self.queue.has_entries_for(index);
+        if self.consumers.iter().any(|(index, _)| is_starving(index)) {
+            queued + DUE_ENTRIES_PER_STEP
+        } else {
+            usual
+        }
     }
 
     /// Brings the charges up to date.

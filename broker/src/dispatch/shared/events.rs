@@ -125,7 +125,7 @@ impl SharedDispatcher {
         if !is_counted {
             info.redeliveries = info.redeliveries.saturating_add(1);
         }
-        self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
+        self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true, was_read: false });
         info.messages.into()
     }
 }

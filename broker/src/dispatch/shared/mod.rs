@@ -202,6 +202,8 @@ impl SharedDispatcher {
         }
         if !reader.is_delay_enabled {
             self.delayed.make_all_due();
+            // Before a read that completes in this step, whose entries would overtake these.
+            self.enqueue_due(reader);
         }
     }
 

@@ -15,9 +15,10 @@ impl SharedDispatcher {
         // Replays go first, because the wait for new entries may never end.
         if self.queue.size().to_replay > 0 && !reader.is_ledger_closed {
             let Some(bounds) = reader.bounds(reader.batch_size()) else { return self.idle(reader) };
-            let positions = self.plan_replay(bounds);
+            let mut read_before = Vec::new();
+            let positions = self.plan_replay(bounds, &mut read_before);
             if !positions.is_empty() {
-                reader.replay(turn, positions);
+                reader.replay(turn, positions, read_before);
                 return Next::Again;
             }
         }
@@ -39,7 +40,9 @@ impl SharedDispatcher {
     }
 
     /// Records the entries that ready consumers need replayed, and returns their positions in order.
-    fn plan_replay(&mut self, bounds: ReadBounds) -> Vec<Position> {
+    ///
+    /// Adds those that were read before, and whose payloads were dropped, to `read_before`.
+    fn plan_replay(&mut self, bounds: ReadBounds, read_before: &mut Vec<Position>) -> Vec<Position> {
         let ReadBounds { max_entries, max_bytes, .. } = bounds;
         let mut bytes = 0_u64;
         let replaying = &mut self.replaying;
@@ -51,6 +54,7 @@ impl SharedDispatcher {
                     break;
                 }
                 replaying.push((entry.position, entry.info.hash));
+                read_before.extend(entry.was_read.then_some(entry.position));
             }
         };
         let mut total = 0_usize;

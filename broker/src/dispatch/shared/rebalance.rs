@@ -124,7 +124,13 @@ impl SharedDispatcher {
             if let Some((consumer, info)) = self.pending.remove(position) {
                 self.release_hash(consumer, info.hash);
                 self.returned.stop_waiting(position);
-                entries.push(QueuedEntry { position, info, payload: None, was_delivered: true });
+                entries.push(QueuedEntry {
+                    position,
+                    info,
+                    payload: None,
+                    was_delivered: true,
+                    was_read: false,
+                });
             }
         }
         entries

@@ -233,6 +233,7 @@ impl RedeliveryQueue {
         let Some(entry) = self.find_to_replay(position, hash, router) else { return };
         let bytes = payload.len();
         (entry.info, entry.payload) = (info, Some(payload));
+        entry.was_read = true;
         self.size.to_replay -= 1;
         self.size.payload_bytes += bytes;
     }

@@ -116,7 +116,13 @@ impl SharedDispatcher {
 
         if let Some(mut info) = self.withheld.remove(&position) {
             self.returned.count_failure(returned, &mut info);
-            return self.enqueue(QueuedEntry { position, info, payload: None, was_delivered: true });
+            return self.enqueue(QueuedEntry {
+                position,
+                info,
+                payload: None,
+                was_delivered: true,
+                was_read: false,
+            });
         }
 
         // An entry that is queued or unread is delivered with these messages anyway.

@@ -8,6 +8,7 @@ mod run;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::ops::RangeInclusive;
 
 use folio_ledger::Position;
 
@@ -120,9 +121,10 @@ impl DelayedEntries {
         self.rewrite(|run| run.min_position() < end, |entry| entry.position >= end);
     }
 
-    /// Removes the entries whose position satisfies `matches`.
-    pub(crate) fn remove_if(&mut self, matches: impl Fn(Position) -> bool) {
-        self.rewrite(|_| true, |entry| !matches(entry.position));
+    /// Removes the entries in `range` whose position satisfies `matches`, without decoding the runs outside it.
+    pub(crate) fn remove_if(&mut self, range: &RangeInclusive<Position>, matches: impl Fn(Position) -> bool) {
+        let overlaps = |run: &Run| run.min_position() <= *range.end() && *range.start() <= run.max_position();
+        self.rewrite(overlaps, |entry| !(range.contains(&entry.position) && matches(entry.position)));
     }
 
     /// Sets the delivery time of all entries to 0.

@@ -16,6 +16,8 @@ pub(crate) struct QueuedEntry {
     pub(crate) payload: Option<Bytes>,
     /// Whether the entry was delivered before, in which case it may have been acknowledged since.
     pub(crate) was_delivered: bool,
+    /// Whether it has been read for its next delivery, and so has counted towards the dispatch rate.
+    pub(crate) was_read: bool,
 }
 
 /// A queue that yields entries in position order, regardless of insertion order.

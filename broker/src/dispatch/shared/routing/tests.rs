@@ -38,6 +38,7 @@ fn dispatch_queue_matches_an_ordered_model() {
                         info: entry_info(1),
                         payload,
                         was_delivered: false,
+                        was_read: false,
                     };
                     queue.push(queued.clone());
                     model.insert(entry, queued);
@@ -249,7 +250,7 @@ fn delayed_entries_are_returned_in_delivery_time_order() {
                 assert!(model.first().is_none_or(|(due, _)| *due > now));
             }
             if random.below(50) == 0 {
-                delayed.remove_if(|position| position < at(entry / 2));
+                delayed.remove_if(&(at(0)..=at(entry)), |position| position < at(entry / 2));
                 model.retain(|(_, position)| *position >= at(entry / 2));
             }
             assert_eq!(delayed.len(), model.len());
@@ -291,8 +292,9 @@ fn encoded_delayed_entries_match_a_sorted_map() {
                     model.retain(|(_, position), _| *position >= end);
                 }
                 1 => {
-                    delayed.remove_if(|position| position.entry % 5 == 0);
-                    model.retain(|(_, position), _| position.entry % 5 != 0);
+                    let range = Position { ledger: step / 1_400, entry: 0 }..=position;
+                    delayed.remove_if(&range, |position| position.entry % 5 == 0);
+                    model.retain(|(_, position), _| !range.contains(position) || position.entry % 5 != 0);
                 }
                 2 if seed == 0 => {
                     delayed.make_all_due();

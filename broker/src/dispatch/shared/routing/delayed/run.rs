@@ -94,6 +94,8 @@ pub(super) struct Run {
     first: Delayed,
     /// No entry has a lower position.
     min_position: Position,
+    /// No entry has a higher position.
+    max_position: Position,
     /// The entries after `first` start at `offset`.
     encoded: Box<[u8]>,
     offset: usize,
@@ -105,13 +107,14 @@ impl Run {
         entries.sort_unstable();
         let first = *entries.first()?;
         let min_position = entries.iter().map(|entry| entry.position).min()?;
+        let max_position = entries.iter().map(|entry| entry.position).max()?;
 
         let mut encoded = Vec::new();
         for (previous, entry) in entries.iter().zip(&entries[1..]) {
             entry.encode(previous, &mut encoded);
         }
         // Copied, because an allocator may shrink a block without giving its end back.
-        Some(Self { first, min_position, encoded: encoded[..].into(), offset: 0 })
+        Some(Self { first, min_position, max_position, encoded: encoded[..].into(), offset: 0 })
     }
 
     pub(super) fn first(&self) -> &Delayed {
@@ -120,6 +123,10 @@ impl Run {
 
     pub(super) fn min_position(&self) -> Position {
         self.min_position
+    }
+
+    pub(super) fn max_position(&self) -> Position {
+        self.max_position
     }
 
     pub(super) fn encoded_bytes(&self) -> usize {
