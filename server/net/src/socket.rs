@@ -304,19 +304,12 @@ impl Driver {
             return Ok(false);
         }
         self.stall_timer = None;
-        if self.progress < MIN_PROGRESS_BYTES && self.is_holding_up_others(is_receiving) {
-            return Err(End::Stalled);
-        }
-        Ok(true)
-    }
+        self.connection.output().release_held();
 
-    /// Returns `true` if other clients need the buffers that this connection holds.
-    fn is_holding_up_others(&mut self, is_receiving: bool) -> bool {
-        let holds_reads = self.connection.output().holds_reads();
         let service = self.connection.service();
-        let is_output_full = service.buffers.blocked_output.get() > service.limits.max_buffered_bytes;
-
-        is_receiving && service.buffers.frames.waiters() > 0
-            || self.blocked.is_some() && (is_output_full || holds_reads && service.are_reads_waiting())
+        let is_needed = is_receiving && service.buffers.frames.waiters() > 0
+            || self.blocked.is_some()
+                && service.buffers.blocked_output.get() > service.limits.max_buffered_bytes;
+        if is_needed && self.progress < MIN_PROGRESS_BYTES { Err(End::Stalled) } else { Ok(true) }
     }
 }

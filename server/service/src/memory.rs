@@ -42,7 +42,7 @@ impl Holder {
             Self::Connection { has_tls } => (8 << 10) + tls(has_tls),
             Self::HttpConnection { has_tls } | Self::Session { has_tls } => (32 << 10) + tls(has_tls),
             Self::Producer | Self::Consumer => 3 << 10,
-            Self::Watcher => 16 << 10,
+            Self::Watcher => 20 << 10,
         }
     }
 
@@ -60,6 +60,7 @@ impl Holder {
 /// Counts a client against the limit on its kind, and against the memory budget, until it is dropped.
 pub struct Admitted {
     _counted: Share,
+    _counted_as_extra: Option<Share>,
     _memory: MemoryReservation,
 }
 
@@ -99,7 +100,7 @@ impl Service {
         let counted = counted.ok_or_else(|| {
             Refusal::permanent(format!("the server has reached its limit of {max} {}s", holder.noun()))
         })?;
-        Ok(Admitted { _counted: counted, _memory: self.reserve_memory(holder)? })
+        Ok(Admitted { _counted: counted, _counted_as_extra: None, _memory: self.reserve_memory(holder)? })
     }
 
     pub fn admit_producer(&self) -> Result<Admitted, Refusal> {
@@ -118,22 +119,25 @@ impl Service {
         self.admit(Holder::Connection { has_tls }, self.connections.try_add_one(max), max)
     }
 
-    /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for other clients.
+    /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for everything else.
+    ///
+    /// It has not authenticated, so it must not bring the broker to the level at which subscriptions pause.
     pub fn admit_extra_http_connection(&self, has_tls: bool) -> Option<Admitted> {
-        let is_nearly_full = |usage: MemoryUsage| {
-            usage.topics + usage.indexes + usage.reserved >= usage.admission_limit / 8 * 7
-        };
-        if self.topics.broker.memory_usage().is_some_and(is_nearly_full) {
-            return None;
+        let holder = Holder::HttpConnection { has_tls };
+        let mut max_extra = usize::MAX;
+        if let Some(MemoryUsage { topics, indexes, reserved, admission_limit, .. }) =
+            self.topics.broker.memory_usage()
+        {
+            if topics + indexes + reserved >= admission_limit / 16 * 13 {
+                return None;
+            }
+            max_extra = usize::try_from(admission_limit / 8 / holder.estimated_bytes()).unwrap_or(usize::MAX);
         }
 
+        let extra = self.extra_http_connections.try_add_one(max_extra)?;
         let max = self.limits.max_connections / 4 * 3;
-        self.admit(Holder::HttpConnection { has_tls }, self.connections.try_add_one(max), max).ok()
-    }
-
-    /// Returns `true` if reads from the store are waiting until clients have taken the entries of earlier ones.
-    pub fn are_reads_waiting(&self) -> bool {
-        self.topics.broker.ledger_factory().parts().cache.snapshot().reads.queued > 0
+        let admitted = self.admit(holder, self.connections.try_add_one(max), max).ok()?;
+        Some(Admitted { _counted_as_extra: Some(extra), ..admitted })
     }
 
     /// Returns where the server's memory is, or `None` if it has no budget.

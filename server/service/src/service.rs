@@ -73,6 +73,7 @@ pub struct Service {
     pub buffers: Buffers,
     /// The connections of the binary protocol, and the HTTP connections beyond those that are always allowed.
     pub(crate) connections: Total,
+    pub(crate) extra_http_connections: Total,
     pub producers: Total,
     pub consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
@@ -139,6 +140,7 @@ impl Service {
             transient: TransientSubscriptions::default(),
             watchers: Watchers::default(),
             connections: Total::default(),
+            extra_http_connections: Total::default(),
             producers: Total::default(),
             consumers: Total::default(),
             next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),

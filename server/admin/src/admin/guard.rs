@@ -20,16 +20,20 @@ use folio_service::security::{Access, Principal, Proof, Resource, failed};
 use folio_service::service::Service;
 use folio_service::transport::Client;
 use folio_wire::protocol::command::ErrorCode;
+use hyper::body::Body as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::slots::{MAX_CLUSTER_REQUESTS, Slot};
+use super::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
 use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, websocket};
 
 pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 const MAX_BODY_BYTES: usize = 64 << 10;
-const MAX_SCHEMA_BODY_BYTES: usize = 2 << 20;
+pub(super) const MAX_SCHEMA_BODY_BYTES: usize = 2 << 20;
 /// How long a client may take to send a request's head, and again its body.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for others to complete.
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Removes trailing and doubled slashes, which admin clients send, and decodes `+` in the routes of topics.
 ///
@@ -210,6 +214,15 @@ fn overloaded() -> Response {
     ([(header::CONNECTION, "close")], Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)).into_response()
 }
 
+/// Waits until fewer than [`MAX_REQUESTS`] are in progress.
+async fn take_turn(turns: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Failure> {
+    let turn = tokio::time::timeout(TURN_TIMEOUT, Arc::clone(turns).acquire_owned()).await;
+    turn.ok().and_then(Result::ok).ok_or_else(|| {
+        let reason = format!("this server has {MAX_REQUESTS} admin requests in progress; retry later");
+        Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+    })
+}
+
 /// Guards a route that needs `access`, and redirects the requests that another broker must serve.
 pub(super) async fn guard(
     State((admin, access, placement)): State<(Admin, Access, Placement)>,
@@ -277,15 +290,19 @@ async fn run(
         slot.mark_authenticated();
     }
     let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
-    let (max, mut reserved) =
-        if authorized.is_ok() && access == Access::Produce && head.uri.path().starts_with("/topics/") {
-            let max = produce::max_body_bytes(service);
-            (max, Some(produce::reserve(published_bytes, &body, max).await?))
-        } else {
-            (if is_schema { MAX_SCHEMA_BODY_BYTES } else { MAX_BODY_BYTES }, None)
-        };
-    let needs_turn = authorized.is_ok() && reserved.is_none() && placement != Placement::ThisProcess;
-    let turn = if needs_turn { Arc::clone(turns).acquire_owned().await.ok() } else { None };
+    let is_publish =
+        authorized.is_ok() && access == Access::Produce && head.uri.path().starts_with("/topics/");
+    let max = if is_publish {
+        produce::max_body_bytes(service)
+    } else if is_schema {
+        MAX_SCHEMA_BODY_BYTES
+    } else {
+        MAX_BODY_BYTES
+    };
+    let is_large =
+        is_publish || body.size_hint().upper().is_none_or(|bytes| bytes > MAX_BODY_BYTES as u64) && is_schema;
+    let mut reserved =
+        if is_large { Some(produce::reserve(published_bytes, &body, max).await?) } else { None };
 
     // Read even if the request is denied, because closing with unread input can discard the response.
     let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
@@ -301,6 +318,10 @@ async fn run(
     if let Some(permit) = &mut reserved {
         drop(permit.split(permit.num_permits().saturating_sub(body.len())));
     }
+
+    // A handshake can wait for long, and counts as a connection instead.
+    let needs_turn = !is_publish && !websocket::is_endpoint(&head) && placement != Placement::ThisProcess;
+    let turn = if needs_turn { Some(take_turn(turns).await?) } else { None };
     let is_limited = !service.member.is_single() && placement != Placement::ThisProcess;
     let Ok(permit) = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose() else {
         return Ok(overloaded());
@@ -321,7 +342,6 @@ async fn run(
     }
 
     // Calls between brokers are not limited, so one propagation cannot cause another.
-    let is_publish = reserved.is_some();
     let may_propagate = is_limited && !head.method.is_safe() && !is_publish;
     let changes = service.catalog.changes();
     let service = Arc::clone(service);

@@ -48,7 +48,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use self::failure::Failure;
-use self::guard::{MAX_HEAD_BYTES, READ_TIMEOUT};
+use self::guard::{MAX_HEAD_BYTES, MAX_SCHEMA_BODY_BYTES, READ_TIMEOUT};
 use self::placement::Placement;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
@@ -66,14 +66,18 @@ struct Admin {
     requests: Arc<Semaphore>,
     /// One permit for each request in progress, except for those that have other limits or must never wait.
     turns: Arc<Semaphore>,
-    /// One permit for each byte of the requests that the REST producer is receiving or publishing.
+    /// One permit for each byte of the publishes and large schemas that are being received or handled.
     published_bytes: Arc<Semaphore>,
     gateway: Arc<Gateway>,
 }
 
 impl Admin {
     fn new(service: Arc<Service>, entrance: Entrance) -> Self {
-        let bytes = service.limits.max_buffered_bytes.max(produce::max_body_bytes(&service));
+        let bytes = service
+            .limits
+            .max_buffered_bytes
+            .max(produce::max_body_bytes(&service))
+            .max(MAX_SCHEMA_BODY_BYTES);
         Self {
             requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)),
             turns: Arc::new(Semaphore::new(MAX_REQUESTS)),

@@ -1,7 +1,7 @@
 //! Limits the number of HTTP connections, so that neither idle clients nor those without a token keep others out.
 //!
 //! A fixed number of *basic* slots needs no room in any other limit, so health checks reach a full server. Further
-//! connections count like those of the binary protocol. If they have no room, a basic slot is freed.
+//! connections count like those of the binary protocol. If they have no room, another one is evicted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -69,49 +69,72 @@ impl Slot {
     }
 }
 
+/// Slots in the order in which they were opened. Some may have been closed.
+#[derive(Default)]
+struct SlotList(Vec<Weak<Slot>>);
+
+impl SlotList {
+    fn push(&mut self, slot: Arc<Slot>) -> Arc<Slot> {
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|slot| slot.strong_count() > 0);
+            // Otherwise a list that stays nearly full would be searched for each new slot.
+            self.0.reserve(self.0.len());
+        }
+        self.0.push(Arc::downgrade(&slot));
+        slot
+    }
+
+    /// Returns the open slots that have not been evicted.
+    fn remaining(&self) -> impl Iterator<Item = Arc<Slot>> {
+        // Relaxed: only the task that accepts connections uses the flag.
+        self.0.iter().filter_map(Weak::upgrade).filter(|slot| !slot.is_evicted.load(Ordering::Relaxed))
+    }
+}
+
 pub(super) struct Slots {
     service: Arc<Service>,
     permits: Arc<Semaphore>,
-    /// The basic slots, oldest first.
-    basic: Vec<Weak<Slot>>,
+    basic: SlotList,
+    extra: SlotList,
 }
 
 impl Slots {
     pub(super) fn new(service: Arc<Service>) -> Self {
-        Self { service, permits: Arc::new(Semaphore::new(BASIC_SLOTS)), basic: Vec::new() }
+        let permits = Arc::new(Semaphore::new(BASIC_SLOTS));
+        Self { service, permits, basic: SlotList::default(), extra: SlotList::default() }
     }
 
     /// Returns a slot for a new connection, and evicts others until there is one.
     pub(super) async fn acquire(&mut self, has_tls: bool) -> Arc<Slot> {
+        let mut is_first_attempt = true;
         loop {
             if self.permits.available_permits() == 0 {
                 if let Some(admitted) = self.service.admit_extra_http_connection(has_tls) {
-                    return Slot::new(None, Some(admitted));
+                    return self.extra.push(Slot::new(None, Some(admitted)));
                 }
-                self.evict_one();
+                self.evict_one(std::mem::take(&mut is_first_attempt));
             }
 
             if let Ok(permit) = timeout(PATIENCE, Arc::clone(&self.permits).acquire_owned()).await {
-                let slot = Slot::new(Some(permit.expect("the semaphore is never closed")), None);
-                self.basic.retain(|slot| slot.strong_count() > 0);
-                self.basic.push(Arc::downgrade(&slot));
-                return slot;
+                return self
+                    .basic
+                    .push(Slot::new(Some(permit.expect("the semaphore is never closed")), None));
             }
         }
     }
 
-    /// Evicts the oldest stranger whose grace period has passed, or else the connection that has been idle longest.
-    fn evict_one(&self) {
-        // Relaxed: only this task uses the flag.
-        let candidates = self
-            .basic
-            .iter()
-            .filter_map(Weak::upgrade)
-            .filter(|slot| !slot.is_evicted.load(Ordering::Relaxed));
-        let candidates = candidates.filter(|slot| slot.opened_at.elapsed() >= GRACE);
+    /// Evicts a stranger or, if there is none, the basic slot that has been idle longest, once its grace has passed.
+    ///
+    /// Freeing an extra slot makes no room if other clients have filled the limits, so only the first attempt does.
+    fn evict_one(&self, is_first_attempt: bool) {
+        let is_past_grace = |slot: &Arc<Slot>| slot.opened_at.elapsed() >= GRACE;
+        let mut extras = self.extra.remaining().take_while(|slot| is_first_attempt && is_past_grace(slot));
+        let extra_stranger = extras.find(|slot| slot.used_at.lock().is_none());
 
         // `None` sorts first, and the first of equal keys is chosen.
-        if let Some(slot) = candidates.min_by_key(|slot| *slot.used_at.lock()) {
+        let chosen =
+            extra_stranger.or_else(|| self.basic.remaining().min_by_key(|slot| *slot.used_at.lock()));
+        if let Some(slot) = chosen.filter(is_past_grace) {
             slot.is_evicted.store(true, Ordering::Relaxed);
             slot.eviction.notify_one();
         }

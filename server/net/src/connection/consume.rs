@@ -103,7 +103,7 @@ impl Delivery {
 
 impl OpenConsumer {
     /// Appends a `MESSAGE` frame for each entry of `delivery`.
-    pub(super) fn write(&mut self, consumer_id: u64, delivery: Delivery, output: &mut Output) {
+    pub(super) fn write(&mut self, consumer_id: u64, delivery: &Delivery, output: &mut Output) {
         // A client drops messages with an old epoch, which only these types then deliver again.
         let is_ordered = matches!(self.source.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
         let consumer_epoch = self.epoch.filter(|_| is_ordered).map(|_| delivery.epoch);
@@ -111,16 +111,7 @@ impl OpenConsumer {
             delivery.messages.iter().map(|entry| Output::copied_bytes(&entry.payload) + FRAME_OVERHEAD).sum(),
         );
         prefetch(&delivery.messages);
-
-        let bytes = delivery.messages.iter().map(|entry| entry.payload.len() as u64).sum();
-        self.stats.record(delivery.permits.into(), bytes);
-        if !self.source.is_persistent {
-            // A non-persistent topic delivers at most once. This fails only if the consumer is closed.
-            let positions: Vec<_> = delivery.messages.iter().map(|entry| entry.position).collect();
-            let _acknowledged = self.handle.acknowledge(positions);
-        }
-
-        for (index, entry) in delivery.messages.into_iter().enumerate() {
+        for (index, entry) in delivery.messages.iter().enumerate() {
             let mut id = message_id(entry.position);
             id.partition = self.source.partition;
             let command = Command::Message(message!(command::Message {
@@ -130,8 +121,14 @@ impl OpenConsumer {
                 ack_set: delivery.ack_sets.get(index).cloned().unwrap_or_default(),
                 consumer_epoch,
             }));
-            let entry_bytes = entry.payload.len();
-            output.push_message(|out| command.encode_frame(entry_bytes, out), entry, delivery.is_paused);
+            output.push_message(|out| command.encode_frame(entry.payload.len(), out), &entry.payload);
+        }
+        let bytes = delivery.messages.iter().map(|entry| entry.payload.len() as u64).sum();
+        self.stats.record(delivery.permits.into(), bytes);
+        if !self.source.is_persistent {
+            // A non-persistent topic delivers at most once. This fails only if the consumer is closed.
+            let positions: Vec<_> = delivery.messages.iter().map(|entry| entry.position).collect();
+            let _acknowledged = self.handle.acknowledge(positions);
         }
     }
 

@@ -21,17 +21,10 @@ pub(crate) struct Output {
     tail: Vec<u8>,
     /// The bytes of responses that were added since the queue was last empty.
     response_bytes: usize,
-    /// Whether a [`HeldEntry`] was added since `chunks` was last empty.
-    holds_reads: bool,
-}
-
-/// The payload of an entry that still counts against the broker's limit on reads.
-struct HeldEntry(Message);
-
-impl AsRef<[u8]> for HeldEntry {
-    fn as_ref(&self) -> &[u8] {
-        &self.0.payload
-    }
+    /// The number of bytes that have been written so far.
+    written: u64,
+    /// The entries of deliveries, each with the value of `written` at which they are released.
+    held: VecDeque<(u64, Vec<Message>)>,
 }
 
 impl Output {
@@ -57,31 +50,31 @@ impl Output {
         self.response_bytes += self.tail.len() - start;
     }
 
-    /// Appends a frame that consists of what `encode` writes, followed by the payload of `entry`.
-    ///
-    /// With `should_hold`, a large entry counts against the broker's limit on reads until it has been written. Each
-    /// consumer of a congested connection can have a delivery here, so nothing else would limit their sum.
+    /// Appends a frame that consists of what `encode` writes, followed by `payload`.
     #[inline]
-    pub(super) fn push_message(
-        &mut self,
-        encode: impl FnOnce(&mut Vec<u8>),
-        entry: Message,
-        should_hold: bool,
-    ) {
+    pub(super) fn push_message(&mut self, encode: impl FnOnce(&mut Vec<u8>), payload: &Bytes) {
         encode(&mut self.tail);
-        if entry.payload.len() <= MAX_COPIED_BYTES {
-            return self.tail.extend_from_slice(&entry.payload);
+        if payload.len() <= MAX_COPIED_BYTES {
+            return self.tail.extend_from_slice(payload);
         }
-
         self.seal_tail(0);
-        self.chunk_bytes += entry.payload.len();
-        self.holds_reads |= should_hold;
-        self.chunks.push_back(if should_hold { Bytes::from_owner(HeldEntry(entry)) } else { entry.payload });
+        self.chunk_bytes += payload.len();
+        self.chunks.push_back(payload.clone());
     }
 
-    /// Returns `true` if the queue may hold entries that count against the broker's limit on reads.
-    pub(crate) fn holds_reads(&self) -> bool {
-        self.holds_reads
+    /// Retains the `entries` that were just appended until they are written, unless all payloads were copied.
+    ///
+    /// Those from storage then still count against the broker's limit on reads. Each consumer can have a delivery
+    /// here, so nothing else limits their sum while many clients catch up.
+    pub(super) fn hold(&mut self, entries: Vec<Message>) {
+        if self.chunk_bytes > 0 {
+            self.held.push_back((self.written + self.len() as u64, entries));
+        }
+    }
+
+    /// Releases the held entries early, so that a slow client does not keep others from reading.
+    pub(crate) fn release_held(&mut self) {
+        self.held = VecDeque::new();
     }
 
     /// Reserves capacity for `bytes` of commands and small payloads.
@@ -115,6 +108,11 @@ impl Output {
 
     /// Removes the first `bytes` of the queue, which have been written.
     pub(crate) fn advance(&mut self, mut bytes: usize) {
+        self.written += bytes as u64;
+        while self.held.front().is_some_and(|(end, _)| *end <= self.written) {
+            self.held.pop_front();
+        }
+
         while let Some(chunk) = self.chunks.front_mut() {
             let step = bytes.min(chunk.len());
             (bytes, self.chunk_bytes) = (bytes - step, self.chunk_bytes - step);
@@ -123,7 +121,6 @@ impl Output {
             }
             self.chunks.pop_front();
         }
-        self.holds_reads = false;
         if bytes < self.tail.len() {
             self.seal_tail(bytes);
         } else {
@@ -133,5 +130,28 @@ impl Output {
         if self.tail.capacity() > MAX_IDLE_CAPACITY {
             self.tail = Vec::new();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use folio_broker::Position;
+
+    use super::*;
+
+    #[test]
+    fn a_delivery_is_held_until_its_last_byte_is_written() {
+        let mut output = Output::default();
+        for payload_bytes in [10, 2_000, 3_000] {
+            let payload = Bytes::from(vec![0; payload_bytes]);
+            output.push_message(|out| out.extend([0; 5]), &payload);
+            output.hold(vec![Message::new(Position::EARLIEST, payload)]);
+        }
+
+        for (bytes, held) in [(15 + 2_004, 2), (1, 1), (3_004, 1), (1, 0)] {
+            output.advance(bytes);
+            assert_eq!(output.held.len(), held);
+        }
+        assert_eq!(output.len(), 0);
     }
 }

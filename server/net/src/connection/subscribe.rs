@@ -174,7 +174,11 @@ impl Connection {
                     consumer.unearned_permits += delivery.skipped_messages();
                 }
                 consumer.log_oversized(&delivery, &self.service.limits);
-                return consumer.write(consumer_id, delivery, &mut self.output);
+                consumer.write(consumer_id, &delivery, &mut self.output);
+                if delivery.is_paused {
+                    self.output.hold(delivery.messages);
+                }
+                return;
             }
             (ConsumerEvent::Opened(opened), &mut ConsumerState::Creating { request_id, epoch }) => {
                 // Joining here, not in the background, puts the response ahead of the consumer's events.

@@ -26,8 +26,6 @@ const MALFORMED_PAYLOAD: &str = "send-error:7";
 const NOT_STORED: &str = "send-error:8";
 /// The size of unread results at which the client's messages are no longer read.
 const MAX_RESULT_BYTES: usize = 1 << 20;
-/// The size of the messages without a receipt that a producer may have even if the server's total is at its limit.
-const MIN_PENDING_BYTES: usize = 8 << 10;
 
 /// The parts of a reply that are known before the message's outcome.
 struct ReplyTag {
@@ -80,6 +78,7 @@ pub(super) struct Producer {
     caller: Arc<Caller>,
     /// This producer's part of the messages that have no receipt, as of its last turn.
     pending: Share,
+    _counted: Share,
 }
 
 impl Producer {
@@ -93,17 +92,22 @@ impl Producer {
         let mut publisher = Publisher::new(Arc::clone(&caller), topic, options).await?;
         publisher.open(usize::MAX).await?;
 
-        let pending = caller.service().buffers.websocket_pending.add(0);
-        Ok(Self { publisher, encryption_keys, caller, pending })
+        let buffers = &caller.service().buffers;
+        let pending = buffers.websocket_pending.add(0);
+        let counted = buffers.websocket_producers.add(1);
+        Ok(Self { publisher, encryption_keys, caller, pending, _counted: counted })
     }
 
     /// Returns `true` if neither this producer nor all of them together have too many messages without a receipt.
     ///
-    /// A producer that waits for the total has messages of its own, whose outcomes wake it.
+    /// At the total, a producer still gets an equal share, so that those of a throttled topic do not hold up the rest.
+    /// One that waits therefore has messages of its own, whose outcomes wake it.
     fn has_capacity(&self) -> bool {
         let service = self.caller.service();
-        let has_room = self.publisher.buffered_bytes() < MIN_PENDING_BYTES
-            || service.buffers.websocket_pending.get() < service.limits.max_buffered_bytes;
+        let max_bytes = service.limits.max_buffered_bytes;
+        let has_room = service.buffers.websocket_pending.get() < max_bytes
+            || self.publisher.buffered_bytes()
+                <= max_bytes / service.buffers.websocket_producers.get().max(1);
         has_room && self.publisher.has_capacity()
     }
 
@@ -190,20 +194,17 @@ impl Endpoint for Producer {
     }
 
     fn poll(&mut self, context: &mut Context<'_>, outbox: &mut Outbox) -> Result<bool, Closure> {
-        let had_capacity = self.publisher.has_capacity();
-        let earlier_bytes = self.publisher.buffered_bytes();
+        let had_capacity = self.has_capacity();
         let polled = self.publisher.poll(context);
 
         // The receipts that have arrived before a failure are still reported.
         let has_replied = self.queue_replies(outbox);
         polled?;
 
-        let bytes = self.publisher.buffered_bytes();
-        self.pending.set(bytes);
+        self.pending.set(self.publisher.buffered_bytes());
 
         // The session does not poll its input without capacity, so it needs a turn when capacity returns.
-        let has_reached_minimum = bytes < MIN_PENDING_BYTES && earlier_bytes >= MIN_PENDING_BYTES;
-        Ok(has_replied || has_reached_minimum || self.publisher.has_capacity() != had_capacity)
+        Ok(has_replied || self.has_capacity() != had_capacity)
     }
 
     fn buffered_bytes(&self) -> usize {

@@ -334,16 +334,16 @@ impl Session {
 
         // The previous tick's share is released first, so that the session never counts twice.
         self.stalled_share = None;
-        let is_slow = progress_bytes < MIN_PROGRESS_BYTES;
-        if is_slow && self.is_waiting_for_client() {
+        if progress_bytes < MIN_PROGRESS_BYTES && self.is_waiting_for_client() {
             self.stalled_share = Some(service.buffers.websocket_stalled.add(self.buffered_bytes()));
             if service.buffers.websocket_stalled.get() > limits.max_buffered_bytes {
                 return Err(stalled());
             }
         }
 
-        let metered = self.socket.get_ref();
-        if is_slow && metered.is_holding_up_others() {
+        // Output and pings bring a message no closer to its end.
+        let metered = self.socket.get_mut();
+        if metered.take_data_bytes() < MIN_PROGRESS_BYTES && metered.is_holding_up_others() {
             // The first tick only starts the clock, because the space may just have been granted.
             let held = self.holding_since.get_or_insert_with(Instant::now).elapsed();
             let is_client_late =
@@ -367,7 +367,9 @@ impl Session {
 
     /// Returns `true` if the session has buffers that only the client's progress can free.
     fn is_waiting_for_client(&self) -> bool {
-        let is_within_large_message = self.socket.get_ref().partial_message_bytes() > SMALL_FRAME_BYTES;
+        let metered = self.socket.get_ref();
+        let is_within_large_message =
+            metered.is_receiving_large_message() && metered.partial_message_bytes() > SMALL_FRAME_BYTES;
         // An endpoint that takes no input waits for a broker, not for its client.
         let is_endpoint_waiting =
             self.endpoint.buffered_bytes() > MAX_IDLE_BYTES && self.endpoint.wants_input(&self.outbox);

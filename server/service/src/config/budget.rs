@@ -1,7 +1,9 @@
 //! Chooses the memory budget, and the defaults that follow from it.
 
+use folio_wire::protocol::FRAME_PADDING;
+
 use super::Settings;
-use crate::limits::{self, Limits};
+use crate::limits::Limits;
 use crate::memory::machine;
 
 /// The smallest budget, in MiB. A process needs more than this for its code and threads.
@@ -23,7 +25,10 @@ fn default_buffer_bytes(budget: u64, limits: &Limits, is_cluster: bool) -> usize
     let share = usize::try_from(budget / 32 / MEBIBYTE * MEBIBYTE).unwrap_or(usize::MAX);
     let of_one_server = share.min(Limits::default().max_buffered_bytes);
     let bytes = if is_cluster { 2 * of_one_server } else { of_one_server };
-    bytes.max(limits::max_frame_bytes(limits).next_multiple_of(1 << 20))
+
+    // The limits have not been validated yet.
+    let largest_frame = limits.max_message_bytes.saturating_add(FRAME_PADDING);
+    bytes.max(largest_frame.div_ceil(1 << 20).saturating_mul(1 << 20))
 }
 
 impl Settings {

@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::Total;
 
-/// Each of these is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes).
+/// Each kind of buffer is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes).
 pub struct Buffers {
     /// The large frames of the binary protocol that are being received.
     pub frames: Pool,
@@ -19,6 +19,8 @@ pub struct Buffers {
     pub websocket_messages: Pool,
     /// The messages that WebSocket producers have sent, and that have no receipt.
     pub websocket_pending: Total,
+    /// The number of producers that share that total.
+    pub websocket_producers: Total,
     /// The buffers of the WebSocket sessions whose clients are stalled.
     pub websocket_stalled: Total,
 }
@@ -30,6 +32,7 @@ impl Buffers {
             blocked_output: Total::default(),
             websocket_messages: Pool::new(max_bytes),
             websocket_pending: Total::default(),
+            websocket_producers: Total::default(),
             websocket_stalled: Total::default(),
         }
     }

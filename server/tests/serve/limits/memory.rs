@@ -111,7 +111,7 @@ fn consumers_that_read_nothing_cannot_keep_the_limit_on_reads() {
         socket2::SockRef::from(&client.0).set_recv_buffer_size(64 << 10).unwrap();
         client.flow(1_000);
     }
-    wait_until("the stalled consumers hold reads", || used(&server, "reads") > 8 << 20);
+    wait_until("the stalled consumers have output", || used(&server, "output") > 0);
 
     reading.flow(1_000);
     for sequence in 0..MESSAGES {

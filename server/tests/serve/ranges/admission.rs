@@ -14,6 +14,7 @@ use crate::client::{Client, ID, assert_not_allowed, http, producer, send, subscr
 pub(super) const CASES: &[Case] = &[
     ("maxMessageSize", message_size),
     ("maxMessagePublishBufferSizeInMB", publish_buffer),
+    ("memoryBudgetMB", memory_budget),
     ("keepAliveIntervalSeconds", keep_alive),
     ("brokerMaxConnections", connections),
     ("brokerMaxProducers", |end| second_client(end, |id| producer(&format!("t{id}"), id))),
@@ -72,6 +73,18 @@ fn publish_buffer(end: &End) {
 
     let (status, body) = http(&server, "GET", &format!("{ROUTE}/examinemessage"), "");
     assert_eq!((status, body.len()), (200, BYTES));
+}
+
+/// Even the smallest budget has room for a message of the maximum size.
+fn memory_budget(end: &End) {
+    const BYTES: usize = 5 << 20;
+    let server = end.server(&[]);
+    assert_eq!(server.broker().memory_usage().unwrap().budget, end.value.unsigned_abs() << 20);
+
+    let mut consumer = Client::consumer(&server, TOPIC, "s");
+    Client::producer(&server, TOPIC).publish(0, &vec![7; BYTES]);
+    consumer.flow(1);
+    assert_eq!(consumer.message().2.len(), BYTES);
 }
 
 fn keep_alive(end: &End) {

@@ -29,6 +29,8 @@ pub(super) struct Frames {
     /// Whether the current frame is a ping, pong or close, which may come between the frames of a message.
     is_control: bool,
     message: Option<PartialMessage>,
+    /// The bytes of messages, without headers and control frames, since the caller last reset this.
+    pub(super) data_bytes: usize,
 }
 
 impl Frames {
@@ -98,6 +100,7 @@ impl Frames {
         self.missing_bytes -= consumed;
         if let Some(message) = self.message.as_mut().filter(|_| !self.is_control) {
             message.received_bytes += consumed;
+            self.data_bytes += consumed;
         }
         consumed
     }
@@ -157,6 +160,7 @@ mod tests {
         let expected = PartialMessage { announced_bytes: 100_000, received_bytes: 10, is_size_known: true };
         assert_eq!(frames.partial_message(), Some(expected));
         assert_eq!(frames.bytes_within_frame(), 99_990);
+        assert_eq!(frames.data_bytes, 10);
     }
 
     #[test]

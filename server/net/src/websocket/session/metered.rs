@@ -79,6 +79,11 @@ impl Metered {
         self.frames.partial_message().map_or(0, |message| message.received_bytes)
     }
 
+    /// Returns the bytes of messages that have arrived since the last call.
+    pub(super) fn take_data_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.frames.data_bytes)
+    }
+
     /// Returns `true` if space is reserved for an incomplete message.
     pub(super) fn is_receiving_large_message(&self) -> bool {
         matches!(self.reservation, Reservation::Held(_))
