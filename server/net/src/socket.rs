@@ -309,7 +309,7 @@ impl Driver {
         let service = self.connection.service();
         let is_needed = is_receiving && service.buffers.frames.waiters() > 0
             || self.blocked.is_some()
-                && service.buffers.blocked_output.get() > service.limits.max_buffered_bytes;
+                && service.buffers.blocked_output.get() > service.settings.max_stalled_bytes;
         if is_needed && self.progress < MIN_PROGRESS_BYTES { Err(End::Stalled) } else { Ok(true) }
     }
 }

@@ -6,7 +6,7 @@
 mod buffers;
 pub(crate) mod machine;
 
-use folio_broker::{MemoryReservation, MemoryUsage};
+use folio_broker::{Broker, MemoryReservation, MemoryUsage};
 
 pub use self::buffers::{Buffers, Pool};
 use crate::limits::Share;
@@ -15,6 +15,19 @@ use crate::service::Service;
 
 /// The sentence that follows each refusal for lack of memory.
 pub(crate) const ADVICE: &str = "close clients, or raise `memoryBudgetMB`";
+
+/// What the process needs for its code, its threads, its store, and the freed memory that its allocator retains.
+const PROCESS_BYTES: u64 = 48 << 20;
+
+/// Returns the part of `budget` that is set aside for the process. A tiny budget must leave room for clients.
+fn process_bytes(budget: u64) -> u64 {
+    PROCESS_BYTES.min(budget / 16 * 3)
+}
+
+/// Sets the process's own memory aside in the budget of `broker`.
+pub(crate) fn reserve_for_process(broker: &Broker) -> Option<MemoryReservation> {
+    broker.reserve_memory(process_bytes(broker.memory_usage()?.budget))
+}
 
 /// Something that holds memory for as long as a client wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,9 +157,12 @@ impl Service {
     pub fn memory_report(&self) -> Option<MemoryReport> {
         let usage = self.topics.broker.memory_usage()?;
         let part = |name, description, bytes| MemoryPart { name, description, bytes };
+        let process = process_bytes(usage.budget);
+        let clients = usage.reserved.saturating_sub(process);
         let parts = vec![
+            part("process", "Set aside for the process itself", process),
             part("topics", "Open topics and subscriptions", usage.topics),
-            part("clients", "Connections, producers, consumers and watchers", usage.reserved),
+            part("clients", "Connections, producers, consumers and watchers", clients),
             part("indexes", "Positions of delayed, queued and unacknowledged messages", usage.indexes),
             part("cache", "Cached messages", usage.cache),
             part("reads", "Messages read from storage", usage.reads),

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use folio_broker::{Broker, BrokerBuilder, ErrorKind, Topic};
+use folio_broker::{Broker, BrokerBuilder, ErrorKind, MemoryReservation, Topic};
 use folio_cluster::Cluster;
 use folio_wire::protocol::command::ErrorCode;
 use futures_util::future::BoxFuture;
@@ -41,7 +41,7 @@ use crate::cluster::Member;
 use crate::config::Settings;
 use crate::error::Error;
 use crate::limits::{Limits, Total};
-use crate::memory::Buffers;
+use crate::memory::{Buffers, reserve_for_process};
 use crate::names::TopicName;
 use crate::policy::Policies;
 use crate::refusal::Refusal;
@@ -71,6 +71,7 @@ pub struct Service {
     pub transient: TransientSubscriptions,
     pub watchers: Watchers,
     pub buffers: Buffers,
+    _process_memory: Option<MemoryReservation>,
     /// The connections of the binary protocol, and the HTTP connections beyond those that are always allowed.
     pub(crate) connections: Total,
     pub(crate) extra_http_connections: Total,
@@ -123,6 +124,7 @@ impl Service {
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
         let service = Arc::new(Self {
             limits: settings.limits,
+            _process_memory: reserve_for_process(&topics.broker),
             buffers: Buffers::new(settings.limits.max_buffered_bytes),
             settings,
             security,

@@ -336,7 +336,7 @@ impl Session {
         self.stalled_share = None;
         if progress_bytes < MIN_PROGRESS_BYTES && self.is_waiting_for_client() {
             self.stalled_share = Some(service.buffers.websocket_stalled.add(self.buffered_bytes()));
-            if service.buffers.websocket_stalled.get() > limits.max_buffered_bytes {
+            if service.buffers.websocket_stalled.get() > service.settings.max_stalled_bytes {
                 return Err(stalled());
             }
         }

@@ -56,6 +56,10 @@ impl Settings {
             );
         }
 
+        // Exceeding this limit disconnects clients, whereas the other buffers only make them wait.
+        let quarter = usize::try_from(budget / 4).unwrap_or(usize::MAX);
+        self.max_stalled_bytes = self.max_unpacked_bytes.min(quarter).max(self.limits.max_buffered_bytes);
+
         let max_cache_bytes = budget / 8 * 3;
         if self.cache_bytes > max_cache_bytes && self.cache_bytes != Self::default().cache_bytes {
             tracing::warn!(
@@ -86,13 +90,14 @@ mod tests {
         let applied = |mebibytes: u64, has_buffer_limit, is_cluster| {
             let mut settings = Settings { memory_budget: Some(mebibytes << 20), ..Settings::default() };
             settings.apply_memory_budget(has_buffer_limit, is_cluster);
-            [settings.limits.max_buffered_bytes >> 20, settings.max_unpacked_bytes >> 20]
+            [settings.limits.max_buffered_bytes, settings.max_stalled_bytes, settings.max_unpacked_bytes]
+                .map(|bytes| bytes >> 20)
         };
-        assert_eq!(applied(8_192, false, false), [64, 64]);
-        assert_eq!(applied(8_192, false, true), [128, 128]);
-        assert_eq!(applied(256, false, false), [8, 64]);
-        assert_eq!(applied(256, false, true), [16, 128]);
-        assert_eq!(applied(16, false, false), [6, 64], "the largest frame must fit");
-        assert_eq!(applied(256, true, true), [64, 64]);
+        assert_eq!(applied(8_192, false, false), [64, 64, 64]);
+        assert_eq!(applied(8_192, false, true), [128, 128, 128]);
+        assert_eq!(applied(256, false, false), [8, 64, 64]);
+        assert_eq!(applied(256, false, true), [16, 64, 128]);
+        assert_eq!(applied(16, false, false), [6, 6, 64], "the largest frame must fit");
+        assert_eq!(applied(256, true, true), [64, 64, 64]);
     }
 }

@@ -87,6 +87,8 @@ pub struct Settings {
     pub memory_budget: Option<u64>,
     /// The maximum size of a message for a WebSocket consumer, after joining and decompression.
     pub max_unpacked_bytes: usize,
+    /// The unread output of all connections, and separately of all WebSockets, above which stalled ones are closed.
+    pub max_stalled_bytes: usize,
     /// The number of publishes without a response at which a connection stops reading.
     pub max_unanswered: usize,
     pub security: SecuritySettings,
@@ -157,6 +159,7 @@ impl Default for Settings {
             limits: Limits::default(),
             memory_budget: None,
             max_unpacked_bytes: Limits::default().max_buffered_bytes,
+            max_stalled_bytes: Limits::default().max_buffered_bytes,
             max_unanswered: MAX_UNANSWERED,
             security: SecuritySettings::default(),
             storage: Box::default(),

@@ -7,7 +7,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::Total;
 
-/// Each kind of buffer is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes).
+/// Each kind of input is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes), and each kind
+/// of output to [`max_stalled_bytes`](crate::config::Settings::max_stalled_bytes).
 pub struct Buffers {
     /// The large frames of the binary protocol that are being received.
     pub frames: Pool,

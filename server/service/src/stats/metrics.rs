@@ -60,7 +60,7 @@ const CLUSTER: &[Definition<Membership>] = &[
 #[rustfmt::skip]
 const MEMORY: &[Definition<MemoryReport>] = &[
     ("folio_memory_budget_bytes", "The memory budget.", |m| float(m.budget)),
-    ("folio_memory_admission_limit_bytes", "The memory of topics, clients and indexes at which clients are refused.",
+    ("folio_memory_admission_limit_bytes", "The standing memory at which clients are refused.",
         |m| float(m.admission_limit)),
 ];
 

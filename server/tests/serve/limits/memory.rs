@@ -73,7 +73,7 @@ fn at_the_budget_clients_are_refused_and_the_rest_still_works() {
     assert_over_budget(&refusal, "producer");
     assert_over_budget(&crowd.request(&subscribe("orders", "audit", ID)), "consumer");
     assert_over_budget(&Client::open(server.address()).response(), "connection");
-    let standing = used(&server, "clients") + used(&server, "topics");
+    let standing = used(&server, "process") + used(&server, "clients") + used(&server, "topics");
     assert!(standing.abs_diff(metric(&server, "folio_memory_admission_limit_bytes")) < 16 << 10);
 
     first.publish(0, b"stored");

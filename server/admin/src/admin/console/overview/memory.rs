@@ -13,7 +13,7 @@ pub(super) fn section(memory: &MemoryReport) -> Markup {
             p.muted.note {
                 "Budget " b { (size(float(memory.budget))) }
                 @if let Some(resident) = memory.resident { " · resident " b { (size(float(resident))) } }
-                " · clients are refused when the first three rows reach "
+                " · clients are refused when the first four rows reach "
                 b { (size(float(memory.admission_limit))) }
             }
             div.scroll { table.list {
