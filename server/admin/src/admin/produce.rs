@@ -77,7 +77,7 @@ pub(super) fn reserve(
     let bytes = body.size_hint().upper().map_or(max as u64, |bytes| bytes.min(max as u64));
     let acquiring = Arc::clone(budget).acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
     async {
-        let reason = "the bodies of the requests in progress have reached `maxMessagePublishBufferSizeInMB`; retry later";
+        let reason = "the requests in progress have reached `maxMessagePublishBufferSizeInMB`; retry later";
         let permit = timeout(READ_TIMEOUT, acquiring).await.ok().and_then(Result::ok);
         permit.ok_or_else(|| Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason))
     }

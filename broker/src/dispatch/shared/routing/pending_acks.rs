@@ -35,7 +35,7 @@ const PAGE_LEN: usize = 512;
 const MAX_PAGES: usize = 128;
 /// Maximum number of empty pages that are retained for reuse.
 const MAX_SPARE_PAGES: usize = 8;
-/// Maximum number of entries that are stored without a page while there is none, so that a quiet subscription needs none.
+/// Maximum number of entries that are stored before the first page, so that a quiet subscription needs no page.
 const MAX_PAGELESS: usize = 7;
 
 /// The consumer and [`EntryInfo`] of one entry, flattened into 16 bytes.
