@@ -225,10 +225,9 @@ fn delayed_entries_that_expire_or_pause_reading_are_logged() {
         });
         node.run();
     }
-    assert_eq!(
-        take_warnings(),
-        [format!("reading pauses at `max_delayed` delayed entries {BOTH} entries=2")]
-    );
+    let paused =
+        "reading pauses, because the delayed entries have reached `max_delayed` or the memory budget";
+    assert_eq!(take_warnings(), [format!("{paused} {BOTH} entries=2")]);
     (0..3).for_each(|_| node.advance(MINUTE));
     let expired =
         "delayed entries expired before their delivery time; raise `message_ttl` or set `max_delay`";

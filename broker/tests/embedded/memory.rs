@@ -159,7 +159,8 @@ fn a_message_that_is_read_again_counts_once_towards_the_dispatch_rate() {
     const MESSAGES: u32 = 200;
 
     let node = TestNode::with_memory_budget(BUDGET);
-    let rate = DispatchRate::new(u64::from(MESSAGES) + 10, 0).per(HOUR);
+    // A read needs a tenth of the allowance to be left.
+    let rate = DispatchRate::new(u64::from(MESSAGES) + 30, 0).per(HOUR);
     node.ok(node.broker.set_policies("orders", TopicPolicies::new().dispatch_rate(rate)));
     let join =
         |name: &str| node.ok(node.broker.consumer("orders", "billing").key_shared().name(name).queue_size(2));
