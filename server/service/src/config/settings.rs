@@ -87,7 +87,7 @@ pub struct Settings {
     pub memory_budget: Option<u64>,
     /// The maximum size of a message for a WebSocket consumer, after joining and decompression.
     pub max_unpacked_bytes: usize,
-    /// The unread output of all connections, and separately of all WebSockets, above which stalled ones are closed.
+    /// The unread output of all connections, or of all WebSocket sessions, above which stalled ones are closed.
     pub max_stalled_bytes: usize,
     /// The number of publishes without a response at which a connection stops reading.
     pub max_unanswered: usize,
