@@ -66,7 +66,11 @@ impl Consumer {
             return None;
         }
         if let (Some(size), [pending]) = (sent.batch_size, &message.ack_set[..]) {
-            let acknowledged = u64::from(subscription.partly_acknowledged.contains(&index));
+            let mut acknowledged = u64::from(subscription.partly_acknowledged.contains(&index));
+            if subscription.acknowledged_singly.contains(&index) {
+                // The acknowledgements that were stored are those before the first pending message.
+                acknowledged |= (1 << pending.trailing_zeros().min(size - 1)) - 1;
+            }
             let is_complete = pending | acknowledged == (1 << size) - 1;
             assert!(is_complete, "{who} received entry {index} with the ack set {pending:b}");
         }

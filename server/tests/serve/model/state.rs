@@ -52,6 +52,8 @@ pub(super) struct Subscription {
     pub(super) deliveries: Vec<Delivery>,
     /// The batches whose first message has been acknowledged.
     pub(super) partly_acknowledged: BTreeSet<usize>,
+    /// The batches whose messages were all acknowledged one by one. A crash can lose the later acknowledgements.
+    pub(super) acknowledged_singly: BTreeSet<usize>,
     /// The entries whose redelivery was requested, which can reorder their key.
     pub(super) redelivered: BTreeSet<usize>,
     pub(super) properties: Properties,
@@ -110,6 +112,7 @@ impl Log {
             is_durable,
             deliveries: vec![Delivery::Required; self.entries.len()],
             partly_acknowledged: BTreeSet::new(),
+            acknowledged_singly: BTreeSet::new(),
             redelivered: BTreeSet::new(),
             properties: self.subscriptions.remove(name).map(|moved| moved.properties).unwrap_or_default(),
         };

@@ -85,6 +85,7 @@ pub(super) fn consume(world: &mut World) -> Option<()> {
             if stored.entries[index].1.chunk.is_some() {
                 subscription.make_optional(first..index);
             }
+            subscription.acknowledged_singly.extend(stored.entries[index].1.batch_size.map(|_| index));
             subscription.acknowledge(index..index + 1, step, false);
             owed.remove(0);
         }
