@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::state::Model;
+use super::topics;
 use super::world::World;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -180,6 +181,10 @@ impl Setting {
     fn remove(&self, world: &mut World, scope: &str) -> Option<()> {
         let path = self.path(self.remove?, scope);
         world.model.settings.remove(&(scope.to_owned(), self.name))?;
+        if self.name == "schema" && world.model.replicates(scope) {
+            // The deletion unloads a replicated topic, to restart its streams. The model must expect that.
+            topics::unload_scope(world, scope);
+        }
         world.expect(self.set.2, "DELETE", &path, "");
         world.model.apply_policies();
         Some(())
