@@ -6,21 +6,16 @@
 mod buffers;
 pub(crate) mod machine;
 
-use folio_broker::{Broker, MemoryReservation, MemoryUsage};
+use folio_broker::{Broker, MemoryReservation};
 
 pub use self::buffers::{Buffers, Pool};
 use crate::limits::Share;
-use crate::refusal::Refusal;
-use crate::service::Service;
-
-/// The sentence that follows each refusal for lack of memory.
-pub(crate) const ADVICE: &str = "close clients, or raise `memoryBudgetMB`";
 
 /// What the process needs for its code, its threads, its store, and the freed memory that its allocator retains.
 const PROCESS_BYTES: u64 = 48 << 20;
 
 /// Returns the part of `budget` that is set aside for the process. A tiny budget must leave room for clients.
-fn process_bytes(budget: u64) -> u64 {
+pub(crate) fn process_bytes(budget: u64) -> u64 {
     PROCESS_BYTES.min(budget / 16 * 3)
 }
 
@@ -49,7 +44,7 @@ pub enum Holder {
 
 impl Holder {
     /// Returns the memory of an idle holder that has been used, rounded up from `benches/pulsar/growth`.
-    fn estimated_bytes(self) -> u64 {
+    pub(crate) fn estimated_bytes(self) -> u64 {
         let tls = |has_tls: bool| if has_tls { 16 << 10 } else { 0 };
         match self {
             Self::Connection { has_tls } => (8 << 10) + tls(has_tls),
@@ -59,7 +54,7 @@ impl Holder {
         }
     }
 
-    fn noun(self) -> &'static str {
+    pub(crate) fn noun(self) -> &'static str {
         match self {
             Self::Connection { .. } | Self::HttpConnection { .. } => "connection",
             Self::Session { .. } => "WebSocket session",
@@ -72,9 +67,9 @@ impl Holder {
 
 /// Counts a client against the limit on its kind, and against the memory budget, until it is dropped.
 pub struct Admitted {
-    _counted: Share,
-    _counted_as_extra: Option<Share>,
-    _memory: MemoryReservation,
+    pub(crate) _counted: Share,
+    pub(crate) _counted_as_extra: Option<Share>,
+    pub(crate) _memory: MemoryReservation,
 }
 
 /// Where the memory of a server is, in bytes.
@@ -95,87 +90,4 @@ pub struct MemoryPart {
     pub name: &'static str,
     pub description: &'static str,
     pub bytes: u64,
-}
-
-impl Service {
-    /// Reserves the memory of `holder`. Clients retry the refusal, because unloading topics may make room.
-    pub fn reserve_memory(&self, holder: Holder) -> Result<MemoryReservation, Refusal> {
-        self.topics.broker.reserve_memory(holder.estimated_bytes()).ok_or_else(|| {
-            let mebibytes = self.settings.memory_budget.unwrap_or_default() >> 20;
-            let noun = holder.noun();
-            Refusal::temporary(format!(
-                "the server's memory budget of {mebibytes} MiB has no room for another {noun}; {ADVICE}"
-            ))
-        })
-    }
-
-    fn admit(&self, holder: Holder, counted: Option<Share>, max: usize) -> Result<Admitted, Refusal> {
-        let counted = counted.ok_or_else(|| {
-            Refusal::permanent(format!("the server has reached its limit of {max} {}s", holder.noun()))
-        })?;
-        Ok(Admitted { _counted: counted, _counted_as_extra: None, _memory: self.reserve_memory(holder)? })
-    }
-
-    pub fn admit_producer(&self) -> Result<Admitted, Refusal> {
-        let max = self.limits.max_producers;
-        self.admit(Holder::Producer, self.producers.try_add_one(max), max)
-    }
-
-    pub fn admit_consumer(&self) -> Result<Admitted, Refusal> {
-        let max = self.limits.max_consumers;
-        self.admit(Holder::Consumer, self.consumers.try_add_one(max), max)
-    }
-
-    /// Admits a connection of the binary protocol.
-    pub fn admit_connection(&self, has_tls: bool) -> Result<Admitted, Refusal> {
-        let max = self.limits.max_connections;
-        self.admit(Holder::Connection { has_tls }, self.connections.try_add_one(max), max)
-    }
-
-    /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for everything else.
-    ///
-    /// It has not authenticated, so it must not bring the broker to the level at which subscriptions pause.
-    pub fn admit_extra_http_connection(&self, has_tls: bool) -> Option<Admitted> {
-        let holder = Holder::HttpConnection { has_tls };
-        let mut max_extra = usize::MAX;
-        if let Some(MemoryUsage { topics, indexes, reserved, admission_limit, .. }) =
-            self.topics.broker.memory_usage()
-        {
-            if topics + indexes + reserved >= admission_limit / 16 * 13 {
-                return None;
-            }
-            max_extra = usize::try_from(admission_limit / 8 / holder.estimated_bytes()).unwrap_or(usize::MAX);
-        }
-
-        let extra = self.extra_http_connections.try_add_one(max_extra)?;
-        let max = self.limits.max_connections / 4 * 3;
-        let admitted = self.admit(holder, self.connections.try_add_one(max), max).ok()?;
-        Some(Admitted { _counted_as_extra: Some(extra), ..admitted })
-    }
-
-    /// Returns where the server's memory is, or `None` if it has no budget.
-    pub fn memory_report(&self) -> Option<MemoryReport> {
-        let usage = self.topics.broker.memory_usage()?;
-        let part = |name, description, bytes| MemoryPart { name, description, bytes };
-        let process = process_bytes(usage.budget);
-        let clients = usage.reserved.saturating_sub(process);
-        let parts = vec![
-            part("process", "Set aside for the process itself", process),
-            part("topics", "Open topics and subscriptions", usage.topics),
-            part("clients", "Connections, producers, consumers and watchers", clients),
-            part("indexes", "Positions of delayed, queued and unacknowledged messages", usage.indexes),
-            part("cache", "Cached messages", usage.cache),
-            part("reads", "Messages read from storage", usage.reads),
-            part("queued", "Messages that wait for a consumer", usage.queued),
-            part("publishing", "Messages being stored", usage.publishing),
-            part("input", "Messages being received", self.buffers.input_bytes() as u64),
-            part("output", "Output that clients have not read", self.buffers.output_bytes() as u64),
-        ];
-        Some(MemoryReport {
-            budget: usage.budget,
-            admission_limit: usage.admission_limit,
-            resident: machine::resident_bytes(),
-            parts,
-        })
-    }
 }

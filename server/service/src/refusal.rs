@@ -11,7 +11,8 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
-use crate::memory::ADVICE;
+/// The sentence that follows each refusal for lack of memory.
+pub(crate) const MEMORY_ADVICE: &str = "close clients, or raise `memoryBudgetMB`";
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,7 +97,7 @@ impl From<ProducerError> for Refusal {
             ProducerError::Fenced => Self::new(ErrorCode::ProducerFenced, error),
             ProducerError::Closed(reason) => reason.into(),
             ProducerError::Storage(_) => Self::temporary(error),
-            ProducerError::MemoryBudget { .. } => Self::temporary(format!("{error}; {ADVICE}")),
+            ProducerError::MemoryBudget { .. } => Self::temporary(format!("{error}; {MEMORY_ADVICE}")),
             _ => Self::retry_if(error.is_retryable(), error),
         }
     }
@@ -109,7 +110,7 @@ impl From<SubscribeError> for Refusal {
             SubscribeError::Hashes => Self::new(ErrorCode::ConsumerAssign, error),
             SubscribeError::Closed(reason) => reason.into(),
             SubscribeError::Cursor(CursorError::Deleted) => Self::temporary(error),
-            SubscribeError::MemoryBudget { .. } => Self::temporary(format!("{error}; {ADVICE}")),
+            SubscribeError::MemoryBudget { .. } => Self::temporary(format!("{error}; {MEMORY_ADVICE}")),
             _ => Self::retry_if(error.is_retryable(), error),
         }
     }

@@ -11,6 +11,7 @@ pub mod exclusion;
 mod expiry;
 mod fields;
 mod listing;
+mod memory;
 pub mod partitions;
 pub mod peers;
 pub mod steps;

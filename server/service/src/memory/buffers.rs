@@ -38,12 +38,12 @@ impl Buffers {
         }
     }
 
-    pub(super) fn input_bytes(&self) -> usize {
+    pub(crate) fn input_bytes(&self) -> usize {
         // A large WebSocket message that is being published counts in both totals.
         self.frames.used_bytes() + self.websocket_messages.used_bytes().max(self.websocket_pending.get())
     }
 
-    pub(super) fn output_bytes(&self) -> usize {
+    pub(crate) fn output_bytes(&self) -> usize {
         self.blocked_output.get() + self.websocket_stalled.get()
     }
 }

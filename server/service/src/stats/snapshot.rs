@@ -18,7 +18,7 @@ use super::storage::StorageActivity;
 use super::traffic::Traffic;
 use crate::memory::MemoryReport;
 use crate::names::TopicName;
-use crate::service::Service;
+use crate::topics::Topics;
 
 /// The memory that a report needs for each closed topic that it lists.
 const CLOSED_TOPIC_BYTES: u64 = 2 << 10;
@@ -355,10 +355,7 @@ impl ServerSnapshot {
     /// Reads the statistics without opening any topic. Blocks while it reads the metadata store.
     ///
     /// In a cluster it reads only memory, so that it works during an outage and does not load etcd.
-    pub fn take(service: &Service) -> Self {
-        let stats = &*service.stats;
-        let source = &*service.topics;
-
+    pub fn take(stats: &Stats, source: &Topics, memory: Option<MemoryReport>) -> Self {
         // Any long wait for the closed topics must come first, or the open ones would be out of date by its end.
         if source.member.is_single() {
             stats.closed.totals(&source.broker);
@@ -397,15 +394,6 @@ impl ServerSnapshot {
             Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
             None => source.write_refusal().map(|error| error.to_string()),
         };
-        Self {
-            cluster,
-            membership,
-            connections,
-            topics,
-            omitted,
-            errors,
-            write_refusal,
-            memory: service.memory_report(),
-        }
+        Self { cluster, membership, connections, topics, omitted, errors, write_refusal, memory }
     }
 }

@@ -64,7 +64,7 @@ impl Reports {
         let ((sender, receiver), runtime) = (mpsc::channel(QUEUED_CHUNKS), Handle::current());
         let run = move || {
             lower_priority();
-            let snapshot = ServerSnapshot::take(&service);
+            let snapshot = ServerSnapshot::take(&service.stats, &service.topics, service.memory_report());
             drop(service);
             let deadline = Instant::now() + MAX_TRANSFER;
             let mut writer =

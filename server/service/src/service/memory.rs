@@ -1,0 +1,91 @@
+//! Admits clients within the server's limits and its memory budget, and reports where the memory is.
+
+use folio_broker::{MemoryReservation, MemoryUsage};
+
+use super::Service;
+use crate::limits::Share;
+use crate::memory::{Admitted, Holder, MemoryPart, MemoryReport, machine, process_bytes};
+use crate::refusal::{MEMORY_ADVICE, Refusal};
+
+impl Service {
+    /// Reserves the memory of `holder`. Clients retry the refusal, because unloading topics may make room.
+    pub fn reserve_memory(&self, holder: Holder) -> Result<MemoryReservation, Refusal> {
+        self.topics.broker.reserve_memory(holder.estimated_bytes()).ok_or_else(|| {
+            let mebibytes = self.settings.memory_budget.unwrap_or_default() >> 20;
+            let noun = holder.noun();
+            Refusal::temporary(format!(
+                "the server's memory budget of {mebibytes} MiB has no room for another {noun}; {MEMORY_ADVICE}"
+            ))
+        })
+    }
+
+    fn admit(&self, holder: Holder, counted: Option<Share>, max: usize) -> Result<Admitted, Refusal> {
+        let counted = counted.ok_or_else(|| {
+            Refusal::permanent(format!("the server has reached its limit of {max} {}s", holder.noun()))
+        })?;
+        Ok(Admitted { _counted: counted, _counted_as_extra: None, _memory: self.reserve_memory(holder)? })
+    }
+
+    pub fn admit_producer(&self) -> Result<Admitted, Refusal> {
+        let max = self.limits.max_producers;
+        self.admit(Holder::Producer, self.producers.try_add_one(max), max)
+    }
+
+    pub fn admit_consumer(&self) -> Result<Admitted, Refusal> {
+        let max = self.limits.max_consumers;
+        self.admit(Holder::Consumer, self.consumers.try_add_one(max), max)
+    }
+
+    /// Admits a connection of the binary protocol.
+    pub fn admit_connection(&self, has_tls: bool) -> Result<Admitted, Refusal> {
+        let max = self.limits.max_connections;
+        self.admit(Holder::Connection { has_tls }, self.connections.try_add_one(max), max)
+    }
+
+    /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for everything else.
+    ///
+    /// It has not authenticated, so it must not bring the broker to the level at which subscriptions pause.
+    pub fn admit_extra_http_connection(&self, has_tls: bool) -> Option<Admitted> {
+        let holder = Holder::HttpConnection { has_tls };
+        let mut max_extra = usize::MAX;
+        if let Some(MemoryUsage { topics, indexes, reserved, admission_limit, .. }) =
+            self.topics.broker.memory_usage()
+        {
+            if topics + indexes + reserved >= admission_limit / 16 * 13 {
+                return None;
+            }
+            max_extra = usize::try_from(admission_limit / 8 / holder.estimated_bytes()).unwrap_or(usize::MAX);
+        }
+
+        let extra = self.extra_http_connections.try_add_one(max_extra)?;
+        let max = self.limits.max_connections / 4 * 3;
+        let admitted = self.admit(holder, self.connections.try_add_one(max), max).ok()?;
+        Some(Admitted { _counted_as_extra: Some(extra), ..admitted })
+    }
+
+    /// Returns where the server's memory is, or `None` if it has no budget.
+    pub fn memory_report(&self) -> Option<MemoryReport> {
+        let usage = self.topics.broker.memory_usage()?;
+        let part = |name, description, bytes| MemoryPart { name, description, bytes };
+        let process = process_bytes(usage.budget);
+        let clients = usage.reserved.saturating_sub(process);
+        let parts = vec![
+            part("process", "Set aside for the process itself", process),
+            part("topics", "Open topics and subscriptions", usage.topics),
+            part("clients", "Connections, producers, consumers and watchers", clients),
+            part("indexes", "Positions of delayed, queued and unacknowledged messages", usage.indexes),
+            part("cache", "Cached messages", usage.cache),
+            part("reads", "Messages read from storage", usage.reads),
+            part("queued", "Messages that wait for a consumer", usage.queued),
+            part("publishing", "Messages being stored", usage.publishing),
+            part("input", "Messages being received", self.buffers.input_bytes() as u64),
+            part("output", "Output that clients have not read", self.buffers.output_bytes() as u64),
+        ];
+        Some(MemoryReport {
+            budget: usage.budget,
+            admission_limit: usage.admission_limit,
+            resident: machine::resident_bytes(),
+            parts,
+        })
+    }
+}
