@@ -17,6 +17,7 @@ use folio_ledger::Position;
 
 use super::MessageId;
 use crate::util::mask;
+use crate::util::varint::{put_varint, take_varint};
 
 /// The format version, which is the first byte of each block.
 pub(crate) const FORMAT: u8 = 1;
@@ -70,26 +71,6 @@ pub(crate) struct LastMessages {
     pub(crate) value: Option<MessageId>,
     /// The last message, whether or not it is hidden.
     pub(crate) any: Option<MessageId>,
-}
-
-fn put_varint(block: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        block.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    block.push(number.to_le_bytes()[0]);
-}
-
-fn take_varint(input: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *input.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 fn take_mask(input: &mut &[u8]) -> Option<Vec<u64>> {

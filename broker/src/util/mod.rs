@@ -10,6 +10,7 @@ pub(crate) mod serial;
 pub(crate) mod stamp;
 pub(crate) mod task;
 pub(crate) mod time;
+pub(crate) mod varint;
 
 // The `Arc` for values that need weak references, which loom's `Arc` does not support.
 #[cfg(loom)]

@@ -92,9 +92,9 @@ impl Clients {
         (field, name): (&str, &str),
         add: fn(&mut Value, &Value),
     ) {
-        let (Some(Value::Array(sum)), Value::Array(others)) = (sum.get_mut(field), &other[field]) else {
-            return;
-        };
+        let Some(Value::Array(sum)) = sum.get_mut(field) else { return };
+        let Value::Array(others) = &other[field] else { return };
+
         for (index, item) in sum.iter().enumerate().skip(self.indexed) {
             self.indexes.entry(item[name].to_string()).or_default().push(index);
         }

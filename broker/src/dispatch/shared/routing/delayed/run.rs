@@ -14,6 +14,7 @@
 use folio_ledger::Position;
 
 use crate::dispatch::shared::routing::{EntryInfo, NO_HASH};
+use crate::util::varint::{put_varint, take_varint};
 
 const SIZE_CLASS: u8 = 0b1_1111;
 const HAS_LEDGER: u8 = 1 << 5;
@@ -55,7 +56,7 @@ impl Delayed {
             | flag(self.redeliveries > 0, HAS_REDELIVERIES);
 
         out.push(header);
-        write_varint(self.due_ms - previous.due_ms, out);
+        put_varint(out, self.due_ms - previous.due_ms);
         if header & HAS_LEDGER != 0 {
             write_difference(self.position.ledger, previous.position.ledger, out);
         }
@@ -64,7 +65,7 @@ impl Delayed {
             out.extend(self.hash.to_le_bytes());
         }
         if header & HAS_REDELIVERIES != 0 {
-            write_varint(self.redeliveries.into(), out);
+            put_varint(out, self.redeliveries.into());
         }
     }
 
@@ -73,7 +74,7 @@ impl Delayed {
         let header = read_byte(input)?;
         let mut next = Self { redeliveries: 0, hash: NO_HASH, size_class: header & SIZE_CLASS, ..*self };
 
-        next.due_ms += read_varint(input)?;
+        next.due_ms += take_varint(input)?;
         if header & HAS_LEDGER != 0 {
             next.position.ledger = read_difference(self.position.ledger, input)?;
         }
@@ -82,7 +83,7 @@ impl Delayed {
             next.hash = u16::from_le_bytes([read_byte(input)?, read_byte(input)?]);
         }
         if header & HAS_REDELIVERIES != 0 {
-            next.redeliveries = read_varint(input)?.try_into().ok()?;
+            next.redeliveries = take_varint(input)?.try_into().ok()?;
         }
         Some(next)
     }
@@ -160,33 +161,13 @@ fn read_byte(input: &mut &[u8]) -> Option<u8> {
     input.split_off_first().copied()
 }
 
-fn write_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    out.push(value.to_le_bytes()[0]);
-}
-
-fn read_varint(input: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = read_byte(input)?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            break;
-        }
-    }
-    Some(value)
-}
-
 fn write_difference(value: i64, previous: i64, out: &mut Vec<u8>) {
     let difference = value.wrapping_sub(previous);
-    write_varint(((difference << 1) ^ (difference >> 63)).cast_unsigned(), out);
+    put_varint(out, ((difference << 1) ^ (difference >> 63)).cast_unsigned());
 }
 
 fn read_difference(previous: i64, input: &mut &[u8]) -> Option<i64> {
-    let zigzag = read_varint(input)?;
+    let zigzag = take_varint(input)?;
     let difference = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
     Some(previous.wrapping_add(difference))
 }
