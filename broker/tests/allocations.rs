@@ -25,6 +25,7 @@ fn main() {
     for kind in [folio_broker::SubscriptionType::Exclusive, support::KEY_SHARED] {
         count::an_idle_subscription_frees_the_buffers_of_a_burst(kind);
     }
+    count::an_idle_topic_frees_its_cache();
     count::a_new_store_does_not_load_its_empty_segment();
     println!("allocations: ok");
 }
@@ -204,6 +205,33 @@ mod count {
         let idle = deliver(700..701, Duration::from_secs(60));
         println!("{first} bytes for a subscription, {burst} after a burst, {idle} a minute later");
         assert!(first <= 14 << 10 && burst > first + (32 << 10) && idle <= first + (8 << 10));
+    }
+
+    pub(super) fn an_idle_topic_frees_its_cache() {
+        const TOPICS: i64 = 1_000;
+        let node = TestNode::built(retain_all());
+        let before = Counts::now();
+        let use_topic = |index: i64| {
+            let opened = ask(|done| node.broker.topic(&index.to_string(), done));
+            node.run();
+            let topic = opened.result().unwrap();
+            let (recorder, handle) =
+                join(&node.subscribe_to(&topic, "all", SubscriptionType::Shared), "one", 10);
+
+            publish(&mut producer(&topic, "one").1, [1]);
+            node.run();
+            assert_eq!(handle.acknowledge(recorder.positions()), Ok(1));
+            recorder.take();
+            handle
+        };
+        let _consumers: Vec<_> = (0..TOPICS).map(use_topic).collect();
+
+        let [recent, idle] = [5, 130].map(|seconds| {
+            (0..seconds).for_each(|_| node.advance(Duration::from_secs(1)));
+            (Counts::now() - before).live_bytes() / TOPICS
+        });
+        println!("{recent} bytes for a topic with a Shared consumer, {idle} two minutes later");
+        assert!(idle + (6 << 10) <= recent && idle <= 18 << 10);
     }
 
     pub(super) fn a_new_store_does_not_load_its_empty_segment() {

@@ -27,7 +27,7 @@ impl TopicState {
 
     /// Expires messages, enforces the backlog quota, and prunes and snapshots the deduplication state.
     ///
-    /// Also frees the buffers that a burst of deliveries has left behind.
+    /// Also frees the buffers that a burst of deliveries has left behind, and the cache of an idle topic.
     pub(crate) fn run_maintenance(this: &StdArc<Self>) {
         let now = this.context.clock.now();
         Publisher::delete_stale_dedup_cursors(&this.publisher);
@@ -42,6 +42,7 @@ impl TopicState {
         Self::maintain_transactions(this);
         let subscriptions = this.subscriptions.lock().all_open();
         subscriptions.iter().for_each(Subscription::shrink);
+        this.ledger.release_idle_cache();
         if !this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
             return;
         }

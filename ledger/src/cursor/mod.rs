@@ -25,7 +25,7 @@ use folio_cache::{ActiveCursor, ReadEntry};
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Job, Mutex, OnceLock, arc_dyn};
 
-use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, WriterRequest};
+use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, SharedCache, WriterRequest};
 use crate::position::{Entry, Position};
 use crate::tail::{Tail, Wait};
 
@@ -71,6 +71,8 @@ pub(crate) struct CursorCore {
 struct ReaderState {
     /// The cursor's registration with the cache, which counts the cursors that have yet to read each entry.
     active: ActiveCursor,
+    /// The managed ledger's cache, retained here so that a read takes no further lock.
+    cache: Option<SharedCache>,
     /// An empty buffer that the next read reuses.
     spare_buffer: Vec<ReadEntry<Bytes>>,
     /// The most recently read ledger.
@@ -99,6 +101,12 @@ impl CursorCore {
     /// Returns the number of confirmed entries at or after the read position.
     pub(crate) fn unread(&self) -> u64 {
         u64::try_from(self.tail.confirmed() - self.read_offset()).unwrap_or(0)
+    }
+
+    /// Drops the cursor's reference to the cache, so that its next read asks the managed ledger again.
+    pub(crate) fn forget_cache(&self) {
+        // Dropped outside the lock, because that can drop payloads.
+        let _cache = self.reader.lock().cache.take();
     }
 
     /// Checks for entries to read, and sets the waiter flag if there are none and the tail is open.
@@ -245,6 +253,7 @@ impl ManagedCursor {
             ack_state,
             reader: Mutex::new(ReaderState {
                 active,
+                cache: None,
                 spare_buffer: Vec::new(),
                 span,
                 seek_generation: 0,

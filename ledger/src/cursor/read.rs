@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_cache::{ReadEntry, ReadRequest};
+use folio_cache::{EntryCache, ReadEntry, ReadRequest};
 use folio_sync::atomic::Ordering;
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::{self, contained, drop_all};
@@ -329,6 +329,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         // The entry at `first` may have been acknowledged and trimmed concurrently.
         let first = first.max(snapshot.base);
         let spare = std::mem::take(&mut reader.spare_buffer);
+        let cache = reader.cache.get_or_insert_with(|| self.ledger.entry_cache()).clone();
         drop(reader);
         let readable_end = confirmed.min(snapshot.end);
         let end = readable_end.min(first.saturating_add(max_entries)).max(first);
@@ -339,14 +340,15 @@ impl<A: ReadCompletion> ReadOp<A> {
             count,
             last_confirmed: (snapshot.ledger, readable_end - 1 - snapshot.base),
         };
-        let ledger = Arc::clone(&self.ledger);
-        if self.buffer.is_empty() {
-            ledger.entry_cache().read(request, spare, move |result| self.on_read(first, result, snapshot));
+        let may_wait = self.buffer.is_empty();
+        let source = cache.clone();
+        let on_read = move |result| self.on_read(&source, first, result, snapshot);
+        if may_wait {
+            cache.read(request, spare, on_read);
         } else {
             // The buffered entries hold a permit that cannot be released while this read waits. If no permit
             // is available, complete with those entries instead.
-            let on_read = move |result| self.on_read(first, result, snapshot);
-            ledger.entry_cache().read_without_waiting(request, spare, on_read);
+            cache.read_without_waiting(request, spare, on_read);
         }
     }
 
@@ -354,6 +356,7 @@ impl<A: ReadCompletion> ReadOp<A> {
     #[inline]
     fn on_read(
         mut self,
+        cache: &EntryCache<Bytes>,
         first: i64,
         result: Result<Vec<ReadEntry<Bytes>>, folio_cache::ReadError>,
         snapshot: SpanSnapshot,
@@ -374,12 +377,12 @@ impl<A: ReadCompletion> ReadOp<A> {
         let next = first + count;
         let has_acks = self.core.ack_state.acked_end() > first;
         if has_acks && count > 0 && self.core.ack_state.lock().acks.next_unacked(first) >= next {
-            return self.skip_acked(entries);
+            return self.skip_acked(cache, entries);
         }
         if !self.callback.claim() {
             return drop_all(entries);
         }
-        self.ledger.entry_cache().mark_read(&entries);
+        cache.mark_read(&entries);
         self.ledger.counters.read_entries.add(count.cast_unsigned());
         if has_acks {
             self.collect_unacked(first, &mut entries);
@@ -414,8 +417,8 @@ impl<A: ReadCompletion> ReadOp<A> {
     /// The read position is not advanced: reads skip acknowledged entries anyway, and this read may have
     /// timed out.
     #[cold]
-    fn skip_acked(self, entries: Vec<ReadEntry<Bytes>>) {
-        self.ledger.entry_cache().mark_read(&entries);
+    fn skip_acked(self, cache: &EntryCache<Bytes>, entries: Vec<ReadEntry<Bytes>>) {
+        cache.mark_read(&entries);
         // Release the entries' permit first, because the next read may wait for one.
         drop_all(entries);
         self.read_next();

@@ -10,10 +10,11 @@ use folio_sync::atomic::{AtomicI64, AtomicU8, Ordering};
 use folio_sync::time::Clock;
 use folio_sync::timers::Timers;
 use folio_sync::unwind::{contained, for_each_contained};
-use folio_sync::{Arc, Mutex, OnceLock, SerialExecutor, step};
+use folio_sync::{Arc, Mutex, SerialExecutor, step};
 
 use super::append_statistics::AppendStatistics;
 use super::budget::WriteBudget;
+use super::cache_slot::{CacheSlot, SharedCache};
 use super::counters::Counters;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
@@ -53,8 +54,8 @@ pub(crate) struct LedgerCore {
     pub(crate) metadata: Arc<dyn MetadataStore>,
     /// The shared cache manager, kept alive for the lifetime of the managed ledger.
     pub(crate) cache_manager: CacheManager<Bytes>,
-    /// Created when an entry is first cached or read.
-    pub(crate) entry_cache: OnceLock<EntryCache<Bytes>>,
+    /// Filled when an entry is cached or read.
+    pub(crate) cache_slot: CacheSlot,
     /// The cursors' read positions, as tracked by the cache.
     pub(crate) active_cursors: ActiveCursors,
     pub(crate) clock: Arc<dyn Clock>,
@@ -158,20 +159,36 @@ impl LedgerCore {
         Err(if self.state() == LedgerState::Closed { ReadError::Closed } else { ReadError::Fenced })
     }
 
-    /// Returns the entry cache, creating it on first use.
-    #[inline]
-    pub(crate) fn entry_cache(&self) -> &EntryCache<Bytes> {
-        self.entry_cache.get_or_init(|| {
-            let mut options = EntryCacheOptions::default();
-            // Cache hits need no permits, because the size of each read already bounds them.
-            options.permits = PermitsFor::StorageReads;
-            EntryCache::new(
-                &self.cache_manager,
-                StorageReader(Arc::clone(&self.log)),
-                self.active_cursors.clone(),
-                options,
-            )
-        })
+    /// Returns the entry cache, creating it if necessary.
+    pub(crate) fn entry_cache(&self) -> SharedCache {
+        self.cache_slot.get_or_create(|| self.new_entry_cache())
+    }
+
+    /// Returns the entry cache, which is never released afterwards.
+    pub(crate) fn pinned_entry_cache(&self) -> &EntryCache<Bytes> {
+        self.cache_slot.pin(|| self.new_entry_cache())
+    }
+
+    fn new_entry_cache(&self) -> EntryCache<Bytes> {
+        let mut options = EntryCacheOptions::default();
+        // Cache hits need no permits, because the size of each read already bounds them.
+        options.permits = PermitsFor::StorageReads;
+        let storage = StorageReader(Arc::clone(&self.log));
+        EntryCache::new(&self.cache_manager, storage, self.active_cursors.clone(), options)
+    }
+
+    /// Frees the entry cache unless a cursor needs its entries.
+    ///
+    /// Only the writer calls this, after it has dropped its inserter.
+    pub(crate) fn release_empty_cache(&self) {
+        self.evict_acked();
+        let Some(_released) = self.cache_slot.take_if_empty() else { return };
+
+        // A cursor that is opened after this copy can only get the next cache.
+        let cursors = self.cursors.lock().open.clone();
+        for cursor in &cursors {
+            cursor.forget_cache();
+        }
     }
 
     /// Returns the offset of the first unconfirmed entry.
@@ -231,7 +248,7 @@ impl LedgerCore {
 
     /// Evicts the cached entries before the slowest cursor's first unacknowledged entry.
     pub(crate) fn evict_acked(&self) {
-        let Some(cache) = self.entry_cache.get() else { return };
+        let Some(cache) = self.cache_slot.get() else { return };
         let slowest = self.cursors.lock().min_first_unacked();
         let Some(slowest) = slowest else { return };
         // A cursor may start after the confirmed offset.

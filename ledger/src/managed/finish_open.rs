@@ -3,8 +3,9 @@
 use folio_cache::ActiveCursors;
 use folio_completer::InlineCompleter;
 use folio_sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
-use folio_sync::{Arc, Mutex, OnceLock};
+use folio_sync::{Arc, Mutex};
 
+use super::cache_slot::CacheSlot;
 use super::core::{CursorRegistry, LedgerCore, RequestHandler, WriterRequest};
 use super::counters::Counters;
 use super::factory::Registration;
@@ -144,7 +145,7 @@ fn build_core(
         log,
         metadata,
         cache_manager: cache,
-        entry_cache: OnceLock::new(),
+        cache_slot: CacheSlot::default(),
         active_cursors,
         clock,
         timers,
@@ -165,8 +166,8 @@ fn build_core(
         deletions: DeletionTracker::default(),
     };
     if cfg!(any(loom, shuttle)) {
-        // Create the cache eagerly, because model checkers cannot see a thread that blocks on a `OnceLock`.
-        core.entry_cache();
+        // Pin the cache now, because model checkers cannot see a thread that blocks on a `OnceLock`.
+        core.pinned_entry_cache();
     }
     core
 }

@@ -327,7 +327,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Returns the number of entries read from the log store, rather than from the cache, since the open.
     pub fn entries_read_from_store(&self) -> u64 {
-        self.core.entry_cache.get().map_or(0, |cache| cache.snapshot().storage_entries)
+        self.core.cache_slot.storage_entries()
     }
 
     /// Returns the sizes and latencies of the appends since the managed ledger was opened, if it had any.
@@ -435,8 +435,23 @@ impl<T: Send + 'static> ManagedLedger<T> {
     }
 
     /// Returns the entry cache in front of the store.
+    ///
+    /// After this call, [`release_idle_cache`](Self::release_idle_cache) no longer frees it.
     pub fn cache(&self) -> &EntryCache<Bytes> {
-        self.core.entry_cache()
+        self.core.pinned_entry_cache()
+    }
+
+    /// Frees the entry cache if no entry was appended or read since the previous call, and no cursor needs one in it.
+    ///
+    /// An empty cache takes several kilobytes, and can retain up to 64 KiB of the cache's budget. Call this
+    /// periodically if many managed ledgers stay open. The next append or read creates a new cache, whose
+    /// statistics start at 0.
+    pub fn release_idle_cache(&self) {
+        let counters = &self.core.counters;
+        let activity = counters.appended_entries.get().wrapping_add(counters.read_entries.get());
+        if self.core.cache_slot.is_idle(activity) {
+            self.post(|writer, _| writer.release_cache());
+        }
     }
 
     /// Returns the sink that receives append results.

@@ -3,6 +3,7 @@
 mod append_statistics;
 mod batching;
 mod budget;
+mod cache_slot;
 mod core;
 mod counters;
 mod cursors;
@@ -34,6 +35,7 @@ mod tokens;
 mod write_queue;
 mod writer;
 
+pub(crate) use self::cache_slot::SharedCache;
 pub(crate) use self::core::{CursorRegistry, LedgerCore, WriterRequest};
 pub(crate) use self::span::{LedgerSpan, LedgerSpans};
 #[cfg(all(test, loom))]

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
 use folio_ledger::{
-    AppendError, CacheOptions, Entry, LedgerOptions, ManagedCursor, Policy, Position, Promises, ReadError,
-    ScanError, ScanOptions, ScanOutcome, Wait,
+    AppendError, CacheOptions, Entry, LedgerOptions, ManagedCursor, ManagedLedger, Policy, Position,
+    Promises, ReadError, ScanError, ScanOptions, ScanOutcome, Wait,
 };
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Arc, Mutex, RejectReason, arc_dyn};
@@ -436,4 +436,51 @@ fn scan_skips_entries_that_are_trimmed_while_it_runs() {
         assert_eq!((seen, outcome), (vec![0, 1, 4, 5, 6, 7, 8], Ok(ScanOutcome::Completed)));
         assert!(!harness.stores.ledgers(NAME).contains(&0));
     }
+}
+
+/// Calls `release_idle_cache` twice, which is enough for a managed ledger that is not used meanwhile.
+fn release_idle_cache(harness: &Harness, ledger: &ManagedLedger<i64>) {
+    for _ in 0..2 {
+        ledger.release_idle_cache();
+        harness.worker.run_all();
+    }
+}
+
+#[test]
+fn an_idle_ledger_returns_its_page_and_credit_and_caches_again() {
+    let harness = Harness::new();
+    let ledger = harness.open(LedgerOptions { completion: Policy::Inline, ..retain_all() });
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    let cached = || [harness.cache.snapshot().pages, harness.cache.snapshot().charged_weight];
+
+    for round in [0..3, 3..6] {
+        harness.append(&ledger, round.clone());
+        release_idle_cache(&harness, &ledger);
+        assert_eq!(numbers(&harness.read(&cursor, 10).unwrap()), round.collect::<Vec<_>>());
+        assert_eq!(ledger.entries_read_from_store(), 0, "unread entries stay cached");
+
+        cursor.mark_delete(cursor.position()).unwrap();
+        release_idle_cache(&harness, &ledger);
+        assert_eq!(cached(), [0, 0]);
+    }
+}
+
+#[test]
+fn reads_from_the_store_are_counted_across_a_release_of_the_cache() {
+    let harness = Harness::uncached();
+    let ledger = harness.open(LedgerOptions { completion: Policy::Inline, ..retain_all() });
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    harness.append(&ledger, 0..4);
+
+    for round in [0..2, 2..4] {
+        assert_eq!(numbers(&harness.read(&cursor, 2).unwrap()), round.clone().collect::<Vec<_>>());
+        release_idle_cache(&harness, &ledger);
+        assert_eq!(ledger.entries_read_from_store(), round.end.cast_unsigned());
+    }
+    assert_eq!(ledger.cache().snapshot().storage_entries, 0, "this is a new cache");
+
+    cursor.seek(Position::EARLIEST);
+    harness.read(&cursor, 1).unwrap();
+    release_idle_cache(&harness, &ledger);
+    assert_eq!(ledger.cache().snapshot().storage_entries, 1, "a cache that was lent out stays");
 }

@@ -117,6 +117,10 @@ impl Consumers {
             is_blocked: false,
             is_woken: false,
         };
+        if self.slots.is_empty() {
+            // A first push would allocate four slots, but many subscriptions have one consumer.
+            self.slots.reserve_exact(1);
+        }
         match self.slots.get_mut(usize::from(index)) {
             Some(vacant) => *vacant = Some(slot),
             None => self.slots.push(Some(slot)),

@@ -63,6 +63,7 @@ impl RedeliveryQueue {
                 *queue = DispatchQueue::default();
             }
         }
+        self.by_consumer.shrink_to_fit();
         self.blocked.shrink_to_fit();
     }
 

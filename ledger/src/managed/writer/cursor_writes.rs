@@ -63,6 +63,15 @@ impl CursorWrites {
         !self.in_flight.is_empty()
     }
 
+    fn take_throttle_timer(&mut self, id: u64) -> Option<TimerId> {
+        let timer = self.throttle_timers.remove(&id);
+        if self.throttle_timers.is_empty() {
+            // An emptied map retains its root node.
+            self.throttle_timers.clear();
+        }
+        timer
+    }
+
     /// Requests that all acknowledgements so far be persisted before the managed ledger closes.
     ///
     /// The first `close` call sets `is_first`, which discards any earlier write error.
@@ -103,7 +112,7 @@ impl LedgerWriter {
             _ => return,
         };
         // An urgent write can start before the throttle timer fires.
-        let mut timer = self.cursor_writes.throttle_timers.remove(&throttle_id);
+        let mut timer = self.cursor_writes.take_throttle_timer(throttle_id);
         self.cancel_timer(&mut timer);
         let Some(mut snapshot) = self.begin_cursor_write(&ack_state) else { return };
         if self.core.cursor_budget.is_some() {
@@ -375,7 +384,7 @@ impl LedgerWriter {
         } else if is_throttled {
             let throttled_state = Arc::clone(&ack_state);
             let timer = self.set_timer(turn, delay, move |writer, turn| {
-                if writer.cursor_writes.throttle_timers.remove(&throttle_id).is_some() {
+                if writer.cursor_writes.take_throttle_timer(throttle_id).is_some() {
                     writer.on_throttle_expired(turn, throttled_state);
                 }
             });

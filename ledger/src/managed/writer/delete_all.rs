@@ -45,7 +45,7 @@ impl LedgerWriter {
         if let Err(error) = result {
             return self.finish_delete(Err(error));
         }
-        if let Some(cache) = self.core.entry_cache.get() {
+        if let Some(cache) = self.core.cache_slot.get() {
             let _removed = cache.clear();
         }
         let record = &self.metadata_writer.record;

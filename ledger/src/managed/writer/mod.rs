@@ -70,7 +70,7 @@ pub(crate) struct LedgerWriter {
     /// Allocated on first use, to keep idle managed ledgers small.
     exceptions: Option<Box<RetentionExceptions>>,
     state: LedgerState,
-    /// Inserts entries into the cache. `None` until the first batch is cached.
+    /// Inserts entries into the cache. `None` until a batch is cached, and after an idle period.
     inserter: Option<EntryInserter<Bytes>>,
     /// The offset of the next entry to send to the store.
     send_offset: i64,

@@ -66,6 +66,12 @@ impl LedgerWriter {
         inserter.insert_batch(entries, now);
     }
 
+    /// Releases the inserter's page and credit, and then the cache if it is empty.
+    pub(crate) fn release_cache(&mut self) {
+        self.inserter = None;
+        self.core.release_empty_cache();
+    }
+
     /// Updates the writer for the store's response to a batch, and returns how to handle the batch.
     fn handle_append_result(&mut self, result: Result<(), StoreError>) -> BatchOutcome {
         let is_draining = self.is_draining_rejected;

@@ -207,7 +207,7 @@ impl LedgerWriter {
         self.skip_trimmed(retained_from);
         self.core.counters.trimmed_ledgers.add(removed.len() as u64);
         for span in removed {
-            if let Some(cache) = self.core.entry_cache.get() {
+            if let Some(cache) = self.core.cache_slot.get() {
                 let _removed = cache.invalidate_all(span.ledger);
             }
             // Delete only after the commit, because a reader of the previous list may need the ledger.

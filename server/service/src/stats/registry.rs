@@ -330,6 +330,10 @@ impl Drop for ProducerStats {
         if let Some(mut producer) = topic.producers.remove(&self.id) {
             producer.tally.collect(&self.meter, [&mut topic.inbound]);
         }
+        if topic.producers.is_empty() {
+            // An emptied map retains its root node.
+            topic.producers.clear();
+        }
     }
 }
 

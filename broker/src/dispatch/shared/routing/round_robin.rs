@@ -1,13 +1,21 @@
 //! Selects the consumers of a Shared subscription by priority and round robin.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::ConsumerIndex;
+
+/// The queued consumers of one priority.
+#[derive(Debug)]
+struct Level {
+    priority: i32,
+    consumers: VecDeque<ConsumerIndex>,
+}
 
 /// A round robin over the ready consumers of each priority level. Lower levels are served first.
 #[derive(Debug, Default)]
 pub(crate) struct PriorityRoundRobin {
-    levels: BTreeMap<i32, VecDeque<ConsumerIndex>>,
+    /// Sorted by priority. Most subscriptions have one level, for which a map would allocate eleven.
+    levels: Vec<Level>,
     /// Whether each consumer, by index, is in `levels`.
     is_queued: Vec<bool>,
 }
@@ -19,20 +27,28 @@ impl PriorityRoundRobin {
         if index >= self.is_queued.len() {
             self.is_queued.resize(index + 1, false);
         }
-        if !std::mem::replace(&mut self.is_queued[index], true) {
-            self.levels.entry(priority).or_default().push_back(consumer);
+        if std::mem::replace(&mut self.is_queued[index], true) {
+            return;
         }
+
+        let level =
+            self.levels.binary_search_by_key(&priority, |level| level.priority).unwrap_or_else(|at| {
+                self.levels.reserve_exact(1);
+                self.levels.insert(at, Level { priority, consumers: VecDeque::new() });
+                at
+            });
+        self.levels[level].consumers.push_back(consumer);
     }
 
     /// Retains only the consumers for which `keep` returns `true`.
     pub(crate) fn retain(&mut self, keep: impl Fn(ConsumerIndex) -> bool) {
         let is_queued = &mut self.is_queued;
-        self.levels.retain(|_, level| {
-            level.retain(|consumer| {
+        self.levels.retain_mut(|level| {
+            level.consumers.retain(|consumer| {
                 is_queued[usize::from(*consumer)] = keep(*consumer);
                 is_queued[usize::from(*consumer)]
             });
-            !level.is_empty()
+            !level.consumers.is_empty()
         });
     }
 
@@ -40,12 +56,12 @@ impl PriorityRoundRobin {
     ///
     /// Consumers that are found not to be ready are removed until they are [inserted](Self::insert) again.
     pub(crate) fn next(&mut self, is_ready: impl Fn(ConsumerIndex) -> bool) -> Option<ConsumerIndex> {
-        for level in self.levels.values_mut() {
-            while let Some(&consumer) = level.front() {
+        for level in &mut self.levels {
+            while let Some(&consumer) = level.consumers.front() {
                 if is_ready(consumer) {
                     return Some(consumer);
                 }
-                level.pop_front();
+                level.consumers.pop_front();
                 self.is_queued[usize::from(consumer)] = false;
             }
         }
@@ -54,8 +70,8 @@ impl PriorityRoundRobin {
 
     /// Moves the current consumer to the back of its priority level.
     pub(crate) fn advance(&mut self) {
-        if let Some(level) = self.levels.values_mut().find(|level| !level.is_empty()) {
-            level.rotate_left(1);
+        if let Some(level) = self.levels.iter_mut().find(|level| !level.consumers.is_empty()) {
+            level.consumers.rotate_left(1);
         }
     }
 }
