@@ -35,7 +35,7 @@ pub struct BrokerBuilder {
     options: BrokerOptions,
     policies: TopicPolicies,
     deduplication: Option<Deduplication>,
-    compaction: CompactionOptions,
+    compaction: Option<CompactionOptions>,
     transactions: TransactionOptions,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
@@ -82,7 +82,7 @@ impl BrokerBuilder {
 
     /// Sets the settings of the topics that are compacted, without enabling that for any.
     pub fn compaction(self, compaction: CompactionOptions) -> Self {
-        Self { compaction, ..self }
+        Self { compaction: Some(compaction), ..self }
     }
 
     /// Sets the limits on transactions.
@@ -135,10 +135,10 @@ impl BrokerBuilder {
     /// 4. refuses new producers and subscriptions with [`LimitExceeded`](crate::ErrorKind::LimitExceeded).
     ///
     /// Nothing is lost, and acknowledgements and deletions still work. The budget also limits the metadata cache,
-    /// the default of [`CompactionOptions::max_key_bytes`], and that of [`BrokerOptions::max_publish_bytes`] unless it
-    /// is [tuned for the log](BrokerOptions::tuned_for_log). It does not cover the messages of an
-    /// [in-memory](Self::in_memory) store, or those that client producers and consumers buffer. Below about 128 MiB,
-    /// the buffers that have a minimum size can exceed it.
+    /// the keys of a compaction run unless its [options](Self::compaction) are set, and the default of
+    /// [`BrokerOptions::max_publish_bytes`] unless that is [tuned for the log](BrokerOptions::tuned_for_log). It does
+    /// not cover the messages of an [in-memory](Self::in_memory) store, or those that client producers and consumers
+    /// buffer. Below about 128 MiB, the buffers that have a minimum size can exceed it.
     ///
     /// ```
     /// let broker = folio_broker::Broker::builder().memory_budget(256 << 20).in_memory()?;
@@ -279,12 +279,11 @@ impl BrokerBuilder {
         parts: BrokerParts,
         producer_executors: Option<Dispatchers>,
     ) -> Result<Broker, Error> {
-        let mut compaction = self.compaction;
-        if let Some(budget) = self.memory_budget
-            && compaction.max_key_bytes == CompactionOptions::default().max_key_bytes
-        {
-            compaction.max_key_bytes = compaction.max_key_bytes.min(to_usize(budget / 16));
-        }
+        let compaction = self.compaction.unwrap_or_else(|| {
+            let defaults = CompactionOptions::default();
+            let share = self.memory_budget.map_or(usize::MAX, |budget| to_usize(budget / 16));
+            CompactionOptions { max_key_bytes: defaults.max_key_bytes.min(share), ..defaults }
+        });
 
         let configured_cache = parts.factory.parts().cache.options();
         let housekeeping = Housekeeping {
@@ -339,7 +338,7 @@ impl Broker {
             options: BrokerOptions::default(),
             policies: TopicPolicies::new(),
             deduplication: None,
-            compaction: CompactionOptions::default(),
+            compaction: None,
             transactions: TransactionOptions::default(),
             inherited: None,
             ownership: None,

@@ -20,6 +20,11 @@ fn default_budget(available: Option<u64>) -> u64 {
     (bytes / MEBIBYTE).max(MIN_BUDGET_MEBIBYTES) * MEBIBYTE
 }
 
+/// Returns the budget of a server in this process that has no `memoryBudgetMB`, in bytes.
+pub fn default_memory_budget() -> u64 {
+    default_budget(machine::available_bytes())
+}
+
 /// Returns the default of `max_buffered_bytes`. That of a cluster is larger, because its receipts take longer.
 fn default_buffer_bytes(budget: u64, limits: &Limits, is_cluster: bool) -> usize {
     let share = usize::try_from(budget / 32 / MEBIBYTE * MEBIBYTE).unwrap_or(usize::MAX);
@@ -34,7 +39,7 @@ fn default_buffer_bytes(budget: u64, limits: &Limits, is_cluster: bool) -> usize
 impl Settings {
     /// Chooses a budget if none is set, and fits the settings that were not chosen to it.
     pub(super) fn apply_memory_budget(&mut self, has_buffer_limit: bool, is_cluster: bool) {
-        let budget = *self.memory_budget.get_or_insert_with(|| default_budget(machine::available_bytes()));
+        let budget = *self.memory_budget.get_or_insert_with(default_memory_budget);
 
         // Lowering this with the budget would make stored messages undeliverable.
         self.max_unpacked_bytes = if has_buffer_limit {
@@ -57,7 +62,7 @@ impl Settings {
         }
 
         // Exceeding this limit disconnects clients, whereas the other buffers only make them wait.
-        let quarter = usize::try_from(budget / 4).unwrap_or(usize::MAX);
+        let quarter = self.budget_share(4);
         self.max_stalled_bytes = self.max_unpacked_bytes.min(quarter).max(self.limits.max_buffered_bytes);
 
         let max_cache_bytes = budget / 8 * 3;
@@ -70,6 +75,22 @@ impl Settings {
 
         // The budget limits the delayed messages of all subscriptions together.
         self.subscription.max_delayed = usize::MAX;
+    }
+
+    /// Lowers the memory for the keys of a compaction run to its share of the budget.
+    pub(super) fn fit_compaction_to_budget(&mut self) {
+        let share = self.budget_share(16) >> 20 << 20;
+        self.compaction.max_key_bytes = self.compaction.max_key_bytes.min(share);
+    }
+
+    /// Returns the limit on the output that slow clients retain, and on that of idle WebSocket sessions.
+    pub fn max_slow_bytes(&self) -> usize {
+        self.budget_share(4).max(self.max_stalled_bytes)
+    }
+
+    /// Returns the memory budget divided by `divisor`, in bytes.
+    pub(crate) fn budget_share(&self, divisor: u64) -> usize {
+        usize::try_from(self.memory_budget.unwrap_or(FALLBACK_BUDGET) / divisor).unwrap_or(usize::MAX)
     }
 }
 

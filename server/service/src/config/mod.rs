@@ -16,6 +16,7 @@ mod unsupported;
 mod values;
 
 pub(crate) use self::advertised::ListenerUrl;
+pub use self::budget::default_memory_budget;
 pub use self::settings::{Listeners, Settings};
 pub use self::sources::{Config, Store};
 

@@ -25,6 +25,8 @@ pub struct Config {
     pub(super) unprefixed: BTreeSet<&'static str>,
     /// Whether `max_buffered_bytes` was chosen, so that no default replaces it.
     pub has_buffer_limit: bool,
+    /// Whether the memory for the keys of a compaction run was chosen.
+    pub(super) has_key_memory: bool,
 }
 
 /// Where a server stores its messages.
@@ -135,9 +137,13 @@ impl Config {
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let key = key.trim();
         check_syntax(key)?;
-        if key == "maxMessagePublishBufferSizeInMB" {
-            self.has_buffer_limit = !value.trim().is_empty();
+        let is_chosen = !value.trim().is_empty();
+        match key {
+            "maxMessagePublishBufferSizeInMB" => self.has_buffer_limit = is_chosen,
+            "topicCompactionKeyMemoryMB" => self.has_key_memory = is_chosen,
+            _ => {}
         }
+
         match (table::find(key), FIXED.iter().find(|fixed| fixed.name == key)) {
             (Some(setting), _) => setting.set(&mut self.settings, value),
             (None, Some(fixed)) => fixed.check(value),
@@ -221,10 +227,13 @@ impl Config {
 
     /// Warns about ignored keys, checks the settings against each other, and applies the process-wide one.
     pub fn finish(self, store: Store) -> Result<Settings, String> {
-        let Self { mut settings, ignored, unprefixed, has_buffer_limit } = self;
+        let Self { mut settings, ignored, unprefixed, has_buffer_limit, has_key_memory } = self;
         check_cluster_settings(&settings, store)?;
         let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
         settings.apply_memory_budget(has_buffer_limit, is_cluster);
+        if !has_key_memory {
+            settings.fit_compaction_to_budget();
+        }
         if is_cluster {
             settings.raise_limits_for_cluster();
         }

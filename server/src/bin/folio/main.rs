@@ -19,16 +19,16 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
+use folio_alloc::Allocator;
 use folio_broker::StoredSnapshots;
 use folio_ledger::inspect;
 use folio_ledger::storage::ManagedReport;
 use folio_sync::test_util::alloc::{self, Counting};
-use mimalloc::MiMalloc;
 
 use crate::output::{Failure, print};
 
 #[global_allocator]
-static ALLOCATOR: Counting<MiMalloc> = Counting::new(MiMalloc);
+static ALLOCATOR: Counting<Allocator> = Counting::new(Allocator);
 
 /// The version, and the commit that it was built from.
 const VERSION: &str = git_version::git_version!(

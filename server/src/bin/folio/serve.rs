@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use folio::{Error, Server, ServerBuilder};
+use folio_service::config::default_memory_budget;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tracing_subscriber::filter::LevelFilter;
 
@@ -17,6 +18,8 @@ use crate::sources::Sources;
 
 /// The file descriptors that are left for the store and the admin routes.
 const RESERVED_FILES: usize = 512;
+/// The memory budget from which the allocator may retain freed memory.
+const MIN_ROOMY_BUDGET_MEBIBYTES: u64 = 1_024;
 
 pub(crate) const HELP: &str = "\
 Settings have the names of Pulsar's broker.conf, and docs/server/settings.md lists them. Later sources override
@@ -94,6 +97,16 @@ fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
         let _optional = rustix::thread::disable_transparent_huge_pages(true);
+    }
+}
+
+/// Makes the allocator frugal if the memory that it would otherwise retain is a large part of the budget.
+///
+/// This must precede the first thread.
+fn fit_allocator_to_budget(builder: &ServerBuilder) {
+    let configured = builder.get("memoryBudgetMB").and_then(|text| text.parse().ok());
+    if configured.unwrap_or_else(|| default_memory_budget() >> 20) < MIN_ROOMY_BUDGET_MEBIBYTES {
+        folio_alloc::become_frugal();
     }
 }
 
@@ -179,6 +192,7 @@ impl Serve {
         let wait_for_signal = stop_signal().map_err(Failure::begin)?;
         tracing_subscriber::fmt().with_writer(crate::output::log_writer).with_max_level(self.log).init();
         let builder = self.configure().map_err(Failure::begin)?;
+        fit_allocator_to_budget(&builder);
         let [storage, etcd] = ["storageUrl", "etcdEndpoints"].map(|key| builder.get(key).unwrap_or_default());
         // An empty flag, as from an unset variable, must not select a local directory.
         let wants_cluster = self.storage.is_some()
