@@ -80,13 +80,18 @@ pub struct Entry {
     pub position: Position,
     /// The appended bytes, which are shared rather than copied.
     pub payload: Bytes,
-    _in_flight: InFlight,
+    in_flight: InFlight,
 }
 
 impl Entry {
     /// Creates an entry that does not count as in flight, for example to test a consumer.
     pub fn new(position: Position, payload: Bytes) -> Self {
-        Self { position, payload, _in_flight: InFlight::default() }
+        Self { position, payload, in_flight: InFlight::default() }
+    }
+
+    /// Returns `true` if the entry counts as in flight. One that was found in the cache does not.
+    pub fn is_in_flight(&self) -> bool {
+        self.in_flight.has_permit()
     }
 
     /// Returns the same entry, no longer counted as in flight.
@@ -108,7 +113,7 @@ impl From<ReadEntry<Bytes>> for Entry {
     #[inline]
     fn from(read: ReadEntry<Bytes>) -> Self {
         let ((ledger, entry), payload, in_flight) = read.into_parts();
-        Self { position: Position { ledger, entry }, payload, _in_flight: in_flight }
+        Self { position: Position { ledger, entry }, payload, in_flight }
     }
 }
 

@@ -36,7 +36,14 @@ impl<V> ReadEntry<V> {
 
 /// A guard that counts an entry against the budget of bytes in flight until it is dropped.
 #[derive(Clone, Default)]
-pub struct InFlight(#[expect(dead_code, reason = "held only to keep the permit alive")] Option<Arc<Permit>>);
+pub struct InFlight(Option<Arc<Permit>>);
+
+impl InFlight {
+    /// Returns `true` if this shares a permit, and so counts against the budget of bytes in flight.
+    pub fn has_permit(&self) -> bool {
+        self.0.is_some()
+    }
+}
 
 impl fmt::Debug for InFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

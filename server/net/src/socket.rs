@@ -6,12 +6,13 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use folio_executor::inline;
 use folio_service::limits::{SMALL_FRAME_BYTES, Share};
-use folio_service::memory::Admitted;
+use folio_service::memory::{Admitted, Buffers, Claim, Claimant};
 use folio_service::transport::Stream;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -57,6 +58,8 @@ enum End {
     Violation(#[from] Violation),
     #[error("the client is stalled while the server's buffers are full")]
     Stalled,
+    #[error("the client reads too slowly while the server's buffers are full")]
+    Slow,
 }
 
 struct Driver {
@@ -70,6 +73,8 @@ struct Driver {
     storing: Option<OwnedSemaphorePermit>,
     /// This connection's part of the blocked output, while its socket is full.
     blocked: Option<Share>,
+    /// Set if that output has lasted for a second, and at the current rate will last for another.
+    slow: Option<Claim>,
     /// Set while the connection has a reservation or blocked output.
     stall_timer: Option<Pin<Box<Sleep>>>,
     /// The bytes read and written since `stall_timer` was set.
@@ -92,6 +97,7 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admi
         reservation: Reservation::None,
         storing: None,
         blocked: None,
+        slow: None,
         stall_timer: None,
         progress: 0,
         is_flushed: true,
@@ -142,7 +148,7 @@ async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Opt
 async fn close(mut driver: Box<Driver>, reason: End) {
     let client = tracing::field::display(driver.connection.client_address());
     match reason {
-        End::Violation(_) | End::Stalled if driver.connection.is_established() => {
+        End::Violation(_) | End::Stalled | End::Slow if driver.connection.is_established() => {
             tracing::warn!(client, %reason, "connection closed");
         }
         _ => tracing::debug!(client, %reason, "connection closed"),
@@ -252,6 +258,7 @@ impl Driver {
         let output = self.connection.output();
         if output.len() == 0 {
             self.blocked = None;
+            self.slow = None;
             self.is_flushed = Pin::new(&mut self.stream).poll_flush(context)?.is_ready();
             return Ok(false);
         }
@@ -304,12 +311,46 @@ impl Driver {
             return Ok(false);
         }
         self.stall_timer = None;
-        self.connection.output().release_held();
 
-        let service = self.connection.service();
-        let is_needed = is_receiving && service.buffers.frames.waiters() > 0
-            || self.blocked.is_some()
-                && service.buffers.blocked_output.get() > service.settings.max_stalled_bytes;
-        if is_needed && self.progress < MIN_PROGRESS_BYTES { Err(End::Stalled) } else { Ok(true) }
+        let has_waiters = self.connection.service().buffers.frames.waiters() > 0;
+        if is_receiving && has_waiters && self.progress < MIN_PROGRESS_BYTES {
+            return Err(End::Stalled);
+        }
+        if self.blocked.is_some() {
+            self.account_for_blocked_output()?;
+        }
+        Ok(true)
+    }
+
+    /// Moves output that has waited for a second from the broker's limit on reads to a limit on output.
+    ///
+    /// Otherwise a few slow clients would keep all others from reading. Fails if no limit has room.
+    fn account_for_blocked_output(&mut self) -> Result<(), End> {
+        let service = Arc::clone(self.connection.service());
+        let Buffers { blocked_output, slow_output, idle_output, .. } = &service.buffers;
+        let output = self.connection.output();
+
+        if self.progress < MIN_PROGRESS_BYTES {
+            output.release_held();
+            let has_room = if self.stream.socket().is_some() {
+                blocked_output.get() <= service.settings.max_stalled_bytes
+            } else {
+                // Many WebSocket sessions may be waiting for their turn to copy the same payload, which counts once.
+                idle_output.renew(&mut self.slow, output.retained(), Claimant::Stalled)
+            };
+            return if has_room { Ok(()) } else { Err(End::Stalled) };
+        }
+
+        if self.progress >= output.len() {
+            self.slow = None;
+            output.release_held();
+        } else if slow_output.renew(&mut self.slow, output.retained(), Claimant::Optional) {
+            output.release_held();
+        } else {
+            // The entries from storage keep their read permits instead. Other reads may have to wait for those.
+            let has_room = slow_output.renew(&mut self.slow, output.retained_beyond_reads(), Claimant::Slow);
+            return if has_room { Ok(()) } else { Err(End::Slow) };
+        }
+        Ok(())
     }
 }

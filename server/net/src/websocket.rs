@@ -31,6 +31,7 @@ mod publisher;
 mod query;
 mod rest;
 mod session;
+mod space;
 
 use std::pin::Pin;
 use std::sync::Arc;

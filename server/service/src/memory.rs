@@ -5,10 +5,12 @@
 
 mod buffers;
 pub(crate) mod machine;
+mod slow;
 
 use folio_broker::{Broker, MemoryReservation};
 
 pub use self::buffers::{Buffers, Pool};
+pub use self::slow::{Claim, Claimant, Retained, SharedPayload, SlowOutput};
 use crate::limits::Share;
 
 /// What the process needs for its code, its threads, its store, and the freed memory that its allocator retains.

@@ -1,10 +1,12 @@
 //! The bytes that a connection has yet to write.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 use folio_broker::Message;
+use folio_service::limits::SMALL_FRAME_BYTES;
+use folio_service::memory::{Retained, SharedPayload};
 use folio_wire::protocol::Command;
 
 /// The size up to which copying a payload is cheaper than writing it as a separate slice.
@@ -75,6 +77,36 @@ impl Output {
     /// Releases the held entries early, so that a slow client does not keep others from reading.
     pub(crate) fn release_held(&mut self) {
         self.held = VecDeque::new();
+    }
+
+    /// Returns the memory of the unwritten output.
+    pub(crate) fn retained(&self) -> Retained {
+        self.retained_without(&HashSet::new())
+    }
+
+    /// Returns the memory of the unwritten output, except for the held entries that count as being read.
+    pub(crate) fn retained_beyond_reads(&self) -> Retained {
+        let entries = self.held.iter().flat_map(|(_, entries)| entries);
+        let counted = entries.filter(|entry| entry.is_in_flight());
+        self.retained_without(&counted.map(|entry| SharedPayload::new(&entry.payload).id()).collect())
+    }
+
+    fn retained_without(&self, excluded: &HashSet<usize>) -> Retained {
+        let mut retained = Retained { own_bytes: self.tail.len(), shared: Vec::new() };
+        for chunk in &self.chunks {
+            let payload = SharedPayload::new(chunk);
+            if excluded.contains(&payload.id()) {
+                continue;
+            }
+
+            // Small payloads may be shared too, but tracking each would cost more than it saves.
+            if chunk.len() > SMALL_FRAME_BYTES {
+                retained.shared.push(payload);
+            } else {
+                retained.own_bytes += chunk.len();
+            }
+        }
+        retained
     }
 
     /// Reserves capacity for `bytes` of commands and small payloads.

@@ -24,7 +24,8 @@ use tokio::time::{Instant, timeout};
 
 use self::routing::{MAX_BACKOFF, Step};
 use super::closure::Closure;
-use super::link::{Link, refusal_from_wire};
+use super::link::{LargeFrames, Link, refusal_from_wire};
+use super::space::Space;
 use super::{Caller, Timer, dial};
 
 /// How long opening a session may take.
@@ -90,6 +91,8 @@ pub(super) enum Event {
 /// The channels of a session, and its links to their brokers.
 pub(super) struct Client {
     pub(super) caller: Arc<Caller>,
+    /// The buffer space for the large entries that the links have begun to receive.
+    pub(super) space: Space,
     /// `Produce` or `Consume`.
     access: Access,
     brokers: Vec<Broker>,
@@ -112,6 +115,7 @@ impl Client {
         let link = dial::local(&caller).await?;
         Ok(Self {
             caller,
+            space: Space::default(),
             access,
             brokers: vec![Broker { url: String::new(), link: Some(link) }],
             ended_local_link: None,
@@ -181,6 +185,16 @@ impl Client {
         self.brokers.iter().filter_map(|broker| broker.link.as_ref()).map(Link::unwritten_bytes).sum()
     }
 
+    /// Returns the size of the large frames that are being received.
+    pub(super) fn large_frame_bytes(&self) -> usize {
+        self.brokers.iter().filter_map(|broker| broker.link.as_ref()).map(Link::large_frame_bytes).sum()
+    }
+
+    /// Makes the links stop waiting for buffer space, until they are next read.
+    pub(super) fn cancel_waiting(&mut self) {
+        self.brokers.iter_mut().filter_map(|broker| broker.link.as_mut()).for_each(Link::cancel_waiting);
+    }
+
     /// Starts to open `channel` if it is idle.
     pub(super) fn open(&mut self, channel: usize) {
         if self.channels[channel].state == State::Idle {
@@ -243,6 +257,9 @@ impl Client {
 
     /// Closes the channels, and waits until the brokers have handled all earlier commands.
     pub(super) async fn close(&mut self) {
+        self.space = Space::default();
+        self.cancel_waiting();
+
         let mut confirmations = Vec::new();
         for (index, broker) in self.brokers.iter_mut().enumerate() {
             let Some(link) = &mut broker.link else { continue };
@@ -289,7 +306,8 @@ impl Client {
             self.last_polled = broker;
 
             let Some(link) = &mut self.brokers[broker].link else { continue };
-            match link.poll_next(context) {
+            let large_frames = LargeFrames::Reserve(&self.caller.service().buffers, &mut self.space);
+            match link.poll_next(context, large_frames) {
                 Poll::Ready(Ok((command, payload))) => self.on_command(broker, command, payload),
                 Poll::Ready(Err(cause)) => self.on_link_failure(broker, &cause),
                 Poll::Pending => continue,
@@ -378,7 +396,7 @@ fn close_request(access: Access, id: u64) -> Command {
 /// Discards the input of `link` until the broker has confirmed `requests` close requests, or the link fails.
 async fn wait_until_closed(link: &mut Link, mut requests: usize) {
     while requests > 0 {
-        match link.next().await {
+        match link.next_small().await {
             Ok(Command::Success(response)) if response.request_id == CLOSE_REQUEST_ID => requests -= 1,
             Ok(_) => {}
             Err(_) => return,

@@ -32,6 +32,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use folio_service::limits::SMALL_FRAME_BYTES;
 use folio_service::refusal::Refusal;
 use folio_service::security::Access;
 use futures_util::future::BoxFuture;
@@ -51,6 +52,7 @@ use super::closure::Closure;
 use super::consumer_options::Pacing;
 use super::outbox::Outbox;
 use super::session::Endpoint;
+use super::space::Request;
 use super::{Caller, ConsumerOptions, Timer};
 
 /// The size of unwritten messages at which no more are delivered.
@@ -76,6 +78,8 @@ pub(super) struct Consumer {
     inbox_bytes: usize,
     /// The entry whose messages are being delivered.
     current: Option<Unpacker>,
+    /// The request for the space in which the next entry is decompressed.
+    unpacking_request: Request,
     /// The number of messages that a reader or a consumer in pull mode may still get.
     credit: u64,
     unacked: BTreeMap<MessageKey, Unacked>,
@@ -101,6 +105,7 @@ impl Consumer {
             inbox: VecDeque::new(),
             inbox_bytes: 0,
             current: None,
+            unpacking_request: Request::default(),
             unacked: BTreeMap::new(),
             nacked: VecDeque::new(),
             nack_timer: Timer::default(),
@@ -134,6 +139,30 @@ impl Consumer {
 
     fn is_inbox_full(&self) -> bool {
         self.inbox_bytes >= MAX_INBOX_BYTES
+    }
+
+    /// Returns the size of the entries and messages between the brokers and the client.
+    ///
+    /// The chunks of incomplete messages have a limit of their own, and must not keep the next chunk from its space.
+    fn bytes_in_transit(&self, outbox: &Outbox) -> usize {
+        let current_bytes = self.current.as_ref().map_or(0, Unpacker::payload_bytes);
+        self.client.large_frame_bytes() + self.inbox_bytes + current_bytes + outbox.allocated_bytes()
+    }
+
+    /// Waits for buffer space if the next step decompresses a large entry.
+    fn poll_space_to_unpack(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let next = self.inbox.front().filter(|_| self.current.is_none());
+        let bytes = next.map_or(0, |received| received.decompressed_bytes);
+        if bytes <= SMALL_FRAME_BYTES {
+            self.unpacking_request.cancel();
+            return Poll::Ready(());
+        }
+        self.unpacking_request.poll(
+            context,
+            &self.client.caller.service().buffers,
+            &mut self.client.space,
+            bytes,
+        )
     }
 
     fn may_deliver(&self, outbox: &Outbox) -> bool {
@@ -218,13 +247,23 @@ impl Endpoint for Consumer {
             self.on_event(event?)?;
             events += 1;
         }
+        if self.is_inbox_full() {
+            self.client.cancel_waiting();
+        }
 
         self.redeliver_due(context);
         self.poll_probe(context);
 
         let mut steps = 0;
-        while steps < STEPS_PER_TURN && self.may_deliver(outbox) && self.advance(outbox)? {
+        while steps < STEPS_PER_TURN
+            && self.may_deliver(outbox)
+            && self.poll_space_to_unpack(context).is_ready()
+            && self.advance(outbox)?
+        {
             steps += 1;
+        }
+        if !self.may_deliver(outbox) {
+            self.unpacking_request.cancel();
         }
 
         // This follows the deliveries, which may have queued dead letters or started to open their publisher.
@@ -242,7 +281,20 @@ impl Endpoint for Consumer {
         self.inbox_bytes + self.current.as_ref().map_or(0, Unpacker::payload_bytes) + chunk_bytes
     }
 
+    fn on_written(&mut self, outbox: &Outbox) {
+        if self.client.space.is_in_use() {
+            let bytes = self.bytes_in_transit(outbox);
+            self.client.space.shrink_to(bytes);
+        }
+    }
+
+    fn on_tick(&mut self, outbox: &Outbox, progress_bytes: usize) -> Result<(), Closure> {
+        let bytes = self.bytes_in_transit(outbox);
+        self.client.space.on_tick(&self.client.caller.service().buffers, bytes, progress_bytes)
+    }
+
     fn close(&mut self) -> BoxFuture<'_, ()> {
+        self.unpacking_request.cancel();
         Box::pin(self.client.close())
     }
 }

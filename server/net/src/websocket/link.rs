@@ -5,13 +5,17 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use folio_service::limits::SMALL_FRAME_BYTES;
+use folio_service::memory::Buffers;
 use folio_service::refusal::Refusal;
 use folio_service::transport::Stream;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, Frame};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::Instant;
+
+use super::space::{Request, Space};
 
 const READ_BYTES: usize = 16 << 10;
 /// Exceeds every valid `maxMessageSize`, because the setting may have been higher when an entry was stored.
@@ -21,10 +25,26 @@ const MAX_SHARED_PAYLOAD_BYTES: usize = 64 << 10;
 /// The capacity that an empty output buffer may retain.
 const MAX_IDLE_CAPACITY: usize = 1 << 10;
 
+/// What a link does with a frame above [`SMALL_FRAME_BYTES`].
+pub(super) enum LargeFrames<'a> {
+    /// Receives it at once.
+    Receive,
+    /// Waits for space in the server's pool, and adds that to the session's [`Space`].
+    Reserve(&'a Buffers, &'a mut Space),
+    /// Drops its bytes as they arrive.
+    Discard,
+}
+
 /// A buffered connection to a broker.
 pub(super) struct Link {
     stream: Stream,
     input: BytesMut,
+    /// The request for the space of the large frame that is next.
+    request: Request,
+    /// The size of the large frame that is being received, once it has space.
+    reserved_bytes: usize,
+    /// The bytes that have yet to arrive of a frame that is being discarded.
+    bytes_to_discard: usize,
     output: Vec<u8>,
     /// The length of the prefix of `output` that has been written.
     written: usize,
@@ -47,6 +67,9 @@ impl Link {
         Self {
             stream,
             input: BytesMut::new(),
+            request: Request::default(),
+            reserved_bytes: 0,
+            bytes_to_discard: 0,
             output: Vec::new(),
             written: 0,
             has_write_failed: false,
@@ -63,6 +86,16 @@ impl Link {
     /// Returns the number of queued bytes.
     pub(super) fn unwritten_bytes(&self) -> usize {
         self.output.len() - self.written
+    }
+
+    /// Returns the size of the large frame that is being received, or 0.
+    pub(super) fn large_frame_bytes(&self) -> usize {
+        self.reserved_bytes
+    }
+
+    /// Stops waiting for buffer space, until the link is next polled.
+    pub(super) fn cancel_waiting(&mut self) {
+        self.request.cancel();
     }
 
     /// Writes as much as the stream accepts. Returns `true` if the queue has become shorter.
@@ -100,6 +133,8 @@ impl Link {
     ///
     /// `is_paused` means that the session is not reading the link.
     pub(super) fn keep_alive(&mut self, interval: Duration, is_paused: bool) -> bool {
+        let is_paused = is_paused || self.request.is_waiting();
+
         // This server answers no ping while it has paused reading, but a pipe cannot fail unnoticed.
         let is_pipe = self.stream.socket().is_none();
         if is_paused || is_pipe {
@@ -124,9 +159,19 @@ impl Link {
 
     /// Writes the queued frames, and returns the next command.
     pub(super) async fn next(&mut self) -> Result<Command, Refusal> {
+        self.next_with(|| LargeFrames::Receive).await
+    }
+
+    /// Like [`next`](Self::next), but may skip large frames, so that it needs no buffer space.
+    pub(super) async fn next_small(&mut self) -> Result<Command, Refusal> {
+        self.next_with(|| LargeFrames::Discard).await
+    }
+
+    async fn next_with(&mut self, large_frames: fn() -> LargeFrames<'static>) -> Result<Command, Refusal> {
+        self.request.cancel();
         let next = poll_fn(|context| {
             // Reading comes first, because it can queue a pong.
-            let next = self.poll_next(context);
+            let next = self.poll_next(context, large_frames());
             self.flush(context);
             next
         });
@@ -134,13 +179,22 @@ impl Link {
     }
 
     /// Returns the next command and its payload. Answers pings. After an error, the link must be dropped.
-    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(Command, Bytes), Refusal>> {
+    pub(super) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+        mut large_frames: LargeFrames<'_>,
+    ) -> Poll<Result<(Command, Bytes), Refusal>> {
         loop {
+            let discarded = self.bytes_to_discard.min(self.input.len());
+            self.input.advance(discarded);
+            self.bytes_to_discard -= discarded;
+
             let frame = Command::take_frame(&mut self.input, MAX_FRAME_BYTES).map_err(connection_lost)?;
             let Some((command, payload)) = frame else {
-                ready!(self.poll_read(context))?;
+                ready!(self.poll_input(context, &mut large_frames))?;
                 continue;
             };
+            self.reserved_bytes = 0;
 
             if payload.len() > MAX_SHARED_PAYLOAD_BYTES {
                 // Otherwise the buffer would retain the large allocation after the payload is dropped.
@@ -155,10 +209,32 @@ impl Link {
         }
     }
 
-    /// Reads once from the stream into the input buffer.
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Refusal>> {
-        // Reserving the rest of a large frame at once avoids copying it each time the buffer grows.
+    /// Reads more of an incomplete frame, once it may.
+    fn poll_input(
+        &mut self,
+        context: &mut Context<'_>,
+        large_frames: &mut LargeFrames<'_>,
+    ) -> Poll<Result<(), Refusal>> {
         let frame_bytes = Frame::size(&self.input, MAX_FRAME_BYTES).map_err(connection_lost)?.unwrap_or(0);
+        match large_frames {
+            _ if frame_bytes <= SMALL_FRAME_BYTES => {}
+            LargeFrames::Reserve(buffers, space) if self.reserved_bytes == 0 => {
+                ready!(self.request.poll(context, buffers, space, frame_bytes));
+                self.reserved_bytes = frame_bytes;
+            }
+            LargeFrames::Discard => {
+                self.bytes_to_discard = frame_bytes - self.input.len();
+                self.input = BytesMut::new();
+                return Poll::Ready(Ok(()));
+            }
+            LargeFrames::Receive | LargeFrames::Reserve(..) => {}
+        }
+        self.poll_read(context, frame_bytes)
+    }
+
+    /// Reads once from the stream into the input buffer. `frame_bytes` is the size of its first frame, or 0.
+    fn poll_read(&mut self, context: &mut Context<'_>, frame_bytes: usize) -> Poll<Result<(), Refusal>> {
+        // Reserving the rest of a large frame at once avoids copying it each time the buffer grows.
         let missing_bytes = frame_bytes.saturating_sub(self.input.len());
         self.input.reserve(missing_bytes.max(READ_BYTES));
 

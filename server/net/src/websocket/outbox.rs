@@ -15,8 +15,8 @@ pub(super) const FRAGMENT_BYTES: usize = 64 << 10;
 pub(super) struct Outbox {
     messages: VecDeque<Bytes>,
     bytes: usize,
-    /// Whether a fragment of the first message has been written.
-    is_continued: bool,
+    /// The size of the fragments that have been taken from the first message.
+    taken_bytes: usize,
 }
 
 impl Outbox {
@@ -37,6 +37,11 @@ impl Outbox {
         self.bytes
     }
 
+    /// Returns the size of the messages, including the written part of the first, which is freed with its rest.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.bytes + self.taken_bytes
+    }
+
     /// Removes the next fragment of the oldest message, and returns it as a frame.
     pub(super) fn take_frame(&mut self) -> Option<Message> {
         let unwritten = self.messages.front_mut()?;
@@ -48,8 +53,8 @@ impl Outbox {
             self.messages.pop_front();
         }
 
-        let kind = if self.is_continued { Data::Continue } else { Data::Text };
-        self.is_continued = !is_final;
+        let kind = if self.taken_bytes > 0 { Data::Continue } else { Data::Text };
+        self.taken_bytes = if is_final { 0 } else { self.taken_bytes + fragment.len() };
         Some(Message::Frame(Frame::message(fragment, OpCode::Data(kind), is_final)))
     }
 }

@@ -20,6 +20,7 @@ use futures_util::{SinkExt, StreamExt};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -62,6 +63,14 @@ pub(super) trait Endpoint: Send + 'static {
     /// Returns how many of those bytes the client has sent, and a broker has not stored.
     fn unstored_bytes(&self) -> usize {
         0
+    }
+
+    /// Called after each attempt to write `outbox`.
+    fn on_written(&mut self, _outbox: &Outbox) {}
+
+    /// Called once a second, with the bytes that the client has transferred in it. An error ends the session.
+    fn on_tick(&mut self, _outbox: &Outbox, _progress_bytes: usize) -> Result<(), Closure> {
+        Ok(())
     }
 
     /// Completes the client's requests, and closes the endpoint's producers or consumers.
@@ -128,7 +137,14 @@ impl From<Closure> for End {
 
 impl From<Error> for End {
     fn from(error: Error) -> Self {
-        let code = match error {
+        let code = match &error {
+            Error::Io(error)
+                if error
+                    .get_ref()
+                    .is_some_and(<dyn std::error::Error + Send + Sync>::is::<ProtocolError>) =>
+            {
+                CloseCode::Protocol
+            }
             Error::Capacity(_) => CloseCode::Size,
             Error::Utf8(_) => CloseCode::Invalid,
             Error::Protocol(_) => CloseCode::Protocol,
@@ -250,6 +266,7 @@ impl Session {
         }
 
         let has_written = self.write(context).map_err(End::from)?;
+        self.endpoint.on_written(&self.outbox);
 
         // Yielding instead of looping lets the thread's other tasks run between turns.
         if has_written || input == Input::Unfinished || is_busy || has_ticked {
@@ -340,6 +357,8 @@ impl Session {
                 return Err(stalled());
             }
         }
+
+        self.endpoint.on_tick(&self.outbox, progress_bytes)?;
 
         // Output and pings bring a message no closer to its end.
         let metered = self.socket.get_mut();

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::SlowOutput;
 use crate::limits::Total;
 
-/// Each kind of input is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes), and each kind
-/// of output to [`max_stalled_bytes`](crate::config::Settings::max_stalled_bytes).
+/// Each kind of input is limited to [`max_buffered_bytes`](crate::limits::Limits::max_buffered_bytes). Output is
+/// limited by [`max_stalled_bytes`](crate::config::Settings::max_stalled_bytes) and
+/// [`max_slow_bytes`](crate::config::Settings::max_slow_bytes).
 pub struct Buffers {
     /// The large frames of the binary protocol that are being received.
     pub frames: Pool,
@@ -24,10 +26,20 @@ pub struct Buffers {
     pub websocket_producers: Total,
     /// The buffers of the WebSocket sessions whose clients are stalled.
     pub websocket_stalled: Total,
+    /// The large entries that WebSocket sessions have begun to copy and encode within the last seconds.
+    pub websocket_deliveries: Pool,
+    /// The output that connections and sessions retain for longer, while their clients make progress.
+    pub slow_output: SlowOutput,
+    /// The output that sessions and their pipes retain while their clients make none.
+    ///
+    /// It can last indefinitely, so it must not take the room of `slow_output`.
+    pub idle_output: SlowOutput,
+    /// The large responses of the admin API that their clients have not read.
+    pub unread_responses: Total,
 }
 
 impl Buffers {
-    pub(crate) fn new(max_bytes: usize) -> Self {
+    pub(crate) fn new(max_bytes: usize, max_slow_bytes: usize) -> Self {
         Self {
             frames: Pool::new(max_bytes),
             blocked_output: Total::default(),
@@ -35,6 +47,10 @@ impl Buffers {
             websocket_pending: Total::default(),
             websocket_producers: Total::default(),
             websocket_stalled: Total::default(),
+            websocket_deliveries: Pool::new(max_slow_bytes / 2),
+            slow_output: SlowOutput::new(max_slow_bytes),
+            idle_output: SlowOutput::new(max_slow_bytes),
+            unread_responses: Total::default(),
         }
     }
 
@@ -44,7 +60,10 @@ impl Buffers {
     }
 
     pub(crate) fn output_bytes(&self) -> usize {
-        self.blocked_output.get() + self.websocket_stalled.get()
+        // Most claimed output is also blocked or stalled.
+        let blocked = self.blocked_output.get() + self.websocket_stalled.get();
+        let claimed = self.slow_output.bytes() + self.idle_output.bytes();
+        blocked.max(claimed) + self.websocket_deliveries.used_bytes() + self.unread_responses.get()
     }
 }
 

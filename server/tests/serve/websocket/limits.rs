@@ -3,14 +3,16 @@
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
+use folio::Server;
 use folio_test_support::wait_until;
+use folio_wire::{Entry, Metadata};
 use serde_json::json;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{CONSUMER, PRODUCER, READER, Session, TOPIC, open, post, stats};
-use crate::client::{Client, change, http, server, server_with};
+use crate::client::{Client, change, http, send_entry, server, server_with};
 
 #[test]
 fn sessions_count_as_connections_and_hold_no_http_slot() {
@@ -102,7 +104,7 @@ fn a_large_message_may_arrive_in_fragments_with_pings_between_them() {
 }
 
 /// Returns the number of messages that the broker has dispatched, once that has stopped growing.
-fn await_stall(server: &folio::Server) -> u64 {
+fn await_stall(server: &Server) -> u64 {
     let mut last = 0;
     wait_until("the deliveries stop", || {
         std::thread::sleep(Duration::from_millis(150));
@@ -173,6 +175,111 @@ fn consumers_that_hold_large_messages_without_acknowledging_count_as_stalled() {
             .count()
             == 2
     });
+}
+
+fn server_with_small_budget() -> Server {
+    Server::builder().set("memoryBudgetMB", "64").unwrap().in_memory().unwrap()
+}
+
+#[test]
+fn sessions_take_turns_to_encode_a_large_message_and_all_get_it() {
+    let server = server_with_small_budget();
+    let consumers: Vec<_> = (0..12).map(|name| open(&server, &format!("{CONSUMER}{name}"))).collect();
+    let mut producer = Client::producer(&server, "orders");
+    let payloads = ["a".repeat(700_000), "small".to_owned(), "b".repeat(100_000)];
+
+    std::thread::scope(|scope| {
+        for mut consumer in consumers {
+            let payloads = &payloads;
+            scope.spawn(move || assert!(payloads.iter().all(|payload| consumer.take() == *payload)));
+        }
+        for (sequence, payload) in (0..).zip(&payloads) {
+            producer.publish(sequence, payload.as_bytes());
+        }
+    });
+}
+
+#[test]
+fn sessions_that_retain_large_entries_stay_within_the_budget() {
+    const SESSIONS: usize = 12;
+
+    // Each retains too little to count as stalled. Together they exceed a quarter of the budget.
+    let server = server_with_small_budget();
+    let path = |name| format!("{CONSUMER}{name}?receiverQueueSize=1");
+    let mut holders: Vec<_> = (0..SESSIONS).map(|name| open(&server, &path(name))).collect();
+    let mut prompt = open(&server, &path(SESSIONS));
+    let mut producer = Client::producer(&server, "orders");
+    producer.publish(0, b"small");
+    producer.publish(1, &vec![b'x'; 1_900_000]);
+    for holder in &mut holders {
+        holder.receive();
+    }
+
+    assert_eq!(prompt.take(), "small");
+    assert_eq!(prompt.take().len(), 1_900_000);
+    wait_until("some holders are closed", || {
+        let stats = stats(&server);
+        let subscriptions = stats["subscriptions"].as_object().unwrap().values();
+        subscriptions.filter(|each| each["consumers"] != json!([])).count() <= SESSIONS
+    });
+}
+
+#[test]
+fn compressed_and_chunked_messages_that_exceed_the_pool_are_delivered() {
+    const CHUNKS: u32 = 7;
+
+    let server = Server::builder().set("memoryBudgetMB", "16").unwrap().in_memory().unwrap();
+    let mut consumers = [0, 1].map(|name| open(&server, &format!("{CONSUMER}{name}")));
+    let mut producer = Client::producer(&server, "orders");
+    let mut send = |metadata: Metadata<'_>, payload: &[u8]| {
+        producer.write(&send_entry(0, &Entry::new(metadata, payload).encode().unwrap()));
+        producer.receipt(0);
+    };
+    let text = "x".repeat(1 << 20);
+
+    let mut compressed = Metadata::new("p", 0, 1);
+    compressed.compression = 1;
+    compressed.uncompressed_bytes = 1 << 20;
+    send(compressed, &lz4_flex::block::compress(text.as_bytes()));
+    for consumer in &mut consumers {
+        assert!(consumer.take() == text);
+    }
+
+    let [mut consumer, other] = consumers;
+    other.close();
+    for index in 0..CHUNKS {
+        let mut chunk = Metadata::new("p", 0, 1);
+        chunk.chunk_uuid = Some("large");
+        chunk.chunk_id = Some(index);
+        chunk.chunks = Some(CHUNKS);
+        send(chunk, text.as_bytes());
+    }
+    assert_eq!(consumer.take().len(), text.len() * CHUNKS as usize);
+}
+
+#[test]
+fn a_session_that_closes_during_a_large_entry_leaves_it_for_the_next() {
+    let server = server_with_small_budget();
+    let mut producer = Client::producer(&server, "orders");
+    let mut consumer = open(&server, &format!("{CONSUMER}?receiverQueueSize=1"));
+    producer.publish(0, b"small");
+    for sequence in 1..4 {
+        producer.publish(sequence, &vec![b'x'; 600_000]);
+    }
+
+    assert_eq!(consumer.take(), "small");
+    consumer.close();
+    let mut consumer = open(&server, CONSUMER);
+    assert_eq!([(); 3].map(|()| consumer.take().len()), [600_000; 3]);
+}
+
+#[test]
+fn an_oversized_ping_closes_its_session_before_it_has_arrived() {
+    let server = server();
+    let mut session = open(&server, PRODUCER);
+    // The start of a ping of 1 MiB.
+    session.0.get_mut().write_all(&[0x89, 0xff, 0, 0, 0, 0, 0, 0x10, 0, 0, 0, 0, 0, 0]).unwrap();
+    session.assert_closed(1002, "Control frame too big");
 }
 
 /// Sends `text` until the server stops reading, and returns the number of bytes.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use folio_broker::Position;
 use folio_wire::protocol::{Command, command};
-use folio_wire::{Entry, message};
+use folio_wire::{Entry, Metadata, message};
 
 use super::Consumer;
 use super::chunks::Chunks;
@@ -21,6 +21,8 @@ pub(super) struct Received {
     pub(super) source: usize,
     pub(super) command: command::Message,
     pub(super) entry: Bytes,
+    /// The size of the payload after decompression, or 0 if it is not compressed.
+    pub(super) decompressed_bytes: usize,
     /// The permits that it has used. 0 if it has arrived before a reconnection.
     permits: u32,
 }
@@ -62,7 +64,10 @@ impl Received {
 impl Consumer {
     pub(super) fn on_entry(&mut self, index: usize, command: command::Message, entry: Bytes) {
         // A corrupt entry is reported when it is unpacked, after the entries before it have been delivered.
-        let permits = Entry::parse_trusted(&entry).map_or(1, |entry| entry.metadata.messages());
+        let metadata = Entry::parse_trusted(&entry).ok().map(|entry| entry.metadata);
+        let permits = metadata.as_ref().map_or(1, Metadata::messages);
+        let compressed = metadata.filter(|metadata| metadata.compression != 0);
+        let decompressed_bytes = compressed.map_or(0, |metadata| metadata.uncompressed_bytes as usize);
         let source = &mut self.sources[index];
 
         let message_bytes = (OVERHEAD_BYTES + entry.len()) / permits as usize;
@@ -74,7 +79,7 @@ impl Consumer {
             return;
         }
 
-        let received = Received { source: index, command, entry, permits };
+        let received = Received { source: index, command, entry, decompressed_bytes, permits };
         source.resume.note_received(received.position(), self.options.is_ordered());
         self.inbox_bytes += received.memory_bytes();
         self.inbox.push_back(received);

@@ -1,6 +1,6 @@
 //! Follows the frames in a client's input, because tungstenite reports only complete messages.
 //!
-//! It checks nothing. Tungstenite reads the same bytes, and ends the session at an invalid frame.
+//! Tungstenite reads the same bytes, and ends the session at an invalid frame.
 
 use std::io::Cursor;
 
@@ -8,6 +8,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
 const MAX_HEADER_BYTES: usize = 14;
+const MAX_CONTROL_BYTES: usize = 125;
 
 /// A message whose last byte has not arrived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,6 +42,11 @@ impl Frames {
     /// Returns `true` if the input so far consists of whole messages.
     pub(super) fn is_at_boundary(&self) -> bool {
         self.message.is_none() && self.header_bytes == 0 && self.missing_bytes == 0
+    }
+
+    /// Returns `true` within a control frame that is too long. Tungstenite would reject it only after buffering it.
+    pub(super) fn is_in_oversized_control_frame(&self) -> bool {
+        self.is_control && self.missing_bytes > MAX_CONTROL_BYTES
     }
 
     /// Returns the largest read that cannot pass the end of the current frame.

@@ -12,6 +12,7 @@ use folio_service::transport::Stream;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 
 use super::frames::Frames;
 
@@ -158,6 +159,9 @@ impl AsyncRead for Metered {
         if std::mem::take(&mut self.should_pause) {
             context.waker().wake_by_ref();
             return Poll::Pending;
+        }
+        if self.frames.is_in_oversized_control_frame() {
+            return Poll::Ready(Err(io::Error::other(ProtocolError::ControlFrameTooBig)));
         }
         ready!(self.poll_reserve(context));
 

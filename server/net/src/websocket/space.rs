@@ -1,0 +1,117 @@
+//! The buffer space in which a session copies, decompresses and encodes large entries.
+//!
+//! Unlike a connection of the binary protocol, a session cannot share a payload with the others. A message for many
+//! sessions would thus be copied for each at once, so they take turns in a pool. A session whose client takes longer
+//! than a second leaves the pool, and claims its buffers as slow output.
+
+use std::task::{Context, Poll, ready};
+
+use folio_service::limits::SMALL_FRAME_BYTES;
+use folio_service::memory::{Buffers, Claim, Claimant, Retained};
+use futures_util::future::BoxFuture;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+
+use super::closure::Closure;
+use crate::socket::{MIN_PROGRESS_BYTES, STALL_TIMEOUT};
+
+/// The space that an entry needs for each of its bytes: the entry, its payload as Base64, and that in JSON.
+const SPACE_PER_BYTE: usize = 3;
+
+/// A place in the queue for the pool.
+///
+/// Space that is granted to a request that is not polled is lost to all others, so such a request must be cancelled.
+#[derive(Default)]
+pub(super) struct Request(Option<BoxFuture<'static, OwnedSemaphorePermit>>);
+
+impl Request {
+    pub(super) fn is_waiting(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(super) fn cancel(&mut self) {
+        self.0 = None;
+    }
+
+    /// Waits for the space that an entry of `bytes` needs, and adds it to `space`.
+    pub(super) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        buffers: &Buffers,
+        space: &mut Space,
+        bytes: usize,
+    ) -> Poll<()> {
+        let acquire = || buffers.websocket_deliveries.acquire(bytes.saturating_mul(SPACE_PER_BYTE));
+        let permit = ready!(self.0.get_or_insert_with(acquire).as_mut().poll(context));
+        self.0 = None;
+
+        if let Some(held) = &mut space.held {
+            held.permit.merge(permit);
+        } else {
+            space.held = Some(Held { permit, since: Instant::now() });
+        }
+        Poll::Ready(())
+    }
+}
+
+/// A session's part of the pool.
+struct Held {
+    permit: OwnedSemaphorePermit,
+    since: Instant,
+}
+
+/// What one session has taken from the pool, or claimed as slow output.
+#[derive(Default)]
+pub(super) struct Space {
+    held: Option<Held>,
+    claim: Option<Claim>,
+}
+
+impl Space {
+    pub(super) fn is_in_use(&self) -> bool {
+        self.held.is_some() || self.claim.is_some()
+    }
+
+    /// Gives back the space that a session with `buffered_bytes` of entries and messages does not need.
+    pub(super) fn shrink_to(&mut self, buffered_bytes: usize) {
+        if buffered_bytes <= SMALL_FRAME_BYTES {
+            *self = Self::default();
+        } else if let Some(Held { permit, .. }) = &mut self.held {
+            let needed = buffered_bytes.saturating_mul(SPACE_PER_BYTE);
+            drop(permit.split(permit.num_permits().saturating_sub(needed)));
+        }
+    }
+
+    /// Claims the session's buffers, unless it has only just entered the pool. Fails if there is no room for them.
+    ///
+    /// `progress_bytes` is what the client has transferred in the last second.
+    pub(super) fn on_tick(
+        &mut self,
+        buffers: &Buffers,
+        buffered_bytes: usize,
+        progress_bytes: usize,
+    ) -> Result<(), Closure> {
+        self.held.take_if(|held| held.since.elapsed() >= STALL_TIMEOUT);
+        if self.held.is_some() {
+            return Ok(());
+        }
+
+        // At the current rate, the buffers would be empty well before the next tick.
+        if buffered_bytes <= SMALL_FRAME_BYTES.max(progress_bytes / 2) {
+            self.claim = None;
+            return Ok(());
+        }
+
+        let retained = Retained { own_bytes: buffered_bytes, shared: Vec::new() };
+        let has_room = if progress_bytes < MIN_PROGRESS_BYTES {
+            buffers.idle_output.renew(&mut self.claim, retained, Claimant::Stalled)
+        } else {
+            buffers.slow_output.renew(&mut self.claim, retained, Claimant::Slow)
+        };
+        if has_room {
+            return Ok(());
+        }
+        Err(Closure::new(CloseCode::Again, "the client reads too slowly while the server's buffers are full"))
+    }
+}
