@@ -25,10 +25,10 @@ use folio_sync::{Arc, OnceLock};
 
 use crate::util::retry::schedule;
 
-/// The estimated memory of an open topic that has been written to.
-pub(crate) const TOPIC_BYTES: u64 = 10 << 10;
+/// The estimated memory of an open topic that has been written to and read.
+pub(crate) const TOPIC_BYTES: u64 = 15 << 10;
 /// The estimated memory of an open subscription, without its indexes.
-pub(crate) const SUBSCRIPTION_BYTES: u64 = 6 << 10;
+pub(crate) const SUBSCRIPTION_BYTES: u64 = 8 << 10;
 
 /// More queued payloads than this do not make delivery faster.
 const MAX_QUEUED_BYTES: u64 = 128 << 20;
@@ -231,6 +231,18 @@ impl Drop for Charge {
 /// Returned by [`Broker::reserve_memory`](crate::Broker::reserve_memory).
 #[must_use = "the memory is released when the reservation is dropped"]
 pub struct MemoryReservation(pub(crate) Option<Charge>);
+
+impl MemoryReservation {
+    /// Changes the reserved amount to `bytes`, even if the budget has no room.
+    ///
+    /// This is for memory that the application has already allocated. The broker shrinks its buffers to match, and
+    /// refuses new clients at the limit.
+    pub fn resize(&mut self, bytes: u64) {
+        if let Some(charge) = &mut self.0 {
+            charge.set(bytes);
+        }
+    }
+}
 
 impl fmt::Debug for MemoryReservation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

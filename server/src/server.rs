@@ -123,6 +123,7 @@ impl Server {
             runtime.handle.spawn(admin::serve(http_ports, Arc::clone(&service), entrance));
             runtime.handle.spawn(service::follow(Arc::clone(&service)));
             runtime.handle.spawn(service::expire(Arc::clone(&service)));
+            runtime.handle.spawn(service::measure_memory(Arc::clone(&service)));
             runtime.handle.spawn(Arc::clone(&service.stats).run(Arc::clone(&service.topics)));
             consuming.handle.spawn(service::replicate(Arc::clone(&service)));
             let mut left = Ok(());

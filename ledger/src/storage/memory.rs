@@ -81,9 +81,9 @@ impl MemoryStorage {
         Self { max_bytes, max_entry_bytes: super::log::DEFAULT_MAX_ENTRY_BYTES, state: Mutex::default() }
     }
 
-    /// Raises the limit on entries to at least `bytes`.
-    #[cfg(not(any(loom, shuttle)))]
-    pub(crate) fn allowing_entry_bytes(mut self, bytes: usize) -> Self {
+    /// Raises the limit on the size of an entry to at least `bytes`. It defaults to 5 MiB plus 64 KiB.
+    #[must_use]
+    pub fn allowing_entry_bytes(mut self, bytes: usize) -> Self {
         self.max_entry_bytes = self.max_entry_bytes.max(bytes);
         self
     }

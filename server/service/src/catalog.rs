@@ -170,6 +170,12 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Returns an estimate of the memory of the records, most of which have a few small fields.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        const RECORD_BYTES: u64 = 1 << 10;
+        self.records.lock().len() as u64 * RECORD_BYTES
+    }
+
     /// Creates an empty copy of the catalogue of `cluster`, or of a single server.
     pub fn new(cluster: Option<&Cluster>, is_valid: FieldCheck) -> Self {
         let shared = cluster.map(|cluster| Arc::new(Shared::new(cluster.metadata(), is_valid)));

@@ -35,6 +35,8 @@ use self::admission::Admission;
 use self::blocking::Blocks;
 pub use self::expiry::expire;
 pub use self::fields::is_valid as is_valid_field;
+use self::memory::Measured;
+pub use self::memory::measure_memory;
 use self::peers::Peers;
 use self::watchers::Watchers;
 use crate::catalog::Catalog;
@@ -72,6 +74,7 @@ pub struct Service {
     pub transient: TransientSubscriptions,
     pub watchers: Watchers,
     pub buffers: Buffers,
+    measured_memory: Measured,
     _process_memory: Option<MemoryReservation>,
     /// The connections of the binary protocol, and the HTTP connections beyond those that are always allowed.
     pub(crate) connections: Total,
@@ -118,6 +121,7 @@ impl Service {
             &topics.broker,
             Arc::clone(&catalog),
             Arc::clone(&policies),
+            settings.budget_share(32),
         ));
         let replication =
             Replication::new(Arc::clone(&topics), Arc::clone(&schemas)).map_err(Error::Config)?;
@@ -126,7 +130,8 @@ impl Service {
         let service = Arc::new(Self {
             limits: settings.limits,
             _process_memory: reserve_for_process(&topics.broker),
-            buffers: Buffers::new(settings.limits.max_buffered_bytes),
+            buffers: Buffers::new(settings.limits.max_buffered_bytes, settings.max_slow_bytes()),
+            measured_memory: Measured::default(),
             settings,
             security,
             catalog,

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
-use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, websocket};
+use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, unread, websocket};
 
 pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 const MAX_BODY_BYTES: usize = 64 << 10;
@@ -342,7 +342,8 @@ async fn run(
     }
 
     // Calls between brokers are not limited, so one propagation cannot cause another.
-    let may_propagate = is_limited && !head.method.is_safe() && !is_publish;
+    let is_read = head.method.is_safe();
+    let may_propagate = is_limited && !is_read && !is_publish;
     let changes = service.catalog.changes();
     let service = Arc::clone(service);
 
@@ -355,10 +356,13 @@ async fn run(
         if may_propagate && changes.has_changed().unwrap_or(false) {
             service.propagate_changes().await;
         }
-        response
+        if !is_read {
+            return Ok(response);
+        }
+        unread::count(response, &service.buffers.unread_responses, service.settings.max_slow_bytes()).await
     });
     let mut response =
-        response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+        response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))??;
     // Otherwise a browser could run a peeked message as a script or a page.
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(response)

@@ -28,6 +28,7 @@ pub mod test_util;
 mod tests;
 mod topics;
 mod transactions;
+mod unread;
 mod websocket;
 
 use std::pin::pin;
@@ -68,6 +69,8 @@ struct Admin {
     turns: Arc<Semaphore>,
     /// One permit for each byte of the publishes and large schemas that are being received or handled.
     published_bytes: Arc<Semaphore>,
+    /// One permit for each CPU. Without them, each publish that is being encoded would start a thread.
+    encoders: Arc<Semaphore>,
     gateway: Arc<Gateway>,
 }
 
@@ -82,6 +85,7 @@ impl Admin {
             requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)),
             turns: Arc::new(Semaphore::new(MAX_REQUESTS)),
             published_bytes: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
+            encoders: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
             gateway: Arc::new(Gateway::new(Arc::clone(&service), entrance)),
             service,
         }

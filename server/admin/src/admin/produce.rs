@@ -132,7 +132,7 @@ async fn target(service: &Service, topic: TopicName, partition: Option<u32>) -> 
 }
 
 async fn publish(
-    State(Admin { service, .. }): State<Admin>,
+    State(Admin { service, encoders, .. }): State<Admin>,
     Identified(caller): Identified,
     Path(path): Path<TopicPath>,
     Path(PartitionPath { partition }): Path<PartitionPath>,
@@ -144,10 +144,13 @@ async fn publish(
     let topic = target(&service, path.name()?, partition).await?;
     let codec = schema::choose(&service, &topic, &request).await?;
     let max_bytes = service.limits.max_message_bytes;
+
+    let turn = encoders.acquire().await.expect("the semaphore is never closed");
     let encoding =
         tokio::task::spawn_blocking(move || Ok::<_, Failure>((encode(&body, &codec, max_bytes)?, codec)));
     let (mut drafts, codec) =
         encoding.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))??;
+    drop(turn);
 
     let mut options = ProducerOptions::new(Routing::RoundRobin);
     options.name = request.producer_name.filter(|name| !name.is_empty());

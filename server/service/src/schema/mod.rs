@@ -111,17 +111,20 @@ pub struct Registry {
 
 impl Registry {
     /// Creates the registry of `cluster`, or else of the single server that has `broker`.
+    ///
+    /// Its waiting requests may take about `share` bytes, and so may its caches.
     pub(crate) fn new(
         cluster: Option<&Cluster>,
         broker: &Broker,
         catalog: Arc<Catalog>,
         policies: Arc<Policies>,
+        share: usize,
     ) -> Self {
         let storage = match cluster {
             Some(cluster) => Storage::Shared(Arc::new(cluster.metadata())),
             None => Storage::Log(broker.ledger_factory().clone()),
         };
-        Self { storage, workers: Workers::default(), catalog, policies }
+        Self { storage, workers: Workers::new(share), catalog, policies }
     }
 
     pub fn of(&self, name: &TopicName) -> Schemas<'_> {

@@ -19,6 +19,8 @@ use super::store::Store;
 const THREADS: usize = 4;
 /// The maximum total size of the schemas in waiting requests. Further requests must be retried.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// The same with a small memory budget. The largest schemas must still fit.
+const MIN_QUEUED_BYTES: usize = 8 << 20;
 /// Enough for a definition of the maximum depth in an unoptimized build.
 const STACK_BYTES: usize = 16 << 20;
 
@@ -29,19 +31,21 @@ pub(super) struct Workers {
     queues: [Mutex<Option<mpsc::Sender<Job>>>; THREADS],
     hasher: RandomState,
     queued_bytes: Arc<Semaphore>,
-}
-
-impl Default for Workers {
-    fn default() -> Self {
-        Self {
-            queues: std::array::from_fn(|_| Mutex::new(None)),
-            hasher: RandomState::new(),
-            queued_bytes: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
-        }
-    }
+    /// The size of each thread's cache.
+    cache_bytes: usize,
 }
 
 impl Workers {
+    /// Creates workers whose queue may take `share` bytes, as may their caches together.
+    pub(super) fn new(share: usize) -> Self {
+        Self {
+            queues: std::array::from_fn(|_| Mutex::new(None)),
+            hasher: RandomState::new(),
+            queued_bytes: Arc::new(Semaphore::new(share.clamp(MIN_QUEUED_BYTES, MAX_QUEUED_BYTES))),
+            cache_bytes: MAX_HISTORY_BYTES.min(share / THREADS),
+        }
+    }
+
     /// Runs `job`, which holds `bytes` of memory, on the thread of `topic`. Dropping the future does not stop
     /// it.
     pub(super) async fn run<T: Send + 'static>(
@@ -85,35 +89,44 @@ impl Workers {
         let mut queue = self.queues[index].lock();
         let sender = match &mut *queue {
             Some(sender) => sender,
-            unstarted => unstarted.insert(start().map_err(|error| Error::Unavailable(error.to_string()))?),
+            unstarted => {
+                let started = start(self.cache_bytes).map_err(|error| Error::Unavailable(error.to_string()));
+                unstarted.insert(started?)
+            }
         };
         sender.send(job).map_err(|error| Error::Unavailable(error.to_string()))
     }
 }
 
-fn start() -> std::io::Result<mpsc::Sender<Job>> {
+fn start(cache_bytes: usize) -> std::io::Result<mpsc::Sender<Job>> {
     let (sender, jobs) = mpsc::channel::<Job>();
-    std::thread::Builder::new().name("folio-schemas".to_owned()).stack_size(STACK_BYTES).spawn(|| {
-        let mut cache = Cache::default();
-        for job in jobs {
-            // The history that a job uses is not in the cache meanwhile, so a panic leaves nothing stale.
-            let _reported_to_the_caller = catch_unwind(AssertUnwindSafe(|| job(&mut cache)));
-        }
-    })?;
+    std::thread::Builder::new().name("folio-schemas".to_owned()).stack_size(STACK_BYTES).spawn(
+        move || {
+            let mut cache = Cache::new(cache_bytes);
+            for job in jobs {
+                // The history that a job uses is not in the cache meanwhile, so a panic leaves nothing stale.
+                let _reported_to_the_caller = catch_unwind(AssertUnwindSafe(|| job(&mut cache)));
+            }
+        },
+    )?;
     Ok(sender)
 }
 
-/// The most recently used histories of one thread, up to about [`MAX_HISTORY_BYTES`].
-#[derive(Default)]
+/// The most recently used histories of one thread. The last one is retained even if it exceeds `max_weight`.
 pub(super) struct Cache {
     /// Each topic's history, and when it was last used.
     histories: HashMap<String, (History, u64)>,
     by_last_use: BTreeMap<u64, String>,
     uses: u64,
     weight: usize,
+    max_weight: usize,
 }
 
 impl Cache {
+    pub(super) fn new(max_weight: usize) -> Self {
+        Self { histories: HashMap::new(), by_last_use: BTreeMap::new(), uses: 0, weight: 0, max_weight }
+    }
+
     /// Calls `action` with the history that `store` holds.
     pub(super) fn with_history<T>(
         &mut self,
@@ -138,7 +151,7 @@ impl Cache {
 
     pub(super) fn insert(&mut self, topic: &str, history: History) {
         self.remove(topic);
-        while self.weight + history.weight() > MAX_HISTORY_BYTES
+        while self.weight + history.weight() > self.max_weight
             && let Some((_, oldest)) = self.by_last_use.pop_first()
         {
             self.remove(&oldest);
@@ -161,7 +174,7 @@ mod tests {
 
     #[test]
     fn the_cache_evicts_the_least_recently_used_history_and_reloads_it() {
-        let (factory, mut cache) = (LedgerFactory::in_memory().unwrap(), Cache::default());
+        let (factory, mut cache) = (LedgerFactory::in_memory().unwrap(), Cache::new(MAX_HISTORY_BYTES));
         let definition = Definition { data: vec![7; 999_000], ..Definition::default() };
         for topic in (1..20).flat_map(|index| ["0".to_owned(), index.to_string()]) {
             let store = Store { factory: &factory, topic: &topic };
@@ -179,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_thread_outlives_a_panic_and_a_full_queue_refuses_requests() {
-        let workers = Workers::default();
+        let workers = Workers::new(usize::MAX);
         let panicked = wait(workers.run::<()>("topic", MAX_QUEUED_BYTES, |_| panic!("expected")));
         assert!(matches!(panicked, Err(Error::Unavailable(_))));
         assert_eq!(wait(workers.run("topic", 0, |_| Ok(1))), Ok(1));

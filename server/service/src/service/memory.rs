@@ -1,11 +1,47 @@
 //! Admits clients within the server's limits and its memory budget, and reports where the memory is.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use folio_broker::{MemoryReservation, MemoryUsage};
+use folio_sync::Counter;
+use futures_util::future::BoxFuture;
 
 use super::Service;
 use crate::limits::Share;
 use crate::memory::{Admitted, Holder, MemoryPart, MemoryReport, machine, process_bytes};
 use crate::refusal::{MEMORY_ADVICE, Refusal};
+use crate::topics::non_persistent::Monitor;
+
+const MEASURING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The memory that is not reserved before it is allocated, as it was last measured.
+#[derive(Default)]
+pub(super) struct Measured {
+    non_persistent: Counter,
+    catalog: Counter,
+}
+
+/// Charges the non-persistent topics and the catalogue to the budget, until the runtime stops.
+pub fn measure_memory(service: Arc<Service>) -> BoxFuture<'static, ()> {
+    let mut reservation = service.topics.broker.reserve_memory(0);
+    let mut monitor = Monitor::default();
+    Box::pin(async move {
+        loop {
+            let non_persistent = monitor.pass(&service.topics);
+            let catalog = service.catalog.estimated_bytes();
+            service.measured_memory.non_persistent.set(non_persistent);
+            service.measured_memory.catalog.set(catalog);
+
+            // Even an empty reservation is refused beyond the limit.
+            reservation = reservation.or_else(|| service.topics.broker.reserve_memory(0));
+            if let Some(reservation) = &mut reservation {
+                reservation.resize(non_persistent + catalog);
+            }
+            tokio::time::sleep(MEASURING_INTERVAL).await;
+        }
+    })
+}
 
 impl Service {
     /// Reserves the memory of `holder`. Clients retry the refusal, because unloading topics may make room.
@@ -68,12 +104,16 @@ impl Service {
         let usage = self.topics.broker.memory_usage()?;
         let part = |name, description, bytes| MemoryPart { name, description, bytes };
         let process = process_bytes(usage.budget);
-        let clients = usage.reserved.saturating_sub(process);
+        let non_persistent = self.measured_memory.non_persistent.get();
+        let catalog = self.measured_memory.catalog.get();
+        let clients = usage.reserved.saturating_sub(process + non_persistent + catalog);
         let parts = vec![
             part("process", "Set aside for the process itself", process),
             part("topics", "Open topics and subscriptions", usage.topics),
             part("clients", "Connections, producers, consumers and watchers", clients),
             part("indexes", "Positions of delayed, queued and unacknowledged messages", usage.indexes),
+            part("non_persistent", "Non-persistent topics and their messages", non_persistent),
+            part("catalog", "Partitioned topics, namespaces and their policies", catalog),
             part("cache", "Cached messages", usage.cache),
             part("reads", "Messages read from storage", usage.reads),
             part("queued", "Messages that wait for a consumer", usage.queued),

@@ -1,17 +1,15 @@
 //! The server's two brokers: one for the persistent topics, and one in memory for the others.
 
 mod membership;
+pub(crate) mod non_persistent;
 pub mod partitions;
 mod settings;
 pub mod stored;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use folio_broker::ledger::storage::MetadataStore;
-use folio_broker::{
-    BacklogQuotaPolicy, Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies,
-};
+use folio_broker::{Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies};
 use folio_sync::Mutex;
 
 use self::settings::delay_policy;
@@ -22,11 +20,6 @@ use crate::limits::{self, Limits};
 use crate::names::TopicName;
 use crate::policy::Policies;
 use crate::refusal::Refusal;
-
-/// The backlog at which a subscription of a non-persistent topic loses its oldest messages.
-const NON_PERSISTENT_BACKLOG_BYTES: u64 = 8 << 20;
-/// The age at which a non-persistent topic's ledger is closed, and so is freed once no subscription needs it.
-const NON_PERSISTENT_LEDGER_AGE: Duration = Duration::from_secs(2);
 
 pub struct Topics {
     /// The broker of the persistent topics.
@@ -119,24 +112,7 @@ impl Topics {
         if let Some(broker) = &*slot {
             return Ok(broker.clone());
         }
-        let mut options = broker_options(BrokerOptions::default(), &self.settings.limits);
-        options.topic.ledger.max_bytes_per_ledger = 1 << 20;
-        options.topic.ledger.min_roll_age = Duration::ZERO;
-        options.topic.ledger.max_roll_age = NON_PERSISTENT_LEDGER_AGE;
-        let quota =
-            NON_PERSISTENT_BACKLOG_BYTES.max(2 * limits::max_frame_bytes(&self.settings.limits) as u64);
-        let policies = delay_policy(&self.settings).backlog_quota(quota, BacklogQuotaPolicy::DropOldest);
-        let broker = self
-            .member
-            .restrict(&self.catalog, Broker::builder())
-            .threads(1)
-            .allow_entry_bytes(limits::max_entry_bytes(&self.settings.limits))
-            .delete_on_unload(true)
-            .split_hash_ranges(!self.settings.uses_consistent_hashing)
-            .options(options)
-            .default_policies(policies)
-            .inherited_policies(inherit(&self.policies, Policies::of_non_persistent))
-            .in_memory()?;
+        let broker = self.start_non_persistent()?;
         Ok(slot.insert(broker).clone())
     }
 

@@ -1,5 +1,11 @@
 //! `memoryBudgetMB` bounds what clients can make the server hold, and the server says where its memory is.
 
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
 use folio::Server;
 use folio_test_support::wait_until;
 use folio_wire::message;
@@ -53,6 +59,11 @@ fn a_server_always_has_a_budget_which_its_buffers_follow() {
     let server = builder.set("memoryBudgetMB", "256").unwrap().in_memory().unwrap();
     assert_eq!(runtime_setting(&server, "maxMessagePublishBufferSizeInMB"), 64);
 
+    assert_eq!(runtime_setting(&server, "topicCompactionKeyMemoryMB"), 16);
+    let builder = Server::builder().set("topicCompactionKeyMemoryMB", "32").unwrap();
+    let server = builder.set("memoryBudgetMB", "256").unwrap().in_memory().unwrap();
+    assert_eq!(runtime_setting(&server, "topicCompactionKeyMemoryMB"), 32);
+
     for invalid in ["0", "15", "-1", "1.5", "256M"] {
         let error = Server::builder().set("memoryBudgetMB", invalid).unwrap_err().to_string();
         assert!(error.contains("`memoryBudgetMB` must be") && error.contains("16"), "{error}");
@@ -73,7 +84,8 @@ fn at_the_budget_clients_are_refused_and_the_rest_still_works() {
     assert_over_budget(&refusal, "producer");
     assert_over_budget(&crowd.request(&subscribe("orders", "audit", ID)), "consumer");
     assert_over_budget(&Client::open(server.address()).response(), "connection");
-    let standing = used(&server, "process") + used(&server, "clients") + used(&server, "topics");
+    let standing = ["process", "clients", "topics", "catalog"].map(|purpose| used(&server, purpose));
+    let standing: u64 = standing.iter().sum();
     assert!(standing.abs_diff(metric(&server, "folio_memory_admission_limit_bytes")) < 16 << 10);
 
     first.publish(0, b"stored");
@@ -119,6 +131,105 @@ fn consumers_that_read_nothing_cannot_keep_the_limit_on_reads() {
         let reads = used(&server, "reads");
         assert!(reads <= 17 << 20, "{reads} bytes are being read");
     }
+}
+
+const LARGE_BYTES: usize = 16 << 20;
+
+/// Returns a server on which slow clients may retain two large messages.
+fn server_for_large_messages() -> Server {
+    let builder = Server::builder().set("maxMessageSize", &(LARGE_BYTES + 1_024).to_string()).unwrap();
+    builder.set("memoryBudgetMB", "128").unwrap().in_memory().unwrap()
+}
+
+/// Reads a large message, at about 3 MiB a second until `is_late`. Returns `false` if the connection ends first.
+fn read_slowly(client: &mut Client, is_late: &AtomicBool) -> bool {
+    let mut buffer = vec![0; 64 << 10];
+    let mut bytes = 0;
+    while bytes < LARGE_BYTES {
+        let Ok(count @ 1..) = client.0.read(&mut buffer) else { return false };
+        bytes += count;
+        if !is_late.load(Ordering::Relaxed) {
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+    true
+}
+
+/// Sends a large message to a slow consumer of each of `topics`, and returns those that were disconnected.
+fn send_to_slow_consumers(server: &Server, topics: &[&str]) -> Vec<usize> {
+    let is_late = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        let start = |(index, topic): (usize, &&str)| {
+            let mut consumer = Client::consumer(server, topic, &index.to_string());
+            socket2::SockRef::from(&consumer.0).set_recv_buffer_size(256 << 10).unwrap();
+            consumer.flow(1);
+            consumer.assert_open();
+            scope.spawn(move || read_slowly(&mut consumer, is_late))
+        };
+        let readers: Vec<_> = topics.iter().enumerate().map(start).collect();
+        for topic in topics.iter().collect::<BTreeSet<_>>() {
+            Client::producer(server, topic).publish(0, &vec![7; LARGE_BYTES]);
+        }
+
+        // Long enough for each connection to be checked twice.
+        thread::sleep(Duration::from_millis(2_500));
+        is_late.store(true, Ordering::Relaxed);
+        let has_received = readers.into_iter().map(|reader| reader.join().unwrap());
+        has_received.enumerate().filter(|(_, has_received)| !has_received).map(|(index, _)| index).collect()
+    })
+}
+
+#[test]
+fn slow_consumers_of_one_message_share_its_memory() {
+    assert_eq!(send_to_slow_consumers(&server_for_large_messages(), &["orders"; 6]), [0; 0]);
+}
+
+#[test]
+fn slow_consumers_beyond_the_limit_are_disconnected_and_lose_nothing() {
+    let server = server_for_large_messages();
+    let topics = ["a", "b", "c", "d", "e", "f", "g"];
+    let disconnected = send_to_slow_consumers(&server, &topics);
+    assert!((1..topics.len()).contains(&disconnected.len()), "{disconnected:?}");
+
+    for index in disconnected {
+        let mut consumer = Client::consumer(&server, topics[index], &index.to_string());
+        consumer.flow(1);
+        assert_eq!(consumer.message().2.len(), LARGE_BYTES);
+    }
+    wait_until("the output is released", || used(&server, "output") == 0);
+}
+
+#[test]
+fn non_persistent_topics_count_and_lose_old_messages_beyond_their_share() {
+    let server = budgeted(64);
+    let mut topics = (0..5).map(|index| format!("non-persistent://public/default/{index}"));
+    let fill = |topic: String| {
+        let consumer = Client::consumer(&server, &topic, "stalled");
+        let mut producer = Client::producer(&server, &topic);
+        for sequence in 0..6 {
+            producer.publish(sequence, &vec![7; 1 << 20]);
+        }
+        [consumer, producer]
+    };
+    let mut clients: Vec<_> = topics.by_ref().take(3).map(fill).collect();
+    wait_until("the messages count", || used(&server, "non_persistent") > 15 << 20);
+
+    clients.extend(topics.map(fill));
+    wait_until("the messages are dropped", || used(&server, "non_persistent") < 15 << 20);
+
+    let [consumer, producer] = &mut clients[0];
+    consumer.flow(1);
+    producer.publish(6, b"new");
+    assert_eq!(consumer.message().2, b"new");
+}
+
+#[test]
+fn the_catalogue_counts() {
+    let server = budgeted(64);
+    for index in 0..20 {
+        change(&server, "PUT", &format!("namespaces/public/n{index}"), "");
+    }
+    wait_until("the records count", || used(&server, "catalog") >= 20 << 10);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use folio_wire::protocol::command::ErrorCode;
 use folio_wire::protocol::{Command, command};
 
 use super::world::{SMALL_BUDGET_MEBIBYTES, World};
+use super::{consuming, lifecycle, publishing};
 use crate::client::{Client, connect};
 use crate::http::Request;
 
@@ -50,7 +51,9 @@ fn fill(world: &World, namespace: &str) -> Vec<Client> {
     }
 }
 
-/// Keeps the budget full for long enough that idle topics are unloaded. Nothing in the model changes.
+/// Keeps the budget full for long enough that idle topics are unloaded.
+///
+/// Meanwhile a connected producer publishes, a consumer receives, and the server may crash.
 pub(super) fn exhaust(world: &mut World) -> Option<()> {
     if !world.settings.contains(&format!("memoryBudgetMB={SMALL_BUDGET_MEBIBYTES}")) {
         return None;
@@ -61,6 +64,16 @@ pub(super) fn exhaust(world: &mut World) -> Option<()> {
     let clients = fill(world, &namespace);
     std::thread::sleep(std::time::Duration::from_millis(150));
     assert_eq!(world.request("GET", "brokers/health", "").0, 200);
+
+    let is_writable = |log: &&String| !world.model.logs[*log].is_terminated;
+    let logs: Vec<_> = world.producers.keys().filter(is_writable).cloned().collect();
+    if let Some(log) = world.random.pick(logs) {
+        publishing::publish_to(world, &log);
+    }
+    consuming::receive(world);
+    if world.random.one_in(3) {
+        lifecycle::crash(world);
+    }
 
     drop(clients);
     wait_until("the watchers' memory is released", || client_bytes(world) < 2 << 20);

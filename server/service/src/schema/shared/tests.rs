@@ -19,7 +19,7 @@ fn raw(byte: u8) -> Definition {
 impl Broker {
     fn on(metadata: Arc<TestStore>) -> Self {
         let store = SharedStore { metadata: Arc::clone(&metadata) as _, topic: "t".to_owned() };
-        Self { metadata, store, cache: Cache::default() }
+        Self { metadata, store, cache: Cache::new(crate::schema::history::MAX_HISTORY_BYTES) }
     }
 
     fn sibling(&self) -> Self {
