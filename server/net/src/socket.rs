@@ -33,6 +33,8 @@ const MAX_SLICES: usize = 256;
 /// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const MIN_PROGRESS_BYTES: usize = 64 << 10;
+/// The stalled seconds after which a slow client loses its claim. A socket's buffer makes its progress seem uneven.
+const MAX_STALLS_WITH_CLAIM: u8 = 5;
 
 thread_local! {
     /// Shared by the connections of a thread, so that an idle connection has no read buffer.
@@ -75,6 +77,8 @@ struct Driver {
     blocked: Option<Share>,
     /// Set if that output has lasted for a second, and at the current rate will last for another.
     slow: Option<Claim>,
+    /// The number of consecutive seconds in which the client has read too little of that output.
+    stalls: u8,
     /// Set while the connection has a reservation or blocked output.
     stall_timer: Option<Pin<Box<Sleep>>>,
     /// The bytes read and written since `stall_timer` was set.
@@ -98,6 +102,7 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admi
         storing: None,
         blocked: None,
         slow: None,
+        stalls: 0,
         stall_timer: None,
         progress: 0,
         is_flushed: true,
@@ -332,7 +337,9 @@ impl Driver {
 
         if self.progress < MIN_PROGRESS_BYTES {
             output.release_held();
+            self.stalls = self.stalls.saturating_add(1);
             let has_room = if self.stream.socket().is_some() {
+                self.slow.take_if(|_| self.stalls >= MAX_STALLS_WITH_CLAIM);
                 blocked_output.get() <= service.settings.max_stalled_bytes
             } else {
                 // Many WebSocket sessions may be waiting for their turn to copy the same payload, which counts once.
@@ -341,6 +348,7 @@ impl Driver {
             return if has_room { Ok(()) } else { Err(End::Stalled) };
         }
 
+        self.stalls = 0;
         if self.progress >= output.len() {
             self.slow = None;
             output.release_held();

@@ -32,7 +32,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use folio_service::limits::SMALL_FRAME_BYTES;
+use folio_service::limits::{SMALL_FRAME_BYTES, Share};
 use folio_service::refusal::Refusal;
 use folio_service::security::Access;
 use futures_util::future::BoxFuture;
@@ -90,12 +90,15 @@ pub(super) struct Consumer {
     dead_letters: DeadLetters,
     probe: Option<Probe>,
     is_unsubscribing: bool,
+    /// Counts the session among those that share the limit on prefetched entries.
+    _counted: Share,
 }
 
 impl Consumer {
     /// Subscribes to each partition of the topics.
     pub(super) async fn open(caller: Arc<Caller>, options: ConsumerOptions) -> Result<Self, Refusal> {
         let mut consumer = Self {
+            _counted: caller.service().buffers.websocket_consumers.add(1),
             client: Client::connect(caller, Access::Consume).await?,
             credit: if options.is_reader() { options.queue_size.into() } else { 0 },
             options,
@@ -152,11 +155,13 @@ impl Consumer {
     /// Waits for buffer space if the next step decompresses a large entry.
     fn poll_space_to_unpack(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let next = self.inbox.front().filter(|_| self.current.is_none());
-        let bytes = next.map_or(0, |received| received.decompressed_bytes);
-        if bytes <= SMALL_FRAME_BYTES {
+        let Some(received) = next.filter(|received| received.decompressed_bytes > SMALL_FRAME_BYTES) else {
             self.unpacking_request.cancel();
             return Poll::Ready(());
-        }
+        };
+
+        let bytes = received.entry.len() + received.decompressed_bytes;
+        self.client.space.leave_pool();
         self.unpacking_request.poll(
             context,
             &self.client.caller.service().buffers,
@@ -282,15 +287,23 @@ impl Endpoint for Consumer {
     }
 
     fn on_written(&mut self, outbox: &Outbox) {
-        if self.client.space.is_in_use() {
-            let bytes = self.bytes_in_transit(outbox);
-            self.client.space.shrink_to(bytes);
+        if !self.client.space.is_in_use() {
+            return;
+        }
+        let bytes = self.bytes_in_transit(outbox);
+        self.client.space.shrink_to(bytes);
+
+        // Only the client's acknowledgements or permits let the entries go on, and those can take long.
+        if outbox.len() == 0 && !self.may_deliver(outbox) && self.client.large_frame_bytes() == 0 {
+            self.client.space.set_aside(&self.client.caller.service().buffers, bytes);
         }
     }
 
     fn on_tick(&mut self, outbox: &Outbox, progress_bytes: usize) -> Result<(), Closure> {
         let bytes = self.bytes_in_transit(outbox);
-        self.client.space.on_tick(&self.client.caller.service().buffers, bytes, progress_bytes)
+        // The server has chosen to prefetch this much, and can exceed it if the messages grow.
+        let exempt_bytes = 2 * self.prefetch_bytes() + MAX_OUTBOX_BYTES;
+        self.client.space.on_tick(&self.client.caller.service().buffers, bytes, exempt_bytes, progress_bytes)
     }
 
     fn close(&mut self) -> BoxFuture<'_, ()> {

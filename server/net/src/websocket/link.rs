@@ -252,3 +252,28 @@ impl Link {
         Poll::Ready(Ok(()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use folio_wire::message;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::pipe::Pipe;
+
+    #[tokio::test]
+    async fn a_large_frame_is_skipped_without_being_buffered() {
+        let [near, mut far] = Pipe::pair();
+        let mut link = Link::new(Box::new(near));
+        let mut input = Vec::new();
+        for (request_id, payload_bytes) in [(1, 1 << 20), (2, 0)] {
+            Command::Success(message!(command::Success { request_id }))
+                .encode_frame(payload_bytes, &mut input);
+            input.resize(input.len() + payload_bytes, 0xff);
+        }
+
+        let (next, written) = tokio::join!(link.next_small(), far.write_all(&input));
+        written.unwrap();
+        assert!(matches!(next, Ok(Command::Success(success)) if success.request_id == 2));
+    }
+}

@@ -83,13 +83,27 @@ impl Space {
         }
     }
 
+    /// Gives the session's part of the pool back, so that it does not wait for more while it holds some.
+    pub(super) fn leave_pool(&mut self) {
+        self.held = None;
+    }
+
+    /// Leaves the pool early if there is room to claim `buffered_bytes`, which the client cannot take yet.
+    pub(super) fn set_aside(&mut self, buffers: &Buffers, buffered_bytes: usize) {
+        let retained = Retained { own_bytes: buffered_bytes, shared: Vec::new() };
+        if self.held.is_some() && buffers.idle_output.renew(&mut self.claim, retained, Claimant::Optional) {
+            self.leave_pool();
+        }
+    }
+
     /// Claims the session's buffers, unless it has only just entered the pool. Fails if there is no room for them.
     ///
-    /// `progress_bytes` is what the client has transferred in the last second.
+    /// Up to `exempt_bytes` need no claim. `progress_bytes` is what the client has transferred in the last second.
     pub(super) fn on_tick(
         &mut self,
         buffers: &Buffers,
         buffered_bytes: usize,
+        exempt_bytes: usize,
         progress_bytes: usize,
     ) -> Result<(), Closure> {
         self.held.take_if(|held| held.since.elapsed() >= STALL_TIMEOUT);
@@ -98,7 +112,7 @@ impl Space {
         }
 
         // At the current rate, the buffers would be empty well before the next tick.
-        if buffered_bytes <= SMALL_FRAME_BYTES.max(progress_bytes / 2) {
+        if buffered_bytes <= exempt_bytes.max(progress_bytes / 2) {
             self.claim = None;
             return Ok(());
         }

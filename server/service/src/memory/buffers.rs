@@ -28,9 +28,11 @@ pub struct Buffers {
     pub websocket_stalled: Total,
     /// The large entries that WebSocket sessions have begun to copy and encode within the last seconds.
     pub websocket_deliveries: Pool,
-    /// The output that connections and sessions retain for longer, while their clients make progress.
+    /// The number of WebSocket consumers and readers, which share a limit on the entries that they prefetch.
+    pub websocket_consumers: Total,
+    /// The output that connections and sessions retain for more than a second, while their clients make progress.
     pub slow_output: SlowOutput,
-    /// The output that sessions and their pipes retain while their clients make none.
+    /// The output that sessions and their pipes retain while their clients are stalled.
     ///
     /// It can last indefinitely, so it must not take the room of `slow_output`.
     pub idle_output: SlowOutput,
@@ -48,6 +50,7 @@ impl Buffers {
             websocket_producers: Total::default(),
             websocket_stalled: Total::default(),
             websocket_deliveries: Pool::new(max_slow_bytes / 2),
+            websocket_consumers: Total::default(),
             slow_output: SlowOutput::new(max_slow_bytes),
             idle_output: SlowOutput::new(max_slow_bytes),
             unread_responses: Total::default(),

@@ -12,7 +12,7 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
-use crate::client::{Client, ID, change, connect, frame, http, producer, subscribe};
+use crate::client::{Client, ID, change, connect, frame, http, producer, send, subscribe};
 use crate::http::Request;
 
 fn budgeted(mebibytes: u32) -> Server {
@@ -221,6 +221,29 @@ fn non_persistent_topics_count_and_lose_old_messages_beyond_their_share() {
     consumer.flow(1);
     producer.publish(6, b"new");
     assert_eq!(consumer.message().2, b"new");
+}
+
+#[test]
+fn a_full_store_of_non_persistent_messages_recovers() {
+    let server = budgeted(64);
+    let payload = vec![7; 4 << 20];
+    let topics: Vec<_> = (0..8).map(|index| format!("non-persistent://public/default/{index}")).collect();
+    let _stalled: Vec<_> = topics.iter().map(|topic| Client::consumer(&server, topic, "stalled")).collect();
+
+    // These exceed the store's 40 MiB, unless the older ones are dropped in time. Each may thus fail.
+    for topic in topics.iter().chain(&topics) {
+        let mut producer = Client::producer(&server, topic);
+        producer.write(&send(0, &payload));
+        producer.response();
+        assert!(used(&server, "non_persistent") < 42 << 20);
+    }
+
+    wait_until("the messages are dropped", || used(&server, "non_persistent") < 21 << 20);
+    let topic = "non-persistent://public/default/new";
+    let mut consumer = Client::consumer(&server, topic, "prompt");
+    consumer.flow(1);
+    Client::producer(&server, topic).publish(0, &payload);
+    assert!(consumer.message().2 == payload);
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn sessions_take_turns_to_encode_a_large_message_and_all_get_it() {
 }
 
 #[test]
-fn sessions_that_retain_large_entries_stay_within_the_budget() {
+fn sessions_that_retain_large_entries_stay_within_their_limit() {
     const SESSIONS: usize = 12;
 
     // Each retains too little to count as stalled. Together they exceed a quarter of the budget.
@@ -217,10 +217,10 @@ fn sessions_that_retain_large_entries_stay_within_the_budget() {
 
     assert_eq!(prompt.take(), "small");
     assert_eq!(prompt.take().len(), 1_900_000);
-    wait_until("some holders are closed", || {
+    wait_until("at most nine holders remain, beside the prompt consumer", || {
         let stats = stats(&server);
         let subscriptions = stats["subscriptions"].as_object().unwrap().values();
-        subscriptions.filter(|each| each["consumers"] != json!([])).count() <= SESSIONS
+        subscriptions.filter(|each| each["consumers"] != json!([])).count() <= 10
     });
 }
 

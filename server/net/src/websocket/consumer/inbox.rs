@@ -10,8 +10,8 @@ use super::chunks::Chunks;
 use super::ids::{EntryKey, wire_id};
 use crate::websocket::consumer_options::Pacing;
 
-/// The size of the entries that all sources together ask for in advance.
-const PREFETCH_BYTES: usize = 256 << 10;
+/// The size of the entries that all sources together ask for in advance, if the memory budget allows.
+const MAX_PREFETCH_BYTES: usize = 256 << 10;
 
 /// An estimate of the memory that a received entry takes apart from its bytes.
 const OVERHEAD_BYTES: usize = 192;
@@ -21,7 +21,7 @@ pub(super) struct Received {
     pub(super) source: usize,
     pub(super) command: command::Message,
     pub(super) entry: Bytes,
-    /// The size of the payload after decompression, or 0 if it is not compressed.
+    /// The size of the payload after decompression, or 0 if this entry needs none.
     pub(super) decompressed_bytes: usize,
     /// The permits that it has used. 0 if it has arrived before a reconnection.
     permits: u32,
@@ -61,13 +61,30 @@ impl Received {
     }
 }
 
+/// Returns the size to which unpacking an entry decompresses it, or 0. A size above `max_bytes` is refused.
+fn decompressed_bytes(metadata: &Metadata<'_>, max_bytes: usize) -> usize {
+    let chunks = metadata.chunk_id.zip(metadata.chunks);
+    let awaits_chunks = chunks.is_some_and(|(index, count)| index < count.saturating_sub(1));
+    let bytes = metadata.uncompressed_bytes as usize;
+
+    let is_decompressed = metadata.compression != 0 && !metadata.is_encrypted() && !awaits_chunks;
+    if is_decompressed && bytes <= max_bytes { bytes } else { 0 }
+}
+
 impl Consumer {
+    /// Returns the size of the entries that the session asks for in advance. All sessions share one limit.
+    pub(super) fn prefetch_bytes(&self) -> usize {
+        let service = self.client.caller.service();
+        let sessions = service.buffers.websocket_consumers.get().max(1);
+        MAX_PREFETCH_BYTES.min(service.settings.max_slow_bytes() / 4 / sessions)
+    }
+
     pub(super) fn on_entry(&mut self, index: usize, command: command::Message, entry: Bytes) {
         // A corrupt entry is reported when it is unpacked, after the entries before it have been delivered.
         let metadata = Entry::parse_trusted(&entry).ok().map(|entry| entry.metadata);
         let permits = metadata.as_ref().map_or(1, Metadata::messages);
-        let compressed = metadata.filter(|metadata| metadata.compression != 0);
-        let decompressed_bytes = compressed.map_or(0, |metadata| metadata.uncompressed_bytes as usize);
+        let max_bytes = self.client.caller.service().settings.max_unpacked_bytes;
+        let decompressed_bytes = metadata.map_or(0, |metadata| decompressed_bytes(&metadata, max_bytes));
         let source = &mut self.sources[index];
 
         let message_bytes = (OVERHEAD_BYTES + entry.len()) / permits as usize;
@@ -146,7 +163,7 @@ impl Consumer {
         }
 
         // The permits follow the size of the messages, so that the inbox rarely fills and pauses the links.
-        let share_bytes = PREFETCH_BYTES / self.sources.len();
+        let share_bytes = self.prefetch_bytes() / self.sources.len();
         let source = &mut self.sources[index];
         let fitting = u32::try_from(share_bytes / source.average_message_bytes.max(1)).unwrap_or(u32::MAX);
         let target = i64::from(fitting.clamp(1, self.options.queue_size));
