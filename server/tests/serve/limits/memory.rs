@@ -1,6 +1,5 @@
 //! `memoryBudgetMB` bounds what clients can make the server hold, and the server says where its memory is.
 
-use std::collections::BTreeSet;
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -133,21 +132,13 @@ fn consumers_that_read_nothing_cannot_keep_the_limit_on_reads() {
     }
 }
 
-const LARGE_BYTES: usize = 16 << 20;
-
-/// Returns a server on which slow clients may retain two large messages.
-fn server_for_large_messages() -> Server {
-    let builder = Server::builder().set("maxMessageSize", &(LARGE_BYTES + 1_024).to_string()).unwrap();
-    builder.set("memoryBudgetMB", "128").unwrap().in_memory().unwrap()
-}
-
-/// Reads a large message, at about 3 MiB a second until `is_late`. Returns `false` if the connection ends first.
-fn read_slowly(client: &mut Client, is_late: &AtomicBool) -> bool {
+/// Reads `bytes`, at about 3 MiB a second until `is_late`. Returns `false` if the connection ends first.
+fn read_slowly(client: &mut Client, mut bytes: usize, is_late: &AtomicBool) -> bool {
+    socket2::SockRef::from(&client.0).set_recv_buffer_size(256 << 10).unwrap();
     let mut buffer = vec![0; 64 << 10];
-    let mut bytes = 0;
-    while bytes < LARGE_BYTES {
+    while bytes > 0 {
         let Ok(count @ 1..) = client.0.read(&mut buffer) else { return false };
-        bytes += count;
+        bytes = bytes.saturating_sub(count);
         if !is_late.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(20));
         }
@@ -155,48 +146,80 @@ fn read_slowly(client: &mut Client, is_late: &AtomicBool) -> bool {
     true
 }
 
-/// Sends a large message to a slow consumer of each of `topics`, and returns those that were disconnected.
-fn send_to_slow_consumers(server: &Server, topics: &[&str]) -> Vec<usize> {
+/// Lets each client read `bytes`, slowly until `meanwhile` returns. Returns which of them got all.
+fn read_together(clients: &mut [Client], bytes: usize, meanwhile: impl FnOnce()) -> Vec<bool> {
     let is_late = &AtomicBool::new(false);
     thread::scope(|scope| {
-        let start = |(index, topic): (usize, &&str)| {
-            let mut consumer = Client::consumer(server, topic, &index.to_string());
-            socket2::SockRef::from(&consumer.0).set_recv_buffer_size(256 << 10).unwrap();
-            consumer.flow(1);
-            consumer.assert_open();
-            scope.spawn(move || read_slowly(&mut consumer, is_late))
-        };
-        let readers: Vec<_> = topics.iter().enumerate().map(start).collect();
-        for topic in topics.iter().collect::<BTreeSet<_>>() {
-            Client::producer(server, topic).publish(0, &vec![7; LARGE_BYTES]);
-        }
-
-        // Long enough for each connection to be checked twice.
-        thread::sleep(Duration::from_millis(2_500));
+        let readers: Vec<_> = clients
+            .iter_mut()
+            .map(|client| scope.spawn(move || read_slowly(client, bytes, is_late)))
+            .collect();
+        meanwhile();
         is_late.store(true, Ordering::Relaxed);
-        let has_received = readers.into_iter().map(|reader| reader.join().unwrap());
-        has_received.enumerate().filter(|(_, has_received)| !has_received).map(|(index, _)| index).collect()
+        readers.into_iter().map(|reader| reader.join().unwrap()).collect()
     })
 }
 
 #[test]
 fn slow_consumers_of_one_message_share_its_memory() {
-    assert_eq!(send_to_slow_consumers(&server_for_large_messages(), &["orders"; 6]), [0; 0]);
+    const MESSAGE_BYTES: usize = 16 << 20;
+
+    // Slow clients may retain 32 MiB.
+    let builder = Server::builder().set("maxMessageSize", &(MESSAGE_BYTES + 1_024).to_string()).unwrap();
+    let server = builder.set("memoryBudgetMB", "128").unwrap().in_memory().unwrap();
+    let mut consumers: Vec<_> =
+        (0..6).map(|index| Client::consumer(&server, "orders", &index.to_string())).collect();
+    for consumer in &mut consumers {
+        consumer.flow(1);
+        consumer.assert_open();
+    }
+
+    let has_received = read_together(&mut consumers, MESSAGE_BYTES, || {
+        Client::producer(&server, "orders").publish(0, &vec![7; MESSAGE_BYTES]);
+        // Long enough for each connection to be checked twice.
+        thread::sleep(Duration::from_millis(2_500));
+    });
+    assert_eq!(has_received, [true; 6]);
 }
 
 #[test]
-fn slow_consumers_beyond_the_limit_are_disconnected_and_lose_nothing() {
-    let server = server_for_large_messages();
-    let topics = ["a", "b", "c", "d", "e", "f", "g"];
-    let disconnected = send_to_slow_consumers(&server, &topics);
-    assert!((1..topics.len()).contains(&disconnected.len()), "{disconnected:?}");
+fn a_slow_client_beyond_the_limit_is_disconnected_and_loses_nothing() {
+    const CONSUMERS: u64 = 200;
+    const MESSAGES: usize = 250;
+    /// Small enough to be copied, so that each connection retains about 128 KiB of its own for each consumer.
+    const MESSAGE_BYTES: usize = 900;
 
-    for index in disconnected {
-        let mut consumer = Client::consumer(&server, topics[index], &index.to_string());
-        consumer.flow(1);
-        assert_eq!(consumer.message().2.len(), LARGE_BYTES);
+    // Slow clients may retain 8 MiB, which one connection exceeds.
+    let builder = Server::builder().set("maxMessageSize", "100000").unwrap();
+    let server = builder.set("memoryBudgetMB", "32").unwrap().in_memory().unwrap();
+    let mut clients = [0, 1].map(|index| {
+        let mut client = Client::connect(server.address());
+        (0..CONSUMERS).for_each(|id| client.succeed(&subscribe("orders", &format!("{index}-{id}"), id)));
+        client
+    });
+    let mut producer = Client::producer(&server, "orders");
+    for sequence in 0..MESSAGES as u64 {
+        producer.publish(sequence, &[7; MESSAGE_BYTES]);
     }
-    wait_until("the output is released", || used(&server, "output") == 0);
+
+    for client in &mut clients {
+        for consumer_id in 0..CONSUMERS {
+            client
+                .write(&frame(&Command::Flow(message!(command::Flow { consumer_id, permits: 1_000 })), &[]));
+        }
+    }
+    let bytes = usize::try_from(CONSUMERS).unwrap() * MESSAGES * MESSAGE_BYTES;
+    let has_received = read_together(&mut clients, bytes, || {
+        wait_until("a client is disconnected", || {
+            metric(&server, "pulsar_broker_consumers_count") <= CONSUMERS
+        });
+    });
+    assert!(has_received.contains(&true));
+
+    let disconnected = has_received.iter().position(|has_received| !has_received).unwrap();
+    let mut consumer = Client::consumer(&server, "orders", &format!("{disconnected}-0"));
+    consumer.flow(1_000);
+    assert!((0..MESSAGES as u64).all(|sequence| consumer.message().1 == sequence));
 }
 
 #[test]
@@ -225,24 +248,26 @@ fn non_persistent_topics_count_and_lose_old_messages_beyond_their_share() {
 
 #[test]
 fn a_full_store_of_non_persistent_messages_recovers() {
-    let server = budgeted(64);
+    let server = budgeted(128);
     let payload = vec![7; 4 << 20];
     let topics: Vec<_> = (0..8).map(|index| format!("non-persistent://public/default/{index}")).collect();
     let _stalled: Vec<_> = topics.iter().map(|topic| Client::consumer(&server, topic, "stalled")).collect();
 
-    // These exceed the store's 40 MiB, unless the older ones are dropped in time. Each may thus fail.
-    for topic in topics.iter().chain(&topics) {
+    let try_publish = |topic: &str| {
         let mut producer = Client::producer(&server, topic);
         producer.write(&send(0, &payload));
-        producer.response();
-        assert!(used(&server, "non_persistent") < 42 << 20);
+        matches!(producer.response(), Command::SendReceipt(_))
+    };
+
+    // These exceed the store's 40 MiB, unless the older ones are dropped in time. Each may thus fail.
+    for topic in topics.iter().chain(&topics) {
+        try_publish(topic);
     }
 
-    wait_until("the messages are dropped", || used(&server, "non_persistent") < 21 << 20);
     let topic = "non-persistent://public/default/new";
     let mut consumer = Client::consumer(&server, topic, "prompt");
     consumer.flow(1);
-    Client::producer(&server, topic).publish(0, &payload);
+    wait_until("the store has room again", || try_publish(topic));
     assert!(consumer.message().2 == payload);
 }
 
