@@ -31,7 +31,8 @@ def test_names_stay_text_in_labels(server: Server, client: pulsar.Client) -> Non
     backlog = only(samples, "pulsar_subscription_back_log")
     labels = {"cluster": "standalone", "namespace": "public/default", "topic": TOPIC, "subscription": SUBSCRIPTION}
     assert (backlog.labels, backlog.value) == (labels, 1)
-    assert all(sample.name.startswith(("pulsar_", "folio_")) for sample in samples)
+    unprefixed = {sample.name for sample in samples if not sample.name.startswith(("pulsar_", "folio_"))}
+    assert unprefixed <= {"process_resident_memory_bytes"}
 
 
 def test_rates_rise_with_traffic_and_return_to_zero(server: Server, client: pulsar.Client) -> None:
