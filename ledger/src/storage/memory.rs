@@ -88,6 +88,11 @@ impl MemoryStorage {
         self
     }
 
+    /// Returns the bytes that count towards the limit of [`with_max_bytes`](Self::with_max_bytes).
+    pub fn used_bytes(&self) -> usize {
+        self.state.lock().used_bytes
+    }
+
     /// Appends synchronously. Moves the entries out of `append` only on success.
     pub(crate) fn append_now(&self, append: &mut Append) -> Result<Appended, StoreError> {
         let bytes = LedgerTable::check_size(append, &self.capabilities())?;

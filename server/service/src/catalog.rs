@@ -8,6 +8,7 @@
 
 pub mod lock;
 mod marker;
+mod memory;
 mod migrate;
 mod salvage;
 mod shared;
@@ -30,6 +31,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use self::lock::ClusterLock;
+use self::memory::Usage;
 pub use self::salvage::{SalvagedRecords, SalvagedValues};
 pub use self::shared::raw::RawCatalog;
 use self::shared::{ReadError, Shared};
@@ -152,6 +154,7 @@ impl Record {
 /// A copy of all records.
 pub struct Catalog {
     records: Mutex<BTreeMap<Key, Record>>,
+    pub(crate) memory: Usage,
     /// Set once the records are loaded.
     loaded: OnceLock<LedgerFactory>,
     is_valid: FieldCheck,
@@ -170,17 +173,12 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Returns an estimate of the memory of the records, most of which have a few small fields.
-    pub(crate) fn estimated_bytes(&self) -> u64 {
-        const RECORD_BYTES: u64 = 1 << 10;
-        self.records.lock().len() as u64 * RECORD_BYTES
-    }
-
     /// Creates an empty copy of the catalogue of `cluster`, or of a single server.
     pub fn new(cluster: Option<&Cluster>, is_valid: FieldCheck) -> Self {
         let shared = cluster.map(|cluster| Arc::new(Shared::new(cluster.metadata(), is_valid)));
         Self {
             records: Mutex::default(),
+            memory: Usage::new(u64::MAX),
             loaded: OnceLock::new(),
             is_valid,
             unapplied: Unapplied::default(),
@@ -191,6 +189,11 @@ impl Catalog {
             cluster_lock: cluster.map(|cluster| ClusterLock::new(cluster.lock(lock::NAME))),
             shared: shared.map_or_else(OnceLock::new, OnceLock::from),
         }
+    }
+
+    /// Refuses the changes that would make the records take more than about `bytes` of memory.
+    pub(crate) fn with_max_bytes(self, bytes: u64) -> Self {
+        Self { memory: Usage::new(bytes), ..self }
     }
 
     fn is_in_cluster(&self) -> bool {
@@ -290,6 +293,7 @@ impl Catalog {
             let message = format!("the settings of {} must be at most {MAX_RECORD_BYTES} bytes long", key.1);
             return Err(Refusal::permanent(message));
         }
+        self.memory.check_room(key, &previous, &record)?;
         Ok(Some(record))
     }
 

@@ -102,7 +102,8 @@ impl Service {
         cluster: Option<Cluster>,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Arc<Self>, Error> {
-        let catalog = Arc::new(Catalog::new(cluster.as_ref(), fields::is_valid));
+        let catalog = Catalog::new(cluster.as_ref(), fields::is_valid);
+        let catalog = Arc::new(catalog.with_max_bytes(settings.budget_share(4) as u64));
         let member = Arc::new(Member::new(cluster, &settings).map_err(Error::Config)?);
         let settings = Arc::new(settings);
         let topics =

@@ -236,6 +236,7 @@ impl Shared {
                 position.versions.remove(&key);
                 records.remove(&key)
             };
+            catalog.memory.on_replaced(&key, previous.as_ref(), records.get(&key));
             catalog.notify_filtered(&key, previous.as_ref(), records.get(&key));
             if is_foreign {
                 catalog.unapplied.add(&key, previous.as_ref(), records.get(&key), head.sequence);

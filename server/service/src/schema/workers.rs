@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn the_cache_evicts_the_least_recently_used_history_and_reloads_it() {
-        let (factory, mut cache) = (LedgerFactory::in_memory().unwrap(), Cache::new(MAX_HISTORY_BYTES));
+        let factory = LedgerFactory::in_memory().unwrap();
+        let mut cache = Cache::new(MAX_HISTORY_BYTES);
         let definition = Definition { data: vec![7; 999_000], ..Definition::default() };
         for topic in (1..20).flat_map(|index| ["0".to_owned(), index.to_string()]) {
             let store = Store { factory: &factory, topic: &topic };

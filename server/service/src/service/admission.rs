@@ -68,6 +68,10 @@ impl Service {
         request: &command::Producer,
         close: impl Fn() + Send + Sync + 'static,
     ) -> Result<Seat, Refusal> {
+        if !name.is_persistent {
+            self.topics.check_non_persistent_room()?;
+        }
+
         let (max, own) = (self.limit(&MAX_PRODUCERS, name), request.producer_name());
         let callback = (!request.encrypted()).then(|| Arc::new(close) as Callback);
         let is_waiting = request.access_mode() == command::AccessMode::WaitForExclusive;

@@ -29,7 +29,7 @@ pub fn measure_memory(service: Arc<Service>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
             let non_persistent = monitor.pass(&service.topics);
-            let catalog = service.catalog.estimated_bytes();
+            let catalog = service.catalog.memory.charged_bytes();
             service.measured_memory.non_persistent.set(non_persistent);
             service.measured_memory.catalog.set(catalog);
 
@@ -105,8 +105,9 @@ impl Service {
         let part = |name, description, bytes| MemoryPart { name, description, bytes };
         let process = process_bytes(usage.budget);
         let non_persistent = self.measured_memory.non_persistent.get();
-        let catalog = self.measured_memory.catalog.get();
-        let clients = usage.reserved.saturating_sub(process + non_persistent + catalog);
+        let catalog = self.catalog.memory.bytes();
+        let charged = process + non_persistent + self.measured_memory.catalog.get();
+        let clients = usage.reserved.saturating_sub(charged);
         let parts = vec![
             part("process", "Set aside for the process itself", process),
             part("topics", "Open topics and subscriptions", usage.topics),

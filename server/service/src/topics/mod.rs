@@ -8,7 +8,7 @@ pub mod stored;
 
 use std::sync::Arc;
 
-use folio_broker::ledger::storage::MetadataStore;
+use folio_broker::ledger::storage::{MemoryStorage, MetadataStore};
 use folio_broker::{Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies};
 use folio_sync::Mutex;
 
@@ -26,6 +26,7 @@ pub struct Topics {
     pub broker: Broker,
     /// Started on first use.
     non_persistent: Mutex<Option<Broker>>,
+    non_persistent_store: Arc<MemoryStorage>,
     pub(crate) settings: Arc<Settings>,
     pub catalog: Arc<Catalog>,
     pub(crate) policies: Arc<Policies>,
@@ -82,6 +83,7 @@ impl Topics {
         Ok(Self {
             broker: open(builder)?,
             non_persistent: Mutex::new(None),
+            non_persistent_store: non_persistent::new_store(&settings),
             settings,
             catalog,
             policies,

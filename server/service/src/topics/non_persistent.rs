@@ -1,5 +1,6 @@
 //! The broker that holds the non-persistent topics in memory, and the limits on that memory.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use folio_broker::ledger::storage::{MemoryMetadata, MemoryStorage};
@@ -11,13 +12,12 @@ use super::{Topics, broker_options, inherit};
 use crate::config::Settings;
 use crate::limits;
 use crate::policy::Policies;
+use crate::refusal::Refusal;
 
 /// The backlog at which a subscription loses its oldest messages.
 const BACKLOG_BYTES: u64 = 8 << 20;
 /// The age at which a topic's ledger is closed, and so is freed once no subscription needs it.
 const LEDGER_AGE: Duration = Duration::from_secs(2);
-/// What the store counts for an entry in addition to its payload.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 fn backlog_quota(settings: &Settings) -> u64 {
     BACKLOG_BYTES.max(2 * limits::max_frame_bytes(&settings.limits) as u64)
@@ -28,7 +28,31 @@ fn max_stored_bytes(settings: &Settings) -> u64 {
     (settings.budget_share(4) as u64).max(4 * backlog_quota(settings))
 }
 
+/// Creates the store of the non-persistent messages.
+pub(super) fn new_store(settings: &Settings) -> Arc<MemoryStorage> {
+    let max_bytes = usize::try_from(max_stored_bytes(settings)).unwrap_or(usize::MAX);
+    let max_entry_bytes = limits::max_entry_bytes(&settings.limits);
+    Arc::new(MemoryStorage::with_max_bytes(max_bytes).allowing_entry_bytes(max_entry_bytes))
+}
+
 impl Topics {
+    /// Fails if the non-persistent topics may have no room for another message.
+    ///
+    /// A failed append closes its producer, and the protocol has no field for the reason. The client learns it from
+    /// this refusal when it reconnects, and resends its messages once there is room.
+    pub(crate) fn check_non_persistent_room(&self) -> Result<(), Refusal> {
+        let max_bytes = max_stored_bytes(&self.settings);
+        let needed = self.non_persistent_store.used_bytes() + limits::max_entry_bytes(&self.settings.limits);
+        if needed as u64 <= max_bytes {
+            return Ok(());
+        }
+        Err(Refusal::temporary(format!(
+            "non-persistent messages have filled their {} MiB of the server's memory budget; \
+             wait for their consumers, or raise `memoryBudgetMB`",
+            max_bytes >> 20
+        )))
+    }
+
     pub(super) fn start_non_persistent(&self) -> Result<Broker, folio_broker::Error> {
         let settings = &self.settings;
         let mut options = broker_options(BrokerOptions::default(), &settings.limits);
@@ -40,9 +64,6 @@ impl Topics {
 
         let mut cache = CacheOptions::default();
         cache.budget = cache.budget.min(settings.budget_share(32) as u64);
-        let max_bytes = usize::try_from(max_stored_bytes(settings)).unwrap_or(usize::MAX);
-        let log = MemoryStorage::with_max_bytes(max_bytes)
-            .allowing_entry_bytes(limits::max_entry_bytes(&settings.limits));
 
         // With a budget, the broker counts its memory. The server charges that to the persistent broker's budget.
         self.member
@@ -55,7 +76,7 @@ impl Topics {
             .options(options)
             .default_policies(policies)
             .inherited_policies(inherit(&self.policies, Policies::of_non_persistent))
-            .with_stores(log, MemoryMetadata::new())
+            .with_stores(Arc::clone(&self.non_persistent_store), MemoryMetadata::new())
     }
 }
 
@@ -70,11 +91,7 @@ impl Monitor {
     /// Returns the memory of the non-persistent topics, in bytes.
     pub(crate) fn pass(&mut self, topics: &Topics) -> u64 {
         let Some(broker) = topics.non_persistent_broker() else { return 0 };
-        let mut stored_bytes = 0;
-        broker.visit_open_topics(|topic| {
-            let stored = topic.ledger().statistics();
-            stored_bytes += stored.bytes + stored.entries * ENTRY_OVERHEAD_BYTES;
-        });
+        let stored_bytes = topics.non_persistent_store.used_bytes() as u64;
 
         // Delivery is at most once, so slow consumers lose messages before all producers are refused.
         let earlier_ends = std::mem::take(&mut self.ends);

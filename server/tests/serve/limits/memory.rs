@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use folio::Server;
-use folio_test_support::wait_until;
+use folio_test_support::{TempDir, wait_until};
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
@@ -247,37 +247,90 @@ fn non_persistent_topics_count_and_lose_old_messages_beyond_their_share() {
 }
 
 #[test]
-fn a_full_store_of_non_persistent_messages_recovers() {
+fn a_full_store_of_non_persistent_messages_names_the_cause_and_recovers() {
     let server = budgeted(128);
     let payload = vec![7; 4 << 20];
     let topics: Vec<_> = (0..8).map(|index| format!("non-persistent://public/default/{index}")).collect();
     let _stalled: Vec<_> = topics.iter().map(|topic| Client::consumer(&server, topic, "stalled")).collect();
 
+    // Returns the refusal of the producer, if there is one.
     let try_publish = |topic: &str| {
-        let mut producer = Client::producer(&server, topic);
-        producer.write(&send(0, &payload));
-        matches!(producer.response(), Command::SendReceipt(_))
+        let mut client = Client::connect(server.address());
+        if let Command::Error(error) = client.request(&producer(topic, ID)) {
+            return Some(error);
+        }
+        client.write(&send(0, &payload));
+        assert!(matches!(client.response(), Command::SendReceipt(_)));
+        None
     };
 
-    // These exceed the store's 40 MiB, unless the older ones are dropped in time. Each may thus fail.
-    for topic in topics.iter().chain(&topics) {
-        try_publish(topic);
-    }
+    // Two rounds exceed the store's 40 MiB, unless the older messages are dropped in time.
+    let refusal = topics.iter().cycle().take(1_000).find_map(|topic| try_publish(topic)).unwrap();
+    assert_eq!(refusal.error(), ErrorCode::ServiceNotReady);
+    assert!(refusal.message.contains("non-persistent messages have filled their 40 MiB"), "{refusal:?}");
+    Client::producer(&server, "persistent").publish(0, b"stored");
 
     let topic = "non-persistent://public/default/new";
     let mut consumer = Client::consumer(&server, topic, "prompt");
     consumer.flow(1);
-    wait_until("the store has room again", || try_publish(topic));
+    wait_until("the store has room again", || try_publish(topic).is_none());
     assert!(consumer.message().2 == payload);
 }
 
-#[test]
-fn the_catalogue_counts() {
-    let server = budgeted(64);
-    for index in 0..20 {
-        change(&server, "PUT", &format!("namespaces/public/n{index}"), "");
+/// Creates namespaces with large properties until the server refuses. Returns their number and the refusal.
+fn fill_catalogue(server: &Server) -> (usize, String) {
+    let properties = format!(r#"{{"text":"{}"}}"#, "x".repeat(16_000));
+    for count in 1..1_000 {
+        let path = format!("namespaces/public/n{count}");
+        let created = http(server, "PUT", &path, "");
+        if created.0 >= 300 {
+            return (count - 1, created.1);
+        }
+
+        let response = http(server, "PUT", &format!("{path}/properties"), &properties);
+        if response.0 >= 300 {
+            change(server, "DELETE", &path, "");
+            return (count - 1, response.1);
+        }
     }
-    wait_until("the records count", || used(&server, "catalog") >= 20 << 10);
+    panic!("the catalogue has no limit");
+}
+
+#[test]
+fn the_catalogue_is_limited_to_its_share_and_leaves_room_for_clients() {
+    let server = budgeted(16);
+    let empty = used(&server, "catalog");
+
+    let (count, refusal) = fill_catalogue(&server);
+    assert!((220..260).contains(&count), "{count} records of 16 KB fit");
+    assert!(refusal.contains("have filled their 4 MiB") && refusal.contains("`memoryBudgetMB`"), "{refusal}");
+    assert!(used(&server, "catalog") > 4_000_000);
+    Client::producer(&server, "orders").publish(0, b"stored");
+
+    for index in 1..=count {
+        change(&server, "DELETE", &format!("namespaces/public/n{index}"), "");
+    }
+    assert_eq!(used(&server, "catalog"), empty);
+}
+
+#[test]
+fn a_catalogue_beyond_its_share_still_serves_clients_and_can_shrink() {
+    let directory = TempDir::new("catalogue-budget");
+    let open = |mebibytes| {
+        Server::builder().set("memoryBudgetMB", mebibytes).unwrap().open(directory.path()).unwrap()
+    };
+    let server = open("44");
+    fill_catalogue(&server);
+    drop(server);
+
+    // The records alone exceed the 10 MiB at which this server refuses clients.
+    let server = open("16");
+    assert!(used(&server, "catalog") > 10 << 20);
+    // The budget is charged once a second.
+    thread::sleep(Duration::from_millis(1_200));
+    Client::producer(&server, "orders").publish(0, b"stored");
+    assert!(http(&server, "PUT", "namespaces/public/another", "").1.contains("have filled their 4 MiB"));
+    change(&server, "DELETE", "namespaces/public/n1", "");
 }
 
 #[test]
