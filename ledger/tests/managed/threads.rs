@@ -63,6 +63,41 @@ fn opening_and_dropping_cursors_does_not_block_appends() {
     append_while(|ledger| drop(ledger.cursor(Position::EARLIEST, || ())));
 }
 
+#[test]
+fn releasing_the_cache_does_not_disturb_a_reader() {
+    let process = Process::new(MemoryStorage::new(), MemoryMetadata::new(), LedgerOptions::default());
+    let ledger = process.open("orders");
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    let is_done = AtomicBool::new(false);
+
+    let read_next = || {
+        let (sender, receiver) = mpsc::channel();
+        cursor.read(10, Vec::new(), move |read| sender.send(read).unwrap());
+        receiver.recv_timeout(HANG_TIMEOUT).ok()?.ok()
+    };
+    let first_wrong = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                ledger.release_idle_cache();
+                std::thread::yield_now();
+            }
+        });
+        let first_wrong = (0..quick_or_long(500_u32, 50_000)).find(|number| {
+            let payload = Bytes::from(number.to_string());
+            let is_stored = wait(ledger.append_future(payload.clone())).is_ok();
+            let is_read =
+                read_next().is_some_and(|read| read.iter().map(|entry| &entry.payload).eq([&payload]));
+            !(is_stored && is_read && cursor.mark_delete(cursor.position()).is_ok())
+        });
+        is_done.store(true, Ordering::Relaxed);
+        first_wrong
+    });
+
+    drop((cursor, ledger));
+    process.shut();
+    assert_eq!(first_wrong, None);
+}
+
 /// Races appends and reads with a close, delete, terminate, shutdown or flush. Asserts that the number of
 /// completions matches the appends, and that the store is released.
 fn race_appends_with_close(round: u64, handover: Handover) {

@@ -119,6 +119,12 @@ impl Run {
             }
             48..60 if ledger.state() == LedgerState::Terminated => self.drop_handle(handle),
             60..80 if self.model.may_be_fenced(handle) => self.drop_handle(handle),
+            80..100 => {
+                self.counts.add("idle caches released");
+                // The second call finds that nothing has happened since the first.
+                ledger.release_idle_cache();
+                ledger.release_idle_cache();
+            }
             _ => {}
         }
     }

@@ -6,7 +6,7 @@ use folio_wire::protocol::command::ErrorCode;
 use folio_wire::protocol::{Command, command};
 
 use super::world::{SMALL_BUDGET_MEBIBYTES, World};
-use super::{consuming, lifecycle, publishing};
+use super::{cluster, consuming, lifecycle, publishing};
 use crate::client::{Client, connect};
 use crate::http::Request;
 
@@ -53,7 +53,7 @@ fn fill(world: &World, namespace: &str) -> Vec<Client> {
 
 /// Keeps the budget full for long enough that idle topics are unloaded.
 ///
-/// Meanwhile a connected producer publishes, a consumer receives, and the server may crash.
+/// Meanwhile a connected producer publishes, a consumer receives, and the server may crash or take over from another.
 pub(super) fn exhaust(world: &mut World) -> Option<()> {
     if !world.settings.contains(&format!("memoryBudgetMB={SMALL_BUDGET_MEBIBYTES}")) {
         return None;
@@ -73,6 +73,8 @@ pub(super) fn exhaust(world: &mut World) -> Option<()> {
     consuming::receive(world);
     if world.random.one_in(3) {
         lifecycle::crash(world);
+    } else if world.random.one_in(2) {
+        cluster::fail_over(world);
     }
 
     drop(clients);
