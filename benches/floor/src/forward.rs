@@ -1,36 +1,44 @@
 //! A single-threaded server that acknowledges each entry and passes it to a consumer, without storing it.
 //!
-//! It serves only what `folio perf run --url` needs: one producer or consumer for each connection, and
-//! consumers that stay connected. It verifies no checksum, ignores acknowledgements, and drops the entries of
-//! a topic without consumers. Every subscription assigns entries to its consumers by key.
+//! It serves only what the load generators need: a connection has either producers or consumers, and a consumer stays
+//! connected until it has all its entries. It verifies no checksum and ignores acknowledgements. Every subscription
+//! assigns entries to its consumers by key, and retains them in memory while it has none. A topic whose name ends in
+//! `-of-N` has `N` partitions.
 
-use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Read};
+use std::collections::{HashMap, VecDeque};
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, PROTOCOL_VERSION, command};
 use folio_wire::{Entry, message};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
+use rustls::ServerConfig;
 
+use crate::consumer::{Backlog, Consumer, Header};
 use crate::socket::Socket;
+use crate::stream::Stream;
 
-const LISTENER: Token = Token(usize::MAX);
+const LISTENERS: Token = Token(usize::MAX);
 const READ_BYTES: usize = 256 << 10;
 /// The number of undelivered bytes above which producers are not read.
 const MAX_BUFFERED_BYTES: usize = 2 << 20;
 /// The first bytes of an `Ack` command: the tag and the value of its type.
 const ACK: [u8; 2] = [8, 10];
 
+#[derive(Default)]
 struct Subscription {
     name: String,
-    /// The indexes of the consumers' sockets.
-    consumers: Vec<usize>,
+    /// The index of each consumer's socket, and its ID.
+    consumers: Vec<(usize, u64)>,
+    /// The entries for the next consumer, or `None` if the subscription has one or was deleted.
+    backlog: Option<Backlog>,
 }
 
+#[derive(Default)]
 struct Topic {
-    name: String,
     next_entry: i64,
     subscriptions: Vec<Subscription>,
 }
@@ -38,8 +46,10 @@ struct Topic {
 #[derive(Default)]
 struct Server {
     url: String,
+    tls_url: Option<String>,
     sockets: Vec<Option<Socket>>,
     topics: Vec<Topic>,
+    topic_indexes: HashMap<String, usize>,
     /// The sockets of all consumers, which are written at the end of each pass.
     consumers: Vec<usize>,
     /// The other sockets that may have input, in the order in which they are read.
@@ -48,12 +58,20 @@ struct Server {
     buffered: usize,
 }
 
-/// Serves `address` until the process is killed.
-pub(crate) fn serve(address: SocketAddr) -> io::Result<()> {
-    let mut listener = TcpListener::bind(address)?;
-    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1_024));
-    poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-    let mut server = Server { url: format!("pulsar://{}", listener.local_addr()?), ..Server::default() };
+/// Serves `address`, and the address in `tls` with its configuration, until the process is killed.
+pub(crate) fn serve(address: SocketAddr, tls: Option<(SocketAddr, Arc<ServerConfig>)>) -> io::Result<()> {
+    let mut server = Server { url: format!("pulsar://{address}"), ..Server::default() };
+    let mut listeners = vec![(TcpListener::bind(address)?, None)];
+    if let Some((address, config)) = tls {
+        server.tls_url = Some(format!("pulsar+ssl://{address}"));
+        listeners.push((TcpListener::bind(address)?, Some(config)));
+    }
+
+    let mut poll = Poll::new()?;
+    for (listener, _) in &mut listeners {
+        poll.registry().register(listener, LISTENERS, Interest::READABLE)?;
+    }
+    let mut events = Events::with_capacity(1_024);
     let mut input = vec![0; MAX_FRAME_BYTES + READ_BYTES];
     loop {
         let has_work = !server.readable.is_empty() && server.buffered < MAX_BUFFERED_BYTES;
@@ -62,11 +80,13 @@ pub(crate) fn serve(address: SocketAddr) -> io::Result<()> {
             result => result?,
         }
         for event in &events {
-            if event.token() == LISTENER {
-                server.accept(&listener, &poll)?;
+            if event.token() == LISTENERS {
+                for (listener, config) in &listeners {
+                    server.accept(listener, config.as_ref(), &poll)?;
+                }
             } else if let Some(socket) = &mut server.sockets[event.token().0] {
                 socket.is_closing |= event.is_read_closed();
-                if !std::mem::replace(&mut socket.is_readable, true) && socket.consumer.is_none() {
+                if !std::mem::replace(&mut socket.is_readable, true) && !socket.is_consuming {
                     server.readable.push_back(event.token().0);
                 }
             }
@@ -76,7 +96,12 @@ pub(crate) fn serve(address: SocketAddr) -> io::Result<()> {
 }
 
 impl Server {
-    fn accept(&mut self, listener: &TcpListener, poll: &Poll) -> io::Result<()> {
+    fn accept(
+        &mut self,
+        listener: &TcpListener,
+        config: Option<&Arc<ServerConfig>>,
+        poll: &Poll,
+    ) -> io::Result<()> {
         loop {
             let mut stream = match listener.accept() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
@@ -85,7 +110,7 @@ impl Server {
             stream.set_nodelay(true)?;
             let token = Token(self.sockets.len());
             poll.registry().register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-            self.sockets.push(Some(Socket::new(stream)));
+            self.sockets.push(Some(Socket::new(Stream::new(stream, config)?)));
         }
     }
 
@@ -109,7 +134,7 @@ impl Server {
 
     /// Reads and writes a socket, and closes it if either fails.
     fn visit(&mut self, index: usize, input: &mut [u8]) {
-        let is_due = |socket: &mut Socket| socket.is_readable || !socket.output.is_empty();
+        let is_due = |socket: &mut Socket| socket.is_readable || socket.has_output();
         let Some(mut socket) = self.sockets[index].take_if(is_due) else { return };
         match self.exchange(index, &mut socket, input) {
             Ok(()) => {
@@ -122,7 +147,10 @@ impl Server {
                 if !matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) {
                     eprintln!("closing a connection: {error}");
                 }
-                self.remove_consumer(index, &mut socket);
+                for id in socket.consumer_ids() {
+                    self.remove_consumer(index, &mut socket, id);
+                }
+                self.consumers.retain(|other| *other != index);
             }
         }
     }
@@ -131,7 +159,7 @@ impl Server {
         while socket.is_readable {
             self.read(index, socket, input)?;
             // A consumer is drained, because its permits may be all that lets the producers continue.
-            if socket.consumer.is_none() {
+            if !socket.is_consuming {
                 break;
             }
         }
@@ -141,12 +169,9 @@ impl Server {
     /// Reads once, and handles the complete frames.
     fn read(&mut self, index: usize, socket: &mut Socket, input: &mut [u8]) -> io::Result<()> {
         let start = socket.partial.len();
-        let bytes = match socket.stream.read(&mut input[start..start + READ_BYTES]) {
-            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
-            result => result?,
-        };
-        socket.is_readable = bytes == READ_BYTES || bytes > 0 && socket.is_closing;
+        let bytes = socket.stream.read(&mut input[start..start + READ_BYTES])?;
+        let may_have_more = socket.is_closing || socket.stream.buffers_input();
+        socket.is_readable = bytes == READ_BYTES || bytes > 0 && may_have_more;
         input[..start].copy_from_slice(&socket.partial);
         let mut unread = &input[..start + bytes];
         while let Some((frame, rest)) = Frame::split(unread, MAX_FRAME_BYTES).map_err(io::Error::other)? {
@@ -167,24 +192,28 @@ impl Server {
         let metadata = Entry::parse_trusted(entry).map_err(io::Error::other)?.metadata;
         let key = metadata.partition_key.unwrap_or_default();
         let hash = key.iter().fold(0_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x9e37_79b1));
-        let topic = self.topics.get_mut(producer.topic).ok_or_else(|| io::Error::other("no producer"))?;
-        let id = message!(command::MessageId { ledger: 0, entry: topic.next_entry });
+        let topic =
+            producer.producers.get(&send.producer_id).ok_or_else(|| io::Error::other("no producer"))?;
+        let topic = &mut self.topics[*topic];
+        let header = Header { entry_id: topic.next_entry, messages: metadata.messages(), bytes: entry.len() };
         topic.next_entry += 1;
-        for Subscription { consumers, .. } in &topic.subscriptions {
-            let index = consumers.get(((hash >> 16) as usize * consumers.len()) >> 16);
-            let Some(socket) = index.and_then(|index| self.sockets[*index].as_mut()) else { continue };
-            let consumer_id = socket.consumer.unwrap_or_default();
-            socket.deliver(metadata.messages(), |out| {
-                let message = message!(command::Message { consumer_id, message_id: id.clone() });
-                Command::Message(message).encode_frame(entry.len(), out);
-                out.extend_from_slice(entry);
-            });
-            self.buffered += entry.len();
+
+        for Subscription { consumers, backlog, .. } in &mut topic.subscriptions {
+            if let Some(backlog) = backlog {
+                backlog.push(header, entry);
+            } else if let Some((index, id)) = consumers.get(((hash >> 16) as usize * consumers.len()) >> 16)
+                && let Some(socket) = &mut self.sockets[*index]
+            {
+                socket.deliver(*id, header, entry);
+                self.buffered += entry.len();
+            }
         }
+
         let receipt = message!(command::SendReceipt {
             producer_id: send.producer_id,
             sequence_id: send.sequence_id,
-            message_id: Some(id),
+            message_id: Some(message!(command::MessageId { ledger: 0, entry: header.entry_id })),
+            highest_sequence_id: send.highest_sequence_id,
         });
         Command::SendReceipt(receipt).encode_frame(0, &mut producer.output);
         Ok(())
@@ -195,7 +224,7 @@ impl Server {
         let success = |request_id| Command::Success(message!(command::Success { request_id }));
         let reply = match request {
             Command::Flow(flow) => {
-                socket.flow(flow.permits);
+                socket.flow(flow.consumer_id, flow.permits);
                 return Ok(());
             }
             Command::Ping(empty) => Command::Pong(empty),
@@ -204,37 +233,39 @@ impl Server {
             }
             Command::PartitionedMetadata(request) => {
                 Command::PartitionedMetadataResponse(message!(command::PartitionedMetadataResponse {
-                    request_id: request.request_id
+                    request_id: request.request_id,
+                    failed: Some(false),
+                    partitions: request.topic.rsplit_once("-of-").and_then(|(_, count)| count.parse().ok()),
                 }))
             }
             Command::Lookup(request) => Command::LookupResponse(message!(command::LookupResponse {
                 request_id: request.request_id,
                 broker_url: Some(self.url.clone()),
+                broker_url_tls: self.tls_url.clone(),
                 outcome: Some(command::LookupOutcome::Connect.into()),
             })),
             Command::Producer(request) => {
-                socket.topic = self.topic(request.topic);
+                socket.producers.insert(request.producer_id, self.topic(request.topic));
                 Command::ProducerSuccess(message!(command::ProducerSuccess {
                     request_id: request.request_id,
                     producer_name: request.producer_name.unwrap_or_else(|| format!("producer-{index}")),
                 }))
             }
-            Command::Subscribe(request) if socket.consumer.is_none() => {
-                (socket.topic, socket.consumer) = (self.topic(request.topic), Some(request.consumer_id));
-                let subscriptions = &mut self.topics[socket.topic].subscriptions;
-                match subscriptions.iter_mut().find(|other| other.name == request.subscription) {
-                    Some(subscription) => subscription.consumers.push(index),
-                    None => subscriptions
-                        .push(Subscription { name: request.subscription, consumers: vec![index] }),
-                }
-                self.consumers.push(index);
+            Command::Subscribe(request) => {
+                self.subscribe(index, socket, &request);
                 success(request.request_id)
             }
             Command::CloseProducer(request) => success(request.request_id),
-            Command::CloseConsumer(command::ConsumerRequest { request_id, .. })
-            | Command::Unsubscribe(command::Unsubscribe { request_id, .. }) => {
-                self.remove_consumer(index, socket);
-                success(request_id)
+            Command::CloseConsumer(request) => {
+                let subscription = self.remove_consumer(index, socket, request.consumer_id);
+                if let Some(subscription) = subscription.filter(|found| found.consumers.is_empty()) {
+                    subscription.backlog = Some(Backlog::default());
+                }
+                success(request.request_id)
+            }
+            Command::Unsubscribe(request) => {
+                self.remove_consumer(index, socket, request.consumer_id);
+                success(request.request_id)
             }
             other => return Err(io::Error::other(format!("unsupported command type {}", other.kind()))),
         };
@@ -244,18 +275,36 @@ impl Server {
 
     /// Returns the index of the topic `name`, which is created if necessary.
     fn topic(&mut self, name: String) -> usize {
-        self.topics.iter().position(|topic| topic.name == name).unwrap_or_else(|| {
-            self.topics.push(Topic { name, next_entry: 0, subscriptions: Vec::new() });
+        *self.topic_indexes.entry(name).or_insert_with(|| {
+            self.topics.push(Topic::default());
             self.topics.len() - 1
         })
     }
 
-    fn remove_consumer(&mut self, index: usize, socket: &mut Socket) {
-        if socket.consumer.take().is_some() {
-            self.consumers.retain(|other| *other != index);
-            for subscription in &mut self.topics[socket.topic].subscriptions {
-                subscription.consumers.retain(|other| *other != index);
-            }
+    fn subscribe(&mut self, index: usize, socket: &mut Socket, request: &command::Subscribe) {
+        let topic = self.topic(request.topic.clone());
+        let subscriptions = &mut self.topics[topic].subscriptions;
+        let found = subscriptions.iter().position(|other| other.name == request.subscription);
+        let number = found.unwrap_or_else(|| {
+            subscriptions
+                .push(Subscription { name: request.subscription.clone(), ..Subscription::default() });
+            subscriptions.len() - 1
+        });
+
+        let id = request.consumer_id;
+        subscriptions[number].consumers.push((index, id));
+        let backlog = subscriptions[number].backlog.take().unwrap_or_default();
+        socket.add_consumer(id, Consumer::new(id, topic, number, backlog));
+        if !std::mem::replace(&mut socket.is_consuming, true) {
+            self.consumers.push(index);
         }
+    }
+
+    /// Removes a consumer, and returns its subscription.
+    fn remove_consumer(&mut self, index: usize, socket: &mut Socket, id: u64) -> Option<&mut Subscription> {
+        let consumer = socket.remove_consumer(id)?;
+        let subscription = &mut self.topics[consumer.topic].subscriptions[consumer.subscription];
+        subscription.consumers.retain(|other| *other != (index, id));
+        Some(subscription)
     }
 }

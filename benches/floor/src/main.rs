@@ -6,8 +6,11 @@
     reason = "benchmarks are not model-checked, so they use std clocks"
 )]
 
+mod consumer;
 mod forward;
+mod probe;
 mod socket;
+mod stream;
 mod sync;
 
 use std::error::Error;
@@ -17,8 +20,9 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
 
-const USAGE: &str = "usage: folio-benches-floor forward ADDRESS
-       folio-benches-floor sync DIRECTORY BYTES_PER_SYNC INTERVAL_MICROS MILLIS";
+const USAGE: &str = "usage: folio-benches-floor forward ADDRESS [TLS_ADDRESS CERTIFICATE KEY]
+       folio-benches-floor buffered|direct DIRECTORY BYTES_PER_SYNC INTERVAL_MICROS MILLIS
+       folio-benches-floor probe DIRECTORY MILLIS";
 
 fn parse<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, String> {
     text.parse().map_err(|error| format!("{name} `{text}`: {error}"))
@@ -26,12 +30,25 @@ fn parse<T: FromStr<Err: Display>>(name: &str, text: &str) -> Result<T, String> 
 
 fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
     match *arguments {
-        ["forward", address] => Ok(forward::serve(parse("ADDRESS", address)?)?),
-        ["sync", directory, bytes, interval, millis] => {
+        ["forward", address] => Ok(forward::serve(parse("ADDRESS", address)?, None)?),
+        ["forward", address, tls_address, certificate, key] => {
+            let config = stream::tls_config(Path::new(certificate), Path::new(key))?;
+            Ok(forward::serve(
+                parse("ADDRESS", address)?,
+                Some((parse("TLS_ADDRESS", tls_address)?, config)),
+            )?)
+        }
+        [mode @ ("buffered" | "direct"), directory, bytes, interval, millis] => {
             let bytes = parse("BYTES_PER_SYNC", bytes)?;
             let interval = Duration::from_micros(parse::<u32>("INTERVAL_MICROS", interval)?.into());
             let time = Duration::from_millis(parse("MILLIS", millis)?);
-            let report = sync::measure(Path::new(directory), bytes, interval, time);
+            let report = sync::measure(Path::new(directory), mode == "direct", bytes, interval, time);
+            println!("{}", report.map_err(|error| format!("{directory}: {error}"))?);
+            Ok(())
+        }
+        ["probe", directory, millis] => {
+            let report =
+                probe::measure(Path::new(directory), Duration::from_millis(parse("MILLIS", millis)?));
             println!("{}", report.map_err(|error| format!("{directory}: {error}"))?);
             Ok(())
         }

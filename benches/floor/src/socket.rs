@@ -1,17 +1,21 @@
-//! The buffers of one connection, and the permits of its consumer.
+//! The buffers, producers and consumers of one connection.
 
-use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Write};
+use std::collections::BTreeMap;
+use std::io;
 
-use mio::net::TcpStream;
+use crate::consumer::{Consumer, Header};
+use crate::stream::Stream;
 
-/// A connection with at most one producer or consumer.
+/// A connection with either producers or consumers.
 pub(crate) struct Socket {
-    pub(crate) stream: TcpStream,
-    /// The index of the producer's or consumer's topic.
-    pub(crate) topic: usize,
-    /// The consumer's ID, if the connection has one.
-    pub(crate) consumer: Option<u64>,
+    pub(crate) stream: Stream,
+    /// The index of each producer's topic.
+    pub(crate) producers: BTreeMap<u64, usize>,
+    consumers: BTreeMap<u64, Consumer>,
+    /// The bytes that wait for the permits of all consumers.
+    held_bytes: usize,
+    /// Whether the connection has ever had a consumer.
+    pub(crate) is_consuming: bool,
     /// Whether the socket may have unread input.
     pub(crate) is_readable: bool,
     /// Whether the peer has closed its side, so that no event follows a short read.
@@ -21,68 +25,67 @@ pub(crate) struct Socket {
     pub(crate) output: Vec<u8>,
     /// The length of the prefix of `output` that has been written.
     written: usize,
-    permits: i64,
-    /// The frames that wait for permits, and the size and the number of messages of each.
-    held: Vec<u8>,
-    held_sizes: VecDeque<(usize, u32)>,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream) -> Self {
+    pub(crate) fn new(stream: Stream) -> Self {
         Self {
             stream,
-            topic: 0,
-            consumer: None,
+            producers: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+            held_bytes: 0,
+            is_consuming: false,
             is_readable: false,
             is_closing: false,
             partial: Vec::new(),
             output: Vec::new(),
             written: 0,
-            permits: 0,
-            held: Vec::new(),
-            held_sizes: VecDeque::new(),
         }
     }
 
     /// Returns the number of bytes that wait for the socket or for permits.
     pub(crate) fn buffered_bytes(&self) -> usize {
-        self.output.len() - self.written + self.held.len()
+        self.output.len() - self.written + self.held_bytes
     }
 
-    /// Queues the frame that `encode` appends, or holds it back if there are no permits.
-    pub(crate) fn deliver(&mut self, messages: u32, encode: impl FnOnce(&mut Vec<u8>)) {
-        if self.permits > 0 {
-            self.permits -= i64::from(messages);
-            encode(&mut self.output);
-        } else {
-            let before = self.held.len();
-            encode(&mut self.held);
-            self.held_sizes.push_back((self.held.len() - before, messages));
-        }
+    pub(crate) fn has_output(&self) -> bool {
+        self.written < self.output.len() || self.stream.has_output()
     }
 
-    /// Adds `permits`, and queues the held frames that they cover.
-    pub(crate) fn flow(&mut self, permits: u32) {
-        self.permits += i64::from(permits);
-        let mut end = 0;
-        while self.permits > 0
-            && let Some((bytes, messages)) = self.held_sizes.pop_front()
-        {
-            end += bytes;
-            self.permits -= i64::from(messages);
-        }
-        self.output.extend_from_slice(&self.held[..end]);
-        self.held.drain(..end);
+    pub(crate) fn consumer_ids(&self) -> Vec<u64> {
+        self.consumers.keys().copied().collect()
     }
 
-    /// Writes the output with at most one system call. After a short write, the socket reports when it has room.
+    pub(crate) fn add_consumer(&mut self, id: u64, consumer: Consumer) {
+        self.held_bytes += consumer.held_bytes();
+        self.consumers.insert(id, consumer);
+    }
+
+    pub(crate) fn remove_consumer(&mut self, id: u64) -> Option<Consumer> {
+        let consumer = self.consumers.remove(&id)?;
+        self.held_bytes -= consumer.held_bytes();
+        Some(consumer)
+    }
+
+    fn with_consumer(&mut self, id: u64, action: impl FnOnce(&mut Consumer, &mut Vec<u8>)) {
+        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        self.held_bytes -= consumer.held_bytes();
+        action(consumer, &mut self.output);
+        self.held_bytes += consumer.held_bytes();
+    }
+
+    pub(crate) fn deliver(&mut self, id: u64, header: Header, entry: &[u8]) {
+        self.with_consumer(id, |consumer, output| consumer.deliver(header, entry, output));
+    }
+
+    pub(crate) fn flow(&mut self, id: u64, permits: u32) {
+        self.with_consumer(id, |consumer, output| consumer.flow(permits, output));
+    }
+
+    /// Writes as much of the output as the socket takes.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        if self.written < self.output.len() {
-            match self.stream.write(&self.output[self.written..]) {
-                Ok(bytes) => self.written += bytes,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
-            }
+        if self.has_output() {
+            self.written += self.stream.write(&self.output[self.written..])?;
             // Compacting only after half of the buffer keeps the copying linear.
             if self.written > self.output.len() / 2 {
                 self.output.drain(..std::mem::take(&mut self.written));

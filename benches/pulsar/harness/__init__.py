@@ -43,6 +43,8 @@ class Tuning:
 
     memory: str
     settings: tuple[str, ...]
+    # Whether every server also listens with TLS.
+    has_tls: bool = False
 
 
 PULSAR_SETTINGS = (
@@ -62,6 +64,8 @@ FAST = Tuning(
     "-XX:+UseParallelGC -Xms2g -Xmx2g -XX:MaxDirectMemorySize=4g",
     (*PULSAR_SETTINGS, "journalFlushWhenQueueEmpty=true"),
 )
+# For the Java client's loads: the memory of the second, and the group wait of the first, which saves CPU time.
+BATCHED = Tuning(FAST.memory, PULSAR_SETTINGS, has_tls=True)
 
 
 @dataclass(frozen=True)
@@ -75,8 +79,31 @@ class Target:
 
 
 @dataclass(frozen=True)
+class JavaClient:
+    """A load of the Java client, with a producer for each topic and a consumer for each Shared subscription."""
+
+    topics: int = 1
+    partitions: int = 0
+    subscriptions: int = 1
+    # Whether each subscription has its own connection. Otherwise all consumers share one, as all producers do.
+    has_own_connections: bool = False
+    # The messages that are published beforehand. Only their delivery is then measured.
+    backlog: int = 0
+    has_tls: bool = False
+
+    def describe(self) -> str:
+        counts = {"topics": self.topics, "partitions": self.partitions, "subscriptions": self.subscriptions}
+        parts = [f"{noun}: {count:,}" for noun, count in (counts | {"backlog": self.backlog}).items() if count]
+        parts += ["a connection for each subscription"] * self.has_own_connections + ["TLS"] * self.has_tls
+        return f"Java client; {'; '.join(parts)}"
+
+
+@dataclass(frozen=True)
 class Load:
-    """A scenario of `folio perf`, and the consumer settings that give pulsar-perf the same load."""
+    """A scenario of `folio perf`, and the consumer settings that give pulsar-perf the same load.
+
+    If `java` is set, only the payload, the rate, the tuning and the targets apply.
+    """
 
     scenario: str = "key-shared-500x20"
     subscription_type: str = "Key_Shared"
@@ -91,10 +118,22 @@ class Load:
     round_messages: int = 50_000
     tuning: Tuning = FRUGAL
     targets: tuple[Target, ...] = ()
+    java: JavaClient | None = None
+
+    @property
+    def writes(self) -> bool:
+        """Whether the measurement includes storing the messages."""
+        return not (self.java and self.java.backlog)
 
     def resolve(self, options: Options) -> "Load":
         """Returns the load with the rate and the number of producers that it has under `options`."""
         return replace(self, producers=self.producers or options.producers, rate=options.rate or self.rate)
+
+
+def batched(client: JavaClient, rate: int | None, target: float, goal: float) -> Load:
+    """Returns a load of 1 KiB messages, whose targets are shares of Pulsar's CPU time."""
+    targets = (Target("cpu", "pulsar", target, goal),)
+    return Load(payload_bytes=1 << 10, rate=rate, tuning=BATCHED, targets=targets, java=client)
 
 
 SAME_LATENCY = Target("e2e_p99", "baseline", 1)
@@ -119,6 +158,13 @@ LOADS = {
     "awaiting": Load(
         producers=1, outstanding=1, round_messages=2_000, tuning=FAST, targets=(Target("p50", "floor", 1.25, 1.1),)
     ),
+    "partitions": batched(JavaClient(partitions=16), None, 0.35, 0.2),
+    "partitions-tls": batched(JavaClient(partitions=16, has_tls=True), None, 0.35, 0.2),
+    "partitions-30k": batched(JavaClient(partitions=16), 30_000, 0.3, 0.2),
+    "backlog": batched(JavaClient(partitions=16, backlog=1_000_000), None, 0.2, 0.1),
+    "fan-out": batched(JavaClient(subscriptions=50), 1_000, 0.4, 0.2),
+    "fan-out-connections": batched(JavaClient(subscriptions=50, has_own_connections=True), 1_000, 0.4, 0.2),
+    "topics": batched(JavaClient(topics=2_000), 4_000, 0.3, 0.15),
 }
 
 

@@ -34,6 +34,8 @@ MAX_COMPILING = 0.05
 PACING_SECONDS = 0.001
 MAX_SYNC_BYTES = 16 << 20
 SYNC_SECONDS = 2
+# The messages that the Java load generator may have in flight.
+JAVA_IN_FLIGHT = 50_000
 LATENCIES = {"p50": "publish p50", "p99": "publish p99", "e2e_p50": "end to end p50", "e2e_p99": "end to end p99"}
 
 
@@ -119,7 +121,11 @@ def run_verified(options: Options, server: Server, load: Load, logs: Path) -> Re
     figures |= usage.per_message(delivered, min(sending / 5, 20), sending)
     if (cpu := usage.per_message(delivered, 0, seconds).get("cpu")) is not None:
         figures["drained_cpu"] = cpu
-    warnings: list[str] = info["disturbed"]
+    return without_compiler(figures, info["disturbed"])
+
+
+def without_compiler(figures: dict[str, float], warnings: list[str]) -> Result:
+    """Subtracts the CPU time of a JVM's compiler, and adds a warning if that is large."""
     if compiling := compiler_cpu(figures):
         if compiling > MAX_COMPILING * figures["cpu"]:
             warnings.append(f"the JIT compiler used {compiling / figures['cpu']:.0%} of the server's CPU time")
@@ -129,32 +135,43 @@ def run_verified(options: Options, server: Server, load: Load, logs: Path) -> Re
 
 
 def run_sync_loop(options: Options, load: Load, logs: Path) -> Result:
+    """Returns the better figures of buffered and direct writes."""
+    figures = sync_figures(options, load, "buffered", logs)
+    try:
+        direct = sync_figures(options, load, "direct", logs)
+    except RunError as error:
+        return figures, [f"only buffered writes were measured: {error}"]
+    is_rate = ("delivered", "sync_rate")
+    return {key: (max if key in is_rate else min)(value, direct[key]) for key, value in figures.items()}, []
+
+
+def sync_figures(options: Options, load: Load, mode: str, logs: Path) -> dict[str, float]:
     """Writes and syncs the load's payloads in the largest groups that a server could form without waiting."""
     load = load.resolve(options)
     if load.rate:
         messages = math.ceil(load.rate * PACING_SECONDS)
         interval = messages / load.rate
     else:
-        in_flight = (load.producers or 1) * load.outstanding
+        in_flight = JAVA_IN_FLIGHT if load.java else (load.producers or 1) * load.outstanding
         messages, interval = min(in_flight, MAX_SYNC_BYTES // load.payload_bytes), 0
-    log = logs / "sync.log"
+    log = logs / f"{mode}.log"
     with tempfile.TemporaryDirectory(prefix="folio-compare-sync-", dir=options.data) as data:
         arguments = [messages * load.payload_bytes, round(interval * 1e6), min(options.seconds, SYNC_SECONDS) * 1_000]
         os.sync()
-        with child([options.floor.resolve(), "sync", data, *map(str, arguments)], log) as process:
+        with child([options.floor.resolve(), mode, data, *map(str, arguments)], log) as process:
             if process.wait() != 0:
                 raise RunError(f"the sync loop failed:\n{last_lines(log)}")
     result = json.loads(log.read_text())
     rate = result["syncs"] * messages / result["seconds"]
     return {
         "delivered": rate,
-        "cpu": result["cpu"] * 1e6 / result["syncs"] / messages,
+        "cpu": result["cpu"] * 1e6 / result["syncs"] / messages / (load.java.subscriptions if load.java else 1),
         "p50": result["p50"] * 1e3,
         "p99": result["p99"] * 1e3,
         "sync_messages": messages,
         "sync_cpu": result["cpu"] * 1e6 / result["syncs"],
         "sync_rate": rate * load.payload_bytes / 1e6,
-    }, []
+    }
 
 
 @dataclass(frozen=True)

@@ -28,6 +28,8 @@ class Server:
     url: str
     http_url: str
     start_seconds: float
+    tls_url: str | None = None
+    certificate: Path | None = None
 
     def cpu_seconds(self) -> float:
         """Returns the user and system time of all threads so far."""
@@ -69,9 +71,23 @@ def child(command: Sequence[str | Path], log: Path) -> Iterator[subprocess.Popen
         process.wait()
 
 
+def create_certificate(directory: Path) -> tuple[Path, Path]:
+    """Returns a new self-signed certificate for the loopback address, and its key."""
+    certificate, key = directory / "certificate.pem", directory / "key.pem"
+    command = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=compare"
+    command += " -addext subjectAltName=IP:127.0.0.1,DNS:localhost"
+    subprocess.run([*command.split(), "-out", certificate, "-keyout", key], check=True, capture_output=True)
+    return certificate, key
+
+
 @contextmanager
-def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) -> Iterator[Server]:
-    """Starts the server `name` on a new data directory, and waits for its first acknowledged publish."""
+def running(
+    options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL, settings: Sequence[str] = ()
+) -> Iterator[Server]:
+    """Starts the server `name` on a new data directory, and waits for its first acknowledged publish.
+
+    `settings` are for Folio.
+    """
     port, http = free_ports()
     url = f"pulsar://127.0.0.1:{port}"
     process = Process(logs / "server.log")
@@ -82,6 +98,15 @@ def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) ->
 
     with tempfile.TemporaryDirectory(prefix=f"folio-compare-{name}-", dir=options.data) as data:
         flags = ["--data", f"{data}/data", "--listen", f"127.0.0.1:{port}", "--http", f"127.0.0.1:{http}"]
+        tls_url, certificate, tls_arguments = None, None, []
+        if tuning.has_tls:
+            tls_port = next(each for each in iter(lambda: free_ports()[0], None) if each not in (port, http))
+            certificate, key = create_certificate(Path(data))
+            tls_url = f"pulsar+ssl://127.0.0.1:{tls_port}"
+            tls_arguments = [f"127.0.0.1:{tls_port}", str(certificate), str(key)]
+            flags += ["--set", f"brokerServicePortTls={tls_port}", "--set", f"tlsCertificateFilePath={certificate}"]
+            flags += ["--set", f"tlsKeyFilePath={key}"]
+
         command: list[str | Path]
         if name == "pulsar":
             command = [
@@ -92,10 +117,10 @@ def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) ->
             ]
             command += flags + [word for each in [*tuning.settings, *options.pulsar_set] for word in ("--set", each)]
         elif name == "forwarder":
-            command = [options.floor.resolve(), "forward", f"127.0.0.1:{port}"]
+            command = [options.floor.resolve(), "forward", f"127.0.0.1:{port}", *tls_arguments]
         else:
             program = options.baseline if name == "baseline" and options.baseline else options.folio
-            command = [program.resolve(), "serve", *flags]
+            command = [program.resolve(), "serve", *flags, *(f"--set={each}" for each in settings)]
 
         # Write back what earlier runs left in the page cache.
         os.sync()
@@ -103,7 +128,8 @@ def running(options: Options, name: str, logs: Path, tuning: Tuning = FRUGAL) ->
         try:
             process.launch(command)
             process.wait_until_ready(accepts_a_publish)
-            yield Server(name, process.pid, url, f"http://127.0.0.1:{http}", time.monotonic() - began)
+            seconds = time.monotonic() - began
+            yield Server(name, process.pid, url, f"http://127.0.0.1:{http}", seconds, tls_url, certificate)
         except ServerError as error:
             raise RunError(str(error)) from error
         finally:

@@ -10,6 +10,8 @@ from harness.usage import THREAD
 MIN_EGRESS = 0.98
 # The share of a server's CPU time below which a thread is not listed.
 MIN_THREAD_SHARE = 0.005
+# The multiple of the floor's CPU time that replaces a target below the floor.
+NEAR_FLOOR = 1.2
 
 # The label and the number format of each figure.
 FIGURES = {
@@ -52,13 +54,15 @@ class Results:
 
     runs: list[Run]
     rate: int | None
+    # The parts of the floor.
+    floors: tuple[str, ...]
 
     def values(self, server: str, key: str) -> list[float]:
         """Returns a figure of each run that passed. The server "floor" combines the two floors."""
         if server != "floor":
             return [run.figures[key] for run in self.runs if run.server == server and key in run.figures]
-        parts = [median for name in ("forwarder", SYNC_LOOP) if (median := self.median(name, key)) is not None]
-        if len(parts) < 2 or key not in ("delivered", "cpu", "p50"):
+        parts = [median for name in self.floors if (median := self.median(name, key)) is not None]
+        if len(parts) < len(self.floors) or key not in ("delivered", "cpu", "p50"):
             return []
         return [min(parts) if key == "delivered" else sum(parts)]
 
@@ -140,32 +144,37 @@ def table(results: Results) -> list[str]:
     return lines + [f"- {run.server}: noise: {'; '.join(run.warnings)}" for run in runs if run.warnings]
 
 
-def verdict(target: Target, ratio: float | str) -> str:
+def verdict(target: Target, ratio: float | str, of_floor: float | str) -> str:
     if isinstance(ratio, str):
         return "no result"
     sign = 1 if target.figure == "delivered" else -1
     if target.goal is not None and sign * ratio >= sign * target.goal:
         return "goal met"
-    return "target met" if sign * ratio >= sign * target.target else "missed"
+    if sign * ratio >= sign * target.target:
+        return "target met"
+    if target.figure == "cpu" and isinstance(of_floor, float) and ratio / of_floor > target.target:
+        return f"target below the floor; {of_floor:.2f} times that: {'met' if of_floor <= NEAR_FLOOR else 'missed'}"
+    return "missed"
 
 
 def targets(results: dict[str, Results]) -> list[str]:
     """Returns the table of the targets whose reference has run."""
     rows = [["load", "figure", "Folio", "reference", "ratio", "target", "goal", "result"]]
     for load, each in results.items():
-        servers = {"absolute", *("floor" if run.server == SYNC_LOOP else run.server for run in each.runs)}
+        servers = {"absolute", *("floor" if run.server == "forwarder" else run.server for run in each.runs)}
         for target in LOADS[load].targets:
             if {"folio", target.reference} <= servers:
                 (label, style), ratio = FIGURES[target.figure], each.ratio(target.figure, target.reference)
                 folio, other = (each.median(name, target.figure) for name in ("folio", target.reference))
                 row = [load, label, "" if folio is None else f"{folio:{style}}"]
                 row += ["", ""] if other is None else [f"{other:{style}} ({target.reference})", show(ratio)]
-                rows.append([*row, show(target.target), show(target.goal or ""), verdict(target, ratio)])
+                result = verdict(target, ratio, each.ratio(target.figure, "floor"))
+                rows.append([*row, show(target.target), show(target.goal or ""), result])
     return ["", "## Targets", "", *markdown(rows)] if len(rows) > 1 else []
 
 
 def summarize(options: Options, runs: list[Run]) -> str:
-    generator = "pulsar-perf, unverified" if options.pulsar_perf else "folio perf run, verified"
+    generator = "pulsar-perf, unverified" if options.pulsar_perf else "folio perf run or the Java client, verified"
     measured = f"{options.seconds} s" + (", rounded up to 10 s intervals" if options.pulsar_perf else "")
     lines = [
         f"Load: {', '.join([generator, *options.set, *(f'Pulsar with {each}' for each in options.pulsar_set)])}.",
@@ -174,11 +183,11 @@ def summarize(options: Options, runs: list[Run]) -> str:
     results = {}
     for name in dict.fromkeys(run.load for run in runs):
         load = LOADS[name].resolve(options)
-        results[name] = Results([run for run in runs if run.load == name], load.rate)
+        floors = ("forwarder", SYNC_LOOP) if load.writes else ("forwarder",)
+        results[name] = Results([run for run in runs if run.load == name], load.rate, floors)
         rate = f"{load.rate:,} messages/s" if load.rate else "unthrottled"
-        about = (
-            f"Producers: {load.producers}, each with {load.outstanding} in flight; {load.payload_bytes:,} B; {rate}."
-        )
+        clients = f"Producers: {load.producers}, each with {load.outstanding} in flight"
+        about = f"{load.java.describe() if load.java else clients}; {load.payload_bytes:,} B; {rate}."
         lines += ["", f"## {name}", "", about, "", *table(results[name])]
     # The targets apply only to the loads as they are defined.
     if not (options.pulsar_perf or options.rate or options.set or options.producers != PRODUCERS):
