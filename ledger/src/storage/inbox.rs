@@ -10,6 +10,9 @@
 //! it. A producer takes the waiter under the lock and then unparks it. The consumer rechecks the queue after
 //! every wakeup, so spurious wakeups are harmless.
 //!
+//! A producer in an [`inline::scope`] unparks the consumer only when the scope ends, so that it receives all the items
+//! of that scope together. The waiter stays registered, so other producers and a close still wake it at once.
+//!
 //! Another thread can take the waiter in order to receive in its place. It must then wake or restore the waiter, and
 //! keep the consumer from receiving meanwhile.
 //!
@@ -19,9 +22,10 @@
 
 use std::time::Duration;
 
-use folio_sync::Mutex;
+use folio_executor::inline;
 use folio_sync::thread::{self, Thread};
 use folio_sync::time::{Clock, SystemClock};
+use folio_sync::{Job, Mutex};
 
 use super::error::StoreError;
 
@@ -46,18 +50,43 @@ struct State<T> {
     weight: usize,
     in_progress: (usize, usize),
     waiter: Option<Thread>,
+    /// Whether a scope has arranged to unpark `waiter`.
+    is_wake_deferred: bool,
     /// Whether a push was rejected as `Busy` since the last receive.
     was_full: bool,
     closed: bool,
 }
 
 impl<T> State<T> {
+    fn register(&mut self, waiter: Thread) {
+        self.waiter = Some(waiter);
+        self.is_wake_deferred = false;
+    }
+
+    /// Returns what wakes the consumer for a push, if it waits and nothing else is about to wake it.
+    fn take_wake(&mut self) -> Option<Unpark> {
+        if self.waiter.is_none() || !inline::is_active() {
+            return self.waiter.take().map(Unpark);
+        }
+        let is_first = !std::mem::replace(&mut self.is_wake_deferred, true);
+        self.waiter.clone().filter(|_| is_first).map(Unpark)
+    }
+
     /// Stops counting the items that are in progress.
     fn release_received(&mut self) {
         let (count, weight) = std::mem::take(&mut self.in_progress);
         self.count -= count;
         self.weight -= weight;
         self.was_full = false;
+    }
+}
+
+/// Unparks a thread when dropped, so that a job which is never run wakes it too.
+struct Unpark(Thread);
+
+impl Drop for Unpark {
+    fn drop(&mut self) {
+        self.0.unpark();
     }
 }
 
@@ -69,6 +98,7 @@ impl<T> Inbox<T> {
             weight: 0,
             in_progress: (0, 0),
             waiter: None,
+            is_wake_deferred: false,
             was_full: false,
             closed: false,
         };
@@ -93,12 +123,18 @@ impl<T> Inbox<T> {
             state.weight = state.weight.saturating_add(weight);
             Ok(())
         };
-        let waiter = state.waiter.take();
+        let wake = state.take_wake();
         drop(state);
-        if let Some(waiter) = waiter {
-            waiter.unpark();
+        match wake {
+            Some(wake) if inline::is_active() => inline::defer(Job::new(move || drop(wake))),
+            wake => drop(wake),
         }
         result
+    }
+
+    /// Returns `true` if no item waits to be received.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.lock().items.is_empty()
     }
 
     /// Rejects further pushes and wakes the consumer. Queued items can still be received.
@@ -136,7 +172,7 @@ impl<T> Inbox<T> {
             if state.closed {
                 return false;
             }
-            state.waiter = Some(thread::current());
+            state.register(thread::current());
             drop(state);
             thread::park();
             self.state.lock().waiter = None;
@@ -150,7 +186,7 @@ impl<T> Inbox<T> {
         let mut state = self.state.lock();
         state.release_received();
         if state.items.is_empty() && !state.closed && timeout != Some(Duration::ZERO) {
-            state.waiter = Some(thread::current());
+            state.register(thread::current());
             drop(state);
             match timeout {
                 Some(timeout) => thread::park_timeout(timeout),
@@ -173,7 +209,7 @@ impl<T> Inbox<T> {
     pub(crate) fn restore_waiter(&self, waiter: Thread) {
         let mut state = self.state.lock();
         if state.items.is_empty() && !state.closed {
-            state.waiter = Some(waiter);
+            state.register(waiter);
         } else {
             drop(state);
             waiter.unpark();
@@ -201,7 +237,7 @@ impl<T> Inbox<T> {
                 if now >= deadline || state.was_full || state.closed || state.count >= self.limits.max_items {
                     return;
                 }
-                state.waiter = Some(thread::current());
+                state.register(thread::current());
                 drop(state);
                 thread::park_timeout(deadline.since(now));
                 state = self.state.lock();
@@ -220,6 +256,44 @@ mod tests {
     use folio_sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn a_scope_wakes_the_consumer_once_at_its_end_even_if_it_has_no_time_left() {
+        for has_time_left in [true, false] {
+            let inbox = Arc::new(Inbox::new(InboxLimits { max_items: 3, max_weight: 10 }));
+            let receiving = Arc::clone(&inbox);
+            let consumer = thread::spawn(move || {
+                let mut received = Vec::new();
+                receiving.recv_all(&mut received);
+                received
+            });
+            folio_test_support::wait_until("the consumer waits", || inbox.state.lock().waiter.is_some());
+
+            let mut is_first_call = true;
+            let has_time = || std::mem::take(&mut is_first_call) || has_time_left;
+            inline::scope(has_time, || {
+                inbox.try_push(1, 1).unwrap();
+                thread::sleep(Duration::from_millis(20));
+                inbox.try_push(2, 1).unwrap();
+            });
+            assert_eq!(consumer.join().unwrap(), [1, 2]);
+        }
+    }
+
+    #[test]
+    fn a_close_within_a_scope_wakes_the_consumer_at_once() {
+        let inbox = Arc::new(Inbox::new(InboxLimits { max_items: 3, max_weight: 10 }));
+        let receiving = Arc::clone(&inbox);
+        let consumer = thread::spawn(move || receiving.recv_all(&mut Vec::new()));
+        folio_test_support::wait_until("the consumer waits", || inbox.state.lock().waiter.is_some());
+
+        let body = || {
+            inbox.try_push(1, 1).unwrap();
+            inbox.close();
+            consumer.join().unwrap()
+        };
+        assert!(inline::scope(|| true, body));
+    }
 
     #[test]
     fn items_in_progress_count_toward_limits_until_the_next_receive() {

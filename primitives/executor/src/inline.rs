@@ -38,7 +38,31 @@ folio_sync::thread_local! {
 }
 
 folio_sync::thread_local! {
-    static DEFERRED: RefCell<VecDeque<Deferred>> = RefCell::new(VecDeque::new());
+    static DEFERRED: RefCell<Lists> = RefCell::new(Lists { workers: VecDeque::new(), jobs: VecDeque::new() });
+}
+
+/// What this thread has deferred, each in order.
+struct Lists {
+    workers: VecDeque<Worker>,
+    jobs: VecDeque<Job>,
+}
+
+impl Lists {
+    fn push(&mut self, deferred: Deferred) {
+        match deferred {
+            Deferred::Worker(worker) => self.workers.push_back(worker),
+            Deferred::Job(job) => self.jobs.push_back(job),
+        }
+    }
+
+    fn pop(&mut self) -> Option<Deferred> {
+        let worker = self.workers.pop_front().map(Deferred::Worker);
+        worker.or_else(|| self.jobs.pop_front().map(Deferred::Job))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.workers.is_empty() && self.jobs.is_empty()
+    }
 }
 
 enum Deferred {
@@ -58,7 +82,7 @@ enum Deferred {
 /// `WouldDeadlock` instead of waiting for an executor that runs directly on that worker.
 ///
 /// # Memory
-/// Each thread keeps one list, which grows to the most workers and jobs that were waiting at once.
+/// Each thread keeps two lists, which grow to the most workers and jobs that were waiting at once.
 pub fn scope<R>(mut has_time: impl FnMut() -> bool, body: impl FnOnce() -> R) -> R {
     struct Leave;
 
@@ -87,6 +111,9 @@ pub fn scope<R>(mut has_time: impl FnMut() -> bool, body: impl FnOnce() -> R) ->
 
 /// Runs `job` at the end of this thread's [`scope`], after what was deferred before it.
 ///
+/// It also waits for the jobs of the workers that the scope runs, even those that are submitted later. A job that
+/// flushes a buffer thus runs once for all that they add to it.
+///
 /// The job is dropped instead if there is no scope, or if the scope runs out of time. Use a
 /// [shared job](folio_sync::SharedJob) whose `abandoned` passes the work to the thread that normally does it.
 pub fn defer(job: Job) {
@@ -114,7 +141,7 @@ pub(crate) fn hand_off() {
 }
 
 /// Returns `true` if this thread is in a scope, or is running what one has deferred.
-pub(crate) fn is_active() -> bool {
+pub fn is_active() -> bool {
     // During thread exit, the thread-locals are unavailable and there is no scope.
     IS_ACTIVE.try_with(Cell::get).unwrap_or(false)
 }
@@ -123,13 +150,13 @@ pub(crate) fn is_active() -> bool {
 fn push(deferred: Deferred) -> Option<Deferred> {
     let mut deferred = Some(deferred);
     if is_active() {
-        let _pushed = DEFERRED.try_with(|list| list.borrow_mut().extend(deferred.take()));
+        let _pushed = DEFERRED.try_with(|list| deferred.take().map(|next| list.borrow_mut().push(next)));
     }
     deferred
 }
 
 fn pop() -> Option<Deferred> {
-    DEFERRED.try_with(|list| list.borrow_mut().pop_front()).ok().flatten()
+    DEFERRED.try_with(|list| list.borrow_mut().pop()).ok().flatten()
 }
 
 fn has_deferred() -> bool {

@@ -26,9 +26,9 @@ use crate::connection::{Connection, Violation};
 /// The number of reads after which a connection yields to the others.
 const READS_PER_TURN: usize = 2;
 /// The number of jobs that a connection's turn may run for idle workers and connections.
-const INLINE_JOBS_PER_TURN: usize = 4;
-/// A turn that reads more than this runs none. The workers then batch the messages of many connections.
-const INLINE_READ_BYTES: usize = 2 << 10;
+const INLINE_JOBS_PER_TURN: usize = 16;
+/// A turn that receives more frames than this runs none. The workers then batch the messages of many connections.
+const INLINE_FRAMES: u64 = 12;
 const MAX_SLICES: usize = 256;
 /// A connection that holds buffers is stalled if it transfers fewer than [`MIN_PROGRESS_BYTES`] in this time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -132,9 +132,11 @@ async fn run(driver: Box<Driver>, should_return: fn(&Connection) -> bool) -> Opt
                 Reclaimed::Borrowed => return Poll::Pending,
                 Reclaimed::Lost => return Poll::Ready(None),
             };
+            let earlier_frames = driver.connection.received_frames();
             match driver.poll(context, mailbox_waker) {
-                Ok(bytes) if !should_return(&driver.connection) => {
-                    jobs.set(if bytes <= INLINE_READ_BYTES { INLINE_JOBS_PER_TURN } else { 0 });
+                Ok(()) if !should_return(&driver.connection) => {
+                    let frames = driver.connection.received_frames() - earlier_frames;
+                    jobs.set(if frames <= INLINE_FRAMES { INLINE_JOBS_PER_TURN } else { 0 });
                 }
                 result => return Poll::Ready(result.err()),
             }
@@ -190,25 +192,22 @@ impl Driver {
     }
 
     /// Makes all possible progress, and arranges for the task or `mailbox_waker` to be woken for more.
-    ///
-    /// Returns the number of bytes read.
-    fn poll(&mut self, context: &mut Context<'_>, mailbox_waker: &Waker) -> Result<usize, End> {
-        let (mut turns, mut total) = (0, 0);
+    fn poll(&mut self, context: &mut Context<'_>, mailbox_waker: &Waker) -> Result<(), End> {
+        let mut turns = 0;
         loop {
             let bytes = self.read(context)?;
-            total += bytes;
             let has_events = self.connection.handle_events(mailbox_waker);
             let has_written = self.write(context)?;
             if self.connection.is_drained() {
                 return Err(End::Drained);
             }
             if !(self.poll_timers(context)? || bytes > 0 || has_events || has_written) {
-                return Ok(total);
+                return Ok(());
             }
             turns += 1;
             if turns > READS_PER_TURN {
                 context.waker().wake_by_ref();
-                return Ok(total);
+                return Ok(());
             }
         }
     }

@@ -20,6 +20,10 @@ use crate::storage::layer::Directory;
 
 /// How long after a small commit the store's thread may start the jobs of idle workers.
 const INLINE_TIME: Duration = Duration::from_millis(1);
+/// A commit within both limits also counts as small if no request waits. The work after it grows mostly with the
+/// entries, and a batch of messages is one entry.
+const MAX_INLINE_ENTRIES: usize = 64;
+const MAX_INLINE_BYTES: usize = 256 << 10;
 
 pub(super) struct Driver<D: Directory> {
     shared: Arc<Shared<D>>,
@@ -120,10 +124,13 @@ impl<D: Directory> Running<D> {
             pacer.and_then(|pacer| pacer.on_commit(clock.now(), requests.len(), appended_bytes));
 
         // The work that follows a large commit is worth waking other threads for.
+        let has_few_entries = appended_bytes <= MAX_INLINE_BYTES
+            && requests.iter().map(WriteRequest::entry_count).sum::<usize>() <= MAX_INLINE_ENTRIES;
+        let is_small = || appended_bytes < LARGE_COMMIT_BYTES || has_few_entries && shared.inbox.is_empty();
         let mut deadline = None;
         let has_time = || {
             let now = clock.now();
-            appended_bytes < LARGE_COMMIT_BYTES && now < *deadline.get_or_insert(now + INLINE_TIME)
+            now < *deadline.get_or_insert_with(|| if is_small() { now + INLINE_TIME } else { now })
         };
         writer.process_requests(requests, has_time);
 

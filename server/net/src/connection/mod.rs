@@ -126,6 +126,7 @@ pub(crate) struct Connection {
     unanswered: usize,
     /// The number of those at which reading pauses.
     max_unanswered: usize,
+    received_frames: u64,
     is_aborted: bool,
     _counted: Share,
 }
@@ -135,6 +136,7 @@ impl Connection {
         Self {
             keep_alive: KeepAlive::new(service.limits.keep_alive),
             max_unanswered: service.settings.max_unanswered,
+            received_frames: 0,
             is_aborted: false,
             _counted: service.stats.connections.add(1),
             service,
@@ -175,6 +177,10 @@ impl Connection {
 
     pub(crate) fn client_address(&self) -> SocketAddr {
         self.client.address
+    }
+
+    pub(crate) fn received_frames(&self) -> u64 {
+        self.received_frames
     }
 
     pub(crate) fn has_consumers(&self) -> bool {
@@ -279,6 +285,7 @@ impl Connection {
             return Err(Violation::CommandSize(frame.command.len()));
         }
         self.keep_alive.on_frame();
+        self.received_frames += 1;
         match (self.phase, frame.decode()) {
             (Phase::Draining, _) => {}
             (Phase::Open, Ok(Command::Send(send))) => return self.on_send(&send, frame.payload, run),

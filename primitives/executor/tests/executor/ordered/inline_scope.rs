@@ -66,9 +66,9 @@ impl Runs {
 }
 
 #[test]
-fn jobs_and_the_jobs_they_submit_run_inline_after_the_body() {
+fn jobs_and_the_jobs_they_submit_run_after_the_body_and_before_deferred_jobs() {
     let ((_pool, first, second), runs) = (parked(true), Runs::new());
-    let (worker, next) = (first.clone(), runs.job(3));
+    let (worker, next) = (first.clone(), runs.job(2));
     let chained = Job::new(move || {
         assert!(worker.is_current() && !second.is_current());
         second.submit(next).unwrap();
@@ -76,11 +76,12 @@ fn jobs_and_the_jobs_they_submit_run_inline_after_the_body() {
     let body = || {
         first.submit(runs.job(1)).unwrap();
         first.submit(chained).unwrap();
-        inline::defer(runs.job(2));
+        inline::defer(runs.job(3));
+        inline::defer(runs.job(4));
         assert_eq!(runs.take_finished(), []);
     };
     inline::scope(|| true, body);
-    assert_eq!(runs.take_finished(), [(1, true), (2, true), (3, true)]);
+    assert_eq!(runs.take_finished(), [(1, true), (2, true), (3, true), (4, true)]);
     assert!(!first.is_current());
     assert_eq!((first.jobs(), first.depth()), (2, 0));
 }
