@@ -12,7 +12,7 @@ use crate::storage::table::ENTRY_OVERHEAD;
 /// The size of the length prefix of each entry.
 pub(crate) const LENGTH_PREFIX_BYTES: usize = 4;
 /// The maximum payload size of a record. A larger entry gets a record of its own.
-const MAX_PACKED_BYTES: usize = 32 * 1024;
+pub(super) const MAX_PACKED_BYTES: usize = 32 * 1024;
 
 /// Splits the entries of an append into one slice per record.
 fn split_into_records(mut entries: &[Bytes]) -> impl Iterator<Item = &[Bytes]> {

@@ -165,6 +165,11 @@ pub(crate) fn matches_generation(bytes: &[u8], generation: u64) -> bool {
     bytes.len() >= HEADER_BYTES && u64_at(bytes, 8) == generation
 }
 
+/// Returns the ledger ID in a record's `header`, without verifying it.
+pub(crate) fn ledger_of(header: &[u8]) -> i64 {
+    i64_at(header, 16)
+}
+
 impl<'a> Record<'a> {
     /// Creates a sync marker to be written at `offset`. The segment must be synced up to there.
     pub(crate) const fn sync_marker(generation: u64, offset: u32, entry: i64) -> Self {

@@ -9,7 +9,7 @@ use folio_sync::{Arc, Mutex};
 use super::files::read_error;
 use super::locations::RunLocation;
 use super::pack;
-use super::record::{DecodeError, Record};
+use super::record::{self, ALIGN, DecodeError, HEADER_BYTES, Record};
 use super::replay::segment_damage;
 use super::segment::{FileKind, Segment, find_record};
 use crate::position::Position;
@@ -19,6 +19,8 @@ use crate::storage::log::ReadLimits;
 /// The size of the first file read. It doubles while reading stays sequential. A larger record is read whole.
 const MIN_WINDOW_BYTES: usize = 8 << 10;
 const MAX_WINDOW_BYTES: usize = 1 << 20;
+/// A record of more than this size has one entry, which is read into its own buffer and not copied.
+const LARGE_RECORD_BYTES: usize = HEADER_BYTES + pack::MAX_PACKED_BYTES;
 /// The number of sequential readers whose windows are kept between reads.
 const MAX_CACHED_WINDOWS: usize = 32;
 
@@ -96,6 +98,12 @@ enum ReadSize {
 
 impl ReadSize {
     fn new(RunLocation { segment, run, .. }: &RunLocation, batch: &ReadBatch) -> Self {
+        // Large records do not use the window, which then needs only their headers.
+        let entries = usize::try_from(run.next_entry - run.first_entry).unwrap_or(usize::MAX);
+        if run.record_bytes as usize / entries.max(1) > LARGE_RECORD_BYTES {
+            return Self::Growing(HEADER_BYTES);
+        }
+
         if segment.kind == FileKind::Sorted {
             let wanted = i64::try_from(batch.limits.entries - batch.entries.len()).unwrap_or(i64::MAX);
             let by_entries = run.offset_after(batch.next_entry.saturating_add(wanted - 1)) as usize;
@@ -176,7 +184,15 @@ impl RunScan {
                 Err(DecodeError::Incomplete(needed))
                     if record_offset + needed <= self.end_offset as usize =>
                 {
-                    fill(window, self.read_size.at(record_offset, window.bytes.len()).max(needed))?;
+                    let header = window.bytes.get(window.position..).unwrap_or_default();
+                    let is_large = needed > LARGE_RECORD_BYTES && record::ledger_of(header) == batch.ledger;
+                    let next_entry = batch.next_entry;
+                    if !(is_large && self.read_large_entry(&read_at, record_offset, needed, batch)) {
+                        fill(window, self.read_size.at(record_offset, window.bytes.len()).max(needed))?;
+                    } else if batch.next_entry > next_entry {
+                        let end = record_offset + needed.next_multiple_of(ALIGN);
+                        window.skip_to(u32::try_from(end).expect("segment offsets fit in u32"));
+                    }
                 }
                 // The damaged record may belong to another ledger.
                 Err(_) => {
@@ -192,6 +208,37 @@ impl RunScan {
             }
         }
         Ok(())
+    }
+
+    /// Adds the entry in the large record of `bytes` at `offset` to `batch`, or ends the batch if it does not fit.
+    ///
+    /// Returns `false` if the record is anything but the next entry, is damaged or cannot be read. The caller then
+    /// reads it through its window, which handles those cases.
+    fn read_large_entry(
+        &self,
+        read_at: impl Fn(u64, &mut [u8]) -> io::Result<()>,
+        offset: usize,
+        bytes: usize,
+        batch: &mut ReadBatch,
+    ) -> bool {
+        let entry_bytes = bytes - HEADER_BYTES - pack::LENGTH_PREFIX_BYTES;
+        if !batch.has_room_for(entry_bytes) {
+            batch.reserve(entry_bytes);
+            return true;
+        }
+
+        let mut buffer = vec![0; bytes];
+        if read_at(offset as u64, &mut buffer).is_err() {
+            return false;
+        }
+        let buffer = Bytes::from(buffer);
+        let record = Record::decode(&buffer, self.generation).ok().map(|(record, _)| record);
+        let record = record.filter(|record| record.entry_count == 1 && batch.next_index_in(record).is_some());
+        let Some(entry) = record.and_then(|record| pack::decode_entries(record.payload).next()) else {
+            return false;
+        };
+        batch.push_if_fits(entry.len(), || buffer.slice_ref(entry));
+        true
     }
 }
 
@@ -250,12 +297,21 @@ impl ReadBatch {
 
     /// Adds the next entry unless it would exceed the byte limit. The first entry is always added.
     fn push_if_fits(&mut self, bytes: usize, entry: impl FnOnce() -> Bytes) {
-        self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes > self.limits.bytes && !self.entries.is_empty() {
-            return;
+        if self.reserve(bytes) {
+            self.entries.push(entry());
+            self.next_entry += 1;
         }
-        self.entries.push(entry());
-        self.next_entry += 1;
+    }
+
+    /// Counts an entry of `bytes`, and returns `true` if it may be added. Otherwise the batch is full.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let has_room = self.has_room_for(bytes);
+        self.bytes = self.bytes.saturating_add(bytes);
+        has_room
+    }
+
+    fn has_room_for(&self, bytes: usize) -> bool {
+        self.entries.is_empty() || self.bytes.saturating_add(bytes) <= self.limits.bytes
     }
 
     pub(super) fn is_full(&self) -> bool {
