@@ -123,7 +123,7 @@ impl CursorRegistry {
     }
 
     /// Returns the lowest unacknowledged offset of any cursor, or `None` if there are no cursors.
-    fn min_first_unacked(&self) -> Option<i64> {
+    pub(crate) fn min_first_unacked(&self) -> Option<i64> {
         let open = self.open.iter().map(|cursor| cursor.ack_state.first_unacked());
         open.chain(self.durable.values().map(|ack_state| ack_state.first_unacked())).min()
     }

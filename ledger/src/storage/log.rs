@@ -49,6 +49,13 @@ pub trait LogStorage: Send + Sync + 'static {
     /// leave a gap.
     fn append(&self, append: Append, done: Done<Appended>);
 
+    /// Like [`append`](Self::append), but hints that the entries are unlikely to be read from this store.
+    ///
+    /// The store then need not cache them. The default calls `append`.
+    fn append_uncached(&self, append: Append, done: Done<Appended>) {
+        self.append(append, done);
+    }
+
     /// Reads consecutive confirmed entries, starting at entry ID `first`.
     ///
     /// A successful read returns at least one entry, regardless of its size. It otherwise stays within
@@ -122,6 +129,10 @@ impl<S: LogStorage + ?Sized> LogStorage for Arc<S> {
 
     fn append(&self, append: Append, done: Done<Appended>) {
         (**self).append(append, done);
+    }
+
+    fn append_uncached(&self, append: Append, done: Done<Appended>) {
+        (**self).append_uncached(append, done);
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {

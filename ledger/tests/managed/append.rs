@@ -334,3 +334,39 @@ fn stop_after_failure_fails_appends_until_they_are_resumed() {
         assert_eq!(harness.read_ledger(&ledger), [(at(0, 0), 7), (at(0, 1), 8)]);
     }
 }
+
+/// Appends `count` entries of `bytes` one by one, and returns how many were hinted as uncached.
+fn count_uncached(harness: &Harness, ledger: &ManagedLedger<i64>, count: i64, bytes: usize) -> usize {
+    let payload = Bytes::from(vec![7; bytes]);
+    for token in 0..count {
+        ledger.append(payload.clone(), token);
+        harness.worker.run_all();
+    }
+    harness.stores.take_calls_of(Op::Uncached).len()
+}
+
+#[test]
+fn large_appends_are_hinted_as_uncached_while_all_cursors_follow_the_tail() {
+    let harness = Harness::new();
+    let ledger = harness.open(LedgerOptions::default());
+    assert_eq!(count_uncached(&harness, &ledger, 1, 1 << 20), 0, "there is no cursor");
+
+    let cursor = crate::harness::cursor(&harness, &ledger);
+    cursor.mark_delete(ledger.last_confirmed().next()).unwrap();
+    assert_eq!(count_uncached(&harness, &ledger, 20, 1 << 20), 16, "the cursor falls behind");
+
+    cursor.mark_delete(ledger.last_confirmed().next()).unwrap();
+    assert_eq!(count_uncached(&harness, &ledger, 1, 1 << 20), 1);
+    assert_eq!(count_uncached(&harness, &ledger, 1, 1 << 10), 0, "the append is small");
+
+    drop(cursor);
+    assert_eq!(count_uncached(&harness, &ledger, 1, 1 << 20), 0, "the cursor is not open");
+}
+
+#[test]
+fn no_append_is_hinted_as_uncached_without_an_entry_cache() {
+    let harness = Harness::uncached();
+    let ledger = harness.open(LedgerOptions::default());
+    let _cursor = crate::harness::cursor(&harness, &ledger);
+    assert_eq!(count_uncached(&harness, &ledger, 1, 1 << 20), 0);
+}

@@ -25,6 +25,8 @@ use super::scoped_log::ScopedLog;
 pub(crate) enum Op {
     Create,
     Append,
+    /// Recorded before an append that is hinted as uncached. It takes no faults.
+    Uncached,
     Read,
     Close,
     Recover,
@@ -241,6 +243,11 @@ impl LogStorage for FaultyStores {
         self.call(Op::Append, append.ledger, done, move |inner| {
             call_sync(|done| inner.log.append(append, done))
         });
+    }
+
+    fn append_uncached(&self, append: Append, done: Done<Appended>) {
+        self.0.state.lock().calls.push((Op::Uncached, append.ledger));
+        self.append(append, done);
     }
 
     fn read(&self, ledger: i64, first: i64, mut limits: ReadLimits, done: Done<Vec<Bytes>>) {

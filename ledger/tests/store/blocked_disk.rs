@@ -22,6 +22,8 @@ struct Blocked {
     sim: SimDirectory,
     gate: Arc<Mutex<()>>,
     next_read: NextRead,
+    /// Whether a gradual removal takes 50 ms.
+    removes_slowly: bool,
 }
 
 struct BlockedFile {
@@ -32,7 +34,12 @@ struct BlockedFile {
 
 impl Blocked {
     fn new() -> Self {
-        Self { sim: SimDirectory::new(), gate: Arc::default(), next_read: Arc::default() }
+        Self {
+            sim: SimDirectory::new(),
+            gate: Arc::default(),
+            next_read: Arc::default(),
+            removes_slowly: false,
+        }
     }
 
     /// Calls `start` and waits until its file read blocks. Dropping the sender resumes the read.
@@ -62,6 +69,13 @@ impl Directory for Blocked {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        self.sim.remove(name)
+    }
+
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
+        if self.removes_slowly {
+            std::thread::sleep(Duration::from_millis(50));
+        }
         self.sim.remove(name)
     }
 
@@ -187,4 +201,38 @@ fn sequential_reads_are_served_from_read_ahead() {
     }
     let reads = directory.count(Op::Read) - before;
     assert!(reads <= 12, "{reads} file reads for 500 reads of 2 MiB in total");
+}
+
+#[test]
+fn a_new_segment_does_not_wait_for_queued_removals() {
+    let directory = Blocked { removes_slowly: true, ..Blocked::new() };
+    let store = open(&directory, small());
+    create(&store, 1);
+    let mut next = 0;
+    while segments(&directory) < 100 {
+        append(&store, 1, next, 10);
+        next += 10;
+    }
+    let old_names = directory.list().unwrap();
+    let count_segments = |are_old| {
+        let names = directory.list().unwrap();
+        names
+            .iter()
+            .filter(|name| name.starts_with("segment-") && old_names.contains(name) == are_old)
+            .count()
+    };
+
+    // Removing all of them takes ten seconds.
+    delete(&store, 1);
+    wait_until("the removals begin", || count_segments(true) < 99);
+    create(&store, 2);
+    let mut next = 0;
+    while count_segments(false) < 3 {
+        append(&store, 2, next, 10);
+        next += 10;
+    }
+    assert!(count_segments(true) > 30, "the new segments came after the removals");
+
+    drop(store);
+    assert!(count_segments(true) < 15, "closing the store finishes the removals");
 }

@@ -116,3 +116,28 @@ fn open_files_are_counted_and_limited() {
     drop(file);
     assert_eq!(sim.open_files(), 0);
 }
+
+#[cfg(unix)]
+#[test]
+fn a_gradual_removal_leaves_the_targets_of_links_whole() {
+    const BYTES: u64 = 5 << 20;
+
+    let temp = TempDir::new("gradual");
+    let path = |name| temp.path().join(name);
+    let directory = RealDirectory::new(temp.path());
+    let files = ["alone", "linked", "target"].map(|name| {
+        let file = directory.open(name, Mode::Create).unwrap();
+        file.preallocate(BYTES).unwrap();
+        file
+    });
+    std::fs::hard_link(path("linked"), path("backup")).unwrap();
+    std::os::unix::fs::symlink(path("target"), path("symbolic")).unwrap();
+
+    for name in ["alone", "linked", "symbolic"] {
+        directory.remove_gradually(name).unwrap();
+        assert!(path(name).symlink_metadata().is_err(), "{name} remains");
+    }
+    let shrunk = if cfg!(target_os = "linux") { 2 << 20 } else { BYTES };
+    assert_eq!(files.map(|file| file.size().unwrap()), [shrunk, BYTES, BYTES]);
+    assert_eq!(directory.remove_gradually("alone").unwrap_err().kind(), ErrorKind::NotFound);
+}

@@ -20,6 +20,7 @@ mod repeated_crashes;
 mod directory;
 #[cfg(not(any(tsan, asan)))]
 mod inspect;
+mod large_entries;
 mod memory;
 mod memory_durability;
 mod open_files;

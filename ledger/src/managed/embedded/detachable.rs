@@ -91,6 +91,10 @@ impl LogStorage for Detachable<dyn LogStorage> {
         self.call(done, |log, done| log.append(append, done));
     }
 
+    fn append_uncached(&self, append: Append, done: Done<Appended>) {
+        self.call(done, |log, done| log.append_uncached(append, done));
+    }
+
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
         self.call(done, |log, done| log.read(ledger, first, limits, done));
     }

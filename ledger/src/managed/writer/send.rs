@@ -15,6 +15,11 @@ use crate::managed::state::{LedgerState, StateEvent};
 use crate::managed::write_queue::{Batch, OutgoingBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
 
+/// A smaller batch is never hinted as uncached. A store may sort such records, for which it reads them.
+const MIN_UNCACHED_BYTES: u64 = 16 << 10;
+/// The backlog up to which a cursor is expected to find all its entries in the entry cache.
+const MAX_TAILING_BYTES: u64 = 16 << 20;
+
 /// How to handle a batch after the store has responded.
 enum BatchOutcome {
     Confirm,
@@ -36,6 +41,8 @@ impl LedgerWriter {
             first: self.send_offset - span.base,
             entries: payloads,
         };
+        let is_uncached =
+            bytes >= MIN_UNCACHED_BYTES && self.is_only_tailed(bytes / append.entries.len() as u64);
         self.send_offset += len_to_i64(append.entries.len());
         self.sent_bytes += bytes;
         let (turn, queue, worker) = (turn.clone(), Arc::clone(&self.queue), Arc::clone(&self.core.worker));
@@ -48,7 +55,23 @@ impl LedgerWriter {
             wake_writer(&turn, &*worker);
         });
         // If the store panics, `done` is dropped, which completes it with an error.
-        step!("ledger.append", contained(|| self.core.log.append(append, done)));
+        let log = &self.core.log;
+        let send = || if is_uncached { log.append_uncached(append, done) } else { log.append(append, done) };
+        step!("ledger.append", contained(send));
+    }
+
+    /// Returns `true` if every cursor will read new entries from the entry cache.
+    ///
+    /// Backlogs are estimated from `entry_bytes`.
+    fn is_only_tailed(&self, entry_bytes: u64) -> bool {
+        let cursors = self.core.cursors.lock();
+        let are_all_active = self.core.active_cursors.len() as usize >= cursors.durable.len().max(1);
+        let Some(slowest) = cursors.min_first_unacked().filter(|_| are_all_active) else { return false };
+        drop(cursors);
+
+        let backlog_bytes =
+            u64::try_from(self.send_offset - slowest).unwrap_or(0).saturating_mul(entry_bytes);
+        backlog_bytes < MAX_TAILING_BYTES.min(self.core.cache_manager.options().budget)
     }
 
     /// Inserts a batch into the cache if a cursor is expected to read it.

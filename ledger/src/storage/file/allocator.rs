@@ -5,8 +5,12 @@
 //! The writer thread requests one segment at a time and takes it when it is needed. The result is passed
 //! through a mutex. If it is not ready, the writer registers itself under that mutex and parks until the
 //! allocator unparks it.
+//!
+//! An allocation overtakes the queued removals, unless it needs their space.
 
+use std::collections::VecDeque;
 use std::io;
+use std::time::Duration;
 
 use folio_sync::thread::{self, Builder, JoinHandle, Thread};
 use folio_sync::unwind::{self, contained};
@@ -14,6 +18,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::Shared;
 use super::segment::Segment;
+use super::writer::capacity_error;
 use crate::storage::inbox::{Inbox, InboxLimits};
 use crate::storage::layer::Directory;
 
@@ -43,19 +48,8 @@ impl<D: Directory> SegmentAllocator<D> {
         let tasks = Arc::new(Inbox::new(InboxLimits { max_items: usize::MAX, max_weight: 0 }));
         let handoff = Arc::new(Mutex::new(Handoff { result: None, waiter: None }));
         let (inbox, sink) = (Arc::clone(&tasks), Arc::clone(&handoff));
-        let thread = Builder::new().name("folio-segments".to_owned()).spawn(move || {
-            let mut batch = Vec::new();
-            while inbox.recv_all(&mut batch) {
-                for task in batch.drain(..) {
-                    match task {
-                        Task::Allocate { slot, bytes } => {
-                            complete_allocation(&sink, allocate_segment(&shared, slot, bytes));
-                        }
-                        Task::Remove(segment) => contained(|| shared.files.remove(&segment)),
-                    }
-                }
-            }
-        })?;
+        let run = move || serve(&shared, &inbox, &sink);
+        let thread = Builder::new().name("folio-segments".to_owned()).spawn(run)?;
         Ok(Self { tasks, handoff, thread: Some(thread), pending_slot: None })
     }
 
@@ -91,6 +85,38 @@ impl<D: Directory> SegmentAllocator<D> {
             thread::park();
         }
     }
+}
+
+/// Runs the tasks until the inbox is closed and empty.
+fn serve<D: Directory>(shared: &Shared<D>, inbox: &Inbox<Task>, handoff: &Mutex<Handoff<D::File>>) {
+    let mut tasks = Vec::new();
+    let mut removals = VecDeque::new();
+    let remove_all = |removals: &mut VecDeque<Arc<Segment>>| {
+        removals.drain(..).for_each(|segment| contained(|| shared.files.remove(&segment)));
+    };
+
+    while inbox.wait((!removals.is_empty()).then_some(Duration::ZERO)) {
+        inbox.try_recv_all(&mut tasks);
+        for task in tasks.drain(..) {
+            match task {
+                Task::Remove(segment) => removals.push_back(segment),
+                Task::Allocate { slot, bytes } => {
+                    let mut result = allocate_segment(shared, slot, bytes);
+                    let lacks_space = result.as_ref().is_err_and(|error| capacity_error(error).is_some());
+                    if lacks_space && !removals.is_empty() {
+                        remove_all(&mut removals);
+                        result = allocate_segment(shared, slot, bytes);
+                    }
+                    complete_allocation(handoff, result);
+                }
+            }
+        }
+
+        if let Some(segment) = removals.pop_front() {
+            contained(|| shared.files.remove_gradually(&segment));
+        }
+    }
+    remove_all(&mut removals);
 }
 
 fn allocate_segment<D: Directory>(shared: &Shared<D>, slot: u32, bytes: u32) -> AllocationResult<D::File> {

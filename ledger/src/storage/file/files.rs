@@ -103,12 +103,21 @@ impl<D: Directory> SegmentFiles<D> {
     /// Removes a free segment and its index. A file that stays, or reappears after a power loss, is found to
     /// be free again when the store is next opened.
     pub(super) fn remove(&self, segment: &Segment) {
+        self.remove_with(segment, D::remove);
+    }
+
+    /// Like [`remove`](Self::remove), but leaves the disk to appends in between.
+    pub(super) fn remove_gradually(&self, segment: &Segment) {
+        self.remove_with(segment, D::remove_gradually);
+    }
+
+    fn remove_with(&self, segment: &Segment, remove: fn(&D, &str) -> io::Result<()>) {
         // Relaxed: `evict` takes the lock under which `get_or_open` reads the flag.
         segment.is_removed.store(true, Ordering::Relaxed);
         self.evict(segment.id());
         let index = (segment.kind == FileKind::Log).then(|| index_name(segment.slot));
         for name in index.iter().chain([&segment.name]) {
-            if let Err(error) = self.directory.remove(name)
+            if let Err(error) = remove(&self.directory, name)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::warn!(file = name, %error, "could not remove an unused file");

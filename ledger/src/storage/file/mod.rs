@@ -83,6 +83,7 @@ mod opening;
 mod options;
 pub(crate) mod pacer;
 mod pack;
+mod page_cache;
 mod prefill;
 mod read;
 mod read_pool;
@@ -335,6 +336,16 @@ impl<D: Directory> FileStorage<D> {
         self.shared.state.lock().archive.exists()
     }
 
+    fn submit_append(&self, append: Append, is_uncached: bool, done: Done<Appended>) {
+        match LedgerTable::check_size(&append, &self.shared.capabilities) {
+            Ok(weight) => self.submit(WriteRequest::Append { append, weight, is_uncached, done }),
+            Err(error) => {
+                done.complete(Err(error));
+                drop_all(append.entries);
+            }
+        }
+    }
+
     fn submit(&self, request: WriteRequest) {
         let (request, error) = if self.shared.options.read_only {
             (request, StoreError::ReadOnly)
@@ -397,13 +408,11 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
-        match LedgerTable::check_size(&append, &self.shared.capabilities) {
-            Ok(weight) => self.submit(WriteRequest::Append { append, weight, done }),
-            Err(error) => {
-                done.complete(Err(error));
-                drop_all(append.entries);
-            }
-        }
+        self.submit_append(append, false, done);
+    }
+
+    fn append_uncached(&self, append: Append, done: Done<Appended>) {
+        self.submit_append(append, true, done);
     }
 
     fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {

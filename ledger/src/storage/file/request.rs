@@ -12,7 +12,7 @@ use crate::storage::table::LedgerTable;
 /// A request that modifies the store.
 #[derive(Debug)]
 pub(super) enum WriteRequest {
-    Append { append: Append, weight: usize, done: Done<Appended> },
+    Append { append: Append, weight: usize, is_uncached: bool, done: Done<Appended> },
     Create { group: String, ledger: i64, epoch: u64, done: Done<()> },
     Close { ledger: i64, epoch: u64, done: Done<i64> },
     Recover { ledger: i64, epoch: u64, done: Done<i64> },

@@ -76,6 +76,7 @@ impl<D: Directory> LogWriter<D> {
                 self.persist_index();
                 let old = std::mem::replace(&mut self.active, active);
                 self.prefill.reset(is_reused);
+                self.page_cache.reset(is_reused);
                 (self.segment_pool.is_next_requested, self.must_roll) = (false, false);
                 self.compaction.is_queue_stale = true;
                 self.schedule.is_stale = true;

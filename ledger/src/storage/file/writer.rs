@@ -14,6 +14,7 @@ use super::compact::CompactionState;
 use super::control::Staged;
 use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
+use super::page_cache::PageCache;
 use super::prefill::Prefill;
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
 use super::refusal::Refusal;
@@ -46,6 +47,7 @@ pub(super) struct LogWriter<D: Directory> {
     pub(super) schedule: Schedule,
     pub(super) pinned: Pinned,
     pub(super) prefill: Prefill,
+    pub(super) page_cache: PageCache,
     /// The highest generation assigned to a segment, even if its activation failed.
     pub(super) last_generation: u64,
     pub(super) failure: Option<StoreError>,
@@ -104,6 +106,7 @@ impl<D: Directory> LogWriter<D> {
             schedule,
             pinned: Pinned::default(),
             prefill,
+            page_cache: PageCache::default(),
             last_generation,
             failure: None,
             refusal: None,
@@ -186,7 +189,9 @@ impl<D: Directory> LogWriter<D> {
             let _reported = self.commit();
         }
         match request {
-            WriteRequest::Append { append, weight, done } => self.stage_append(append, weight, done),
+            WriteRequest::Append { append, weight, is_uncached, done } => {
+                self.stage_append(append, weight, is_uncached, done);
+            }
             WriteRequest::Create { group, ledger, epoch, done } => {
                 let created =
                     self.stage_create(group, ledger, epoch).inspect_err(|error| self.note_refusal(error, 0));
@@ -239,7 +244,7 @@ impl<D: Directory> LogWriter<D> {
         self.options.durability == Durability::Memory
     }
 
-    fn stage_append(&mut self, append: Append, weight: usize, done: Done<Appended>) {
+    fn stage_append(&mut self, append: Append, weight: usize, is_uncached: bool, done: Done<Appended>) {
         let options = &self.options;
         let is_batch_full = self.batch.buffer.len() + weight > options.max_write_bytes
             || self.batch.entry_count + append.entries.len() > options.max_write_entries;
@@ -250,7 +255,7 @@ impl<D: Directory> LogWriter<D> {
         // Validate again after admission, which may commit the batch. A failed commit rolls the table back.
         let next_entry = self.admit_append(&append, weight).and_then(|()| self.table.check_append(&append));
         let staged = match next_entry {
-            Ok(next_entry) => Ok((Some(self.stage_entries(append, next_entry)), next_entry - 1)),
+            Ok(next_entry) => Ok((Some(self.stage_entries(append, is_uncached, next_entry)), next_entry - 1)),
             Err(error) => {
                 self.note_refusal(&error, weight);
                 drop_all(append.entries);
@@ -261,13 +266,16 @@ impl<D: Directory> LogWriter<D> {
     }
 
     /// Encodes an admitted append into the batch, and returns its effect.
-    fn stage_entries(&mut self, append: Append, next_entry: i64) -> Effect {
+    fn stage_entries(&mut self, append: Append, is_uncached: bool, next_entry: i64) -> Effect {
         let offset = self.next_offset();
         let ActiveSegment { generation, synced_offset, .. } = self.active;
         let WriteBatch { buffer, record_sizes, .. } = &mut self.batch;
         let before = record_sizes.len();
         pack::encode(&append, generation, synced_offset, buffer, record_sizes);
         let record_count = record_sizes.len() - before;
+        if is_uncached {
+            self.page_cache.on_uncached_append((self.next_offset() - offset) as usize);
+        }
         self.batch.entry_count += append.entries.len();
         self.table.set_next_entry(append.ledger, next_entry);
         let Append { ledger, first, entries, .. } = append;
@@ -446,6 +454,9 @@ impl<D: Directory> LogWriter<D> {
         // This may free the payloads, so do it after the completions to avoid delaying them.
         drop_all(effects.drain(..).flat_map(Effect::into_payloads));
         self.batch = WriteBatch { buffer, record_sizes, effects, completions, ..WriteBatch::default() };
+        if let Some(range) = self.page_cache.after_sync(self.active.synced_offset) {
+            self.active.file.drop_cached_range(range);
+        }
         self.preallocate_if_due();
         result
     }

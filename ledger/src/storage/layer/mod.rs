@@ -6,6 +6,7 @@ mod sim;
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -94,6 +95,16 @@ pub trait Directory: Send + Sync + 'static {
     /// Returns the underlying I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
+    /// Like [`remove`](Self::remove), but may take longer in order not to delay the syncs of other files.
+    ///
+    /// Reads through handles that are still open may then fail. The default calls `remove`.
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error.
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
+        self.remove(name)
+    }
+
     /// Blocks until all file creations and removals are durable.
     ///
     /// # Errors
@@ -155,6 +166,9 @@ pub trait StoreFile: Send + Sync + 'static {
     /// After large reads or writes, Linux caches a file in units of up to 2 MiB. Each small synced write then
     /// dirties a whole unit.
     fn drop_cache(&self) {}
+
+    /// Like [`drop_cache`](Self::drop_cache), but only for the bytes in `range`, which have been synced.
+    fn drop_cached_range(&self, _range: Range<u64>) {}
 }
 
 /// The access mode for [`Directory::open`].
@@ -223,6 +237,22 @@ impl Directory for RealDirectory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         std::fs::remove_file(self.0.join(name))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
+        // Shrinking the target of a link would destroy a file that the directory does not own.
+        let path = self.0.join(name);
+        let is_large =
+            |found: std::fs::Metadata| found.is_file() && found.len() > platform::SHRINK_STEP_BYTES;
+        let file = path.symlink_metadata().is_ok_and(is_large).then(|| self.open(name, Mode::Write));
+        self.remove(name)?;
+
+        // A power loss must not bring the file back incomplete. After an error, closing it frees the rest.
+        if let Some(Ok(RealFile(file))) = file {
+            let _freed = self.sync().and_then(|()| platform::shrink_unlinked(&file));
+        }
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -305,6 +335,15 @@ impl StoreFile for RealFile {
     #[cfg(target_os = "linux")]
     fn drop_cache(&self) {
         let _only_a_hint = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn drop_cached_range(&self, range: Range<u64>) {
+        // Without a length, the advice would apply to the rest of the file.
+        if let length @ Some(_) = std::num::NonZeroU64::new(range.end.saturating_sub(range.start)) {
+            let _only_a_hint =
+                rustix::fs::fadvise(&self.0, range.start, length, rustix::fs::Advice::DontNeed);
+        }
     }
 }
 

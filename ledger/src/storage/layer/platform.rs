@@ -57,6 +57,37 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
     if cfg!(windows) { Ok(()) } else { File::open(path)?.sync_all() }
 }
 
+/// How much of a removed file is freed at once.
+#[cfg(target_os = "linux")]
+pub(super) const SHRINK_STEP_BYTES: u64 = 2 << 20;
+
+/// Frees the blocks of `file` in steps, and pauses for as long as each took. Does nothing if it still has a name.
+///
+/// A file system that discards freed blocks occupies the disk meanwhile, and syncs queue behind that.
+#[cfg(target_os = "linux")]
+pub(super) fn shrink_unlinked(file: &File) -> io::Result<()> {
+    use std::os::unix::fs::MetadataExt;
+    use std::time::Duration;
+
+    use folio_sync::time::{Clock, SystemClock};
+
+    const MAX_PAUSE: Duration = Duration::from_millis(5);
+
+    // A backup may be a hard link.
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 {
+        return Ok(());
+    }
+
+    let clock = SystemClock::new();
+    for step in (1..metadata.len().div_ceil(SHRINK_STEP_BYTES)).rev() {
+        let start = clock.now();
+        file.set_len(step * SHRINK_STEP_BYTES)?;
+        folio_sync::thread::sleep(clock.now().since(start).min(MAX_PAUSE));
+    }
+    Ok(())
+}
+
 /// Extends `file` to `bytes` of allocated zeros. Returns `false` if the file system does not support that.
 #[cfg(target_os = "linux")]
 pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
