@@ -153,7 +153,7 @@ impl Consumer {
     }
 
     /// Waits for buffer space if the next step decompresses a large entry.
-    fn poll_space_to_unpack(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_space_to_unpack(&mut self, context: &mut Context<'_>, outbox: &Outbox) -> Poll<()> {
         let next = self.inbox.front().filter(|_| self.current.is_none());
         let Some(received) = next.filter(|received| received.decompressed_bytes > SMALL_FRAME_BYTES) else {
             self.unpacking_request.cancel();
@@ -161,13 +161,16 @@ impl Consumer {
         };
 
         let bytes = received.entry.len() + received.decompressed_bytes;
-        self.client.space.leave_pool();
-        self.unpacking_request.poll(
-            context,
-            &self.client.caller.service().buffers,
-            &mut self.client.space,
-            bytes,
-        )
+        let bytes_in_transit = self.bytes_in_transit(outbox);
+        let buffers = &self.client.caller.service().buffers;
+
+        // Waiting while in the pool could deadlock, and leaving it without a claim would leave the entry uncounted.
+        self.client.space.set_aside(buffers, bytes_in_transit);
+        if self.client.space.is_in_pool() {
+            self.unpacking_request.cancel();
+            return Poll::Ready(());
+        }
+        self.unpacking_request.poll(context, buffers, &mut self.client.space, bytes)
     }
 
     fn may_deliver(&self, outbox: &Outbox) -> bool {
@@ -262,7 +265,7 @@ impl Endpoint for Consumer {
         let mut steps = 0;
         while steps < STEPS_PER_TURN
             && self.may_deliver(outbox)
-            && self.poll_space_to_unpack(context).is_ready()
+            && self.poll_space_to_unpack(context, outbox).is_ready()
             && self.advance(outbox)?
         {
             steps += 1;
@@ -300,6 +303,11 @@ impl Endpoint for Consumer {
     }
 
     fn on_tick(&mut self, outbox: &Outbox, progress_bytes: usize) -> Result<(), Closure> {
+        // The client is not slow if it waits for the server.
+        if self.unpacking_request.is_waiting() && outbox.len() == 0 {
+            return Ok(());
+        }
+
         let bytes = self.bytes_in_transit(outbox);
         // The server has chosen to prefetch this much, and can exceed it if the messages grow.
         let exempt_bytes = 2 * self.prefetch_bytes() + MAX_OUTBOX_BYTES;

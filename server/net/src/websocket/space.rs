@@ -83,16 +83,15 @@ impl Space {
         }
     }
 
-    /// Gives the session's part of the pool back, so that it does not wait for more while it holds some.
-    pub(super) fn leave_pool(&mut self) {
-        self.held = None;
+    pub(super) fn is_in_pool(&self) -> bool {
+        self.held.is_some()
     }
 
     /// Leaves the pool early if there is room to claim `buffered_bytes`, which the client cannot take yet.
     pub(super) fn set_aside(&mut self, buffers: &Buffers, buffered_bytes: usize) {
         let retained = Retained { own_bytes: buffered_bytes, shared: Vec::new() };
         if self.held.is_some() && buffers.idle_output.renew(&mut self.claim, retained, Claimant::Optional) {
-            self.leave_pool();
+            self.held = None;
         }
     }
 

@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
 use folio::Server;
-use folio_test_support::wait_until;
+use folio_test_support::{Random, wait_until};
 use folio_wire::{Entry, Metadata};
 use serde_json::json;
 use tokio_tungstenite::tungstenite::protocol::frame::Frame;
@@ -196,6 +196,29 @@ fn sessions_take_turns_to_encode_a_large_message_and_all_get_it() {
         for (sequence, payload) in (0..).zip(&payloads) {
             producer.publish(sequence, payload.as_bytes());
         }
+    });
+}
+
+#[test]
+fn sessions_that_wait_to_decompress_a_large_entry_are_not_closed() {
+    // Together, the copies of the entry are three times what stalled sessions may retain.
+    let server = Server::builder().set("memoryBudgetMB", "32").unwrap().in_memory().unwrap();
+    let consumers: Vec<_> = (0..60).map(|name| open(&server, &format!("{CONSUMER}{name}"))).collect();
+    let mut random = Random::split_mix(1);
+    let text: String = (0..400_000).map(|_| random.pick('a'..='z').unwrap()).collect();
+
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.compression = 1;
+    metadata.uncompressed_bytes = 400_000;
+    let entry = Entry::new(metadata, &lz4_flex::block::compress(text.as_bytes())).encode().unwrap();
+
+    let mut producer = Client::producer(&server, "orders");
+    std::thread::scope(|scope| {
+        for mut consumer in consumers {
+            let text = &text;
+            scope.spawn(move || assert!(consumer.take() == *text));
+        }
+        producer.write(&send_entry(0, &entry));
     });
 }
 
