@@ -280,6 +280,12 @@ impl Catalog {
         keys.take_while(|key| key.0 == kind && key.1.starts_with(prefix)).map(|key| key.1.clone()).collect()
     }
 
+    /// Fails if the memory budget has no room to store all of `records`, which belong to a change of `key`.
+    pub fn check_room(&self, records: impl Iterator<Item = (Key, Record)>, key: &Key) -> Result<(), Refusal> {
+        let growth = |(key, next): (Key, Record)| memory::growth(&key, self.records.lock().get(&key), &next);
+        self.memory.check_room(key, records.map(growth).sum())
+    }
+
     /// Returns the record that `change` makes of the current one, or `None` if it is the same.
     fn changed(&self, key: &Key, change: impl FnOnce(&mut Record)) -> Result<Option<Record>, Refusal> {
         let previous = self.record(key).unwrap_or_default();
@@ -293,7 +299,7 @@ impl Catalog {
             let message = format!("the settings of {} must be at most {MAX_RECORD_BYTES} bytes long", key.1);
             return Err(Refusal::permanent(message));
         }
-        self.memory.check_room(key, &previous, &record)?;
+        self.memory.check_room(key, memory::growth(key, Some(&previous), &record))?;
         Ok(Some(record))
     }
 

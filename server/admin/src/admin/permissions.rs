@@ -335,6 +335,16 @@ impl Initial {
         }
         set_field(&mut record, PERMISSIONS, self.namespace);
         set_field(&mut record, SUBSCRIPTION_ROLES, self.subscriptions);
+
+        // A repeated request would find the namespace, so a refusal must come before that is stored.
+        let topics = self.topics.iter().map(|(name, granted)| {
+            let key = Key::topic(name);
+            let mut record = service.catalog.record(&key).unwrap_or_default();
+            set_field(&mut record, PERMISSIONS, granted.clone());
+            (key, record)
+        });
+        service.catalog.check_room(topics.chain([(key.clone(), record.clone())]), key)?;
+
         service.catalog.update(key, |stored| *stored = record).await?;
         for (name, granted) in self.topics {
             service

@@ -34,6 +34,11 @@ fn record_bytes(key: &Key, record: Option<&Record>) -> u64 {
     stored.map_or(0, |record| SLOT_BYTES + 2 * key.1.len() + fields_bytes(record.0.iter())) as u64
 }
 
+/// Returns how much more memory `next` takes than `previous`.
+pub(super) fn growth(key: &Key, previous: Option<&Record>, next: &Record) -> u64 {
+    record_bytes(key, Some(next)).saturating_sub(record_bytes(key, previous))
+}
+
 /// The estimated memory of all records, and its limit.
 pub(crate) struct Usage {
     /// Changes only while the records are locked.
@@ -61,11 +66,10 @@ impl Usage {
         self.bytes.set(self.bytes() - record_bytes(key, previous) + record_bytes(key, current));
     }
 
-    /// Fails if replacing `previous` with `next` would take more memory than the limit leaves.
+    /// Fails if a change of `key` that adds `growth` bytes would exceed the limit.
     ///
     /// The server's own records are exempt, because deletions and upgrades write them.
-    pub(super) fn check_room(&self, key: &Key, previous: &Record, next: &Record) -> Result<(), Refusal> {
-        let growth = record_bytes(key, Some(next)).saturating_sub(record_bytes(key, Some(previous)));
+    pub(super) fn check_room(&self, key: &Key, growth: u64) -> Result<(), Refusal> {
         if growth == 0 || key.0 == Kind::Server || self.bytes() + growth <= self.max_bytes {
             return Ok(());
         }

@@ -1,5 +1,6 @@
 //! `memoryBudgetMB` bounds what clients can make the server hold, and the server says where its memory is.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -277,9 +278,10 @@ fn a_full_store_of_non_persistent_messages_names_the_cause_and_recovers() {
     assert!(consumer.message().2 == payload);
 }
 
-/// Creates namespaces with large properties until the server refuses. Returns their number and the refusal.
+/// Creates namespaces with many properties until the server refuses. Returns their number and the refusal.
 fn fill_catalogue(server: &Server) -> (usize, String) {
-    let properties = format!(r#"{{"text":"{}"}}"#, "x".repeat(16_000));
+    let properties: BTreeMap<_, _> = (0..1_400).map(|index| (format!("k{index}"), "")).collect();
+    let properties = serde_json::json!(properties).to_string();
     for count in 1..1_000 {
         let path = format!("namespaces/public/n{count}");
         let created = http(server, "PUT", &path, "");
@@ -299,15 +301,26 @@ fn fill_catalogue(server: &Server) -> (usize, String) {
 #[test]
 fn the_catalogue_is_limited_to_its_share_and_leaves_room_for_clients() {
     let server = budgeted(16);
+    // The first producer adds a record of the server.
+    Client::producer(&server, "orders").publish(0, b"stored");
     let empty = used(&server, "catalog");
 
     let (count, refusal) = fill_catalogue(&server);
-    assert!((220..260).contains(&count), "{count} records of 16 KB fit");
+    assert!((30..40).contains(&count), "{count} records of about 120 KB fit");
     assert!(refusal.contains("have filled their 4 MiB") && refusal.contains("`memoryBudgetMB`"), "{refusal}");
     assert!(used(&server, "catalog") > 4_000_000);
-    Client::producer(&server, "orders").publish(0, b"stored");
+    Client::producer(&server, "payments").publish(0, b"stored");
 
-    for index in 1..=count {
+    // The namespace's own record would fit.
+    change(&server, "DELETE", &format!("namespaces/public/n{count}"), "");
+    let grant =
+        |index| (format!("persistent://public/granted/{index}"), serde_json::json!({ "shop": ["produce"] }));
+    let grants: BTreeMap<_, _> = (0..200).map(grant).collect();
+    let policies = serde_json::json!({ "auth_policies": { "destination_auth": grants } }).to_string();
+    assert!(http(&server, "PUT", "namespaces/public/granted", &policies).1.contains("have filled"));
+    assert_eq!(http(&server, "GET", "namespaces/public/granted", "").0, 404);
+
+    for index in 1..count {
         change(&server, "DELETE", &format!("namespaces/public/n{index}"), "");
     }
     assert_eq!(used(&server, "catalog"), empty);
