@@ -10,8 +10,9 @@
 //! it. A producer takes the waiter under the lock and then unparks it. The consumer rechecks the queue after
 //! every wakeup, so spurious wakeups are harmless.
 //!
-//! A producer in an [`inline::scope`] unparks the consumer only when the scope ends, so that it receives all the items
-//! of that scope together. The waiter stays registered, so other producers and a close still wake it at once.
+//! If the inbox [allows it](Inbox::allow_deferred_wakes), a producer in an [`inline::scope`] unparks the consumer only
+//! when the scope ends, so that the consumer receives all the items of that scope together. The waiter stays
+//! registered, so no other thread's push or close depends on that scope.
 //!
 //! Another thread can take the waiter in order to receive in its place. It must then wake or restore the waiter, and
 //! keep the consumer from receiving meanwhile.
@@ -23,7 +24,7 @@
 use std::time::Duration;
 
 use folio_executor::inline;
-use folio_sync::thread::{self, Thread};
+use folio_sync::thread::{self, Thread, ThreadId};
 use folio_sync::time::{Clock, SystemClock};
 use folio_sync::{Job, Mutex};
 
@@ -50,8 +51,9 @@ struct State<T> {
     weight: usize,
     in_progress: (usize, usize),
     waiter: Option<Thread>,
-    /// Whether a scope has arranged to unpark `waiter`.
-    is_wake_deferred: bool,
+    may_defer_wakes: bool,
+    /// The last thread whose scope has arranged to unpark `waiter`.
+    deferring: Option<ThreadId>,
     /// Whether a push was rejected as `Busy` since the last receive.
     was_full: bool,
     closed: bool,
@@ -60,16 +62,14 @@ struct State<T> {
 impl<T> State<T> {
     fn register(&mut self, waiter: Thread) {
         self.waiter = Some(waiter);
-        self.is_wake_deferred = false;
+        self.deferring = None;
     }
 
-    /// Returns what wakes the consumer for a push, if it waits and nothing else is about to wake it.
-    fn take_wake(&mut self) -> Option<Unpark> {
-        if self.waiter.is_none() || !inline::is_active() {
-            return self.waiter.take().map(Unpark);
-        }
-        let is_first = !std::mem::replace(&mut self.is_wake_deferred, true);
-        self.waiter.clone().filter(|_| is_first).map(Unpark)
+    /// Returns what wakes the consumer at the end of this thread's scope, unless an earlier push has arranged that.
+    fn defer_wake(&mut self) -> Option<Unpark> {
+        let waiter = self.waiter.clone()?;
+        let current = thread::current().id();
+        (self.deferring.replace(current) != Some(current)).then(|| Unpark(waiter))
     }
 
     /// Stops counting the items that are in progress.
@@ -98,11 +98,17 @@ impl<T> Inbox<T> {
             weight: 0,
             in_progress: (0, 0),
             waiter: None,
-            is_wake_deferred: false,
+            may_defer_wakes: false,
+            deferring: None,
             was_full: false,
             closed: false,
         };
         Self { limits, state: Mutex::new(state) }
+    }
+
+    /// Lets scopes defer the consumer's wake-up. Their jobs must then never wait for the consumer.
+    pub(crate) fn allow_deferred_wakes(&self) {
+        self.state.lock().may_defer_wakes = true;
     }
 
     /// Enqueues `item`, or returns it with an error if the inbox is closed or full.
@@ -123,11 +129,20 @@ impl<T> Inbox<T> {
             state.weight = state.weight.saturating_add(weight);
             Ok(())
         };
-        let wake = state.take_wake();
+
+        if state.may_defer_wakes && inline::is_active() {
+            let wake = state.defer_wake();
+            drop(state);
+            if let Some(wake) = wake {
+                inline::defer(Job::new(move || drop(wake)));
+            }
+            return result;
+        }
+
+        let waiter = state.waiter.take();
         drop(state);
-        match wake {
-            Some(wake) if inline::is_active() => inline::defer(Job::new(move || drop(wake))),
-            wake => drop(wake),
+        if let Some(waiter) = waiter {
+            waiter.unpark();
         }
         result
     }
@@ -257,18 +272,24 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_scope_wakes_the_consumer_once_at_its_end_even_if_it_has_no_time_left() {
-        for has_time_left in [true, false] {
-            let inbox = Arc::new(Inbox::new(InboxLimits { max_items: 3, max_weight: 10 }));
-            let receiving = Arc::clone(&inbox);
-            let consumer = thread::spawn(move || {
-                let mut received = Vec::new();
-                receiving.recv_all(&mut received);
-                received
-            });
-            folio_test_support::wait_until("the consumer waits", || inbox.state.lock().waiter.is_some());
+    /// Returns an inbox that defers wake-ups, and its parked consumer, which receives once.
+    fn deferring() -> (Arc<Inbox<u8>>, thread::JoinHandle<Vec<u8>>) {
+        let inbox = Arc::new(Inbox::new(InboxLimits { max_items: 3, max_weight: 10 }));
+        inbox.allow_deferred_wakes();
+        let receiving = Arc::clone(&inbox);
+        let consumer = thread::spawn(move || {
+            let mut received = Vec::new();
+            receiving.recv_all(&mut received);
+            received
+        });
+        folio_test_support::wait_until("the consumer waits", || inbox.state.lock().waiter.is_some());
+        (inbox, consumer)
+    }
 
+    #[test]
+    fn a_scope_wakes_the_consumer_at_its_end_even_if_it_has_no_time_left() {
+        for has_time_left in [true, false] {
+            let (inbox, consumer) = deferring();
             let mut is_first_call = true;
             let has_time = || std::mem::take(&mut is_first_call) || has_time_left;
             inline::scope(has_time, || {
@@ -281,18 +302,22 @@ mod tests {
     }
 
     #[test]
-    fn a_close_within_a_scope_wakes_the_consumer_at_once() {
-        let inbox = Arc::new(Inbox::new(InboxLimits { max_items: 3, max_weight: 10 }));
-        let receiving = Arc::clone(&inbox);
-        let consumer = thread::spawn(move || receiving.recv_all(&mut Vec::new()));
-        folio_test_support::wait_until("the consumer waits", || inbox.state.lock().waiter.is_some());
-
-        let body = || {
-            inbox.try_push(1, 1).unwrap();
-            inbox.close();
-            consumer.join().unwrap()
-        };
-        assert!(inline::scope(|| true, body));
+    fn a_close_or_another_threads_push_does_not_wait_for_the_scope() {
+        let actions: [fn(&Inbox<u8>); 3] = [
+            Inbox::close,
+            |inbox| inbox.try_push(2, 1).unwrap(),
+            |inbox| inline::scope(|| true, || inbox.try_push(2, 1).unwrap()),
+        ];
+        for action in actions {
+            let (inbox, consumer) = deferring();
+            let body = || {
+                inbox.try_push(1, 1).unwrap();
+                let other = Arc::clone(&inbox);
+                thread::spawn(move || action(&other)).join().unwrap();
+                consumer.join().unwrap()
+            };
+            assert_eq!(inline::scope(|| true, body)[0], 1);
+        }
     }
 
     #[test]

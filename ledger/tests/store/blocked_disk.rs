@@ -222,9 +222,9 @@ fn a_new_segment_does_not_wait_for_queued_removals() {
             .count()
     };
 
-    // Removing all of them takes ten seconds.
+    // A busy store keeps most of its free segments for a second. Removing them then takes ten.
     delete(&store, 1);
-    wait_until("the removals begin", || count_segments(true) < 99);
+    wait_until("the removals begin", || count_segments(true) < 95);
     create(&store, 2);
     let mut next = 0;
     while count_segments(false) < 3 {

@@ -109,10 +109,10 @@ pub fn scope<R>(mut has_time: impl FnMut() -> bool, body: impl FnOnce() -> R) ->
     result
 }
 
-/// Runs `job` at the end of this thread's [`scope`], after what was deferred before it.
+/// Runs `job` at the end of this thread's [`scope`], after the jobs that were deferred earlier.
 ///
-/// It also waits for the jobs of the workers that the scope runs, even those that are submitted later. A job that
-/// flushes a buffer thus runs once for all that they add to it.
+/// The scope first runs the jobs of idle workers, including those that are submitted after this call. A deferred job
+/// that flushes a buffer thus runs once for all that they add to the buffer.
 ///
 /// The job is dropped instead if there is no scope, or if the scope runs out of time. Use a
 /// [shared job](folio_sync::SharedJob) whose `abandoned` passes the work to the thread that normally does it.

@@ -17,7 +17,6 @@ use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
 use crate::future::{Answer, ask};
-use crate::storage::file::pacer;
 use crate::storage::layer::{RealDirectory, create_directory};
 use crate::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
@@ -131,10 +130,10 @@ impl FactoryBuilder {
     fn open_path(self, path: &Path) -> Result<LedgerFactory, StartError> {
         let files = self.files.clone().allowing_entry_bytes(self.allowed_entry_bytes);
         let metadata = self.metadata.clone();
-        let interval = if self.allow_inline { pacer::INLINE_INTERVAL } else { pacer::INTERVAL };
+        let open = if self.allow_inline { FileStorage::open_for_inline } else { FileStorage::open };
         self.start(None, || {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
-            let (log, report) = FileStorage::open_paced(RealDirectory::new(path), files, interval)?;
+            let (log, report) = open(RealDirectory::new(path), files)?;
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
             }

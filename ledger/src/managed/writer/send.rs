@@ -60,7 +60,7 @@ impl LedgerWriter {
         step!("ledger.append", contained(send));
     }
 
-    /// Returns `true` if every cursor will read new entries from the entry cache.
+    /// Returns `true` if every cursor is likely to read new entries from the entry cache.
     ///
     /// Backlogs are estimated from `entry_bytes`.
     fn is_only_tailed(&self, entry_bytes: u64) -> bool {

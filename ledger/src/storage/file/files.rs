@@ -106,7 +106,7 @@ impl<D: Directory> SegmentFiles<D> {
         self.remove_with(segment, D::remove);
     }
 
-    /// Like [`remove`](Self::remove), but leaves the disk to appends in between.
+    /// Like [`remove`](Self::remove), but frees the blocks in steps, so that syncs are not delayed.
     pub(super) fn remove_gradually(&self, segment: &Segment) {
         self.remove_with(segment, D::remove_gradually);
     }

@@ -81,7 +81,7 @@ mod locations;
 mod lookup;
 mod opening;
 mod options;
-pub(crate) mod pacer;
+mod pacer;
 mod pack;
 mod page_cache;
 mod prefill;
@@ -253,16 +253,17 @@ impl<D: Directory> FileStorage<D> {
     /// unrelated files or [`read_only`](FileOptions::read_only) is set. A damaged store can still be opened
     /// read-only.
     pub fn open(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_paced(directory, options, pacer::INTERVAL)
+        Self::start(opening::open(directory, options, Sizing::Fixed)?, pacer::INTERVAL)
     }
 
-    /// Opens a store whose paced commits start at least `interval` apart.
-    pub(crate) fn open_paced(
+    /// Opens a store for workers that [allow inline jobs](folio_executor::inline).
+    pub(crate) fn open_for_inline(
         directory: D,
         options: FileOptions,
-        interval: Duration,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::start(opening::open(directory, options, Sizing::Fixed)?, interval)
+        let opened = opening::open(directory, options, Sizing::Fixed)?;
+        opened.0.inbox.allow_deferred_wakes();
+        Self::start(opened, pacer::INLINE_INTERVAL)
     }
 
     /// Opens a store whose segments start small, and grow up to `options.segment_bytes`.

@@ -15,9 +15,9 @@ use super::FileOptions;
 use crate::storage::log::Durability;
 
 /// The minimum time between the starts of two paced commits.
-pub(crate) const INTERVAL: Duration = Duration::from_micros(400);
+pub(super) const INTERVAL: Duration = Duration::from_micros(400);
 /// The same for a writer that also runs the work after each commit, which makes a commit take twice as long.
-pub(crate) const INLINE_INTERVAL: Duration = Duration::from_micros(900);
+pub(super) const INLINE_INTERVAL: Duration = Duration::from_micros(900);
 /// A commit of this many bytes is already efficient, and ends pacing.
 pub(super) const LARGE_COMMIT_BYTES: usize = 32 << 10;
 /// The number of commits over which throughput is measured without delays.

@@ -1,4 +1,4 @@
-//! Dropping written data from the operating system's cache, if nobody is expected to read it.
+//! Dropping written data from the operating system's cache, if no cursor is expected to read it.
 //!
 //! For a busy log, allocating new pages takes more CPU time than anything else in a write. Pages that are dropped soon
 //! after their sync are reused while the processor still caches them, and do not displace the backlogs of other ledgers.

@@ -61,7 +61,9 @@ pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
 #[cfg(target_os = "linux")]
 pub(super) const SHRINK_STEP_BYTES: u64 = 2 << 20;
 
-/// Frees the blocks of `file` in steps, and pauses for as long as each took. Does nothing if it still has a name.
+/// Frees the blocks of `file` in steps, and pauses for as long as each took.
+///
+/// Does nothing if the file still has a name, or if its space may be needed soon.
 ///
 /// A file system that discards freed blocks occupies the disk meanwhile, and syncs queue behind that.
 #[cfg(target_os = "linux")]
@@ -72,10 +74,12 @@ pub(super) fn shrink_unlinked(file: &File) -> io::Result<()> {
     use folio_sync::time::{Clock, SystemClock};
 
     const MAX_PAUSE: Duration = Duration::from_millis(5);
+    const MIN_FREE_BYTES: u64 = 1 << 30;
 
     // A backup may be a hard link.
     let metadata = file.metadata()?;
-    if metadata.nlink() > 0 {
+    let volume = rustix::fs::fstatvfs(file)?;
+    if metadata.nlink() > 0 || volume.f_bavail.saturating_mul(volume.f_frsize) < MIN_FREE_BYTES {
         return Ok(());
     }
 
