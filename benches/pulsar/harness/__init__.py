@@ -64,7 +64,7 @@ FAST = Tuning(
     "-XX:+UseParallelGC -Xms2g -Xmx2g -XX:MaxDirectMemorySize=4g",
     (*PULSAR_SETTINGS, "journalFlushWhenQueueEmpty=true"),
 )
-# For the Java client's loads: the memory of the second, and the group wait of the first, which saves CPU time.
+# For the Java client's loads: the memory of FAST, and the journal's group wait of FRUGAL, which saves CPU time.
 BATCHED = Tuning(FAST.memory, PULSAR_SETTINGS, has_tls=True)
 
 

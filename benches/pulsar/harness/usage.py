@@ -31,6 +31,15 @@ def thread_name(pid: int, thread: str) -> str:
     return Path(f"/proc/{pid}/task/{thread}/comm").read_text().rstrip("\n0123456789-# ")
 
 
+def producer_thread(pid: int) -> Path | None:
+    """Returns the directory in /proc of a producer thread of `folio perf run`, if it has one."""
+    with suppress(OSError):
+        return next(
+            (task for task in Path(f"/proc/{pid}/task").iterdir() if thread_name(pid, task.name) == "producer"), None
+        )
+    return None
+
+
 @dataclass(frozen=True)
 class Snapshot:
     """The counters of a process at the time `at`."""
@@ -68,10 +77,7 @@ class Usage:
         """
         producer = None
         while generator.poll() is None and (producer is None or producer.exists()):
-            if producer is None:
-                with suppress(OSError):
-                    tasks = Path(f"/proc/{generator.pid}/task").iterdir()
-                    producer = next((t for t in tasks if thread_name(generator.pid, t.name) == "producer"), None)
+            producer = producer or producer_thread(generator.pid)
             if not self.snapshots or time.monotonic() >= self.snapshots[-1].at + interval:
                 self.sample()
             time.sleep(POLL_SECONDS)
