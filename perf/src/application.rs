@@ -14,8 +14,8 @@ use crate::verify::{Lost, Orders, Rule, Sample, Violation, Violations};
 /// An application's statistics on one consumer thread.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
-    /// Number of messages received and checked.
-    pub(crate) received: AtomicU64,
+    /// Number of distinct valid messages received.
+    pub(crate) unique: AtomicU64,
     /// Locked by the consumer thread for each batch, and by the run loop before and after the measurement.
     pub(crate) latency: Mutex<Part>,
 }
@@ -27,8 +27,6 @@ pub(crate) struct Application {
     /// Per-producer ordering, checked only for Exclusive and Failover subscriptions.
     producers: Option<Orders>,
     violations: Mutex<Violations>,
-    /// Number of duplicate or invalid messages received.
-    beside: AtomicU64,
     /// End-to-end latencies merged from all lanes.
     pub(crate) latency: Mutex<Timeline>,
     /// One lane per consumer thread.
@@ -55,15 +53,17 @@ impl Application {
             keys: Orders::new(settings.all_keys(), rule),
             producers: sharing.gives_all_to_one().then(|| Orders::new(senders, rule)),
             violations: Mutex::default(),
-            beside: AtomicU64::new(0),
             latency: Mutex::default(),
             lanes: (0..threads).map(|_| CachePadded::default()).collect(),
         }
     }
 
     /// Verifies a received message and records any violation. `fields` is `None` if decoding failed.
+    ///
+    /// Returns `true` if the message is valid and new. The caller then adds it to [`Lane::unique`].
     #[inline]
-    pub(crate) fn arrived(&self, arrival: Arrival, fields: Option<Fields>) {
+    #[must_use]
+    pub(crate) fn arrived(&self, arrival: Arrival, fields: Option<Fields>) -> bool {
         let result = fields.ok_or(Violation::Invalid).and_then(|fields| {
             let by_key = self.keys.arrived(fields.key, fields.key_sequence.into(), arrival.consumer);
             match &self.producers {
@@ -76,25 +76,20 @@ impl Application {
         if let Err(violation) = result {
             self.note(violation, arrival, fields);
         }
+        matches!(result, Ok(()) | Err(Violation::Order))
     }
 
     #[cold]
     fn note(&self, violation: Violation, arrival: Arrival, fields: Option<Fields>) {
         let Arrival { topic, position, consumer } = arrival;
         let thread = std::thread::current().name().unwrap_or("<unnamed>").to_owned();
-        let mut violations = self.violations.lock();
-        violations.note(Sample { violation, topic, position, fields, consumer, thread });
-        // Relaxed: the counter publishes no other data.
-        self.beside.store(violations.beside(), Ordering::Relaxed);
+        self.violations.lock().note(Sample { violation, topic, position, fields, consumer, thread });
     }
 
-    /// Returns the number of distinct valid messages received.
+    /// Returns the number of distinct valid messages received, which never decreases.
     pub(crate) fn unique(&self) -> u64 {
-        // Relaxed: the counters publish no other data. Load `beside` first, so that a duplicate that arrives
-        // between the loads does not lower the result.
-        let beside = self.beside.load(Ordering::Relaxed);
-        let received: u64 = self.lanes.iter().map(|lane| lane.received.load(Ordering::Relaxed)).sum();
-        received.saturating_sub(beside)
+        // Relaxed: the counters publish no other data.
+        self.lanes.iter().map(|lane| lane.unique.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the violations recorded so far.
@@ -121,5 +116,24 @@ impl Application {
             lane.latency.lock().hand_over(&self.latency);
         }
         std::mem::take(&mut *self.latency.lock())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duplicate_or_invalid_message_neither_counts_nor_lowers_the_count() {
+        let application = Application::new(&Settings::default(), 1, 1);
+        let arrival = Arrival { topic: 0, position: Position { ledger: 0, entry: 0 }, consumer: 0 };
+        let fields = Fields { key: 0, producer: 0, sequence: 0, key_sequence: 0, sent_nanos: 0 };
+        assert!(application.arrived(arrival, Some(fields)));
+        application.lanes[0].unique.fetch_add(1, Ordering::Relaxed);
+
+        for fields in [Some(fields), None] {
+            assert!(!application.arrived(arrival, fields));
+            assert_eq!(application.unique(), 1);
+        }
     }
 }

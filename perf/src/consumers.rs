@@ -312,7 +312,7 @@ impl Receiver {
         let now = self.around.clock.now().as_nanos();
         let mut latency = lane.latency.lock();
         let mut recorder = latency.at(now, &application.latency);
-        let mut count = 0;
+        let mut unique = 0;
         let is_scattered = !self.around.settings.consumers.sharing.gives_all_to_one();
         for (at, message) in messages.iter().enumerate() {
             if is_scattered && at.is_multiple_of(AHEAD) {
@@ -327,8 +327,7 @@ impl Receiver {
                 if let Some(fields) = &fields {
                     recorder.record(fields.sent_nanos, now);
                 }
-                application.arrived(arrival, fields);
-                count += 1;
+                unique += u64::from(application.arrived(arrival, fields));
             };
             if entries {
                 decode_entry(&message.payload, arrived);
@@ -339,7 +338,7 @@ impl Receiver {
         }
         drop(recorder);
         drop(latency);
-        lane.received.fetch_add(count, Ordering::Relaxed);
+        lane.unique.fetch_add(unique, Ordering::Relaxed);
     }
 
     /// Acknowledges the verified messages. Returns `false` if the broker rejected an acknowledgement.

@@ -255,6 +255,7 @@ impl Receiver {
         let mut latency = lane.latency.lock();
         let mut recorder = latency.at(now, &application.latency);
         let mut count = 0;
+        let mut unique = 0;
         for Delivery { id, entry, .. } in deliveries {
             let position = Position { ledger: id.ledger, entry: id.entry };
             let arrival = Arrival { topic: self.seat.topic, position, consumer: self.seat.number };
@@ -262,13 +263,13 @@ impl Receiver {
                 if let Some(fields) = &fields {
                     recorder.record(fields.sent_nanos, now);
                 }
-                application.arrived(arrival, fields);
+                unique += u64::from(application.arrived(arrival, fields));
                 count += 1;
             });
             self.ids.push(*id);
         }
         self.used = self.used.saturating_add(count);
         // Relaxed: the counter publishes no other data.
-        lane.received.fetch_add(count.into(), Ordering::Relaxed);
+        lane.unique.fetch_add(unique, Ordering::Relaxed);
     }
 }
