@@ -122,10 +122,12 @@ impl Application {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenario::{Changes, Scenario};
 
     #[test]
     fn a_duplicate_or_invalid_message_neither_counts_nor_lowers_the_count() {
-        let application = Application::new(&Settings::default(), 1, 1);
+        let scenario = Scenario::find("moderate-load", &Changes::default()).unwrap();
+        let application = Application::new(&scenario.settings, 1, 1);
         let arrival = Arrival { topic: 0, position: Position { ledger: 0, entry: 0 }, consumer: 0 };
         let fields = Fields { key: 0, producer: 0, sequence: 0, key_sequence: 0, sent_nanos: 0 };
         assert!(application.arrived(arrival, Some(fields)));
