@@ -141,3 +141,23 @@ fn a_gradual_removal_leaves_the_targets_of_links_whole() {
     assert_eq!(files.map(|file| file.size().unwrap()), [shrunk, BYTES, BYTES]);
     assert_eq!(directory.remove_gradually("alone").unwrap_err().kind(), ErrorKind::NotFound);
 }
+
+/// A kill leaves what another thread can observe, so it cannot leave a shortened segment either.
+#[test]
+fn a_file_is_whole_for_as_long_as_its_gradual_removal_leaves_it_a_name() {
+    const BYTES: u64 = 9 << 20;
+
+    let temp = TempDir::new("gradual-observed");
+    let directory = RealDirectory::new(temp.path());
+    let file = directory.open("segment", Mode::Create).unwrap();
+    file.preallocate(BYTES).unwrap();
+
+    std::thread::scope(|scope| {
+        let removal = scope.spawn(|| directory.remove_gradually("segment").unwrap());
+        while !removal.is_finished() {
+            // The size comes first, because a name that exists afterwards existed then too.
+            let size = file.size().unwrap();
+            assert!(size == BYTES || !temp.path().join("segment").exists(), "{size} bytes have a name");
+        }
+    });
+}

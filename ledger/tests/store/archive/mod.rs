@@ -3,6 +3,7 @@
 mod costs;
 mod damage;
 mod eviction;
+mod large_entries;
 mod metadata;
 mod model;
 mod space;

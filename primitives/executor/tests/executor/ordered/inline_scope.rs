@@ -68,7 +68,8 @@ impl Runs {
 #[test]
 fn jobs_and_the_jobs_they_submit_run_after_the_body_and_before_deferred_jobs() {
     let ((_pool, first, second), runs) = (parked(true), Runs::new());
-    let (worker, next) = (first.clone(), runs.job(2));
+    let worker = first.clone();
+    let next = runs.job(2);
     let chained = Job::new(move || {
         assert!(worker.is_current() && !second.is_current());
         second.submit(next).unwrap();
