@@ -54,7 +54,7 @@ pub fn group() -> Group {
             ];
             let (ours, peer) = (Row::case(&block, "async"), Row::case(&block, "callback"));
             let name = format!("{block}: async vs callback");
-            targets.push(Target::higher(name, ours, Against::Row(peer), Metric::Rate, 0.5, 0.5));
+            targets.push(Target::higher(name, ours, Against::Row(peer), Metric::Rate, 0.8, 0.8));
             blocks.push(Block::new(block, cases));
         }
     }

@@ -141,7 +141,9 @@ impl ConsumerInner {
             ..Extras::default()
         };
         let message = Outgoing { key: message.key.clone(), ..Outgoing::new(message.payload.clone()) };
-        Draft { message, extras: Some(Box::new(extras)), is_strict: false }
+        let mut draft = Draft::from(message);
+        draft.extras = Some(Box::new(extras));
+        draft
     }
 
     /// Acknowledges a dead letter that `is_stored`, and otherwise queues it for the application.

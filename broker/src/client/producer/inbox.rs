@@ -80,6 +80,11 @@ impl EventSender {
     /// Queues `event` and schedules the driver on the executor, to keep the work off the calling thread.
     pub(super) fn submit(&self, event: ProducerEvent) {
         self.inbox.lock().events.push_back(event);
+        self.schedule();
+    }
+
+    /// Schedules the driver on the executor, unless it is already running or scheduled.
+    pub(super) fn schedule(&self) {
         if self.turn.record(PROCESS_EVENTS).must_run()
             && let Err(stranded) = self.turn.schedule(&*self.executor)
         {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::encode::{Draft, Extras};
-use super::settings::{Outgoing, SendError};
+use super::key::Key;
+use super::settings::SendError;
 use super::{Admission, Producer, Sent};
 use crate::client::transaction::{Shared, Transaction};
 use crate::client::wait_list::Waiter;
@@ -21,9 +22,10 @@ use crate::util::time::{millis, to_unix_millis, unix_millis};
 impl Producer {
     /// Returns a builder for a message with `payload`. Finish it with [`send`](MessageBuilder::send).
     pub fn message(&self, payload: impl Into<Bytes>) -> MessageBuilder<'_> {
-        self.draft(Draft { message: Outgoing::new(payload), extras: None, is_strict: true })
+        self.draft(Draft::strict(payload.into()))
     }
 
+    #[inline]
     pub(in crate::client) fn draft(&self, draft: Draft) -> MessageBuilder<'_> {
         MessageBuilder { producer: self, draft, transaction: None }
     }
@@ -55,7 +57,7 @@ impl<'a> MessageBuilder<'a> {
     ///
     /// The key is copied, and need not be text.
     pub fn key(mut self, key: impl AsRef<[u8]>) -> Self {
-        self.draft.message.key = Some(Bytes::copy_from_slice(key.as_ref()));
+        self.draft.key = Key::copied(key.as_ref());
         self
     }
 
@@ -70,21 +72,21 @@ impl<'a> MessageBuilder<'a> {
     /// Sets the sequence ID, as [`Producer::send_numbered`] does. By default, the producer's next one is
     /// used.
     pub fn sequence_id(mut self, sequence_id: u64) -> Self {
-        self.draft.message.number = Some(sequence_id);
+        self.draft.sequence_id = Some(sequence_id);
         self
     }
 
     /// Delays delivery until `time`. Only Shared and `Key_Shared` subscriptions
-    /// [delay messages](Outgoing::deliver_at_ms).
+    /// [delay messages](super::Outgoing::deliver_at_ms).
     pub fn deliver_at(mut self, time: std::time::SystemTime) -> Self {
-        self.draft.message.deliver_at_ms = Some(to_unix_millis(time));
+        self.extras().deliver_at_ms = Some(to_unix_millis(time));
         self
     }
 
     /// [Delays delivery](Self::deliver_at) until `delay` from now.
     pub fn deliver_after(mut self, delay: Duration) -> Self {
         let now_ms = unix_millis(self.producer.0.broker.clock());
-        self.draft.message.deliver_at_ms = Some(now_ms.saturating_add(millis(delay)));
+        self.extras().deliver_at_ms = Some(now_ms.saturating_add(millis(delay)));
         self
     }
 
@@ -115,9 +117,8 @@ impl<'a> MessageBuilder<'a> {
     /// # Cancel safety
     /// If the future is dropped while it waits for capacity, the message is not sent. After that it is sent
     /// anyway, and the next [`flush`](Producer::flush) reports a failure.
-    pub async fn send(self) -> Result<Published, Error> {
-        let producer = self.producer;
-        self.queue().await?.await.map_err(Error::of_topic(&producer.0.topic))
+    pub async fn send(mut self) -> Result<Published, Error> {
+        self.queue().await?.await.map_err(Error::of_topic(&self.producer.0.topic))
     }
 
     /// Waits for capacity and queues the message, but does not wait until it is stored.
@@ -142,12 +143,12 @@ impl<'a> MessageBuilder<'a> {
     ///
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, the message is not sent.
-    pub async fn enqueue(self) -> Result<Receipt, Error> {
-        let topic = &self.producer.0.topic;
-        Ok(Receipt { sent: self.queue().await?, topic: StdArc::clone(topic) })
+    pub async fn enqueue(mut self) -> Result<Receipt, Error> {
+        Ok(Receipt { sent: self.queue().await?, topic: StdArc::clone(&self.producer.0.topic) })
     }
 
-    async fn queue(self) -> Result<Sent, Error> {
+    /// Takes the draft and queues it. Borrowing the builder keeps the futures of its callers small.
+    async fn queue(&mut self) -> Result<Sent, Error> {
         let Self { producer, draft, transaction } = self;
         let Some(Transaction { shared, .. }) = transaction else { return producer.queue(draft).await };
 
@@ -170,8 +171,8 @@ impl<'a> MessageBuilder<'a> {
 }
 
 impl Producer {
-    /// Waits for capacity, and queues `draft`.
-    async fn queue(&self, mut draft: Draft) -> Result<Sent, Error> {
+    /// Waits for capacity, and then takes `draft` and queues it.
+    async fn queue(&self, draft: &mut Draft) -> Result<Sent, Error> {
         let mut waiter = Waiter::default();
         loop {
             match self.admit(draft, true) {
@@ -180,9 +181,8 @@ impl Producer {
                     return Err(Error::of_topic(&self.0.topic)(TopicError::Shut));
                 }
                 Admission::Rejected(error) => return Err(Error::of_topic(&self.0.topic)(Stopped(error))),
-                Admission::Full(returned) => draft = returned,
+                Admission::Full => poll_fn(|context| self.poll_room(&mut waiter, context)).await,
             }
-            poll_fn(|context| self.poll_room(&mut waiter, context)).await;
         }
     }
 }

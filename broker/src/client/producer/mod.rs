@@ -5,6 +5,7 @@ mod completions;
 mod driver;
 mod encode;
 mod inbox;
+mod key;
 mod message;
 mod settings;
 
@@ -38,10 +39,13 @@ pub use self::settings::{Full, Outgoing, ProducerSettings, SendError};
 /// Dropping the future does not cancel the send. The next [`flush`](Producer::flush) reports a failure.
 pub type Sent = Answer<Published, SendError>;
 
+/// With this many messages in flight, a send leaves its message to the executor, which publishes in batches.
+const BUSY_MESSAGES: usize = 64;
+
 /// The outcome of an attempt to queue a message.
 enum Admission {
     Queued(Sent),
-    Full(Draft),
+    Full,
     Rejected(SendError),
 }
 
@@ -128,9 +132,10 @@ impl Producer {
     /// # Errors
     /// Returns [`Full`] if `max_pending` messages are in flight. Await [`room`](Self::room) and try again.
     pub fn send_message(&self, message: Outgoing) -> Result<Sent, Full> {
-        match self.admit(Draft { message, extras: None, is_strict: false }, false) {
+        let mut draft = Draft::from(message);
+        match self.admit(&mut draft, false) {
             Admission::Queued(sent) => Ok(sent),
-            Admission::Full(draft) => Err(Full { message: draft.message }),
+            Admission::Full => Err(Full { message: draft.into_outgoing() }),
             Admission::Rejected(error) => {
                 let (promise, sent) = Promise::new();
                 promise.complete(Err(error));
@@ -139,15 +144,15 @@ impl Producer {
         }
     }
 
-    /// Queues a message if there is capacity.
+    /// Takes `draft` and queues it, if there is capacity.
     ///
     /// If the caller `is_awaited`, the byte limit applies too, and the caller returns a rejection itself.
-    fn admit(&self, draft: Draft, is_awaited: bool) -> Admission {
+    fn admit(&self, draft: &mut Draft, is_awaited: bool) -> Admission {
         let Handle { broker, event_sender, max_pending, max_pending_bytes, .. } = &*self.0;
         let ((promise, sent), bytes) = (Promise::new(), draft.bytes());
         let mut inbox = event_sender.inbox.lock();
         if inbox.in_flight >= *max_pending || is_awaited && inbox.in_flight_bytes >= *max_pending_bytes {
-            return Admission::Full(draft);
+            return Admission::Full;
         }
         let mut error = match &inbox.terminal_error {
             _ if broker.senders().is_closed() => Some(SendError::Topic(TopicError::Shut)),
@@ -165,14 +170,21 @@ impl Producer {
             }
             return Admission::Rejected(error);
         }
+
+        // Whoever queued an earlier event also runs the driver, which takes all events at once.
+        let is_first_event = inbox.events.is_empty();
+        let is_busy = inbox.in_flight >= BUSY_MESSAGES;
         inbox.in_flight += 1;
         inbox.in_flight_bytes += bytes;
-        inbox.events.push_back(ProducerEvent::Send(
-            draft,
-            InFlight { promise, bytes, always_fails_flush: !is_awaited },
-        ));
+        let send = InFlight { promise, bytes, always_fails_flush: !is_awaited };
+        inbox.events.push_back(ProducerEvent::Send(std::mem::take(draft), send));
         drop(inbox);
-        event_sender.process_inline();
+
+        if is_first_event && is_busy {
+            event_sender.schedule();
+        } else if is_first_event {
+            event_sender.process_inline();
+        }
         Admission::Queued(sent)
     }
 

@@ -257,7 +257,7 @@ impl ProducerDriver {
         if let (Some(next), false) = (&mut self.next_sequence_id, self.unsequenced.is_empty()) {
             let publish_time_ms = unix_millis(self.broker.clock());
             while let Some((draft, send)) = self.unsequenced.pop_front() {
-                let sequence_id = draft.message.number.unwrap_or(*next);
+                let sequence_id = draft.sequence_id.unwrap_or(*next);
                 // Deduplication rejects the two highest IDs, so continuing after one would fail every send.
                 if sequence_id < u64::MAX - 1 {
                     *next = (sequence_id + 1).max(*next);
