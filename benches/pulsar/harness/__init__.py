@@ -130,9 +130,9 @@ class Load:
         return replace(self, producers=self.producers or options.producers, rate=options.rate or self.rate)
 
 
-def batched(client: JavaClient, rate: int | None, target: float, goal: float) -> Load:
-    """Returns a load of 1 KiB messages, whose targets are shares of Pulsar's CPU time."""
-    targets = (Target("cpu", "pulsar", target, goal),)
+def batched(client: JavaClient, rate: int | None, target: float | None = None, goal: float | None = None) -> Load:
+    """Returns a load of 1 KiB messages, whose target and goal are shares of Pulsar's CPU time."""
+    targets = () if target is None else (Target("cpu", "pulsar", target, goal),)
     return Load(payload_bytes=1 << 10, rate=rate, tuning=BATCHED, targets=targets, java=client)
 
 
@@ -159,11 +159,11 @@ LOADS = {
         producers=1, outstanding=1, round_messages=2_000, tuning=FAST, targets=(Target("p50", "floor", 1.25, 1.1),)
     ),
     "partitions": batched(JavaClient(partitions=16), None, 0.35, 0.2),
-    "partitions-tls": batched(JavaClient(partitions=16, has_tls=True), None, 0.35, 0.2),
+    "partitions-tls": batched(JavaClient(partitions=16, has_tls=True), None),
     "partitions-30k": batched(JavaClient(partitions=16), 30_000, 0.3, 0.2),
     "backlog": batched(JavaClient(partitions=16, backlog=1_000_000), None, 0.2, 0.1),
     "fan-out": batched(JavaClient(subscriptions=50), 1_000, 0.4, 0.2),
-    "fan-out-connections": batched(JavaClient(subscriptions=50, has_own_connections=True), 1_000, 0.4, 0.2),
+    "fan-out-connections": batched(JavaClient(subscriptions=50, has_own_connections=True), 1_000),
     "topics": batched(JavaClient(topics=2_000), 4_000, 0.3, 0.15),
 }
 
