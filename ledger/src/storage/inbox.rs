@@ -21,11 +21,15 @@
 //! Both the number of items and their total weight are bounded. Received items are in progress, and count
 //! towards the limits, until the next receive or wait.
 
-use std::time::Duration;
+#[cfg(all(test, loom))]
+mod models;
+#[cfg(all(test, not(loom)))]
+mod tests;
+#[cfg(not(loom))]
+mod timed;
 
 use folio_executor::inline;
 use folio_sync::thread::{self, Thread, ThreadId};
-use folio_sync::time::{Clock, SystemClock};
 use folio_sync::{Job, Mutex};
 
 use super::error::StoreError;
@@ -194,25 +198,6 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Releases the previous batch's capacity, and parks unless items are queued or the inbox is closed.
-    ///
-    /// Returns `false` if the inbox is closed and empty. May return before `timeout` without an item.
-    pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
-        let mut state = self.state.lock();
-        state.release_received();
-        if state.items.is_empty() && !state.closed && timeout != Some(Duration::ZERO) {
-            state.register(thread::current());
-            drop(state);
-            match timeout {
-                Some(timeout) => thread::park_timeout(timeout),
-                None => thread::park(),
-            }
-            state = self.state.lock();
-            state.waiter = None;
-        }
-        !(state.closed && state.items.is_empty())
-    }
-
     /// Returns the consumer if it waits, and keeps pushes from waking it.
     ///
     /// The caller must then unpark it, or [restore](Self::restore_waiter) it.
@@ -229,175 +214,5 @@ impl<T> Inbox<T> {
             drop(state);
             waiter.unpark();
         }
-    }
-
-    /// Adds items that arrive within `timeout` to `batch`.
-    ///
-    /// Returns early if `is_enough` returns `true` or the inbox is full or closed. Each call of `is_enough`
-    /// gets the items of `batch` that it has not seen yet.
-    pub(crate) fn linger(
-        &self,
-        batch: &mut Vec<T>,
-        timeout: Duration,
-        mut is_enough: impl FnMut(&[T]) -> bool,
-    ) {
-        let clock = SystemClock::new();
-        let deadline = clock.now() + timeout;
-        let mut seen = 0;
-        while !is_enough(&batch[seen..]) {
-            seen = batch.len();
-            let now = clock.now();
-            let mut state = self.state.lock();
-            if state.items.is_empty() {
-                if now >= deadline || state.was_full || state.closed || state.count >= self.limits.max_items {
-                    return;
-                }
-                state.register(thread::current());
-                drop(state);
-                thread::park_timeout(deadline.since(now));
-                state = self.state.lock();
-                state.waiter = None;
-            }
-            state.in_progress = (state.count, state.weight);
-            batch.append(&mut state.items);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-    use folio_sync::Arc;
-
-    use super::*;
-
-    /// Returns an inbox that defers wake-ups, and its parked consumer, which receives once.
-    fn deferring() -> (Arc<Inbox<u8>>, thread::JoinHandle<Vec<u8>>) {
-        let inbox = Arc::new(Inbox::new(InboxLimits { max_items: 3, max_weight: 10 }));
-        inbox.allow_deferred_wakes();
-        let receiving = Arc::clone(&inbox);
-        let consumer = thread::spawn(move || {
-            let mut received = Vec::new();
-            receiving.recv_all(&mut received);
-            received
-        });
-        folio_test_support::wait_until("the consumer waits", || inbox.state.lock().waiter.is_some());
-        (inbox, consumer)
-    }
-
-    #[test]
-    fn a_scope_wakes_the_consumer_at_its_end_even_if_it_has_no_time_left() {
-        for has_time_left in [true, false] {
-            let (inbox, consumer) = deferring();
-            let mut is_first_call = true;
-            let has_time = || std::mem::take(&mut is_first_call) || has_time_left;
-            inline::scope(has_time, || {
-                inbox.try_push(1, 1).unwrap();
-                thread::sleep(Duration::from_millis(20));
-                inbox.try_push(2, 1).unwrap();
-            });
-            assert_eq!(consumer.join().unwrap(), [1, 2]);
-        }
-    }
-
-    #[test]
-    fn a_close_or_another_threads_push_does_not_wait_for_the_scope() {
-        let actions: [fn(&Inbox<u8>); 3] = [
-            Inbox::close,
-            |inbox| inbox.try_push(2, 1).unwrap(),
-            |inbox| inline::scope(|| true, || inbox.try_push(2, 1).unwrap()),
-        ];
-        for action in actions {
-            let (inbox, consumer) = deferring();
-            let body = || {
-                inbox.try_push(1, 1).unwrap();
-                let other = Arc::clone(&inbox);
-                thread::spawn(move || action(&other)).join().unwrap();
-                consumer.join().unwrap()
-            };
-            assert_eq!(inline::scope(|| true, body)[0], 1);
-        }
-    }
-
-    #[test]
-    fn items_in_progress_count_toward_limits_until_the_next_receive() {
-        let inbox = Inbox::new(InboxLimits { max_items: 3, max_weight: 10 });
-        inbox.try_push(1, 100).unwrap();
-        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "the weight limit should apply");
-        let mut received = Vec::new();
-        assert!(inbox.recv_all(&mut received));
-        assert_eq!(inbox.try_push(2, 1), Err((2, StoreError::Busy)), "in-progress items should count");
-        received.clear();
-        inbox.try_recv_all(&mut received);
-        assert_eq!(received, []);
-        (0..3).for_each(|n| inbox.try_push(n, 1).unwrap());
-        assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Busy)), "the item limit should apply");
-        inbox.close();
-        assert_eq!(inbox.try_push(3, 1), Err((3, StoreError::Shut)));
-        assert!(inbox.recv_all(&mut received));
-        assert_eq!(received, [0, 1, 2]);
-        received.clear();
-        assert!(!inbox.recv_all(&mut received));
-    }
-
-    #[test]
-    fn linger_ends_when_the_batch_is_complete_or_cannot_grow() {
-        let (limits, timeout) = (InboxLimits { max_items: 3, max_weight: 10 }, Duration::from_secs(100_000));
-        let received = |weights: &[usize], enough: usize, close: bool| {
-            let inbox = Arc::new(Inbox::new(limits));
-            inbox.try_push(1, 1).unwrap();
-            let mut received = Vec::new();
-            assert!(inbox.recv_all(&mut received));
-            let (sender, weights) = (Arc::clone(&inbox), weights.to_vec());
-            let producer = thread::spawn(move || {
-                let rejected =
-                    weights.iter().filter(|&&weight| sender.try_push(weight, weight).is_err()).count();
-                if close {
-                    sender.close();
-                }
-                rejected
-            });
-            let mut sum = 0;
-            inbox.linger(&mut received, timeout, |items| {
-                sum += items.iter().sum::<usize>();
-                sum >= enough
-            });
-            let rejected = producer.join().unwrap();
-            inbox.try_recv_all(&mut Vec::new());
-            (received, rejected)
-        };
-        assert_eq!(received(&[], 1, false), (vec![1], 0), "the initial batch is enough");
-        assert_eq!(received(&[4], 5, false), (vec![1, 4], 0), "a later item completes the batch");
-        assert_eq!(received(&[2, 2], 100, false), (vec![1, 2, 2], 0), "the item limit is reached");
-        assert_eq!(received(&[5, 6], 100, false), (vec![1, 5], 1), "the weight limit is reached");
-        assert_eq!(received(&[5], 100, true), (vec![1, 5], 0), "the inbox is closed");
-    }
-
-    #[test]
-    fn concurrent_items_arrive_once_and_in_per_thread_order() {
-        let inbox = Arc::new(Inbox::new(InboxLimits { max_items: usize::MAX, max_weight: usize::MAX }));
-        let threads: Vec<_> = (0..3_u32)
-            .map(|thread| {
-                let inbox = Arc::clone(&inbox);
-                thread::spawn(move || (0..2000_u32).for_each(|n| inbox.try_push((thread, n), 1).unwrap()))
-            })
-            .collect();
-        let closer = Arc::clone(&inbox);
-        let closer = thread::spawn(move || {
-            for thread in threads {
-                thread.join().unwrap();
-            }
-            closer.close();
-        });
-        let (mut next, mut received) = ([0; 3], Vec::new());
-        while inbox.recv_all(&mut received) {
-            for (thread, n) in received.drain(..) {
-                assert_eq!(next[thread as usize], n);
-                next[thread as usize] += 1;
-            }
-        }
-        assert_eq!(next, [2000; 3]);
-        closer.join().unwrap();
     }
 }

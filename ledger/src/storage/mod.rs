@@ -17,7 +17,7 @@ pub(crate) mod file;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 #[doc(hidden)]
 pub mod fuzzing;
-#[cfg(not(any(loom, shuttle)))]
+#[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 mod inbox;
 #[cfg(not(any(loom, shuttle)))]
 mod inspect;
