@@ -110,6 +110,8 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("change admission", 4, admission::change),
     ("reach limits", 4, admission::reach_limits),
     ("exhaust memory", 2, memory::exhaust),
+    ("fill catalogue", 1, memory::fill_catalogue),
+    ("stall consumers", 1, memory::stall_consumers),
     ("change delivery policy", 6, delivery::change),
     ("change expiry policy", 4, expiry::change),
     ("delete inactive topic", 1, expiry::delete_inactive),
@@ -129,6 +131,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
 const CLUSTER_OPERATIONS: &[(&str, usize, Operation)] = &[
     ("move bundle", 8, cluster::move_bundle),
     ("fail over", 3, cluster::fail_over),
+    ("fail over at a full budget", 2, memory::fail_over_while_exhausted),
     ("repair cluster", 2, cluster::repair),
 ];
 

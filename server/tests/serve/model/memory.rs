@@ -1,16 +1,22 @@
-//! Fills the server's memory budget, which unloads its idle topics and pauses its new subscriptions.
+//! Fills the server's memory budget with clients, policies or unread output, while the model's clients go on.
+
+use std::collections::BTreeMap;
 
 use folio_test_support::wait_until;
 use folio_wire::message;
 use folio_wire::protocol::command::ErrorCode;
 use folio_wire::protocol::{Command, command};
+use serde_json::json;
 
 use super::world::{SMALL_BUDGET_MEBIBYTES, World};
-use super::{cluster, consuming, lifecycle, publishing};
-use crate::client::{Client, connect};
+use super::{Operation, cluster, consuming, lifecycle, publishing};
+use crate::client::{Client, ID, connect, producer, subscribe};
 use crate::http::Request;
 
 const WATCHERS_PER_CONNECTION: u64 = 50;
+
+/// The model does not know this tenant, so the operation that creates it also deletes it.
+const SCRATCH: &str = "scratch";
 
 /// Returns the memory that the server counts for its clients.
 fn client_bytes(world: &World) -> u64 {
@@ -51,18 +57,12 @@ fn fill(world: &World, namespace: &str) -> Vec<Client> {
     }
 }
 
-/// Keeps the budget full for long enough that idle topics are unloaded.
-///
-/// Meanwhile a connected producer publishes, a consumer receives, and the server may crash or take over from another.
-pub(super) fn exhaust(world: &mut World) -> Option<()> {
-    if !world.settings.contains(&format!("memoryBudgetMB={SMALL_BUDGET_MEBIBYTES}")) {
-        return None;
-    }
-    let namespace = world.random.pick(&world.model.namespaces)?.clone();
-    world.note("exhaust the memory budget");
+fn has_small_budget(world: &World) -> bool {
+    world.settings.contains(&format!("memoryBudgetMB={SMALL_BUDGET_MEBIBYTES}"))
+}
 
-    let clients = fill(world, &namespace);
-    std::thread::sleep(std::time::Duration::from_millis(150));
+/// Checks the server's health, and lets a connected producer publish and a consumer receive.
+fn use_connected_clients(world: &mut World) {
     assert_eq!(world.request("GET", "brokers/health", "").0, 200);
 
     let is_writable = |log: &&String| !world.model.logs[*log].is_terminated;
@@ -71,13 +71,111 @@ pub(super) fn exhaust(world: &mut World) -> Option<()> {
         publishing::publish_to(world, &log);
     }
     consuming::receive(world);
+}
+
+fn sometimes_crash(world: &mut World) -> Option<()> {
     if world.random.one_in(3) {
-        lifecycle::crash(world);
-    } else if world.random.one_in(2) {
-        cluster::fail_over(world);
+        lifecycle::crash(world)?;
     }
+    Some(())
+}
+
+/// Keeps the budget full for long enough that idle topics are unloaded, and then until `last` has run.
+fn exhaust_until(world: &mut World, last: Operation) -> Option<()> {
+    let namespace = world.random.pick(&world.model.namespaces).filter(|_| has_small_budget(world))?.clone();
+    world.note("exhaust the memory budget");
+
+    let clients = fill(world, &namespace);
+    std::thread::sleep(std::time::Duration::from_millis(150));
+    use_connected_clients(world);
+    let outcome = last(world);
 
     drop(clients);
     wait_until("the watchers' memory is released", || client_bytes(world) < 2 << 20);
+    outcome
+}
+
+pub(super) fn exhaust(world: &mut World) -> Option<()> {
+    exhaust_until(world, sometimes_crash)
+}
+
+pub(super) fn fail_over_while_exhausted(world: &mut World) -> Option<()> {
+    exhaust_until(world, cluster::fail_over)
+}
+
+/// Creates [`SCRATCH`], if the budget is small enough to fill.
+fn create_scratch_tenant(world: &mut World) -> Option<()> {
+    let body = json!({ "allowedClusters": ["local"] }).to_string();
+    has_small_budget(world).then(|| world.change("PUT", &format!("tenants/{SCRATCH}"), &body))
+}
+
+/// Adds namespaces with many properties until the catalogue has filled its share.
+pub(super) fn fill_catalogue(world: &mut World) -> Option<()> {
+    create_scratch_tenant(world)?;
+    world.note("fill the catalogue");
+    let properties: BTreeMap<_, _> = (0..1_400).map(|index| (format!("k{index}"), "")).collect();
+    let properties = json!(properties).to_string();
+    let add = |index| {
+        let path = format!("namespaces/{SCRATCH}/n{index}");
+        match world.request("PUT", &path, "") {
+            (204, _) => world.request("PUT", &format!("{path}/properties"), &properties),
+            refusal => refusal,
+        }
+    };
+    let refusal = (0..100).map(add).find(|(status, _)| *status != 204).expect("the catalogue has no limit");
+    assert!(refusal.1.contains("have filled"), "{refusal:?}");
+
+    sometimes_crash(world);
+    publishing::publish(world);
+    use_connected_clients(world);
+    world.change("DELETE", &format!("tenants/{SCRATCH}?force=true"), "");
+    Some(())
+}
+
+/// Sends large messages to consumers that read nothing, until one is disconnected. Nothing may be lost.
+pub(super) fn stall_consumers(world: &mut World) -> Option<()> {
+    const CONSUMERS: usize = 8;
+    const MESSAGES: u64 = 8;
+
+    create_scratch_tenant(world)?;
+    world.change("PUT", &format!("namespaces/{SCRATCH}/large"), "");
+    let name = format!("{SCRATCH}/large/stalled");
+    let topic = format!("persistent://{name}");
+    let attach = |world: &World, command: &Command| {
+        let mut client = Client::connect(world.owner(&topic));
+        let response = client.request(command);
+        assert!(!matches!(response, Command::Error(_)), "{response:?}");
+        client
+    };
+
+    let consumer = |world: &World, index: usize| attach(world, &subscribe(&topic, &index.to_string(), ID));
+    let mut stalled: Vec<_> = (0..CONSUMERS).map(|index| consumer(world, index)).collect();
+    let mut publisher = attach(world, &producer(&topic, ID));
+    for sequence in 0..MESSAGES {
+        publisher.publish(sequence, &vec![7; 1 << 20]);
+    }
+    for client in &mut stalled {
+        socket2::SockRef::from(&client.0).set_recv_buffer_size(64 << 10).unwrap();
+        client.flow(100);
+    }
+    use_connected_clients(world);
+
+    let mut disconnected = None;
+    wait_until("a stalled consumer is disconnected", || {
+        let stats = world.get(&format!("persistent/{name}/stats"));
+        let is_gone = |index: &usize| stats["subscriptions"][index.to_string()]["consumers"] == json!([]);
+        disconnected = (0..CONSUMERS).find(is_gone);
+        disconnected.is_some()
+    });
+    sometimes_crash(world);
+
+    let mut reading = consumer(world, disconnected?);
+    reading.flow(100);
+    for sequence in 0..MESSAGES {
+        assert_eq!(reading.message().1, sequence);
+    }
+
+    drop((stalled, publisher, reading));
+    world.change("DELETE", &format!("tenants/{SCRATCH}?force=true"), "");
     Some(())
 }
