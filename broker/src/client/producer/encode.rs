@@ -11,7 +11,7 @@ use crate::util::key::encode_if_binary;
 
 /// A message that has not been encoded yet.
 ///
-/// It is moved several times on its way to the driver, so what most messages lack is in [`Extras`].
+/// A draft is moved several times before the driver encodes it, so rare metadata is boxed in [`Extras`].
 #[derive(Debug, Default)]
 pub(in crate::client) struct Draft {
     payload: Bytes,

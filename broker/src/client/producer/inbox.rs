@@ -52,6 +52,7 @@ pub(super) enum ProducerEvent {
 
 #[derive(Default)]
 pub(super) struct ProducerInbox {
+    /// A thread that adds the first event must signal the driver, because later sends do not.
     pub(super) events: VecDeque<ProducerEvent>,
     /// Number of messages that were sent and have not completed.
     pub(super) in_flight: usize,

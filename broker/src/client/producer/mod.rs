@@ -149,7 +149,8 @@ impl Producer {
     /// If the caller `is_awaited`, the byte limit applies too, and the caller returns a rejection itself.
     fn admit(&self, draft: &mut Draft, is_awaited: bool) -> Admission {
         let Handle { broker, event_sender, max_pending, max_pending_bytes, .. } = &*self.0;
-        let ((promise, sent), bytes) = (Promise::new(), draft.bytes());
+        let (promise, sent) = Promise::new();
+        let bytes = draft.bytes();
         let mut inbox = event_sender.inbox.lock();
         if inbox.in_flight >= *max_pending || is_awaited && inbox.in_flight_bytes >= *max_pending_bytes {
             return Admission::Full;
@@ -171,13 +172,13 @@ impl Producer {
             return Admission::Rejected(error);
         }
 
-        // Whoever queued an earlier event also runs the driver, which takes all events at once.
+        // The thread that queued an earlier event signals the driver, which takes all events at once.
         let is_first_event = inbox.events.is_empty();
         let is_busy = inbox.in_flight >= BUSY_MESSAGES;
         inbox.in_flight += 1;
         inbox.in_flight_bytes += bytes;
-        let send = InFlight { promise, bytes, always_fails_flush: !is_awaited };
-        inbox.events.push_back(ProducerEvent::Send(std::mem::take(draft), send));
+        let in_flight = InFlight { promise, bytes, always_fails_flush: !is_awaited };
+        inbox.events.push_back(ProducerEvent::Send(std::mem::take(draft), in_flight));
         drop(inbox);
 
         if is_first_event && is_busy {

@@ -59,9 +59,7 @@ impl ProducerDriver {
                         let result = producer.map(|producer| (producer, format)).map_err(SendError::Producer);
                         result_sender.submit(ProducerEvent::ConnectResult(result));
                     });
-                    let opened = ProducerEvent::TopicOpened(Arc::clone(&topic.0.publisher));
-                    // The next event or timer runs the driver.
-                    sender.inbox.lock().events.push_back(opened);
+                    sender.submit(ProducerEvent::TopicOpened(Arc::clone(&topic.0.publisher)));
                     topic.producer(options, sender, done);
                 }
                 Err(error) => sender.submit(ProducerEvent::ConnectResult(Err(SendError::Topic(error)))),
