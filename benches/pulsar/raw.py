@@ -2,6 +2,7 @@
 
 import socket
 import struct
+import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ LOOKUP, LOOKUP_RESPONSE = 23, 24
 NEW_TRANSACTION, NEW_TRANSACTION_RESPONSE, END_TRANSACTION, END_TRANSACTION_RESPONSE = 50, 51, 56, 57
 WATCH_TOPICS, WATCH_TOPICS_SUCCESS, WATCH_TOPICS_UPDATE = 64, 65, 66
 CHECKSUM_MAGIC = b"\x0e\x01"
+ZLIB = 2
 SUBSCRIPTION_TYPES = {"Exclusive": 0, "Shared": 1, "Failover": 2, "Key_Shared": 3}
 # The number of requests in flight.
 WINDOW = 100
@@ -74,12 +76,16 @@ def send(
     key: int | None = None,
     deliver_at_ms: int | None = None,
     transaction: "Transaction | None" = None,
+    is_compressed: bool = False,
 ) -> bytes:
     """Encodes a message of the producer `index`, without a checksum. By default, it has a key of its own."""
     ids = field(1, index) + field(2, sequence)
     metadata = (
         field(1, b"raw") + field(2, sequence) + field(3, 1) + field(6, b"%d" % (sequence if key is None else key))
     )
+    if is_compressed:
+        metadata += field(8, ZLIB) + field(9, len(payload))
+        payload = zlib.compress(payload, level=1)
     if deliver_at_ms is not None:
         metadata += field(19, deliver_at_ms)
     if transaction is not None:

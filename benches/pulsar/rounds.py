@@ -1,6 +1,7 @@
 """The loads of `soak`. A round creates its own topics, verifies every delivery, and deletes the topics."""
 
 import json
+import random
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -123,6 +124,24 @@ def websockets(this: Round) -> int:
     return sessions
 
 
+def compressed_websockets(this: Round) -> int:
+    """Sends one entry of 600 KB, which decompresses to 4 MB, to 120 WebSocket consumers at once."""
+    sessions = 120
+    payload = random.randbytes(600_000).ljust(4_000_000)
+    with ExitStack() as clients, ThreadPoolExecutor(sessions) as pool:
+        names = (f"{this.topic}/{index}" for index in range(sessions))
+        consumers = [clients.enter_context(websocket.opened(this.http_port, "consumer", name)) for name in names]
+        are_whole = pool.map(lambda consumer: consumer.take() == payload, consumers)
+
+        producing = clients.enter_context(raw.connected(this.url))
+        producing.request_all([raw.producer(this.topic, 0)], raw.PRODUCER_SUCCESS)
+        producing.request_all([raw.send(0, 0, payload, is_compressed=True)], raw.SEND_RECEIPT)
+        if not all(are_whole):
+            raise RunError("a compressed message is damaged")
+    this.delete([this.topic])
+    return sessions
+
+
 def rest_producers(this: Round) -> int:
     """Lets 200 clients with keep-alive connections publish every two seconds."""
     clients, messages = 200, 4
@@ -228,6 +247,7 @@ LOADS: list[Callable[[Round], int]] = [
     keyed_backlog,
     large_messages,
     websockets,
+    compressed_websockets,
     rest_producers,
     delayed_messages,
     many_topics,

@@ -153,24 +153,16 @@ impl Consumer {
     }
 
     /// Waits for buffer space if the next step decompresses a large entry.
-    fn poll_space_to_unpack(&mut self, context: &mut Context<'_>, outbox: &Outbox) -> Poll<()> {
+    fn poll_space_to_unpack(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let next = self.inbox.front().filter(|_| self.current.is_none());
         let Some(received) = next.filter(|received| received.decompressed_bytes > SMALL_FRAME_BYTES) else {
             self.unpacking_request.cancel();
             return Poll::Ready(());
         };
 
-        let bytes = received.entry.len() + received.decompressed_bytes;
-        let bytes_in_transit = self.bytes_in_transit(outbox);
+        let bytes = received.decompressed_bytes;
         let buffers = &self.client.caller.service().buffers;
-
-        // Waiting while in the pool could deadlock, and leaving it without a claim would leave the entry uncounted.
-        self.client.space.set_aside(buffers, bytes_in_transit);
-        if self.client.space.is_in_pool() {
-            self.unpacking_request.cancel();
-            return Poll::Ready(());
-        }
-        self.unpacking_request.poll(context, buffers, &mut self.client.space, bytes)
+        self.unpacking_request.poll_to_decompress(context, buffers, &mut self.client.space, bytes)
     }
 
     fn may_deliver(&self, outbox: &Outbox) -> bool {
@@ -265,7 +257,7 @@ impl Endpoint for Consumer {
         let mut steps = 0;
         while steps < STEPS_PER_TURN
             && self.may_deliver(outbox)
-            && self.poll_space_to_unpack(context, outbox).is_ready()
+            && self.poll_space_to_unpack(context).is_ready()
             && self.advance(outbox)?
         {
             steps += 1;

@@ -219,7 +219,7 @@ impl Link {
         match large_frames {
             _ if frame_bytes <= SMALL_FRAME_BYTES => {}
             LargeFrames::Reserve(buffers, space) if self.reserved_bytes == 0 => {
-                ready!(self.request.poll(context, buffers, space, frame_bytes));
+                ready!(self.request.poll_to_receive(context, buffers, space, frame_bytes));
                 self.reserved_bytes = frame_bytes;
             }
             LargeFrames::Discard => {

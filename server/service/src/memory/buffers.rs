@@ -28,6 +28,10 @@ pub struct Buffers {
     pub websocket_stalled: Total,
     /// The large entries that WebSocket sessions have begun to copy and encode within the last seconds.
     pub websocket_deliveries: Pool,
+    /// The large entries that WebSocket sessions have begun to decompress within the last seconds.
+    ///
+    /// A session waits for this space while it holds the compressed entry, so sharing that pool could deadlock.
+    pub websocket_decompression: Pool,
     /// The number of WebSocket consumers and readers, which share a limit on the entries that they prefetch.
     pub websocket_consumers: Total,
     /// The output that connections and sessions retain for more than a second, while their clients make progress.
@@ -50,6 +54,7 @@ impl Buffers {
             websocket_producers: Total::default(),
             websocket_stalled: Total::default(),
             websocket_deliveries: Pool::new(max_slow_bytes / 2),
+            websocket_decompression: Pool::new(max_slow_bytes / 2),
             websocket_consumers: Total::default(),
             slow_output: SlowOutput::new(max_slow_bytes),
             idle_output: SlowOutput::new(max_slow_bytes),
@@ -66,7 +71,8 @@ impl Buffers {
         // Most claimed output is also blocked or stalled.
         let blocked = self.blocked_output.get() + self.websocket_stalled.get();
         let claimed = self.slow_output.bytes() + self.idle_output.bytes();
-        blocked.max(claimed) + self.websocket_deliveries.used_bytes() + self.unread_responses.get()
+        let pooled = self.websocket_deliveries.used_bytes() + self.websocket_decompression.used_bytes();
+        blocked.max(claimed) + pooled + self.unread_responses.get()
     }
 }
 
