@@ -69,7 +69,7 @@ impl<T> State<T> {
         self.deferring = None;
     }
 
-    /// Returns what wakes the consumer at the end of this thread's scope, unless an earlier push has arranged that.
+    /// Returns a guard that wakes the consumer, unless an earlier push of this thread's scope has taken one.
     fn defer_wake(&mut self) -> Option<Unpark> {
         let waiter = self.waiter.clone()?;
         let current = thread::current().id();
@@ -184,18 +184,29 @@ impl<T> Inbox<T> {
             if !batch.is_empty() {
                 return true;
             }
-            let mut state = self.state.lock();
-            if !state.items.is_empty() {
-                continue;
-            }
-            if state.closed {
+            if !self.wait_with(Some(thread::park)) {
                 return false;
             }
+        }
+    }
+
+    /// Releases the previous batch's capacity, and calls `park` unless items are queued or the inbox is closed.
+    ///
+    /// Returns `false` if the inbox is closed and empty. May return `true` without an item.
+    fn wait_with(&self, park: Option<impl FnOnce()>) -> bool {
+        let mut state = self.state.lock();
+        state.release_received();
+        if let Some(park) = park
+            && state.items.is_empty()
+            && !state.closed
+        {
             state.register(thread::current());
             drop(state);
-            thread::park();
-            self.state.lock().waiter = None;
+            park();
+            state = self.state.lock();
+            state.waiter = None;
         }
+        !(state.closed && state.items.is_empty())
     }
 
     /// Returns the consumer if it waits, and keeps pushes from waking it.

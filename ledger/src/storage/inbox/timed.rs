@@ -8,23 +8,12 @@ use folio_sync::time::{Clock, SystemClock};
 use super::Inbox;
 
 impl<T> Inbox<T> {
-    /// Releases the previous batch's capacity, and parks unless items are queued or the inbox is closed.
-    ///
-    /// Returns `false` if the inbox is closed and empty. May return before `timeout` without an item.
+    /// [Waits](Self::wait_with) for at most `timeout`, if there is one.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
-        let mut state = self.state.lock();
-        state.release_received();
-        if state.items.is_empty() && !state.closed && timeout != Some(Duration::ZERO) {
-            state.register(thread::current());
-            drop(state);
-            match timeout {
-                Some(timeout) => thread::park_timeout(timeout),
-                None => thread::park(),
-            }
-            state = self.state.lock();
-            state.waiter = None;
+        match timeout {
+            None => self.wait_with(Some(thread::park)),
+            Some(timeout) => self.wait_with((!timeout.is_zero()).then_some(|| thread::park_timeout(timeout))),
         }
-        !(state.closed && state.items.is_empty())
     }
 
     /// Adds items that arrive within `timeout` to `batch`.
