@@ -117,6 +117,18 @@ fn open_files_are_counted_and_limited() {
     assert_eq!(sim.open_files(), 0);
 }
 
+/// Returns `true` unless the volume is nearly full.
+#[cfg(target_os = "linux")]
+fn shrinks_in_steps(directory: &TempDir) -> bool {
+    let volume = rustix::fs::statvfs(directory.path()).unwrap();
+    volume.f_bavail * volume.f_frsize >= 1 << 30
+}
+
+#[cfg(all(unix, not(target_os = "linux")))]
+fn shrinks_in_steps(_directory: &TempDir) -> bool {
+    false
+}
+
 #[cfg(unix)]
 #[test]
 fn a_gradual_removal_leaves_the_targets_of_links_whole() {
@@ -137,12 +149,12 @@ fn a_gradual_removal_leaves_the_targets_of_links_whole() {
         directory.remove_gradually(name).unwrap();
         assert!(path(name).symlink_metadata().is_err(), "{name} remains");
     }
-    let shrunk = if cfg!(target_os = "linux") { 2 << 20 } else { BYTES };
+    let shrunk = if shrinks_in_steps(&temp) { 2 << 20 } else { BYTES };
     assert_eq!(files.map(|file| file.size().unwrap()), [shrunk, BYTES, BYTES]);
     assert_eq!(directory.remove_gradually("alone").unwrap_err().kind(), ErrorKind::NotFound);
 }
 
-/// A kill leaves what another thread can observe, so it cannot leave a shortened segment either.
+/// If no thread can see a shortened file under its name, a kill cannot leave one either.
 #[test]
 fn a_file_is_whole_for_as_long_as_its_gradual_removal_leaves_it_a_name() {
     const BYTES: u64 = 9 << 20;
