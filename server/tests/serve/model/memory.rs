@@ -113,17 +113,20 @@ fn create_scratch_tenant(world: &mut World) -> Option<()> {
 pub(super) fn fill_catalogue(world: &mut World) -> Option<()> {
     create_scratch_tenant(world)?;
     world.note("fill the catalogue");
-    let properties: BTreeMap<_, _> = (0..1_400).map(|index| (format!("k{index}"), "")).collect();
-    let properties = json!(properties).to_string();
-    let add = |index| {
-        let path = format!("namespaces/{SCRATCH}/n{index}");
-        match world.request("PUT", &path, "") {
+    let mut names = (0..200).map(|index| format!("namespaces/{SCRATCH}/n{index}"));
+
+    // Ever smaller records leave no room for even a small change.
+    for count in [1_400, 150, 0] {
+        let properties: BTreeMap<_, _> = (0..count).map(|index| (format!("k{index}"), "")).collect();
+        let properties = json!(properties).to_string();
+        let add = |path: String| match world.request("PUT", &path, "") {
             (204, _) => world.request("PUT", &format!("{path}/properties"), &properties),
             refusal => refusal,
-        }
-    };
-    let refusal = (0..100).map(add).find(|(status, _)| *status != 204).expect("the catalogue has no limit");
-    assert!(refusal.1.contains("have filled"), "{refusal:?}");
+        };
+        let refusal = names.by_ref().map(add).find(|(status, _)| *status != 204);
+        let refusal = refusal.expect("the catalogue has no limit");
+        assert!(refusal.1.contains("have filled"), "{refusal:?}");
+    }
 
     sometimes_crash(world);
     publishing::publish(world);
