@@ -78,13 +78,15 @@ fn items_in_progress_count_toward_limits_until_the_next_receive() {
 
 #[test]
 fn linger_ends_when_the_batch_is_complete_or_cannot_grow() {
-    let (limits, timeout) = (InboxLimits { max_items: 3, max_weight: 10 }, Duration::from_secs(100_000));
+    let limits = InboxLimits { max_items: 3, max_weight: 10 };
+    let timeout = Duration::from_secs(100_000);
     let received = |weights: &[usize], enough: usize, close: bool| {
         let inbox = Arc::new(Inbox::new(limits));
         inbox.try_push(1, 1).unwrap();
         let mut received = Vec::new();
         assert!(inbox.recv_all(&mut received));
-        let (sender, weights) = (Arc::clone(&inbox), weights.to_vec());
+        let sender = Arc::clone(&inbox);
+        let weights = weights.to_vec();
         let producer = thread::spawn(move || {
             let rejected = weights.iter().filter(|&&weight| sender.try_push(weight, weight).is_err()).count();
             if close {
@@ -124,7 +126,8 @@ fn concurrent_items_arrive_once_and_in_per_thread_order() {
         }
         closer.close();
     });
-    let (mut next, mut received) = ([0; 3], Vec::new());
+    let mut next = [0; 3];
+    let mut received = Vec::new();
     while inbox.recv_all(&mut received) {
         for (thread, n) in received.drain(..) {
             assert_eq!(next[thread as usize], n);
