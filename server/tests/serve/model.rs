@@ -112,6 +112,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("exhaust memory", 2, memory::exhaust),
     ("fill catalogue", 1, memory::fill_catalogue),
     ("stall consumers", 1, memory::stall_consumers),
+    ("decompress for many sessions", 1, memory::decompress_for_many_sessions),
     ("change delivery policy", 6, delivery::change),
     ("change expiry policy", 4, expiry::change),
     ("delete inactive topic", 1, expiry::delete_inactive),

@@ -1,17 +1,19 @@
 //! Fills the server's memory budget with clients, policies or unread output, while the model's clients go on.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use folio_test_support::wait_until;
-use folio_wire::message;
 use folio_wire::protocol::command::ErrorCode;
 use folio_wire::protocol::{Command, command};
+use folio_wire::{Entry, Metadata, message};
 use serde_json::json;
 
 use super::world::{SMALL_BUDGET_MEBIBYTES, World};
 use super::{Operation, cluster, consuming, lifecycle, publishing};
-use crate::client::{Client, ID, connect, producer, subscribe};
+use crate::client::{Client, ID, connect, producer, send_entry, subscribe};
 use crate::http::Request;
+use crate::websocket::Session;
 
 const WATCHERS_PER_CONNECTION: u64 = 50;
 
@@ -86,7 +88,7 @@ fn exhaust_until(world: &mut World, last: Operation) -> Option<()> {
     world.note("exhaust the memory budget");
 
     let clients = fill(world, &namespace);
-    std::thread::sleep(std::time::Duration::from_millis(150));
+    std::thread::sleep(Duration::from_millis(150));
     use_connected_clients(world);
     let outcome = last(world);
 
@@ -135,50 +137,94 @@ pub(super) fn fill_catalogue(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// Sends large messages to consumers that read nothing, until one is disconnected. Nothing may be lost.
-pub(super) fn stall_consumers(world: &mut World) -> Option<()> {
-    const CONSUMERS: usize = 8;
-    const MESSAGES: u64 = 8;
-
+/// Creates a namespace in [`SCRATCH`], and returns the name of a topic in it, without the scheme.
+fn create_scratch_namespace(world: &mut World) -> Option<String> {
     create_scratch_tenant(world)?;
     world.change("PUT", &format!("namespaces/{SCRATCH}/large"), "");
-    let name = format!("{SCRATCH}/large/stalled");
+    Some(format!("{SCRATCH}/large/topic"))
+}
+
+/// Connects to the owner of `topic`, and sends `command`, which must succeed.
+fn attach(world: &World, topic: &str, command: &Command) -> Client {
+    let mut client = Client::connect(world.owner(topic));
+    let response = client.request(command);
+    assert!(!matches!(response, Command::Error(_)), "{response:?}");
+    client
+}
+
+/// Sends large messages to consumers that read nothing, until one is disconnected. Nothing may be lost.
+pub(super) fn stall_consumers(world: &mut World) -> Option<()> {
+    const FIRST_CONSUMERS: usize = 8;
+    const MESSAGES: u64 = 8;
+
+    let name = create_scratch_namespace(world)?;
     let topic = format!("persistent://{name}");
-    let attach = |world: &World, command: &Command| {
-        let mut client = Client::connect(world.owner(&topic));
-        let response = client.request(command);
-        assert!(!matches!(response, Command::Error(_)), "{response:?}");
+    let consumer = |world: &World, index: usize| {
+        let mut client = attach(world, &topic, &subscribe(&topic, &index.to_string(), ID));
+        client.flow(100);
         client
     };
 
-    let consumer = |world: &World, index: usize| attach(world, &subscribe(&topic, &index.to_string(), ID));
-    let mut stalled: Vec<_> = (0..CONSUMERS).map(|index| consumer(world, index)).collect();
-    let mut publisher = attach(world, &producer(&topic, ID));
+    // This subscription retains the messages for the others.
+    let retaining = attach(world, &topic, &subscribe(&topic, "retaining", ID));
+    let mut publisher = attach(world, &topic, &producer(&topic, ID));
     for sequence in 0..MESSAGES {
         publisher.publish(sequence, &vec![7; 1 << 20]);
     }
-    for client in &mut stalled {
-        socket2::SockRef::from(&client.0).set_recv_buffer_size(64 << 10).unwrap();
-        client.flow(100);
-    }
+    let mut stalled: Vec<_> = (0..FIRST_CONSUMERS).map(|index| consumer(world, index)).collect();
     use_connected_clients(world);
 
+    // What the server retains for a consumer depends on what the kernel has taken, so no fixed number is enough.
     let mut disconnected = None;
     wait_until("a stalled consumer is disconnected", || {
+        stalled.push(consumer(world, stalled.len()));
+        std::thread::sleep(Duration::from_millis(500));
+
         let stats = world.get(&format!("persistent/{name}/stats"));
         let is_gone = |index: &usize| stats["subscriptions"][index.to_string()]["consumers"] == json!([]);
-        disconnected = (0..CONSUMERS).find(is_gone);
+        disconnected = (0..stalled.len()).find(is_gone);
         disconnected.is_some()
     });
     sometimes_crash(world);
 
     let mut reading = consumer(world, disconnected?);
-    reading.flow(100);
     for sequence in 0..MESSAGES {
         assert_eq!(reading.message().1, sequence);
     }
 
-    drop((stalled, publisher, reading));
+    drop((stalled, retaining, publisher, reading));
+    world.change("DELETE", &format!("tenants/{SCRATCH}?force=true"), "");
+    Some(())
+}
+
+/// Sends a compressed message to more WebSocket sessions than can decompress it at once. Each must get it.
+pub(super) fn decompress_for_many_sessions(world: &mut World) -> Option<()> {
+    const SESSIONS: usize = 12;
+    const BYTES: u32 = 400_000;
+
+    let name = create_scratch_namespace(world)?;
+    let topic = format!("persistent://{name}");
+    let mut publisher = attach(world, &topic, &producer(&topic, ID));
+    let open =
+        |index| Session::open(world.server.http_address(), &format!("v2/consumer/persistent/{name}/{index}"));
+    let sessions: Vec<_> = (0..SESSIONS).map(open).collect();
+
+    let text = "folio".repeat(BYTES as usize / 5);
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.compression = 1;
+    metadata.uncompressed_bytes = BYTES;
+    let entry = Entry::new(metadata, &lz4_flex::block::compress(text.as_bytes())).encode().unwrap();
+
+    std::thread::scope(|scope| {
+        for mut session in sessions {
+            let text = &text;
+            scope.spawn(move || assert!(session.take() == *text));
+        }
+        publisher.write(&send_entry(0, &entry));
+        use_connected_clients(world);
+    });
+
+    drop(publisher);
     world.change("DELETE", &format!("tenants/{SCRATCH}?force=true"), "");
     Some(())
 }
