@@ -136,9 +136,11 @@ impl ClusterBuilder {
         self
     }
 
-    /// Sets how long appends are gathered into one object, from 1 ms to 10 s. The default is 100 ms.
+    /// Sets how long appends are gathered into one object at most, from 1 ms to 10 s. The default is 100 ms.
     ///
-    /// A shorter interval lowers the latency of acknowledgements, and needs more PUT requests.
+    /// The process averages at most one PUT request per interval, unless its objects are full. It saves up to 1,000
+    /// that it has not needed, and spends them on uploading appends at once. A shorter interval thus lowers the
+    /// latency of a sustained load, and needs more requests.
     pub fn flush_interval(mut self, interval: Duration) -> Self {
         self.log.flush_interval = interval;
         self

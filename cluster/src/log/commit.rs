@@ -55,6 +55,9 @@ pub(super) async fn run(
         for upload in stored {
             writer.confirm(upload.appends);
         }
+        // The appends that have arrived meanwhile may now be uploaded early.
+        writer.wake.notify_one();
+
         if !committer.pause.is_zero() {
             sleep(std::mem::take(&mut committer.pause)).await;
         }

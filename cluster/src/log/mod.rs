@@ -7,6 +7,7 @@
 
 mod attempts;
 mod backup;
+mod budget;
 mod collect;
 mod commit;
 mod deleted;

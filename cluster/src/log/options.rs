@@ -4,7 +4,7 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LogOptions {
-    /// How long appends are gathered before they are uploaded as one object.
+    /// The time in which the writer [earns](super::budget) one PUT, and the longest that an append waits for one.
     pub(crate) flush_interval: Duration,
     /// The size at which an object is uploaded before the interval has passed.
     pub(crate) object_bytes: usize,

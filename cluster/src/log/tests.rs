@@ -5,6 +5,7 @@ mod compatibility;
 mod cost;
 mod format;
 mod garbage;
+mod latency;
 mod repair;
 mod restore;
 mod unknown_fields;

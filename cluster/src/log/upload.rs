@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::Log;
+use super::budget::PutBudget;
 use super::names::{ObjectName, SPAN_OBJECTS, carrier_of, first_object_of};
 use super::outage::Backoff;
 use super::scratch::Scratch;
@@ -112,10 +113,14 @@ pub(super) async fn run(log: &Arc<Log>, writer: &Arc<Writer>, uploads: mpsc::Unb
     let slots = Arc::new(Semaphore::new(MAX_UPLOADS));
     let mut span = Span::default();
     let mut scratch = Scratch::default();
+    let mut budget = PutBudget::new(log.options.flush_interval);
 
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
-        let (head, name, contents, table, appends) = match next_step(log, writer, &span).await {
+        // While an object is in flight, further appends are gathered, so that a burst takes few PUTs.
+        let early_at = || (slots.available_permits() == MAX_UPLOADS - 1).then(|| budget.available_at());
+        let (head, name, contents, table, appends) = match next_step(log, writer, &span, early_at).await {
             Step::Flush => {
+                budget.spend();
                 span.ends_at.get_or_insert_with(|| Instant::now() + log.options.collect_interval);
                 let (number, contents, table, appends) = span.flush(writer, &mut scratch);
                 (number + 1, ObjectName::Data(number), contents, table, appends)
@@ -140,9 +145,13 @@ pub(super) async fn run(log: &Arc<Log>, writer: &Arc<Writer>, uploads: mpsc::Unb
     }
 }
 
-async fn next_step(log: &Log, writer: &Writer, span: &Span) -> Step {
+/// Waits until a step is due. `early_at` returns the time from which appends need not wait for the flush interval.
+async fn next_step(log: &Log, writer: &Writer, span: &Span, early_at: impl Fn() -> Option<Instant>) -> Step {
     loop {
-        let (now, flush_at, is_closing) = (Instant::now(), writer.flush_at(), log.is_closing());
+        let now = Instant::now();
+        let flush_at = writer.flush_at(early_at());
+        let is_closing = log.is_closing();
+
         if span.is_full() || span.ends_at.is_some_and(|ends_at| ends_at <= now) {
             return Step::EndSpan;
         }

@@ -201,11 +201,15 @@ impl Writer {
     }
 
     /// Returns when the buffer is due to be uploaded, or `None` if it is empty.
-    pub(super) fn flush_at(&self) -> Option<Instant> {
+    ///
+    /// That is no later than a flush interval after its oldest append, nor than `early_at`.
+    pub(super) fn flush_at(&self, early_at: Option<Instant>) -> Option<Instant> {
         let state = self.state.lock();
         let oldest = state.buffer.front()?.accepted_at;
         let is_full = state.buffered_bytes >= self.options.object_bytes;
-        Some(if is_full { oldest } else { oldest + self.options.flush_interval })
+
+        let latest = if is_full { oldest } else { oldest + self.options.flush_interval };
+        Some(early_at.map_or(latest, |early_at| early_at.min(latest)))
     }
 
     /// Takes the oldest appends for the data object `object`.
