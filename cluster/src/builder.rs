@@ -216,10 +216,11 @@ impl ClusterBuilder {
         let open = async move {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&etcd)?);
             let place = || Place { storage: bucket.url(), etcd_prefix: &etcd.prefix };
+            let patient = bucket.clone().patient();
             if !may_create {
-                identity::of_bucket(&*kv, &bucket, place()).await?;
+                identity::of_bucket(&*kv, &patient, place()).await?;
             }
-            let id = identity::establish(&*kv, &bucket, place()).await?;
+            let id = identity::establish(&*kv, &patient, place()).await?;
             Ok((kv, Arc::new(bucket.within(&id)) as _))
         };
         // Unlike `block_on`, waiting on a channel is allowed on a thread of another runtime.

@@ -55,7 +55,7 @@ impl ClusterBuilder {
     /// Performs a repair. Not generic, so that it is compiled here instead of in each calling crate.
     fn run_repair(self, progress: &mut dyn FnMut(u64)) -> Result<RepairReport, Error> {
         let threads = Threads::start()?;
-        let bucket = S3::new(&self.s3, &aws_variables())?;
+        let bucket = S3::new(&self.s3, &aws_variables())?.patient();
         let handle = threads.handle.clone();
         let (sender, percentages) = mpsc::channel();
 

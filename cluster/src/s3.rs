@@ -24,16 +24,25 @@ use crate::error::{Error, root_cause};
 use crate::objects::{ObjectError, ObjectFuture, Objects};
 use crate::options::S3Options;
 
-/// The pauses before a request is repeated. They cover a closed connection or a sporadic 503, not an outage.
-const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
-/// A request is repeated only if it failed within this time.
-const RETRY_TIME: Duration = Duration::from_secs(2);
+/// The pause before a request is first repeated. Each further one is five times as long, up to the maximum.
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(50);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// These cover a closed connection or a sporadic 503. The callers wait out an outage.
+const BRIEF_RETRIES: Retries = Retries { count: 2, time: Duration::from_secs(2) };
+const PATIENT_RETRIES: Retries = Retries { count: usize::MAX, time: Duration::from_secs(7) };
 /// The maximum number of objects that S3 deletes in one request.
 const DELETE_BATCH: usize = 1_000;
 /// The time limit of such a request. A server deletes the objects one by one.
 const DELETE_TIME: Duration = Duration::from_secs(75);
 /// An offset beyond any object. Servers reject or ignore a range whose end overflows their integers.
 const MAX_OFFSET: u64 = 1 << 50;
+
+/// How often a request is repeated, and within which time it must have failed.
+#[derive(Clone, Copy)]
+struct Retries {
+    count: usize,
+    time: Duration,
+}
 
 #[derive(Clone)]
 pub(crate) struct S3 {
@@ -42,6 +51,7 @@ pub(crate) struct S3 {
     /// The server's name in errors.
     server: String,
     transfers: Arc<Transfers>,
+    retries: Retries,
 }
 
 impl S3 {
@@ -49,7 +59,12 @@ impl S3 {
     pub(crate) fn new(options: &S3Options, variables: &Variables) -> Result<Self, Error> {
         let location = Location::parse(&options.storage)?;
         let (store, server) = config::open(&location, options, variables)?;
-        Ok(Self { store, location, server, transfers: Arc::default() })
+        Ok(Self { store, location, server, transfers: Arc::default(), retries: BRIEF_RETRIES })
+    }
+
+    /// Repeats requests for several seconds, for a caller that gives up at its first error.
+    pub(crate) fn patient(self) -> Self {
+        Self { retries: PATIENT_RETRIES, ..self }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -81,10 +96,14 @@ impl S3 {
     where
         F: Future<Output = Result<object_store::Result<T>, Duration>>,
     {
-        let (start, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
+        let start = Instant::now();
+        let pauses =
+            std::iter::successors(Some(MIN_RETRY_PAUSE), |pause| Some(MAX_RETRY_PAUSE.min(*pause * 5)));
+        let mut pauses = pauses.take(self.retries.count);
+
         loop {
             let result = request().await.map_err(|limit| self.silent(limit))?;
-            match pauses.next().filter(|_| is_transient(&result) && start.elapsed() < RETRY_TIME) {
+            match pauses.next().filter(|_| is_transient(&result) && start.elapsed() < self.retries.time) {
                 Some(pause) => sleep(pause).await,
                 None => return result.map_err(|error| self.convert(&error)),
             }
