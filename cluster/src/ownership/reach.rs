@@ -4,6 +4,7 @@
 //! answers, by filling that key. The first resigns only if it still fails after it has seen the answer, so an
 //! outage of the bucket itself moves nothing.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,8 +16,8 @@ use super::record::{Member, QUESTIONS, question_key};
 use crate::kv::{Compare, KvError, LeaseId, Op, Txn};
 use crate::objects::{ObjectError, ROLL_CALL};
 
-/// The name of an empty object.
-const PROBE: &str = "probe";
+/// The folder of the empty objects that are written as a test.
+const PROBES: &str = "probes";
 /// The time between two checks, and the time limit of each.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIME: Duration = Duration::from_secs(4);
@@ -47,9 +48,22 @@ impl<H: TopicHost> Task<H> {
         }
     }
 
+    /// Checks that the bucket accepts a write.
     async fn probe(&self) -> Result<(), ObjectError> {
+        let objects = self.shared.log.objects();
+
+        // Some stores allow only one write a second to each name.
+        let name = format!("{PROBES}/{:016x}", RandomState::new().hash_one(PROBES));
         let silent = |_| ObjectError::Failed(format!("no response within {PROBE_TIME:?}"));
-        timeout(PROBE_TIME, self.shared.log.objects().put(PROBE, Bytes::new())).await.map_err(silent)?
+        timeout(PROBE_TIME, objects.put(&name, Bytes::new())).await.map_err(silent)??;
+
+        // Earlier probes may have been stored although they failed.
+        let delete_all = async {
+            let names = objects.list(PROBES).await?;
+            objects.delete(names.iter().map(|name| format!("{PROBES}/{name}")).collect()).await
+        };
+        let _repeated = timeout(PROBE_PAUSE, delete_all).await;
+        Ok(())
     }
 
     /// Probes until that succeeds. Returns the cause if it keeps failing although another broker has answered.
