@@ -76,6 +76,8 @@ pub(crate) struct Requests {
     /// The transactions, and the keys that they have read.
     pub(crate) etcd: usize,
     pub(crate) keys: usize,
+    /// The transactions that could write, each of which etcd replicates and syncs.
+    pub(crate) commits: usize,
     /// The downloads, and the names that listings have returned.
     pub(crate) gets: usize,
     pub(crate) listed: usize,
@@ -220,8 +222,10 @@ async fn delay(time: Duration) {
 impl Kv for Link {
     fn txn(&self, txn: Txn) -> KvFuture<'_, Reply> {
         Box::pin(async {
+            let is_commit = !txn.is_read_only();
             let reply = self.call_kv(|kv| kv.txn(txn)).await?;
             let requests = &mut self.state.lock().requests;
+            requests.commits += usize::from(is_commit);
             requests.etcd += 1;
             requests.keys += reply.results.iter().map(Vec::len).sum::<usize>();
             Ok(reply)
