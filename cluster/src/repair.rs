@@ -4,7 +4,8 @@
 //! 2. If etcd is empty, restore the newest copy of its keys from the bucket.
 //! 3. Make the log's rows describe the objects in the bucket.
 //! 4. Make the managed ledgers list those rows, and hold them if etcd was outdated.
-//! 5. Delete [`REPAIRING`].
+//! 5. Run the caller's own steps.
+//! 6. Delete [`REPAIRING`].
 //!
 //! Steps 2 and 3 remove the evidence that etcd was outdated. That finding is therefore stored before either changes a
 //! row, so that the repetition of an interrupted repair still holds the managed ledgers.
@@ -13,7 +14,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use folio_ledger::{RepairReport, relist};
+use folio_ledger::{RepairReport, relist, wait};
 use tokio::time::{Instant, sleep};
 
 use crate::builder::{ClusterBuilder, MAX_OBJECT_BYTES};
@@ -48,18 +49,41 @@ impl ClusterBuilder {
     /// # Errors
     /// Fails like [`connect`](Self::connect), if the bucket has no cluster, or if a broker is running. It can be
     /// repeated after any error. Damage is not an error: the report lists it.
-    pub fn repair(self, mut progress: impl FnMut(u64)) -> Result<RepairReport, Error> {
-        self.run_repair(&mut progress)
+    pub fn repair(self, progress: impl FnMut(u64)) -> Result<RepairReport, Error> {
+        self.repair_with(progress, |_, _| Ok(()))
     }
 
-    /// Performs a repair. Not generic, so that it is compiled here instead of in each calling crate.
-    fn run_repair(self, progress: &mut dyn FnMut(u64)) -> Result<RepairReport, Error> {
+    /// Like [`repair`](Self::repair), but lets `finish` correct the application's own state before brokers can start.
+    ///
+    /// `finish` gets the repaired cluster, and can add to the report. If it fails or is interrupted, the repetition
+    /// of the repair calls it again, with the same [rebuilt](RepairReport::rebuilt) managed ledgers.
+    ///
+    /// # Errors
+    /// Fails like `repair`, or with the error of `finish`.
+    pub fn repair_with<E: From<Error>>(
+        self,
+        mut progress: impl FnMut(u64),
+        finish: impl FnOnce(&Cluster, &mut RepairReport) -> Result<(), E>,
+    ) -> Result<RepairReport, E> {
+        let (cluster, mut report) = self.repair_stores(&mut progress)?;
+        let finished = finish(&cluster, &mut report);
+
+        let kv = Arc::clone(&cluster.kv);
+        let ended = finished.and_then(|()| Ok(wait(cluster.threads.run(async move { end(&*kv).await }))?));
+        let closed = wait(cluster.close());
+        ended?;
+        closed?;
+
+        progress(100);
+        Ok(report)
+    }
+
+    /// Takes steps 1 to 4. Not generic, so that it is compiled here instead of in each calling crate.
+    fn repair_stores(self, progress: &mut dyn FnMut(u64)) -> Result<(Cluster, RepairReport), Error> {
         let threads = Threads::start()?;
         let bucket = S3::new(&self.s3, &aws_variables())?.patient();
-        let handle = threads.handle.clone();
-        let (sender, percentages) = mpsc::channel();
 
-        let repaired = threads.run(async move {
+        let (kv, objects, id) = wait(threads.run(async move {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&self.etcd)?);
             let place = Place { storage: bucket.url(), etcd_prefix: &self.etcd.prefix };
             let id = identity::of_bucket(&*kv, &bucket, place).await?;
@@ -67,17 +91,23 @@ impl ClusterBuilder {
 
             call_roll(&*objects).await?;
             begin(&*kv).await?;
+            Ok((kv, objects, id))
+        }))?;
 
-            let cluster = Cluster::start(Threads::borrowed(handle), kv, objects, repair_options());
-            let repaired = run(&cluster, &id, &|percent| _ = sender.send(percent)).await;
-            cluster.close().await.and(repaired)
-        });
+        let cluster = Cluster::start(threads, kv, objects, repair_options());
+        let (sender, percentages) = mpsc::channel();
+        let running = cluster.clone();
+        let repaired =
+            cluster.threads.run(async move { run(&running, &id, &|percent| _ = sender.send(percent)).await });
 
         // `progress` need not be `Send`, so it runs on this thread. The loop ends when the task drops the sender.
         for percent in percentages {
             progress(percent);
         }
-        folio_ledger::wait(repaired)
+        match wait(repaired) {
+            Ok(report) => Ok((cluster, report)),
+            Err(error) => wait(cluster.close()).and(Err(error)),
+        }
     }
 }
 
@@ -132,7 +162,7 @@ pub(crate) async fn begin(kv: &dyn Kv) -> Result<(), Error> {
     }
 }
 
-/// Repairs the cluster `id`, which must have been started with [`repair_options`].
+/// Takes steps 2 to 4 on the cluster `id`, which must have been started with [`repair_options`].
 pub(crate) async fn run(
     cluster: &Cluster,
     id: &str,
@@ -157,7 +187,13 @@ pub(crate) async fn run(
     let changed = relist(cluster.log(), cluster.metadata(), groups, is_outdated)
         .await
         .map_err(|error| Error::Etcd(format!("cannot update the ledger lists: {error}")))?;
-    report.rebuilt = changed.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.clone()).collect();
+
+    // The log does not know which of its groups had a damaged or deleted record.
+    let new_records = changed.iter().filter(|(_, is_new)| **is_new).map(|(name, _)| name.clone());
+    let mut rebuilt = log.merge_rebuilt(new_records.collect()).await?;
+    rebuilt.retain(|name| changed.contains_key(name) || report.rebuilt.binary_search(name).is_ok());
+    report.rebuilt = rebuilt;
+
     if is_outdated {
         report.held = changed.into_keys().collect();
         report.rescued.clone_from(&report.held);
@@ -166,9 +202,12 @@ pub(crate) async fn run(
             .push(format!("any changes to subscriptions, settings and schemas since {baseline}"));
     }
 
-    kv.apply([Op::DeletePrefix(NOTES.to_owned()), Op::Delete(REPAIRING.to_owned())]).await?;
-    progress(100);
     Ok(report)
+}
+
+/// Deletes the notes of a repair that has succeeded, and lets brokers start.
+pub(crate) async fn end(kv: &dyn Kv) -> Result<(), Error> {
+    Ok(kv.apply([Op::DeletePrefix(NOTES.to_owned()), Op::Delete(REPAIRING.to_owned())]).await?)
 }
 
 /// Fills an empty etcd from the newest copy in the bucket, or checks whether etcd is older than that copy.

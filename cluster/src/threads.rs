@@ -6,7 +6,7 @@ use crate::error::Error;
 
 /// The runtime of a cluster's requests and background tasks. Unlike a plain one, it may be dropped anywhere.
 pub(crate) struct Threads {
-    /// `None` if the runtime belongs to another instance, or to a test.
+    /// `None` if the runtime belongs to a test.
     runtime: Option<Runtime>,
     pub(crate) handle: Handle,
 }
@@ -23,6 +23,7 @@ impl Threads {
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 
+    #[cfg(test)]
     pub(crate) fn borrowed(handle: Handle) -> Self {
         Self { runtime: None, handle }
     }

@@ -162,7 +162,7 @@ async fn warn_of_strangers(log: &Log) -> Result<(), Failure> {
             // An earlier release has retired it, and does not know these.
             let keys = [Op::Delete(writer.mark_key()), Op::DeletePrefix(writer.changes_prefix())];
             log.kv.apply(writer.deletions_of_running_state().into_iter().chain(keys)).await?;
-            log.objects.delete(vec![writer.deleted_object()]).await?;
+            log.objects.delete(vec![writer.deleted_object(), writer.tombstone_object()]).await?;
         } else {
             strangers.push(writer.to_string());
         }

@@ -29,13 +29,15 @@ mod store;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tombstone;
+mod uncommitted;
 mod upload;
 mod usage;
 mod window;
 mod writer;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use folio_ledger::storage::StoreError;
 use quick_cache::sync::Cache;
@@ -90,6 +92,8 @@ pub(crate) struct Log {
     span_ended: Notify,
     uploading: Outage,
     committing: Outage,
+    /// When the log was started, and the time since the Unix epoch then.
+    started: (Instant, Duration),
 }
 
 impl Log {
@@ -113,6 +117,7 @@ impl Log {
             span_ended: Notify::new(),
             uploading: Outage::new("uploading to the bucket"),
             committing: Outage::new("committing to etcd"),
+            started: (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default()),
         });
         let (writing, collecting) = (Arc::clone(&log), Arc::clone(&log));
         runtime.spawn(async move {
@@ -165,6 +170,11 @@ impl Log {
     ) -> Result<T, StoreError> {
         let _slot = timeout(MAX_QUEUE_TIME, self.requests.acquire()).await.map_err(|_| StoreError::Busy)?;
         request.await
+    }
+
+    /// Returns the time in Unix seconds. Setting the clock of a running process does not expire anything.
+    fn unix_seconds(&self) -> u64 {
+        (self.started.1 + self.started.0.elapsed()).as_secs()
     }
 
     fn current_writer(&self) -> Option<Arc<Writer>> {

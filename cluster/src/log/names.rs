@@ -107,6 +107,10 @@ impl WriterId {
         format!("{self}/deleted")
     }
 
+    pub(super) fn tombstone_object(self) -> String {
+        format!("{self}/retired")
+    }
+
     pub(super) fn alive_key(self) -> String {
         format!("{ALIVE}{self}")
     }

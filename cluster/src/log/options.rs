@@ -16,6 +16,8 @@ pub(crate) struct LogOptions {
     pub(crate) collect_interval: Duration,
     /// The time between two copies of etcd in the bucket, or 0 for none.
     pub(crate) backup_interval: Duration,
+    /// How long the uncommitted objects of a retired writer are kept.
+    pub(crate) debris_time: Duration,
     pub(crate) max_entry_bytes: usize,
     /// Whether recovery skips missing objects instead of failing, as it must after etcd has been restored.
     pub(crate) recover_with_missing_objects: bool,
@@ -32,6 +34,7 @@ impl Default for LogOptions {
             cache_bytes: 128 << 20,
             collect_interval: Duration::from_secs(60),
             backup_interval: Duration::from_secs(60),
+            debris_time: Duration::from_secs(7 * 24 * 60 * 60),
             max_entry_bytes: (5 << 20) + (64 << 10),
             recover_with_missing_objects: false,
             is_repairing: false,

@@ -128,7 +128,7 @@ impl Progress {
         let changes: Vec<_> = changes.into_iter().map(|change| self.apply(change)).collect();
         if own.is_none() && self.needed.is_empty() {
             // Otherwise a row has been created since the scan, or the writer is back.
-            self.needs_scan |= !retire(log, self.writer, status.key, status.is_sealed).await?;
+            self.needs_scan |= !retire(log, self.writer, status.key).await?;
             return Ok(());
         }
         if own.is_none() && !status.is_sealed && kept.is_empty() && self.try_seal(log, &status).await? {

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use super::CACHED_LEDGERS;
 use super::names::{ObjectName, WriterId, carrier_of, first_object_of, span_of};
 use super::row::Row;
-use super::table::{Extent, START_BYTES, Section, Slice, Table};
+use super::table::{Extent, Origin, START_BYTES, Section, Slice, Table};
 use crate::objects::{ObjectError, Objects};
 
 /// The maximum number of downloads in flight, in total and for one request.
@@ -81,8 +81,10 @@ struct Memory;
 
 impl Weighter<TableKey, Arc<Table>> for Memory {
     fn weight(&self, _: &TableKey, table: &Arc<Table>) -> u64 {
-        (128 + table.sections.len() * size_of::<Section>() + table.slices().count() * size_of::<Slice>())
-            as u64
+        let origins = table.sections.iter().filter_map(|section| section.origin.as_ref());
+        let origin_bytes: usize = origins.map(|origin| size_of::<Origin>() + origin.group.len()).sum();
+        let section_bytes = table.sections.len() * size_of::<Section>();
+        (128 + origin_bytes + section_bytes + table.slices().count() * size_of::<Slice>()) as u64
     }
 }
 

@@ -88,6 +88,7 @@ impl Log {
             let ledgers = survey.run(&count_span).await?;
             plan.add_writer(&survey, ledgers).await?;
         }
+        plan.drop_debris_of_deleted_groups();
         Ok(plan)
     }
 
@@ -109,11 +110,15 @@ impl Log {
         mut plan: Plan,
         store: &dyn LogStorage,
     ) -> Result<(RepairReport, BTreeSet<String>), Failure> {
+        let known_groups: BTreeSet<_> = plan.last_ids.keys().cloned().collect();
         let Placement { salvages, by_group, .. } = Placement::new(&mut plan);
         let Plan { updates, seals, last_ids, mut report, .. } = plan;
 
         // Once the rows match the bucket, a repetition finds nothing missing.
         notes::merge_losses(self, &mut report).await?;
+        let new_groups = last_ids.keys().filter(|group| !known_groups.contains(*group));
+        report.rebuilt = self.merge_rebuilt(new_groups.cloned().collect()).await?;
+        report.rebuilt.retain(|group| last_ids.contains_key(group));
 
         // A row that ends before a gap hides the later entries from a repetition, so those entries are copied first.
         for stage in [salvages, by_group] {
@@ -126,6 +131,11 @@ impl Log {
         // The seals go last, because a ledger in committed objects counts as deleted if it has no row.
         self.kv.apply(seals).await?;
         Ok((report, last_ids.into_keys().collect()))
+    }
+
+    /// Records that etcd did not know the groups `new`. Returns them in order, with those of earlier attempts.
+    pub(crate) async fn merge_rebuilt(&self, new: Vec<String>) -> Result<Vec<String>, Failure> {
+        notes::merge_rebuilt(self, new).await
     }
 
     /// Stores the additions of one group, in order. Returns their number of entries.

@@ -1,13 +1,17 @@
 //! Removes a departed writer that has no ledgers, with all its objects.
+//!
+//! Its [debris](super::uncommitted) stays for a week, because a restored etcd may have forgotten the commit of
+//! acknowledged entries. A repair then brings them back.
 
 use std::collections::BTreeMap;
 
 use super::Log;
 use super::collect::Failure;
-use super::names::{ObjectName, SPAN_OBJECTS, WriterId, encode_head};
+use super::names::{ObjectName, WriterId, encode_head};
 use super::row::head_of;
 use super::seal::list_objects;
-use super::upload::MAX_UPLOADS;
+use super::tombstone::Tombstone;
+use super::uncommitted::Uncommitted;
 use crate::kv::{Compare, KeyValue, Op, Txn};
 
 /// The number of collections after which a retired writer's objects are listed again, for late uploads.
@@ -17,14 +21,8 @@ pub(super) const GRACE_COLLECTIONS: u32 = 10;
 ///
 /// From then on it can neither commit nor create a ledger. The record is the evidence that its objects are
 /// garbage; a head that is merely absent is not. Returns `false` if the writer is active or has a row.
-pub(super) async fn retire(
-    log: &Log,
-    writer: WriterId,
-    head: KeyValue,
-    is_sealed: bool,
-) -> Result<bool, Failure> {
-    // The pack of a sealed writer's unfinished span is garbage too.
-    let end = if is_sealed { head_of(&head)?.next_multiple_of(SPAN_OBJECTS) } else { head_of(&head)? };
+pub(super) async fn retire(log: &Log, writer: WriterId, head: KeyValue) -> Result<bool, Failure> {
+    let end = head_of(&head)?;
     let when = vec![
         Compare::Revision(head.key, head.revision),
         Compare::Revision(writer.alive_key(), 0),
@@ -40,45 +38,100 @@ pub(super) async fn retire(
     Ok(log.kv.txn(Txn { when, then, otherwise: Vec::new() }).await?.succeeded)
 }
 
-/// For each retired writer, the number of collections since its objects were first deleted.
+/// When a retired writer's objects are next listed.
+#[derive(Clone, Copy)]
+enum Next {
+    /// After this number of further collections, and for the last time unless there is debris.
+    Collections(u32),
+    /// At this time in Unix seconds, when its debris expires.
+    Time(u64),
+}
+
+/// The retired writers whose objects have been deleted once.
 #[derive(Default)]
-pub(super) struct Retired(BTreeMap<WriterId, u32>);
+pub(super) struct Retired(BTreeMap<WriterId, Next>);
 
 impl Retired {
     /// Deletes the objects of `writers`, and later their records.
     pub(super) async fn purge(&mut self, log: &Log, writers: &[WriterId]) -> Result<(), Failure> {
         self.0.retain(|writer, _| writers.contains(writer));
+
         for &writer in writers {
-            let age = self.0.entry(writer).or_default();
-            if *age == 0 || *age == GRACE_COLLECTIONS {
-                delete_objects(log, writer).await?;
-            }
-            if *age == GRACE_COLLECTIONS {
-                log.kv.txn(Txn::always(vec![Op::Delete(writer.retired_key())])).await?;
-            } else {
-                *age += 1;
-            }
+            let next = match self.0.get(&writer).copied() {
+                None => {
+                    delete_objects(log, writer).await?;
+                    Next::Collections(GRACE_COLLECTIONS - 1)
+                }
+                Some(Next::Collections(left @ 1..)) => Next::Collections(left - 1),
+                Some(Next::Time(time)) if log.unix_seconds() < time => continue,
+                Some(_) => match delete_objects(log, writer).await? {
+                    Left::DebrisUntil(time) => Next::Time(time),
+                    left => {
+                        forget(log, writer, left).await?;
+                        continue;
+                    }
+                },
+            };
+            self.0.insert(writer, next);
         }
         Ok(())
     }
 }
 
-async fn delete_objects(log: &Log, writer: WriterId) -> Result<(), Failure> {
-    let Some(record) = log.kv.get(&writer.retired_key()).await? else { return Ok(()) };
+/// The objects of a retired writer that are not deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Left {
+    Nothing,
+    DebrisUntil(u64),
+    /// They were committed by an etcd that has since been replaced by a backup. Only a repair can place them.
+    Newer,
+}
+
+async fn delete_objects(log: &Log, writer: WriterId) -> Result<Left, Failure> {
+    let Some(record) = log.kv.get(&writer.retired_key()).await? else { return Ok(Left::Newer) };
     let head = head_of(&record)?;
-    let listed = list_objects(log, writer).await?.into_iter();
-    let (mut garbage, uncommitted): (Vec<_>, Vec<_>) = listed.partition(|name| name.is_below(head));
-    // A writer that dies leaves a few uploads behind. Anything more was committed by an etcd that has since
-    // been replaced by a backup, and may be the only copy of acknowledged entries.
-    let in_flight = head..head.saturating_add(MAX_UPLOADS as u64);
-    if uncommitted.iter().all(|name| matches!(name, ObjectName::Data(object) if in_flight.contains(object))) {
-        garbage.extend(uncommitted);
-        log.objects.delete(vec![writer.deleted_object()]).await?;
-    } else {
-        tracing::warn!(%writer, objects = uncommitted.len(), "keeping objects that etcd has no commit for");
+    let mut garbage = list_objects(log, writer).await?;
+    let uncommitted = Uncommitted::find(&log.reader, writer, garbage.iter().copied(), head).await?;
+
+    let stored = Tombstone::load(log, writer).await?;
+    let mut tombstone = stored.unwrap_or(Tombstone { head, unix_seconds: log.unix_seconds() });
+    // A repair may have raised the head since an earlier retirement.
+    tombstone.head = tombstone.head.max(head);
+    let expiry = tombstone.unix_seconds.saturating_add(log.options.debris_time.as_secs());
+    let left = match uncommitted.names.iter().max() {
+        None => Left::Nothing,
+        Some(ObjectName::Data(last)) if uncommitted.may_be_debris_from(head) => {
+            if log.unix_seconds() < expiry {
+                Left::DebrisUntil(expiry)
+            } else {
+                tombstone.head = last + 1;
+                Left::Nothing
+            }
+        }
+        Some(_) => {
+            let objects = uncommitted.names.len();
+            tracing::warn!(%writer, objects, "keeping objects that etcd has no commit for");
+            Left::Newer
+        }
+    };
+
+    // The tombstone goes first, so that a replica has it for every object that is deleted here.
+    if stored.is_none_or(|stored| stored.head != tombstone.head) {
+        tombstone.store(log, writer).await?;
+    }
+    if left != Left::Nothing {
+        garbage.retain(|name| !uncommitted.names.contains(name));
     }
     if !garbage.is_empty() {
         log.objects.delete(garbage.into_iter().map(|name| writer.object(name)).collect()).await?;
     }
-    Ok(())
+    Ok(left)
+}
+
+/// Deletes the record of a retired writer, and the objects that describe it unless a repair needs them.
+async fn forget(log: &Log, writer: WriterId, left: Left) -> Result<(), Failure> {
+    if left == Left::Nothing {
+        log.objects.delete(vec![writer.deleted_object(), writer.tombstone_object()]).await?;
+    }
+    Ok(log.kv.apply([Op::Delete(writer.retired_key())]).await?)
 }

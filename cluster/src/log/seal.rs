@@ -9,7 +9,7 @@ use super::Log;
 use super::collect::Failure;
 use super::names::{ObjectName, WriterId, encode_head};
 use super::row::{Fence, Row, StoredRow, head_of};
-use super::upload::MAX_UPLOADS;
+use super::uncommitted::Uncommitted;
 use crate::kv::{Compare, KeyValue, Op, Txn};
 
 const PARALLEL_CLOSES: usize = 32;
@@ -31,16 +31,10 @@ pub(super) async fn list_objects(log: &Log, writer: WriterId) -> Result<Vec<Obje
     Ok(listed.iter().flatten().filter_map(|name| ObjectName::parse(name)).collect())
 }
 
-/// Returns `true` if objects that etcd has not committed may be the uploads of a writer that died.
-///
-/// An index does not count, because a writer that stops normally also ends with one.
-pub(super) fn is_debris(uncommitted: impl Iterator<Item = ObjectName>) -> bool {
-    uncommitted.enumerate().all(|(index, name)| index < MAX_UPLOADS && matches!(name, ObjectName::Data(_)))
-}
-
-/// Returns `true` if a departed writer has more objects from its `head` on than a crash leaves.
+/// Returns `true` if a departed writer has other objects from its `head` on than a crash leaves.
 pub(super) async fn is_ahead_of_etcd(log: &Log, writer: WriterId, head: u64) -> Result<bool, Failure> {
-    Ok(!is_debris(list_objects(log, writer).await?.into_iter().filter(|name| !name.is_below(head))))
+    let uncommitted = Uncommitted::find(&log.reader, writer, list_objects(log, writer).await?, head).await?;
+    Ok(!uncommitted.may_be_debris_from(head))
 }
 
 /// Returns the operations that replace a writer's head with the record that it is sealed at `head`.

@@ -135,7 +135,7 @@ pub(super) struct Section {
     pub(super) extent: Extent,
     #[prost(message, repeated, tag = "3")]
     pub(super) slices: Vec<Slice>,
-    /// Set if the section has the ledger's first entry, unless an earlier release has written or packed it.
+    /// Set if the section has slices. An earlier release sets it at most with the ledger's first entry.
     #[prost(message, optional, boxed, tag = "4")]
     pub(super) origin: Option<Box<Origin>>,
 }
@@ -165,6 +165,9 @@ pub(super) struct Table {
     /// The sizes of the copies of the preceding data objects that follow the slices, newest first.
     #[prost(uint64, repeated, tag = "3")]
     pub(super) copies: Vec<u64>,
+    /// The head that etcd had committed when the object was written, or 0 if that is not known.
+    #[prost(uint64, tag = "4")]
+    pub(super) committed: u64,
 }
 
 impl Table {
@@ -174,7 +177,7 @@ impl Table {
         for section in tables.iter().flat_map(|table| &table.borrow().sections) {
             sections.entry(section.tag).or_default().extend(section);
         }
-        Self { sections: sections.into_values().collect(), data_objects, copies: Vec::new() }
+        Self { sections: sections.into_values().collect(), data_objects, ..Self::default() }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -244,13 +247,20 @@ impl Table {
 pub(super) struct ObjectBuilder<'a> {
     sections: Vec<Section>,
     scratch: &'a mut Scratch,
+    committed: u64,
 }
 
 impl<'a> ObjectBuilder<'a> {
     /// Creates a builder that uses `scratch` for the slices.
     pub(super) fn new(scratch: &'a mut Scratch) -> Self {
         scratch.reset();
-        Self { sections: Vec::new(), scratch }
+        Self { sections: Vec::new(), scratch, committed: 0 }
+    }
+
+    /// Sets [`Table::committed`].
+    pub(super) const fn committed(mut self, head: u64) -> Self {
+        self.committed = head;
+        self
     }
 
     /// Begins the section of the next greater tag.
@@ -298,7 +308,8 @@ impl<'a> ObjectBuilder<'a> {
             (stored, rest) = rest.split_at(usize::try_from(slice.length).expect("the slice is in memory"));
             slice.checksum = crc32c::crc32c(stored);
         }
-        let mut table = Table { sections: self.sections, data_objects, copies: Vec::new() };
+        let mut table =
+            Table { sections: self.sections, data_objects, copies: Vec::new(), committed: self.committed };
         let table_bytes = HEADER_BYTES + table.encoded_len() + 4 * (preceding.len() + 1);
         for object in preceding.iter().rev() {
             if table_bytes + self.scratch.slices().len() + object.len() > START_BYTES {

@@ -3,6 +3,7 @@
 mod appends;
 mod compatibility;
 mod cost;
+mod debris;
 mod format;
 mod garbage;
 mod latency;

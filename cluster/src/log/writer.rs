@@ -21,7 +21,7 @@ pub(super) struct Pending {
     pub(super) entries: Vec<Bytes>,
     /// The ledger's entries up to and including these. Set when the object is chosen.
     pub(super) extent: Extent,
-    /// Set along with `extent`, for the ledger's first append.
+    /// Set along with `extent`, for the ledger's first append in the object.
     pub(super) origin: Option<Box<Origin>>,
     payload_bytes: u64,
     /// The size that counts towards the limits.
@@ -34,7 +34,7 @@ pub(super) struct Pending {
 struct OpenLedger {
     ledger: i64,
     epoch: u64,
-    /// Taken by the first append.
+    /// Each object repeats it, because the earlier objects may be gone when a repair needs it.
     origin: Option<Box<Origin>>,
     /// The ID that the next append must start with.
     next_entry: i64,
@@ -220,8 +220,11 @@ impl Writer {
             && let Some(mut append) = state.buffer.pop_front()
         {
             if let Some(ledger) = state.ledgers.get_mut(&append.tag) {
+                if ledger.flushed.entries == 0 || ledger.flushed.last_object < object {
+                    append.origin.clone_from(&ledger.origin);
+                }
                 ledger.flushed.extend(object, count(&append.entries), append.payload_bytes);
-                (append.extent, append.origin) = (ledger.flushed, ledger.origin.take());
+                append.extent = ledger.flushed;
             }
             bytes += append.bytes;
             appends.push(append);
@@ -250,6 +253,11 @@ impl Writer {
     /// Records a commit, after the fences that it has read.
     pub(super) fn committed(&self, head: u64) {
         self.state.lock().head = head;
+    }
+
+    /// Returns the head of the last commit.
+    pub(super) fn head(&self) -> u64 {
+        self.state.lock().head
     }
 
     /// Returns the head, and the tags that were cut before it and since the last call.

@@ -7,8 +7,6 @@ mod stores;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
-
 use folio_broker::StoredSnapshots;
 use folio_cluster::{Cluster, ClusterBuilder};
 use folio_ledger::{LedgerFactory, RepairReport, StoredLedger, ask, wait};
@@ -46,14 +44,7 @@ impl ServerBuilder {
 
 /// Performs a repair. Not generic, so that it is compiled here instead of in each calling crate.
 fn repair(builder: ClusterBuilder, progress: &mut dyn FnMut(u64)) -> Result<RepairReport, Error> {
-    let mut report = builder.clone().repair(progress)?;
-
-    // A copy of the partly repaired etcd must not displace an older copy.
-    let cluster = builder.backup_interval(Duration::ZERO).connect()?;
-    let repaired = repair_topics(&cluster, &mut report);
-    wait(cluster.close())?;
-
-    repaired.map(|()| report)
+    builder.repair_with(progress, repair_topics)
 }
 
 /// Makes the catalogue and the topics' properties agree with the repaired stores, and adds to their `report`.

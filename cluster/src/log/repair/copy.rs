@@ -8,12 +8,12 @@ use folio_ledger::ask;
 use folio_ledger::storage::{Append, LogStorage, StoreError};
 
 use super::notes;
-use super::survey::if_intact;
 use crate::log::Log;
 use crate::log::collect::Failure;
 use crate::log::outage::Backoff;
 use crate::log::reader::View;
 use crate::log::row::Row;
+use crate::log::uncommitted::if_intact;
 
 /// The limits of one append. A single entry may exceed the limit on bytes.
 const MAX_BATCH_BYTES: usize = 4 << 20;

@@ -1,7 +1,7 @@
-//! Records in etcd which ledgers a repair has copied, and what is lost.
+//! Records in etcd which ledgers a repair has copied, which topics it has rebuilt, and what is lost.
 //!
-//! Without these notes, the repetition of an interrupted repair would copy entries twice, and omit losses from its
-//! report. They are deleted once the repair has succeeded.
+//! Without these notes, the repetition of an interrupted repair would copy entries twice, take a new topic for an
+//! old one, and omit losses from its report. They are deleted once the repair has succeeded.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,8 @@ pub(crate) const NOTES: &str = "repair/";
 const COPIES: &str = "repair/copy/";
 /// Followed by the description of a loss.
 const LOSSES: &str = "repair/lost/";
+/// Followed by the name of a group that etcd did not know.
+const REBUILT: &str = "repair/rebuilt/";
 
 /// Returns the key of the note on the copy of `source`.
 pub(super) fn copy_key(source: &Row) -> String {
@@ -80,4 +82,14 @@ pub(super) async fn merge_losses(log: &Log, report: &mut RepairReport) -> Result
     }
 
     Ok(log.kv.apply(keys.into_iter().map(|key| Op::Put(key, Bytes::new(), None))).await?)
+}
+
+/// Stores the names of the `new` groups, and returns all stored names in order.
+pub(super) async fn merge_rebuilt(log: &Log, new: Vec<String>) -> Result<Vec<String>, Failure> {
+    let notes: Vec<_> =
+        new.iter().map(|name| Op::Put(format!("{REBUILT}{name}"), Bytes::new(), None)).collect();
+    log.kv.apply(notes).await?;
+
+    let stored = log.kv.scan(REBUILT, true).await?;
+    Ok(stored.into_iter().map(|note| note.key[REBUILT.len()..].to_owned()).collect())
 }

@@ -78,7 +78,7 @@ impl Plan {
             head: survey.head,
             has_objects: !survey.objects.is_empty(),
             deleted,
-            may_be_debris: survey.may_be_debris_from(survey.head),
+            may_be_debris: survey.uncommitted.may_be_debris_from(survey.head),
         };
 
         for stored in survey.log.kv.scan(&survey.writer.rows_prefix(), false).await? {
@@ -138,11 +138,15 @@ impl Plan {
             if !writer.deleted.contains(row.tag) {
                 self.restore(row, found);
             }
-        } else if found.first_uncommitted.is_some() && !writer.may_be_debris {
-            // Brokers have deleted the ledger after the restore, without knowing of its newer entries.
-            self.is_outdated = true;
+        } else if found.first_uncommitted.is_some() {
+            // Brokers may have deleted the ledger after the restore, without knowing of its newer entries.
+            self.is_outdated |= !writer.may_be_debris;
             let row = Row { end: Some(found.written), ..row };
-            self.add(Addition { row, copy_from: found.first_uncommitted, may_be_debris: false });
+            self.add(Addition {
+                row,
+                copy_from: found.first_uncommitted,
+                may_be_debris: writer.may_be_debris,
+            });
         }
     }
 
@@ -159,6 +163,15 @@ impl Plan {
         self.seals.extend([Op::Delete(writer.retired_key()), Op::Delete(writer.mark_key())]);
         // The changes may list the deletion of a tag that the repair restores.
         self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
+    }
+
+    /// Drops the additions that would bring back a deleted topic only for entries that may have had no receipt.
+    pub(super) fn drop_debris_of_deleted_groups(&mut self) {
+        self.additions.retain(|group, additions| {
+            group == LOST_AND_FOUND
+                || self.last_ids.contains_key(group)
+                || additions.iter().any(|added| !added.may_be_debris)
+        });
     }
 
     fn add(&mut self, added: Addition) {

@@ -11,8 +11,10 @@ use crate::log::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of};
 use crate::log::pack::build_pack;
 use crate::log::reader::Fault;
 use crate::log::row::{Row, head_of};
-use crate::log::seal::{is_debris, list_objects};
+use crate::log::seal::list_objects;
 use crate::log::table::{Extent, Origin, Section, Table};
+use crate::log::tombstone::Tombstone;
+use crate::log::uncommitted::{Uncommitted, if_intact};
 
 const PARALLEL_SPANS: usize = 8;
 /// The number of tables that are read at a time within one span.
@@ -90,33 +92,39 @@ impl SurveyedLedger {
 pub(super) struct Survey<'a> {
     pub(super) log: &'a Log,
     pub(super) writer: WriterId,
-    /// The first object that etcd has not committed, which is 0 if etcd does not know the writer.
+    /// The first object that is not known to be committed.
     pub(super) head: u64,
     pub(super) objects: BTreeSet<ObjectName>,
+    pub(super) uncommitted: Uncommitted,
 }
 
 impl<'a> Survey<'a> {
     /// Reads the head of `writer`, and lists its objects.
     pub(super) async fn new(log: &'a Log, writer: WriterId) -> Result<Self, Failure> {
-        // The head moves through these keys in order, so the last key that exists has it.
-        let mut head = 0;
-        for key in [writer.head_key(), writer.sealed_key(), writer.retired_key()] {
+        // A writer has at most one of these keys.
+        let mut head = None;
+        for key in [writer.head_key(), writer.sealed_key()] {
             if let Some(stored) = log.kv.get(&key).await? {
-                head = head_of(&stored)?;
+                head = Some(head_of(&stored)?);
             }
         }
 
-        let objects = list_objects(log, writer).await?.into_iter().collect();
-        Ok(Self { log, writer, head, objects })
+        // Otherwise it is retired, or newer than etcd's state. etcd soon forgets which, but its tombstone tells.
+        let head = if let Some(head) = head {
+            head
+        } else {
+            let retired = log.kv.get(&writer.retired_key()).await?.as_ref().map(head_of).transpose()?;
+            let tombstone = Tombstone::load(log, writer).await?;
+            retired.max(tombstone.map(|tombstone| tombstone.head)).unwrap_or(0)
+        };
+
+        let objects: BTreeSet<_> = list_objects(log, writer).await?.into_iter().collect();
+        let uncommitted = Uncommitted::find(&log.reader, writer, objects.iter().copied(), head).await?;
+        Ok(Self { log, writer, head, objects, uncommitted })
     }
 
     pub(super) fn spans(&self) -> BTreeSet<u64> {
         self.objects.iter().map(|name| name.span()).collect()
-    }
-
-    /// Returns `true` if the objects from `first` on may have been in flight when the writer died.
-    pub(super) fn may_be_debris_from(&self, first: u64) -> bool {
-        is_debris(self.objects.iter().copied().filter(|name| !name.is_below(first)))
     }
 
     /// Returns each ledger by tag. Calls `progress` after each span. Packs the spans that lack a full table.
@@ -192,21 +200,15 @@ impl<'a> Survey<'a> {
 
         tables.insert(0, stored);
         let merged = Table::merge(&tables, covered_objects);
-        let (contents, packed) = build_pack(self.log, self.writer, span, &merged).await?;
+        let (contents, _) = build_pack(self.log, self.writer, span, &merged).await?;
         self.log.objects.put(&self.writer.object(ObjectName::Pack(span)), contents).await?;
-        Ok(packed)
+
+        // Unlike the table of the pack, this one still shows which entries are in uncommitted objects.
+        Ok(merged)
     }
 
     /// Returns `true` if the missing `object` is among the uploads that were in flight when the writer died.
     fn was_never_committed(&self, object: u64) -> bool {
-        object >= self.head && self.may_be_debris_from(object)
-    }
-}
-
-/// Converts a missing or damaged object to `None`. An outage stays an error, because it must not count as a loss.
-pub(super) fn if_intact<T>(read: Result<T, Fault>) -> Result<Option<T>, Fault> {
-    match read {
-        Err(Fault::Missing(_) | Fault::Corrupt(_)) => Ok(None),
-        read => read.map(Some),
+        object >= self.head && self.uncommitted.may_be_debris_from(object)
     }
 }

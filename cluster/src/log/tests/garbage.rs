@@ -121,7 +121,9 @@ async fn a_damaged_span_is_kept_and_the_others_are_collected() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_left_of_a_dead_writer_once_its_ledgers_are_deleted() {
     let engines = MemoryEngines::new();
-    let (dead, survivors) = (filled(&engines).await, [Node::start(&engines), Node::start(&engines)]);
+    let dead = filled(&engines).await;
+    let options = LogOptions { debris_time: Duration::ZERO, ..LogOptions::default() };
+    let survivors = [options.clone(), options].map(|options| Node::with_options(&engines, options));
     let writer = objects(&engines)[0].0[..16].to_owned();
     dead.link.set_etcd_reachable(false);
     let _uncommitted = dead.append(0, 300..301);

@@ -29,6 +29,9 @@ async fn try_repair(engines: &MemoryEngines, faults: Faults) -> Result<RepairRep
     node.link.set_faults(faults);
     let report = repair::run(&node.cluster, ID, &|_| {}).await;
     node.link.set_faults(Faults::default());
+    if report.is_ok() {
+        repair::end(&*engines.kv).await?;
+    }
     node.cluster.close().await.and(report)
 }
 
@@ -305,5 +308,31 @@ async fn every_retained_entry_returns_in_order_even_if_repairs_fail() {
             found.len(),
             expected.len()
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repetition_reports_the_topics_that_an_interrupted_repair_has_rebuilt() {
+    let start = identified().await;
+    let before = Node::start(&start);
+    let snapshot = start.kv.snapshot();
+    before.create(0).await;
+    before.fill(0..1, 0..3).await;
+    before.set_reachable(false);
+    start.kv.restore(&snapshot);
+
+    for millis in (0..).step_by(10) {
+        let engines = MemoryEngines::load(&start.save()).unwrap();
+        repair::begin(&*engines.kv).await.unwrap();
+        let node = Node::with_options(&engines, repair::repair_options());
+        node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
+        let first = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
+        node.set_reachable(false);
+
+        assert_eq!(repaired(&engines).await.rebuilt, ["group"], "after {millis} ms");
+        if first.is_ok() {
+            assert!(repaired(&engines).await.rebuilt.is_empty());
+            break;
+        }
     }
 }
