@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::etcd::Etcd;
 use crate::identity::{self, Place};
 use crate::kv::Kv;
-use crate::log::LogOptions;
+use crate::log::{LogOptions, check_current};
 use crate::objects::Objects;
 use crate::options::{EtcdOptions, S3Options, Secret, Url};
 use crate::s3::{S3, Variables, aws_variables};
@@ -188,7 +188,9 @@ impl ClusterBuilder {
 
     /// Sets whether ledger recovery skips missing objects instead of failing. The default is `false`.
     ///
-    /// A restored etcd may refer to objects that have been deleted since. A [repair](Self::repair) handles that too.
+    /// A restored etcd may refer to objects that have been deleted since. This setting also lets
+    /// [`connect`](Self::connect) accept such an etcd, although the entries that it lacks stay hidden. Prefer a
+    /// [repair](Self::repair), which handles both.
     pub fn recover_with_missing_objects(mut self, is_allowed: bool) -> Self {
         self.log.recover_with_missing_objects = is_allowed;
         self
@@ -200,8 +202,8 @@ impl ClusterBuilder {
     /// task, but blocks that task's thread. Certificate files are read here, and again whenever a connection fails.
     ///
     /// # Errors
-    /// Fails if a setting is invalid, if etcd or the bucket cannot be read and written, or if they do not
-    /// belong to the same cluster.
+    /// Fails if a setting is invalid, if etcd or the bucket cannot be read and written, if they do not
+    /// belong to the same cluster, or if etcd is older than the bucket and needs a [repair](Self::repair).
     pub fn connect(self) -> Result<Cluster, Error> {
         validate(&self.log)?;
         let threads = Threads::start()?;
@@ -212,7 +214,11 @@ impl ClusterBuilder {
     /// Returns the verified engines. The objects are those in the cluster's own folder.
     pub(crate) fn open(&self, threads: &Threads, variables: &Variables) -> Result<Engines, Error> {
         let bucket = S3::new(&self.s3, variables)?;
-        let (etcd, may_create, (sender, receiver)) = (self.etcd.clone(), self.may_create, mpsc::channel());
+        let etcd = self.etcd.clone();
+        let may_create = self.may_create;
+        let may_be_outdated = self.log.recover_with_missing_objects;
+        let (sender, receiver) = mpsc::channel();
+
         let open = async move {
             let kv: Arc<dyn Kv> = Arc::new(Etcd::new(&etcd)?);
             let place = || Place { storage: bucket.url(), etcd_prefix: &etcd.prefix };
@@ -221,6 +227,7 @@ impl ClusterBuilder {
                 identity::of_bucket(&*kv, &patient, place()).await?;
             }
             let id = identity::establish(&*kv, &patient, place()).await?;
+            check_current(&*kv, Arc::new(patient.within(&id)), may_be_outdated).await?;
             Ok((kv, Arc::new(bucket.within(&id)) as _))
         };
         // Unlike `block_on`, waiting on a channel is allowed on a thread of another runtime.

@@ -15,7 +15,7 @@ pub enum Error {
     /// The object store cannot be reached, or has refused a request.
     #[error("{0}")]
     Storage(String),
-    /// The bucket and etcd do not belong to the same cluster, or their format is not supported.
+    /// The bucket and etcd do not belong to the same cluster, need a repair, or have a format that is not supported.
     #[error("{0}")]
     Mismatch(String),
     /// The cluster's threads could not be started, or the cluster has been closed.

@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::etcd::Etcd;
 use crate::identity::{self, Place, REPAIRING};
 use crate::kv::{Compare, Kv, Op, Txn};
-use crate::log::{ALIVE, LogOptions, NOTES};
+use crate::log::{ACCEPTED, ALIVE, LogOptions, NOTES};
 use crate::objects::{ObjectError, Objects, ROLL_CALL};
 use crate::s3::{S3, aws_variables};
 use crate::threads::Threads;
@@ -172,6 +172,7 @@ pub(crate) async fn run(
 
     progress(0);
     let baseline = restore_baseline(cluster, id).await?;
+    log.count_copies().await?;
 
     // The survey reads every span, so it gets most of the scale: from 5% to 80%.
     let plan = log.plan_repair(&|done, total| progress(5 + 75 * done as u64 / total as u64)).await?;
@@ -207,7 +208,8 @@ pub(crate) async fn run(
 
 /// Deletes the notes of a repair that has succeeded, and lets brokers start.
 pub(crate) async fn end(kv: &dyn Kv) -> Result<(), Error> {
-    Ok(kv.apply([Op::DeletePrefix(NOTES.to_owned()), Op::Delete(REPAIRING.to_owned())]).await?)
+    let keys = [ACCEPTED, REPAIRING].map(|key| Op::Delete(key.to_owned()));
+    Ok(kv.apply(keys.into_iter().chain([Op::DeletePrefix(NOTES.to_owned())])).await?)
 }
 
 /// Fills an empty etcd from the newest copy in the bucket, or checks whether etcd is older than that copy.
@@ -216,11 +218,9 @@ pub(crate) async fn end(kv: &dyn Kv) -> Result<(), Error> {
 async fn restore_baseline(cluster: &Cluster, id: &str) -> Result<String, Error> {
     let Cluster { kv, log, .. } = cluster;
 
-    // Unlike a plain read, a transaction also returns etcd's revision.
-    let mut reply = kv.txn(Txn::always(vec![Op::Get(identity::NAME.to_owned())])).await?;
-    let has_identity = reply.take_one(0).is_some();
-    if has_identity {
-        if log.has_newer_copy(reply.revision).await? {
+    if kv.get(identity::NAME).await?.is_some() {
+        // Brokers that were allowed to run on an outdated etcd have since replaced the newer copies.
+        if kv.get(ACCEPTED).await?.is_some() || log.has_newer_copy().await? {
             mark_outdated(&**kv).await?;
         }
         return Ok("etcd's snapshot".to_owned());

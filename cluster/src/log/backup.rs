@@ -2,6 +2,9 @@
 //!
 //! A *copy* has the keys of one revision. It consists of the objects `backups/NUMBER-WRITER.PART`, each of which
 //! is a [`Part`] with a checksum.
+//!
+//! Each copy is counted in etcd before it is made, so an etcd that has not counted one is older. Revisions cannot show
+//! that, because restoring a snapshot can raise them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,14 +15,17 @@ use tokio::time::{Instant, sleep};
 
 use super::Log;
 use super::collect::{Failure, alive_writers};
-use super::names::{HEADS, LEDGERS, RETIRED, SEALED, WriterId, parse_hex};
+use super::names::{HEADS, LEDGERS, RETIRED, SEALED, WriterId, decode_head, encode_head, parse_hex};
 use super::outage::Outage;
-use super::reader::Fault;
-use crate::kv::{Op, Pages, Txn};
+use super::reader::{Fault, Reader};
+use super::uncommitted::if_intact;
+use crate::kv::{Kv, KvError, Op, Pages, Txn};
 use crate::metadata;
-use crate::objects::{WHOLE, checked, with_checksum};
+use crate::objects::{Objects, WHOLE, checked, with_checksum};
 
 const FOLDER: &str = "backups";
+/// The key of the number after that of the newest copy, encoded like a head.
+const COUNT: &str = "copies";
 /// The other keys are leased, matter only to running writers, or repeat the rows.
 const PREFIXES: [&str; 5] = [HEADS, SEALED, RETIRED, LEDGERS, metadata::PREFIX];
 const PART_BYTES: usize = 4 << 20;
@@ -40,7 +46,10 @@ pub(super) struct Part {
     #[prost(uint64, tag = "3")]
     pub(super) unix_seconds: u64,
     #[prost(int64, tag = "4")]
-    pub(super) revision: i64,
+    revision: i64,
+    /// Whether etcd had counted the copy at its revision. An earlier release does not count them.
+    #[prost(bool, tag = "5")]
+    is_counted: bool,
 }
 
 /// Makes a copy at each interval in which etcd has changed, while this writer has the lowest ID.
@@ -74,12 +83,23 @@ async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, 
     if reply.take_one(0).and(reply.take_one(1)).is_none() || reply.revision == *copied_revision {
         return Ok(Some(Duration::ZERO));
     }
-    let copies = list(log).await?;
-    let mut upload = Upload::new(copies.keys().last().map_or(0, |(number, _)| number + 1), own.id);
-    upload.part.revision = reply.revision;
+    let copies = list(&*log.objects).await?;
+    let number = copies.keys().last().map_or(0, |(number, _)| number + 1);
+    let mut upload = Upload::new(number, own.id);
+    let revision = match log.kv.txn(Txn::always(vec![put_count(number + 1)])).await {
+        Ok(counted) => {
+            upload.part.is_counted = true;
+            counted.revision
+        }
+        // An etcd that is out of space can still be read.
+        Err(KvError::Full) => reply.revision,
+        Err(error) => return Err(error.into()),
+    };
+    upload.part.revision = revision;
+
     let mut reading = Duration::ZERO;
     for prefix in PREFIXES {
-        let (mut pages, mut started) = (Pages::new(prefix, false, reply.revision), Instant::now());
+        let (mut pages, mut started) = (Pages::new(prefix, false, revision), Instant::now());
         while let Some(page) = pages.next(&*log.kv).await? {
             reading += started.elapsed();
             for found in page.into_iter().filter(|found| !metadata::is_transient(&found.key)) {
@@ -94,7 +114,7 @@ async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, 
     }
     upload.part.is_last = true;
     upload.flush(log).await?;
-    *copied_revision = reply.revision;
+    *copied_revision = revision;
     let obsolete: Vec<_> = copies.into_values().rev().skip(KEPT_COPIES - 1).flatten().collect();
     if !obsolete.is_empty() {
         log.objects.delete(obsolete).await?;
@@ -110,13 +130,13 @@ fn part_name((number, writer): CopyId, part: u64) -> String {
 }
 
 /// Returns the objects of each copy.
-async fn list(log: &Log) -> Result<BTreeMap<CopyId, BTreeSet<String>>, Failure> {
+async fn list(objects: &dyn Objects) -> Result<BTreeMap<CopyId, BTreeSet<String>>, Failure> {
     let parse = |name: &str| {
         let (number, writer) = name.split_once('.')?.0.split_once('-')?;
         parse_hex(number).zip(WriterId::parse(writer))
     };
     let mut copies = BTreeMap::<_, BTreeSet<_>>::new();
-    for name in log.objects.list(FOLDER).await? {
+    for name in objects.list(FOLDER).await? {
         if let Some(id) = parse(&name) {
             copies.entry(id).or_default().insert(format!("{FOLDER}/{name}"));
         }
@@ -147,7 +167,7 @@ impl Upload {
 
 /// Returns all keys of the newest copy that is complete and intact, if there is one.
 pub(super) async fn load_newest(log: &Log) -> Result<Option<Part>, Failure> {
-    'copies: for id in list(log).await?.into_keys().rev() {
+    'copies: for id in list(&*log.objects).await?.into_keys().rev() {
         let mut whole = Part::default();
         for number in 0.. {
             let stored = match log.reader.download(&part_name(id, number), WHOLE).await {
@@ -163,4 +183,37 @@ pub(super) async fn load_newest(log: &Log) -> Result<Option<Part>, Failure> {
         }
     }
     Ok(None)
+}
+
+fn put_count(count: u64) -> Op {
+    Op::Put(COUNT.to_owned(), encode_head(count), None)
+}
+
+/// Makes etcd count all copies in the bucket, so that none of them is newer.
+pub(super) async fn count_all(log: &Log) -> Result<(), Failure> {
+    let Some((newest, _)) = list(&*log.objects).await?.into_keys().last() else { return Ok(()) };
+    Ok(log.kv.apply([put_count(newest + 1)]).await?)
+}
+
+/// Returns the number of copies that etcd has counted, and its revision.
+async fn read_count(kv: &dyn Kv) -> Result<(u64, i64), KvError> {
+    let mut reply = kv.txn(Txn::always(vec![Op::Get(COUNT.to_owned())])).await?;
+    let count = reply.take_one(0).and_then(|found| decode_head(&found.value));
+    Ok((count.unwrap_or(0), reply.revision))
+}
+
+/// Returns `true` if the bucket has a copy from after etcd's state. Brokers may be making copies meanwhile.
+pub(super) async fn has_newer(kv: &dyn Kv, objects: &dyn Objects, reader: &Reader) -> Result<bool, Failure> {
+    let copies = list(objects).await?;
+    let (count, _) = read_count(kv).await?;
+
+    for id in copies.into_keys().rev().take_while(|(number, _)| *number >= count) {
+        let stored = if_intact(reader.download(&part_name(id, 0), WHOLE).await)?;
+        let Some(part) = stored.and_then(|stored| Part::decode(checked(&stored)?).ok()) else { continue };
+
+        // After the download, because another attempt at the same copy may have replaced the part.
+        let (count, revision) = read_count(kv).await?;
+        return Ok(if part.is_counted { id.0 >= count } else { part.revision > revision });
+    }
+    Ok(false)
 }

@@ -29,7 +29,7 @@ use self::placement::Placement;
 use self::plan::{Addition, Plan};
 use self::survey::Survey;
 use super::Log;
-use super::backup::load_newest;
+use super::backup::{self, load_newest};
 use super::collect::{Failure, alive_writers, writers};
 use super::names::{HEADS, LEDGERS, SEALED, WriterId};
 use super::row::StoredRow;
@@ -57,9 +57,14 @@ impl Log {
         Ok(Some(copy.unix_seconds))
     }
 
-    /// Returns `true` if the newest copy in the bucket is from after etcd's `revision`.
-    pub(crate) async fn has_newer_copy(&self, revision: i64) -> Result<bool, Failure> {
-        Ok(load_newest(self).await?.is_some_and(|copy| copy.revision > revision))
+    /// Returns `true` if the bucket has a copy from after etcd's state.
+    pub(crate) async fn has_newer_copy(&self) -> Result<bool, Failure> {
+        backup::has_newer(&*self.kv, &*self.objects, &self.reader).await
+    }
+
+    /// Makes [`has_newer_copy`](Self::has_newer_copy) return `false`.
+    pub(crate) async fn count_copies(&self) -> Result<(), Failure> {
+        backup::count_all(self).await
     }
 
     /// Compares the bucket with etcd. `progress` gets the number of spans that are done, and their total.

@@ -7,6 +7,7 @@ mod debris;
 mod format;
 mod garbage;
 mod latency;
+mod outdated;
 mod repair;
 mod restore;
 mod unknown_fields;

@@ -87,7 +87,13 @@ def test_objects_written_after_the_snapshot_are_kept(servers: Servers, tmp_path:
         newer = {key: item for key, item in servers.objects(cluster.prefix).items() if key not in before}
         assert sum(item.size for item in newer.values()) >= 2 * 5 * 7 * 10 * 1024
 
-        restore(cluster, tmp_path / "snapshot.db")
+        servers.restore_snapshot(tmp_path / "snapshot.db")
+        logged = len(cluster.brokers[0].log_text())
+        cluster.brokers[0].spawn()
+        assert cluster.brokers[0].wait() > 0
+        assert "etcd is older than the bucket" in cluster.brokers[0].log_text()[logged:]
+
+        restore(cluster, tmp_path / "snapshot.db", RECOVER)
         with cluster.client() as client:
             for stream in old:
                 stream.verify(client, required[stream])

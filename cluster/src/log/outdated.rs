@@ -1,0 +1,88 @@
+//! Keeps brokers from starting on an etcd that is older than the bucket.
+//!
+//! They would hide the acknowledged entries that etcd has forgotten, and use their ledger IDs again. A snapshot that
+//! lacks only the last commit of each writer cannot be recognized, which is why [debris](super::uncommitted) is kept.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::backup;
+use super::collect::Failure;
+use super::names::{HEADS, ObjectName, WriterId, span_of};
+use super::reader::Reader;
+use super::row::head_of;
+use super::uncommitted::if_intact;
+use super::upload::MAX_UPLOADS;
+use crate::error::Error;
+use crate::kv::{KeyValue, Kv, Op};
+use crate::objects::Objects;
+
+/// The key that exists from the first start on an outdated etcd until the next repair.
+pub(crate) const ACCEPTED: &str = "outdated";
+
+const PARALLEL_WRITERS: usize = 16;
+/// No table is read twice.
+const CACHE_BYTES: usize = 4 << 10;
+
+const FINDING: &str = "etcd is older than the bucket, as it is after restoring a snapshot, so acknowledged messages \
+                       may be missing; stop all brokers and run `folio repair`";
+
+/// Fails if etcd is known to be older than the bucket, unless that `is_allowed` now or was at an earlier start.
+pub(crate) async fn check_current(
+    kv: &dyn Kv,
+    objects: Arc<dyn Objects>,
+    is_allowed: bool,
+) -> Result<(), Error> {
+    if kv.get(ACCEPTED).await?.is_none() {
+        if !is_outdated(kv, objects).await? {
+            return Ok(());
+        }
+        if !is_allowed {
+            return Err(Error::Mismatch(format!(
+                "{FINDING}, or set `storageRecoverWithMissingObjects` to start without them"
+            )));
+        }
+        kv.apply([Op::Put(ACCEPTED.to_owned(), Bytes::new(), None)]).await?;
+    }
+
+    tracing::warn!("{FINDING}");
+    Ok(())
+}
+
+async fn is_outdated(kv: &dyn Kv, objects: Arc<dyn Objects>) -> Result<bool, Failure> {
+    let reader = Reader::new(Arc::clone(&objects), CACHE_BYTES);
+    if backup::has_newer(kv, &*objects, &reader).await? {
+        return Ok(true);
+    }
+
+    let checks = stream::iter(kv.scan(HEADS, false).await?).map(|head| has_moved_back(kv, &reader, head));
+    let verdicts: Vec<_> = checks.buffer_unordered(PARALLEL_WRITERS).try_collect().await?;
+    Ok(verdicts.contains(&true))
+}
+
+/// Returns `true` if an object records a commit beyond the `stored` head of its writer, which may be running.
+async fn has_moved_back(kv: &dyn Kv, reader: &Reader, stored: KeyValue) -> Result<bool, Failure> {
+    let Some(writer) = WriterId::parse(&stored.key[HEADS.len()..]) else { return Ok(false) };
+    let head = head_of(&stored)?;
+
+    let index = if_intact(reader.load(writer, ObjectName::Index(span_of(head))).await)?;
+    let mut committed = index.map_or(0, |index| index.committed);
+
+    // The object after those that can be in flight at once records a later commit at the latest.
+    for object in (head..).take(MAX_UPLOADS + 1) {
+        let Some(table) = if_intact(reader.load(writer, ObjectName::Data(object)).await)? else { break };
+        committed = committed.max(table.committed);
+        if committed > head {
+            break;
+        }
+    }
+    if committed <= head {
+        return Ok(false);
+    }
+
+    // Read after the objects, because a running writer keeps raising it.
+    let head = kv.get(&stored.key).await?.as_ref().map(head_of).transpose()?;
+    Ok(head.is_some_and(|head| head < committed))
+}

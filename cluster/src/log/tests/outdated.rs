@@ -1,0 +1,125 @@
+//! Recognizing an etcd that is older than the bucket, before a broker starts on it.
+
+use super::repair::{identified, repaired};
+use super::*;
+use crate::Error;
+use crate::kv::{Kv, Op};
+use crate::log::check_current;
+use crate::test_util::{Faults, MemoryKv};
+
+async fn check(engines: &MemoryEngines, is_allowed: bool) -> Result<(), Error> {
+    check_current(&*engines.kv, engines.objects.clone(), is_allowed).await
+}
+
+async fn assert_refused(engines: &MemoryEngines) {
+    let result = check(engines, false).await;
+    assert!(matches!(&result, Err(Error::Mismatch(text)) if text.contains("folio repair")), "{result:?}");
+}
+
+/// Raises etcd's revision by `count`.
+async fn write_keys(engines: &MemoryEngines, count: usize) {
+    for _ in 0..count {
+        <dyn Kv>::apply(&*engines.kv, [Op::Put("m/key".to_owned(), Bytes::new(), None)]).await.unwrap();
+    }
+}
+
+/// Restores a snapshot that lacks only metadata.
+async fn restore_older_metadata(engines: &MemoryEngines) {
+    let node = Node::start(engines);
+    collections(1).await;
+    let snapshot = engines.kv.snapshot();
+    write_keys(engines, 1).await;
+    collections(1).await;
+    node.set_reachable(false);
+    engines.kv.restore(&snapshot);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_etcd_that_lacks_a_recorded_commit_is_refused_until_it_is_repaired() {
+    // The next object records the commit, or the index of a writer that stops.
+    for (objects, is_stopped) in [(2, false), (40, false), (1, true)] {
+        let engines = identified().await;
+        let options =
+            LogOptions { backup_interval: Duration::ZERO, is_repairing: true, ..LogOptions::default() };
+        let node = Node::with_options(&engines, options);
+        node.create(0).await;
+        node.fill(0..1, 0..3).await;
+        let snapshot = engines.kv.snapshot();
+        node.fill(0..1, 3..3 + objects).await;
+        if is_stopped {
+            node.cluster.close().await.unwrap();
+        }
+        node.set_reachable(false);
+        assert_eq!(check(&engines, false).await, Ok(()));
+
+        engines.kv.restore(&snapshot);
+        assert_refused(&engines).await;
+        assert!(!repaired(&engines).await.held.is_empty());
+        assert_eq!(check(&engines, false).await, Ok(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newer_copy_is_recognized_although_the_restore_has_raised_the_revision() {
+    let engines = identified().await;
+    restore_older_metadata(&engines).await;
+    write_keys(&engines, 100).await;
+
+    assert_refused(&engines).await;
+    assert!(!repaired(&engines).await.is_lossless());
+    assert_eq!(check(&engines, false).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_etcd_that_was_rebuilt_from_a_copy_is_current_despite_its_low_revision() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    write_keys(&engines, 100).await;
+    collections(1).await;
+    node.set_reachable(false);
+    engines.kv.restore(&MemoryKv::default());
+
+    assert!(!repaired(&engines).await.is_lossless());
+    assert_eq!(check(&engines, false).await, Ok(()));
+    assert!(repaired(&engines).await.is_lossless());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_accepted_etcd_stays_accepted_and_the_repair_still_knows_that_it_is_outdated() {
+    let engines = identified().await;
+    restore_older_metadata(&engines).await;
+    assert_eq!(check(&engines, true).await, Ok(()));
+    assert_eq!(check(&engines, false).await, Ok(()));
+
+    let node = Node::start(&engines);
+    collections(2).await;
+    node.set_reachable(false);
+    assert!(!repaired(&engines).await.is_lossless());
+    assert!(repaired(&engines).await.is_lossless());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_cluster_is_never_refused() {
+    let engines = identified().await;
+    let interval = Duration::from_millis(100);
+    let options = LogOptions {
+        flush_interval: Duration::from_millis(2),
+        collect_interval: 10 * interval,
+        backup_interval: interval,
+        ..LogOptions::default()
+    };
+    let node = Node::with_options(&engines, options);
+    node.create(0).await;
+
+    let link = engines.link();
+    link.set_faults(Faults { seed: 1, latency: interval, ..Faults::default() });
+    let checks = async {
+        for _ in 0..10 {
+            assert_eq!(check_current(&link, std::sync::Arc::new(link.clone()), false).await, Ok(()));
+        }
+    };
+    tokio::select! {
+        () = checks => {}
+        () = node.fill(0..1, 0..i64::MAX) => {}
+    }
+}
