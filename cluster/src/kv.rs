@@ -3,17 +3,17 @@
 //! Keys are relative to the cluster's prefix. All reads are linearizable.
 
 pub(crate) mod batching;
+mod pages;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+pub(crate) use self::pages::Pages;
+
 /// The maximum number of comparisons, and of operations in a branch, that etcd accepts by default.
 pub(crate) const MAX_OPERATIONS: usize = 128;
-
-/// The number of keys that one request of a scan reads.
-const PAGE_KEYS: usize = 2_000;
 
 /// The size of the values at which `apply` starts another transaction.
 const APPLY_BYTES: usize = 1 << 20;
@@ -84,25 +84,6 @@ impl dyn Kv {
     }
 }
 
-/// The rest of a scan, or `None` after its last page.
-pub(crate) struct Pages(Option<Range>);
-
-impl Pages {
-    pub(crate) fn new(prefix: &str, keys_only: bool, revision: i64) -> Self {
-        Self(Some(Range { prefix: prefix.to_owned(), after: None, limit: PAGE_KEYS, revision, keys_only }))
-    }
-
-    pub(crate) async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<KeyValue>>, KvError> {
-        let Some(range) = self.0.take() else { return Ok(None) };
-        let mut reply = kv.txn(Txn::always(vec![Op::Range(range.clone())])).await?;
-        let (page, revision) =
-            (reply.take(0), if range.revision == 0 { reply.revision } else { range.revision });
-        self.0 =
-            page.get(PAGE_KEYS - 1).map(|last| Range { after: Some(last.key.clone()), revision, ..range });
-        Ok(Some(page))
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LeaseId(pub(crate) i64);
 
@@ -156,16 +137,18 @@ pub(crate) enum Op {
 impl Op {
     /// Reads all keys that start with `prefix`, in one response.
     pub(crate) fn prefix(prefix: String) -> Self {
-        Self::Range(Range { prefix, after: None, limit: 0, revision: 0, keys_only: false })
+        Self::Range(Range { prefix, ..Range::default() })
     }
 }
 
 /// Reads the keys that start with `prefix`, in key order.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Range {
     pub(crate) prefix: String,
     /// Skips the keys up to and including this one.
     pub(crate) after: Option<String>,
+    /// Skips the keys from this one on. It must start with `prefix`, and need not be valid UTF-8.
+    pub(crate) before: Option<Vec<u8>>,
     /// The maximum number of keys, or 0 for all.
     pub(crate) limit: usize,
     /// The revision to read at, or 0 for the current one.

@@ -87,7 +87,10 @@ impl KeySpace {
                 let after = range.after.map(|after| after + "\0").filter(|after| *after > range.prefix);
                 request.range = Some(RangeRequest {
                     key: self.key(after.as_ref().unwrap_or(&range.prefix)),
-                    range_end: self.end(&range.prefix),
+                    range_end: match range.before {
+                        Some(before) => [self.0.as_bytes(), &before].concat(),
+                        None => self.end(&range.prefix),
+                    },
                     limit: range.limit.try_into().unwrap_or(0),
                     revision: range.revision,
                     keys_only: range.keys_only,

@@ -114,7 +114,7 @@ async fn ranges(kv: &dyn Kv) {
         (Some("s"), 0, &[]),
     ] {
         let range =
-            Range { prefix: "r/".into(), after: after.map(Into::into), limit, revision, keys_only: false };
+            Range { prefix: "r/".into(), after: after.map(Into::into), limit, revision, ..Range::default() };
         let mut reply = run(kv, vec![Op::Range(range)]).await.unwrap();
         assert!(reply.revision > revision);
         let found = reply.take(0);

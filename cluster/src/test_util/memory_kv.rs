@@ -107,6 +107,7 @@ impl State {
         let revision = if range.revision == 0 { i64::MAX } else { range.revision };
         let keys = self.history.range::<str, _>((start, Bound::Unbounded));
         keys.take_while(|(key, _)| key.starts_with(&range.prefix))
+            .take_while(|(key, _)| range.before.as_ref().is_none_or(|before| key.as_bytes() < &before[..]))
             .filter_map(|(_, versions)| versions.iter().rfind(|(written, _)| *written <= revision)?.1.clone())
             .map(
                 |found| {
@@ -118,7 +119,7 @@ impl State {
     }
 
     fn keys(&self, prefix: &str) -> Vec<KeyValue> {
-        self.range(&Range { prefix: prefix.to_owned(), after: None, limit: 0, revision: 0, keys_only: true })
+        self.range(&Range { prefix: prefix.to_owned(), keys_only: true, ..Range::default() })
     }
 
     fn holds(&self, compare: &Compare) -> bool {
