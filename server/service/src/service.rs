@@ -32,7 +32,7 @@ use folio_wire::protocol::command::ErrorCode;
 use futures_util::future::BoxFuture;
 
 use self::admission::Admission;
-use self::blocking::Blocks;
+use self::blocking::{Blocks, Creations};
 pub use self::expiry::expire;
 pub use self::fields::is_valid as is_valid_field;
 use self::memory::Measured;
@@ -69,6 +69,7 @@ pub struct Service {
     pub stats: Arc<Stats>,
     pub peers: Peers,
     pub blocks: Blocks,
+    pub creations: Creations,
     admission: Admission,
     scans: browse::Scans,
     pub transient: TransientSubscriptions,
@@ -144,6 +145,7 @@ impl Service {
             replication: Arc::new(replication),
             stats: Arc::default(),
             blocks: Blocks::default(),
+            creations: Creations::default(),
             admission: Admission::default(),
             scans: browse::Scans::default(),
             transient: TransientSubscriptions::default(),

@@ -172,8 +172,15 @@ async fn list_partitioned(
 }
 
 async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Result<StatusCode, Failure> {
-    let (service, properties) = (&admin.service, properties::parse(&body)?);
-    let _changing = admin.service.catalog.lock_changes().await?;
+    let service = &admin.service;
+    let properties = properties::parse(&body)?;
+    let _creating = service.creations.begin(&name).await;
+
+    // Without a record to change or a limit to check, the topic is created as a client would create it.
+    let changes_record = !properties.is_empty() || service.catalog.record(&Key::topic(&name)).is_some();
+    let needs_lock = changes_record || service.is_creation_limited(&name) || service.member.is_single();
+    let _changing = if needs_lock { Some(service.catalog.lock_changes().await?) } else { None };
+
     if service.existing_partitions(&name).await?.is_some() {
         return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
     }
@@ -182,10 +189,12 @@ async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Res
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
     service.check_new_topic(&name, 1).await.map_err(conflict_at_limit)?;
-    // First, because properties that are too large must not leave a topic.
-    properties::store(&admin, &name, properties).await?;
-    // The topic may have moved while the request waited for the lock.
-    service.on_owners::<()>(&[name], Step::Create).await?;
+    if needs_lock {
+        // First, because properties that are too large must not leave a topic.
+        properties::store(&admin, &name, properties).await?;
+    }
+    // The topic may have moved while the request waited.
+    service.on_owners::<()>(std::slice::from_ref(&name), Step::Create).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

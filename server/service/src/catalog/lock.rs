@@ -113,6 +113,16 @@ impl Catalog {
         })
     }
 
+    /// Waits for the administrative changes that are in progress. In a cluster, the catalogue is then current.
+    pub(crate) async fn await_changes(self: &Arc<Self>) -> Result<(), Refusal> {
+        if let Some(cluster) = &self.cluster_lock
+            && cluster.lock.is_free().await == Ok(true)
+        {
+            return self.refresh().await;
+        }
+        self.lock_changes().await.map(drop)
+    }
+
     /// Fails if this broker has a [`ChangeGuard`] whose lease has lapsed, so that its checks may be outdated.
     ///
     /// Call this before each step that deletes messages. Updates of the catalogue call it themselves.

@@ -1,6 +1,6 @@
 //! Keeps clients from opening a topic while it is being created or deleted, alone or with its namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 
@@ -79,6 +79,33 @@ impl Drop for Guard<'_> {
                 topics.remove(&self.topic);
             }
         });
+    }
+}
+
+/// The topics that admin requests to this broker are creating.
+#[derive(Default)]
+pub struct Creations(watch::Sender<BTreeSet<TopicName>>);
+
+/// Keeps other requests from creating the same topic until it is dropped.
+pub struct Creating<'a> {
+    creations: &'a Creations,
+    name: &'a TopicName,
+}
+
+impl Creations {
+    /// Waits until no other request is creating `name`, so that only one of them finds it missing.
+    pub async fn begin<'a>(&'a self, name: &'a TopicName) -> Creating<'a> {
+        while !self.0.send_if_modified(|names| names.insert(name.clone())) {
+            // This fails only if the sender is dropped.
+            drop(self.0.subscribe().wait_for(|names| !names.contains(name)).await);
+        }
+        Creating { creations: self, name }
+    }
+}
+
+impl Drop for Creating<'_> {
+    fn drop(&mut self) {
+        self.creations.0.send_if_modified(|names| names.remove(self.name));
     }
 }
 

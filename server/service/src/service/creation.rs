@@ -51,9 +51,14 @@ impl Service {
         self.policies.get(&MAX_TOPICS, name).filter(|max| *max > 0 && name.is_persistent)
     }
 
+    /// Returns `true` if the creation of `name` counts towards a limit, and so needs the lock on changes.
+    pub fn is_creation_limited(&self, name: &TopicName) -> bool {
+        self.max_topics(name).is_some()
+    }
+
     /// Fails unless the namespace of the missing topic `name` can have `count` more topics or partitions.
     ///
-    /// The caller must hold the lock on administrative changes.
+    /// If the creation [is limited](Self::is_creation_limited), the caller must hold the lock on administrative changes.
     pub fn check_new_topic<'a>(
         &'a self,
         name: &'a TopicName,

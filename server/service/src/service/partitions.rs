@@ -41,15 +41,20 @@ impl Service {
         name: &TopicName,
         step: Step,
     ) -> Result<Vec<T>, Refusal> {
+        if self.topics.partitions(name) == 0 {
+            return self.on_owners(std::slice::from_ref(name), step).await;
+        }
+
         let mut results = Vec::new();
         loop {
-            // Waits for `add_partitions`, which may have copied the subscriptions before the steps ran.
-            drop(self.catalog.lock_changes().await?);
             let parts: Vec<_> = self.topics.parts(name).into_iter().skip(results.len()).collect();
             if parts.is_empty() {
                 return Ok(results);
             }
             results.extend(self.on_owners::<T>(&parts, step.clone()).await?);
+
+            // Waits for `add_partitions`, which may have copied the subscriptions before the steps ran.
+            self.catalog.await_changes().await?;
         }
     }
 

@@ -114,3 +114,25 @@ fn topics_that_move_while_their_requests_wait_for_the_lock_are_created_and_delet
         }
     }
 }
+
+#[test]
+fn plain_topics_and_their_subscriptions_are_created_without_the_lock() {
+    let mut brokers = Brokers::start(1);
+    while_locked(&mut brokers, |brokers| {
+        for path in ["t", "t/subscription/first", "new/subscription/first"] {
+            change(brokers.server(0), "PUT", &format!("{TOPICS}/{path}"), "");
+        }
+    });
+}
+
+#[test]
+fn only_one_of_several_concurrent_requests_creates_a_topic() {
+    let brokers = Brokers::start(1);
+    let address = brokers.server(0).http_address();
+
+    let create = move || send(address, "PUT", &format!("/admin/v2/{TOPICS}/t"), "", "").status;
+    let requests: Vec<_> = (0..8).map(|_| thread::spawn(create)).collect();
+    let mut statuses: Vec<_> = requests.into_iter().map(|thread| thread.join().unwrap()).collect();
+    statuses.sort_unstable();
+    assert_eq!(statuses, [204, 409, 409, 409, 409, 409, 409, 409]);
+}
