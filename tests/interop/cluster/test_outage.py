@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from support.cluster.brokers import run_cluster
+from support.cluster.proxy import run_proxy
 from support.cluster.servers import ETCD_MEMBERS, Servers
 from support.cluster.traffic import Stream, create_producer, publish
 
@@ -65,3 +66,12 @@ def test_memory_is_bounded_and_service_resumes(
         print(f"Until all had arrived, peak memory grew by up to {growth // MIB} MiB.")
         assert growth < MAX_GROWTH
         stream.verify(clients[0])
+
+
+def test_a_broker_starts_while_the_bucket_throttles_it(servers: Servers) -> None:
+    with run_proxy(servers.s3_url, 0) as proxy:
+        proxy.throttled_seconds = 2
+        with run_cluster(servers, "throttled", 1, f"s3Endpoint={proxy.url}") as cluster:
+            cluster.admin("PUT", "orders")
+        first, _ = proxy.requests[0]
+        assert proxy.count("GET", first, first + proxy.throttled_seconds) > 3, "too few requests were refused"

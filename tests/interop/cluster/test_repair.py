@@ -8,6 +8,7 @@ import pytest
 
 from support.cluster.brokers import Cluster, request, run_cluster
 from support.cluster.collection import COLLECT_SECONDS, SETTINGS, subscribe, wait_until_smaller
+from support.cluster.history import decode
 from support.cluster.servers import Servers
 from support.cluster.traffic import Stream, consume, publish
 from support.cluster.waiting import wait_for
@@ -82,6 +83,34 @@ def test_newer_messages_return_to_their_topics(servers: Servers, tmp_path: Path,
         for name in (old.name, consumed.name, deleted.name, new.name, "new-partitioned/partitions"):
             cluster.admin("DELETE", f"{name}?force=true")
         wait_until_smaller(cluster, 50_000)
+
+
+def test_messages_return_after_a_broker_has_run_on_a_restored_etcd(servers: Servers, tmp_path: Path) -> None:
+    stream = Stream("orders")
+    later = Stream("orders")
+    with run_cluster(servers, "repair-late", 1, *SETTINGS, "storageBackupIntervalSeconds=0") as cluster:
+        subscribe(cluster, stream)
+        servers.save_snapshot(tmp_path / "snapshot.db")
+        with cluster.client() as client:
+            publish(client, {stream: 1000}, rounds=1)
+        kill_all(cluster)
+        servers.restore_snapshot(tmp_path / "snapshot.db")
+
+        cluster.start("storageRecoverWithMissingObjects=true")
+        with cluster.client() as client:
+            publish(client, {later: 1}, rounds=1, name="later")
+            consume(client, later, "all")
+        # The snapshot has the lease of the first writer, which is retired once that has expired.
+        wait_for(lambda: any(name.endswith("/retired") for name in servers.objects(cluster.prefix)), "a retirement")
+        time.sleep(2 * COLLECT_SECONDS)
+        cluster.brokers[0].stop()
+
+        assert cluster.run_tool("repair").returncode == 1
+        cluster.start()
+        with cluster.client() as client:
+            consumer = client.subscribe("orders", "all")
+            received = {decode("orders", consumer.receive(30_000).data()) for _ in stream.receipts()}
+        assert received == stream.receipts().keys()
 
 
 def test_an_intact_cluster_is_unchanged_and_a_running_one_is_refused(servers: Servers) -> None:

@@ -45,6 +45,31 @@ async fn a_log_with_copies_of_etcd_opens_whole_with_or_without_etcd() {
     }
 }
 
+/// This log also has a retired writer with a tombstone and one uncommitted entry, and counted copies.
+#[tokio::test(start_paused = true)]
+async fn a_log_with_a_tombstone_opens_whole_with_or_without_etcd() {
+    for has_etcd in [true, false] {
+        let engines = MemoryEngines::load(include_bytes!("format-1-tombstone.bin")).unwrap();
+        let mut expected = vec![(0, 0..3), (2, 0..2), (3, 0..20)];
+        if has_etcd {
+            crate::log::check_current(&*engines.kv, engines.objects.clone(), false).await.unwrap();
+            let node = Node::start(&engines);
+            assert_eq!(node.recover(3).await, Ok(19));
+            node.cluster.close().await.unwrap();
+        } else {
+            engines.kv.restore(&crate::test_util::MemoryKv::default());
+            assert_eq!(repair::repaired(&engines).await.lost_entries, []);
+            expected.push((4, 1..2));
+        }
+
+        let mut found = repair::contents(&engines, "group").await;
+        found.sort_unstable();
+        let expected: Vec<_> =
+            expected.into_iter().flat_map(|(ledger, ids)| repair::entries(ledger, ids)).collect();
+        assert_eq!(found, expected);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 #[ignore = "writes a new log to the file FOLIO_STORE"]
 async fn write_log() {
@@ -55,8 +80,18 @@ async fn write_log() {
     }
     dead.fill(0..2, 0..3).await;
     dead.set_reachable(false);
+
+    let retired = Node::start(&engines);
+    retired.create(4).await;
+    retired.fill(4..5, 0..1).await;
+    retired.link.set_etcd_reachable(false);
+    let _uncommitted = retired.append(4, 1..2);
+    sleep(Duration::from_secs(1)).await;
+    retired.set_reachable(false);
+
     let writer = Node::start(&engines);
     writer.delete(1).await;
+    writer.delete(4).await;
     collections(3).await;
     for (ledger, count) in [(2, 2), (3, 20)] {
         writer.create(ledger).await;

@@ -1,4 +1,4 @@
-"""A loopback proxy that counts HTTP requests, delays each one, and can leave some unanswered.
+"""A loopback proxy that counts HTTP requests, delays each one, and can throttle some or leave them unanswered.
 
 Bodies are moved with `splice`, so they stay in the kernel and cost little CPU time.
 """
@@ -15,6 +15,10 @@ from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
 
 PIPE_BYTES = 1 << 20
+SLOW_DOWN = (
+    b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n"
+    b"<Error><Code>SlowDown</Code><Message>Reduce your request rate.</Message></Error>"
+)
 
 
 class Proxy(socketserver.ThreadingTCPServer):
@@ -31,6 +35,11 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.requests: list[tuple[float, str]] = []
         # For each of these patterns, the next request whose head matches it is discarded without a response.
         self.to_ignore: list[bytes] = []
+        # For this many seconds from the first request, each request is refused as S3 refuses too many.
+        self.throttled_seconds = 0.0
+
+    def is_throttling(self) -> bool:
+        return time.monotonic() < self.requests[0][0] + self.throttled_seconds
 
     def ignores(self, head: bytes) -> bool:
         for pattern in self.to_ignore:
@@ -57,6 +66,9 @@ class _Connection(socketserver.BaseRequestHandler):
             with _forwarding_to(upstream) as pipe:
                 while head := _read_head(self.request):
                     self.server.requests.append((time.monotonic(), head.split(b" ", 1)[0].decode()))
+                    if self.server.is_throttling():
+                        self.request.sendall(SLOW_DOWN)
+                        break
                     if self.server.ignores(head):
                         while self.request.recv(PIPE_BYTES):
                             pass
