@@ -34,32 +34,37 @@ fn start(configure: impl FnOnce(ClusterBuilder) -> ClusterBuilder) -> (Server, M
     (builder.with_cluster(engines.link().connect_like(log).unwrap()).unwrap(), engines)
 }
 
-/// Returns the time until the receipt for a message of `bytes` bytes.
-fn latency(server: &Server, bytes: usize) -> Duration {
+/// Sends `count` messages of `bytes` bytes, each after the receipt for the previous one.
+fn publish_awaited(server: &Server, count: u32, bytes: usize) {
     let mut producer = Client::producer(server, TOPIC);
-    let started = Instant::now();
-    producer.publish(0, &vec![7; bytes]);
-    started.elapsed()
+    for sequence in 0..count {
+        producer.publish(sequence.into(), &vec![7; bytes]);
+    }
 }
 
+/// Checks that a server makes no more PUTs than it has earned since its start.
 fn flush_interval(end: &End) {
     let interval = end.time(MILLISECOND);
+    let started = Instant::now();
     let (server, engines) = start(|log| log.flush_interval(interval).object_bytes(1_000));
 
     // A full object does not wait.
     publish(&server, 1, 1_000);
     assert!(engines.bucket_bytes() >= 1_000);
 
-    if quick_or_long(end.is_low, true) {
-        assert!(latency(&server, 1) >= interval);
-    }
+    let count = if end.is_low { 200 } else { quick_or_long(0, 1) };
+    publish_awaited(&server, count, 1);
+    assert!(started.elapsed() >= interval * count);
 }
 
-/// Checks that a message waits for the flush interval unless it fills an object.
+/// Checks that a message waits until a PUT is earned, unless it fills an object.
 fn object_size(end: &End) {
     let interval = if end.is_low { 10 * SECOND } else { SECOND };
+    let started = Instant::now();
     let (server, _) = start(|log| log.flush_interval(interval).object_bytes(end.value.try_into().unwrap()));
-    assert_eq!(latency(&server, 1_000) < interval, end.is_low);
+
+    publish_awaited(&server, 2, 1_000);
+    assert_eq!(started.elapsed() < 2 * interval, end.is_low);
 }
 
 fn collect_interval(end: &End) {
