@@ -19,7 +19,7 @@ use super::names::{HEADS, LEDGERS, RETIRED, SEALED, WriterId, decode_head, encod
 use super::outage::Outage;
 use super::reader::{Fault, Reader};
 use super::uncommitted::if_intact;
-use crate::kv::{Kv, KvError, Op, Pages, Txn};
+use crate::kv::{Compare, Kv, KvError, Op, Pages, Txn};
 use crate::metadata;
 use crate::objects::{Objects, WHOLE, checked, with_checksum};
 
@@ -75,18 +75,23 @@ pub(super) async fn run(log: &Log) {
 async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, Failure> {
     let first = alive_writers(log).await?.into_iter().find(|(_, is_current)| *is_current).map(|(id, _)| id);
     let Some(own) = log.current_writer().filter(|own| Some(own.id) == first) else { return Ok(None) };
-    let mut reply = log
-        .kv
-        .txn(Txn::always(vec![Op::Get(own.id.head_key()), Op::Get(crate::identity::NAME.to_owned())]))
-        .await?;
+    let keys = [own.id.head_key(), crate::identity::NAME.to_owned(), COUNT.to_owned()];
+    let mut reply = log.kv.txn(Txn::always(keys.map(Op::Get).into())).await?;
     // An etcd that has been emptied must not displace the copies that are needed to rebuild it.
     if reply.take_one(0).and(reply.take_one(1)).is_none() || reply.revision == *copied_revision {
         return Ok(Some(Duration::ZERO));
     }
     let copies = list(&*log.objects).await?;
-    let number = copies.keys().last().map_or(0, |(number, _)| number + 1);
+    let count = reply.take_one(2);
+    let listed = copies.keys().last().map_or(0, |(number, _)| number + 1);
+    let number = listed.max(count.as_ref().and_then(|count| decode_head(&count.value)).unwrap_or(0));
     let mut upload = Upload::new(number, own.id);
-    let revision = match log.kv.txn(Txn::always(vec![put_count(number + 1)])).await {
+
+    // A write that arrives late must not lower the count, or a current etcd would look outdated.
+    let is_unchanged = Compare::Revision(COUNT.to_owned(), count.map_or(0, |count| count.revision));
+    let raise = Txn { when: vec![is_unchanged], then: vec![put_count(number + 1)], otherwise: Vec::new() };
+    let revision = match log.kv.txn(raise).await {
+        Ok(counted) if !counted.succeeded => return Ok(None),
         Ok(counted) => {
             upload.part.is_counted = true;
             counted.revision

@@ -1,7 +1,8 @@
 //! Keeps brokers from starting on an etcd that is older than the bucket.
 //!
-//! They would hide the acknowledged entries that etcd has forgotten, and use their ledger IDs again. A snapshot that
-//! lacks only the last commit of each writer cannot be recognized, which is why [debris](super::uncommitted) is kept.
+//! They would hide the acknowledged entries that etcd has forgotten, and use their ledger IDs again. The check takes a
+//! few requests for each writer, and can miss a snapshot that is newer than the last copy of etcd. That is why
+//! [uncommitted objects](super::uncommitted) are kept.
 
 use std::sync::Arc;
 
@@ -29,26 +30,23 @@ const CACHE_BYTES: usize = 4 << 10;
 const FINDING: &str = "etcd is older than the bucket, as it is after restoring a snapshot, so acknowledged messages \
                        may be missing; stop all brokers and run `folio repair`";
 
-/// Fails if etcd is known to be older than the bucket, unless that `is_allowed` now or was at an earlier start.
+/// Fails if etcd is known to be older than the bucket, unless that `is_allowed`.
 pub(crate) async fn check_current(
     kv: &dyn Kv,
     objects: Arc<dyn Objects>,
     is_allowed: bool,
 ) -> Result<(), Error> {
-    if kv.get(ACCEPTED).await?.is_none() {
-        if !is_outdated(kv, objects).await? {
-            return Ok(());
-        }
-        if !is_allowed {
-            return Err(Error::Mismatch(format!(
-                "{FINDING}, or set `storageRecoverWithMissingObjects` to start without them"
-            )));
-        }
-        kv.apply([Op::Put(ACCEPTED.to_owned(), Bytes::new(), None)]).await?;
+    if kv.get(ACCEPTED).await?.is_none() && !is_outdated(kv, objects).await? {
+        return Ok(());
+    }
+    if !is_allowed {
+        let advice = "or set `storageRecoverWithMissingObjects` to start without them";
+        return Err(Error::Mismatch(format!("{FINDING}, {advice}")));
     }
 
+    // Running brokers replace the copies that show the finding.
     tracing::warn!("{FINDING}");
-    Ok(())
+    Ok(kv.apply([Op::Put(ACCEPTED.to_owned(), Bytes::new(), None)]).await?)
 }
 
 async fn is_outdated(kv: &dyn Kv, objects: Arc<dyn Objects>) -> Result<bool, Failure> {
@@ -67,8 +65,11 @@ async fn has_moved_back(kv: &dyn Kv, reader: &Reader, stored: KeyValue) -> Resul
     let Some(writer) = WriterId::parse(&stored.key[HEADS.len()..]) else { return Ok(false) };
     let head = head_of(&stored)?;
 
-    let index = if_intact(reader.load(writer, ObjectName::Index(span_of(head))).await)?;
-    let mut committed = index.map_or(0, |index| index.committed);
+    let mut committed = 0;
+    for name in [ObjectName::Index(span_of(head)), ObjectName::Pack(span_of(head))] {
+        let table = if_intact(reader.load(writer, name).await)?;
+        committed = committed.max(table.map_or(0, |table| table.committed));
+    }
 
     // The object after those that can be in flight at once records a later commit at the latest.
     for object in (head..).take(MAX_UPLOADS + 1) {

@@ -152,7 +152,8 @@ pub(super) async fn build_pack(
     let stored: Vec<_> = downloads.buffer_unordered(PARALLEL_SOURCES).try_concat().await?;
     let mut stored: BTreeMap<_, _> = stored.into_iter().collect();
     let mut scratch = Scratch::default();
-    let mut builder = ObjectBuilder::new(&mut scratch);
+    // Only committed objects are packed while brokers run, and a repair commits all others before they start.
+    let mut builder = ObjectBuilder::new(&mut scratch).committed(first_object_of(span) + table.data_objects);
     for Section { tag, extent, slices, origin } in &table.sections {
         builder.section(*tag, *extent, origin.clone());
         for slice in slices {

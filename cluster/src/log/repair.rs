@@ -93,7 +93,7 @@ impl Log {
             let ledgers = survey.run(&count_span).await?;
             plan.add_writer(&survey, ledgers).await?;
         }
-        plan.drop_debris_of_deleted_groups();
+        plan.set_aside_debris_of_deleted_groups();
         Ok(plan)
     }
 

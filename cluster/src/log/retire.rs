@@ -98,7 +98,7 @@ async fn delete_objects(log: &Log, writer: WriterId) -> Result<Left, Failure> {
     // A repair may have raised the head since an earlier retirement.
     tombstone.head = tombstone.head.max(head);
     let expiry = tombstone.unix_seconds.saturating_add(log.options.debris_time.as_secs());
-    let left = match uncommitted.names.iter().max() {
+    let left = match uncommitted.names.last() {
         None => Left::Nothing,
         Some(ObjectName::Data(last)) if uncommitted.may_be_debris_from(head) => {
             if log.unix_seconds() < expiry {

@@ -165,7 +165,7 @@ pub(super) struct Table {
     /// The sizes of the copies of the preceding data objects that follow the slices, newest first.
     #[prost(uint64, repeated, tag = "3")]
     pub(super) copies: Vec<u64>,
-    /// The head that etcd had committed when the object was written, or 0 if that is not known.
+    /// A head that etcd had committed when the object was written, or 0 if that is not known.
     #[prost(uint64, tag = "4")]
     pub(super) committed: u64,
 }

@@ -2,14 +2,22 @@
 //!
 //! The two can look the same, because no object records a writer's last commit. Such objects are called *debris*.
 
-use super::names::{ObjectName, WriterId, first_object_of, span_of};
+use std::collections::BTreeSet;
+
+use super::names::{ObjectName, WriterId, first_object_of};
 use super::reader::{Fault, Reader};
+use super::table::Table;
 use super::upload::MAX_UPLOADS;
+
+/// The uploads in flight can belong to two spans, each of which a repair may have packed.
+const MAX_READ_OBJECTS: usize = MAX_UPLOADS + 2;
 
 /// The objects of a departed writer that etcd has not committed.
 pub(super) struct Uncommitted {
-    pub(super) names: Vec<ObjectName>,
-    /// The highest head that one of them records. They are read only if they are few.
+    pub(super) names: BTreeSet<ObjectName>,
+    /// The intact tables of those objects, in order, if they are few.
+    tables: Vec<Table>,
+    /// The highest head that one of the tables records.
     committed: u64,
 }
 
@@ -21,25 +29,37 @@ impl Uncommitted {
         objects: impl IntoIterator<Item = ObjectName>,
         head: u64,
     ) -> Result<Self, Fault> {
-        let mut names: Vec<_> = objects.into_iter().filter(|name| !name.is_below(head)).collect();
+        let mut names: BTreeSet<_> = objects.into_iter().filter(|name| !name.is_below(head)).collect();
+        let mut tables = Vec::new();
 
-        // The unfinished span of a sealed writer is packed, but only up to its head.
-        let span = span_of(head);
-        if names.contains(&ObjectName::Pack(span))
-            && let Some(pack) = if_intact(reader.load(writer, ObjectName::Pack(span)).await)?
-            && first_object_of(span) + pack.data_objects <= head
-        {
-            names.retain(|name| *name != ObjectName::Pack(span));
-        }
+        let to_read = if names.len() <= MAX_READ_OBJECTS { names.clone() } else { BTreeSet::new() };
+        for name in to_read {
+            let Some(table) = if_intact(reader.load(writer, name).await)? else { continue };
 
-        let mut committed = 0;
-        if names.len() <= MAX_UPLOADS {
-            for &name in &names {
-                let table = if_intact(reader.load(writer, name).await)?;
-                committed = committed.max(table.map_or(0, |table| table.committed));
+            // The pack of a sealed writer ends at its head, and that of an interrupted repair repeats the debris.
+            let first = first_object_of(name.span());
+            let mut packed = first.max(head)..first + table.data_objects;
+            if matches!(name, ObjectName::Pack(_))
+                && packed.all(|object| names.contains(&ObjectName::Data(object)))
+            {
+                names.remove(&name);
+            } else {
+                tables.push(table);
             }
         }
-        Ok(Self { names, committed })
+
+        let committed = tables.iter().map(|table| table.committed).max().unwrap_or(0);
+        Ok(Self { names, tables, committed })
+    }
+
+    /// Returns `true` if [`first_entry`](Self::first_entry) is exact, which a packed table is not.
+    pub(super) fn knows_first_entries(&self) -> bool {
+        self.names.len() <= MAX_UPLOADS && self.names.iter().all(|name| matches!(name, ObjectName::Data(_)))
+    }
+
+    /// Returns the ID of the first uncommitted entry of the ledger `tag`.
+    pub(super) fn first_entry(&self, tag: u64) -> Option<i64> {
+        self.tables.iter().find_map(|table| Some(table.section(tag)?.slices.first()?.first))
     }
 
     /// Returns `true` if the objects from `first` on may have been in flight when the writer died.

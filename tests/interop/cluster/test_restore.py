@@ -143,7 +143,7 @@ def test_topics_open_after_their_objects_were_collected(servers: Servers, tmp_pa
             cluster.admin("POST", f"{stream.name}/subscription/all/skip_all")
         for broker in cluster.brokers:
             broker.stop()
-            broker.start()
+            broker.start(RECOVER)
         set_policy(True)
         with cluster.client() as client:
             kept.verify(client, required)

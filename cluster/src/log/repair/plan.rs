@@ -165,13 +165,17 @@ impl Plan {
         self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
     }
 
-    /// Drops the additions that would bring back a deleted topic only for entries that may have had no receipt.
-    pub(super) fn drop_debris_of_deleted_groups(&mut self) {
-        self.additions.retain(|group, additions| {
-            group == LOST_AND_FOUND
-                || self.last_ids.contains_key(group)
-                || additions.iter().any(|added| !added.may_be_debris)
-        });
+    /// Moves the debris of deleted topics to `lost+found` topics.
+    ///
+    /// It probably had no receipts, so it must not bring its topic back. But brokers on a restored etcd may have
+    /// deleted the topic without knowing of acknowledged entries.
+    pub(super) fn set_aside_debris_of_deleted_groups(&mut self) {
+        let is_deleted = |group: &String, additions: &mut Vec<Addition>| {
+            !self.last_ids.contains_key(group) && additions.iter().all(|added| added.may_be_debris)
+        };
+        let debris: Vec<_> =
+            self.additions.extract_if(.., is_deleted).flat_map(|(_, additions)| additions).collect();
+        self.additions.entry(LOST_AND_FOUND.to_owned()).or_default().extend(debris);
     }
 
     fn add(&mut self, added: Addition) {

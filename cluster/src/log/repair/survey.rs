@@ -143,6 +143,14 @@ impl<'a> Survey<'a> {
             }
             progress();
         }
+
+        if self.uncommitted.knows_first_entries() {
+            for (tag, ledger) in &mut ledgers {
+                // The entries after an unfinished upload are not restored.
+                ledger.first_uncommitted =
+                    self.uncommitted.first_entry(*tag).filter(|first| *first < ledger.end);
+            }
+        }
         Ok(ledgers)
     }
 
@@ -200,11 +208,9 @@ impl<'a> Survey<'a> {
 
         tables.insert(0, stored);
         let merged = Table::merge(&tables, covered_objects);
-        let (contents, _) = build_pack(self.log, self.writer, span, &merged).await?;
+        let (contents, packed) = build_pack(self.log, self.writer, span, &merged).await?;
         self.log.objects.put(&self.writer.object(ObjectName::Pack(span)), contents).await?;
-
-        // Unlike the table of the pack, this one still shows which entries are in uncommitted objects.
-        Ok(merged)
+        Ok(packed)
     }
 
     /// Returns `true` if the missing `object` is among the uploads that were in flight when the writer died.

@@ -1,9 +1,12 @@
 //! The objects of a retired writer: those that a restored etcd has forgotten, and those that a replica has kept.
 
-use super::repair::{contents, entries, identified, repaired};
+use tokio::time::timeout;
+
+use super::repair::{ID, contents, entries, identified, repaired};
 use super::*;
 use crate::log::retire::GRACE_COLLECTIONS;
-use crate::test_util::MemoryKv;
+use crate::repair;
+use crate::test_util::{Faults, MemoryKv};
 
 const DEBRIS_COLLECTIONS: u32 = 30;
 
@@ -58,7 +61,7 @@ async fn a_few_acknowledged_objects_return_after_brokers_have_run_on_a_restored_
 }
 
 #[tokio::test(start_paused = true)]
-async fn debris_does_not_bring_a_deleted_topic_back() {
+async fn the_debris_of_a_deleted_topic_is_set_aside() {
     let engines = identified().await;
     crash_during_a_commit(&engines).await;
     let heir = heir(&engines);
@@ -68,8 +71,47 @@ async fn debris_does_not_bring_a_deleted_topic_back() {
     assert!(matches!(objects(&engines)[..], [(_, ObjectName::Data(3))]));
 
     let report = repaired(&engines).await;
-    assert!(report.is_lossless() && report.held.is_empty(), "{report:?}");
+    assert!(report.held.is_empty() && report.rebuilt == ["lost+found-1"], "{report:?}");
     assert_eq!(contents(&engines, "group").await, []);
+    assert_eq!(contents(&engines, "lost+found-1").await, entries(0, 3..4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_of_a_current_etcd_restores_only_the_debris_of_a_trimmed_ledger_even_if_it_is_interrupted() {
+    let start = identified().await;
+    let dead = Node::start(&start);
+    for ledger in 0..3 {
+        dead.create(ledger).await;
+    }
+    dead.fill(0..3, 0..3).await;
+    dead.link.set_etcd_reachable(false);
+    let _uncommitted = dead.append(0, 3..4);
+    sleep(Duration::from_secs(1)).await;
+    dead.set_reachable(false);
+
+    // The other ledgers keep the pack, and with it the consumed entries.
+    let heir = heir(&start);
+    collections(3).await;
+    heir.delete(0).await;
+    collections(1).await;
+    heir.set_reachable(false);
+
+    for millis in (0..).step_by(10) {
+        let engines = MemoryEngines::load(&start.save()).unwrap();
+        repair::begin(&*engines.kv).await.unwrap();
+        let node = Node::with_options(&engines, repair::repair_options());
+        node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
+        let first = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
+        node.set_reachable(false);
+
+        let report = repaired(&engines).await;
+        let expected = [entries(1, 0..3), entries(2, 0..3), entries(0, 3..4)].concat();
+        assert_eq!(contents(&engines, "group").await, expected, "after {millis} ms: {report:?}");
+        if first.is_ok() {
+            assert!(report.is_lossless(), "{report:?}");
+            break;
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

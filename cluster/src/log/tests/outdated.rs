@@ -60,6 +60,22 @@ async fn an_etcd_that_lacks_a_recorded_commit_is_refused_until_it_is_repaired() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pack_records_the_commits_of_the_objects_that_it_has_replaced() {
+    let engines = identified().await;
+    let node =
+        Node::with_options(&engines, LogOptions { backup_interval: Duration::ZERO, ..LogOptions::default() });
+    node.create(0).await;
+    let snapshot = engines.kv.snapshot();
+    node.fill(0..1, 0..3).await;
+    collections(2).await;
+    node.set_reachable(false);
+    assert!(matches!(objects(&engines)[..], [(_, ObjectName::Pack(0))]));
+
+    engines.kv.restore(&snapshot);
+    assert_refused(&engines).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_newer_copy_is_recognized_although_the_restore_has_raised_the_revision() {
     let engines = identified().await;
     restore_older_metadata(&engines).await;
@@ -85,15 +101,15 @@ async fn an_etcd_that_was_rebuilt_from_a_copy_is_current_despite_its_low_revisio
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_accepted_etcd_stays_accepted_and_the_repair_still_knows_that_it_is_outdated() {
+async fn an_etcd_stays_outdated_until_its_repair_although_brokers_were_allowed_to_run() {
     let engines = identified().await;
     restore_older_metadata(&engines).await;
     assert_eq!(check(&engines, true).await, Ok(()));
-    assert_eq!(check(&engines, false).await, Ok(()));
 
     let node = Node::start(&engines);
     collections(2).await;
     node.set_reachable(false);
+    assert_refused(&engines).await;
     assert!(!repaired(&engines).await.is_lossless());
     assert!(repaired(&engines).await.is_lossless());
 }

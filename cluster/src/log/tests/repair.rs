@@ -13,7 +13,7 @@ use crate::simulation::seeds;
 use crate::test_util::{Faults, MemoryKv};
 use crate::{Error, identity, repair};
 
-const ID: &str = "0123456789abcdef0123456789abcdef";
+pub(super) const ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Returns the engines of a cluster that has an identity, without which etcd is not copied.
 pub(super) async fn identified() -> MemoryEngines {

@@ -55,6 +55,17 @@ impl ChangeGuard {
     }
 }
 
+fn unavailable(error: &folio_cluster::Error) -> Refusal {
+    Refusal::temporary(format!("cannot acquire the lock for administrative changes: {error}"))
+}
+
+fn busy(timeout: Duration) -> Refusal {
+    let seconds = timeout.as_secs();
+    Refusal::temporary(format!(
+        "other administrative changes did not finish within {seconds} seconds; retry later"
+    ))
+}
+
 /// A cluster's lock on administrative changes.
 pub(super) struct ClusterLock {
     lock: Lock,
@@ -69,16 +80,8 @@ impl ClusterLock {
 
     /// Acquires the cluster's lock within `timeout`.
     pub(super) async fn acquire(&self, timeout: Duration) -> Result<Arc<LockGuard>, Refusal> {
-        let acquired = self.lock.acquire(timeout).await.map_err(|error| {
-            Refusal::temporary(format!("cannot acquire the lock for administrative changes: {error}"))
-        })?;
-        let busy = || {
-            let seconds = timeout.as_secs();
-            Refusal::temporary(format!(
-                "other administrative changes did not finish within {seconds} seconds; retry later"
-            ))
-        };
-        let guard = Arc::new(acquired.ok_or_else(busy)?);
+        let acquired = self.lock.acquire(timeout).await.map_err(|error| unavailable(&error))?;
+        let guard = Arc::new(acquired.ok_or_else(|| busy(timeout))?);
         *self.guard.lock() = Arc::downgrade(&guard);
         Ok(guard)
     }
@@ -113,14 +116,13 @@ impl Catalog {
         })
     }
 
-    /// Waits for the administrative changes that are in progress. In a cluster, the catalogue is then current.
-    pub(crate) async fn await_changes(self: &Arc<Self>) -> Result<(), Refusal> {
-        if let Some(cluster) = &self.cluster_lock
-            && cluster.lock.is_free().await == Ok(true)
-        {
-            return self.refresh().await;
+    /// Waits for the administrative change that is in progress. In a cluster, the catalogue is then current.
+    pub(crate) async fn await_change(self: &Arc<Self>) -> Result<(), Refusal> {
+        let Some(cluster) = &self.cluster_lock else { return self.lock_changes().await.map(drop) };
+        if !cluster.lock.outlast_holder(MAX_WAIT).await.map_err(|error| unavailable(&error))? {
+            return Err(busy(MAX_WAIT));
         }
-        self.lock_changes().await.map(drop)
+        self.refresh().await
     }
 
     /// Fails if this broker has a [`ChangeGuard`] whose lease has lapsed, so that its checks may be outdated.

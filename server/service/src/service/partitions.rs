@@ -54,7 +54,7 @@ impl Service {
             results.extend(self.on_owners::<T>(&parts, step.clone()).await?);
 
             // Waits for `add_partitions`, which may have copied the subscriptions before the steps ran.
-            self.catalog.await_changes().await?;
+            self.catalog.await_change().await?;
         }
     }
 
