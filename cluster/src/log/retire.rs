@@ -88,6 +88,7 @@ enum Left {
 }
 
 async fn delete_objects(log: &Log, writer: WriterId) -> Result<Left, Failure> {
+    // Without the record, nothing is known to be garbage.
     let Some(record) = log.kv.get(&writer.retired_key()).await? else { return Ok(Left::Newer) };
     let head = head_of(&record)?;
     let mut garbage = list_objects(log, writer).await?;

@@ -1,4 +1,6 @@
-"""Compares a broker's throughput with a plain PUT loop, and counts its PUTs. docs/performance/README.md has the method.
+"""Compares a broker's throughput and latency with plain requests, and counts its PUTs.
+
+docs/performance/README.md has the method.
 
 Exits with code 1 if a run fails its verification, or if a target is missed in a run of at least the default length.
 """
@@ -14,13 +16,16 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
 from support.cluster.brokers import run_cluster
+from support.cluster.floor import put_and_commit
 from support.cluster.proxy import run_proxy
 from support.cluster.servers import Servers
+from support.cluster.traffic import create_producer
 
 MESSAGE_BYTES = 1024
 ROUNDS, SECONDS = 3, 10
@@ -33,6 +38,10 @@ RATE = 5000
 RATE_TOPICS = (1, 10, 100, 1000)
 # PUTs per second count as level up to this multiple of the figure for one topic.
 MAX_PUT_GROWTH = 1.2
+# A lone send may take this multiple of one PUT and one etcd commit.
+MAX_LATENCY_RATIO = 1.3
+# The time before each lone request. Sends are twice that apart, which is more than the default flush interval.
+PAUSE_SECONDS = 0.06
 
 prefixes = (f"benchmark-{number}" for number in itertools.count())
 
@@ -100,22 +109,56 @@ def measure_throughput(servers: Servers, options: argparse.Namespace, delay: flo
 def measure_puts(servers: Servers, options: argparse.Namespace) -> bool:
     """Prints the PUTs per second at a fixed rate. Returns whether they stay level as the topics increase."""
     print(f"\nAt {options.rate:,} messages per second from {max(RATE_TOPICS):,} producers")
-    print(f"  {'topics':>6}{'messages/s':>12}{'PUTs/s':>9}{'all PUTs':>10}{'publish p50, ms':>17}{'p99':>8}")
+    print(f"  {'topics':>6}{'messages/s':>12}{'PUTs/s':>9}{'since start':>13}{'publish p50, ms':>17}{'p99':>8}")
     rates = []
+    averages = []
     sustained = True
     for topics in RATE_TOPICS:
         with run_proxy(servers.s3_url, 0) as proxy:
             load = (f"topics={topics}", f"rate={options.rate}", f"producers.count={max(RATE_TOPICS)}")
             metrics = run_folio(servers, proxy.url, options, *load)
-        # The run also connects and cleans up, so take the busiest interval that is as long as its steady state.
-        window = 0.8 * options.seconds
-        rates.append(max(proxy.count("PUT", at, at + window) for at, _ in proxy.requests) / window)
+
+        # The broker saves PUTs while the producers connect, and spends them in a burst. The median is the rate that
+        # it sustains, and the average since its start includes the burst.
+        started, _ = proxy.requests[0]
+        times = [at - started for at, method in proxy.requests if method == "PUT"]
+        rates.append(statistics.median(Counter(map(int, times)).values()))
+        averages.append(len(times) / times[-1])
+
         sustained &= metrics["published"] >= 0.95 * options.rate
-        print(f"  {topics:6}{metrics['published']:12,.0f}{rates[-1]:9.1f}{proxy.count('PUT'):10}", end="")
+        print(f"  {topics:6}{metrics['published']:12,.0f}{rates[-1]:9.1f}{averages[-1]:13.1f}", end="")
         print(f"{metrics['publish p50'] / 1e3:17.0f}{metrics['publish p99'] / 1e3:8.0f}")
-    level = sustained and max(rates) <= MAX_PUT_GROWTH * rates[0]
+    level = sustained and max(rates + averages) <= MAX_PUT_GROWTH * rates[0]
     print(f"  The rate is sustained, and PUTs per second do not grow: target {'met' if level else 'MISSED'}")
     return level
+
+
+def measure_latency(servers: Servers, options: argparse.Namespace) -> bool:
+    """Prints the time of a lone awaited send, and that of its floor. Returns whether the target is met."""
+    payload = bytes(MESSAGE_BYTES)
+    count = round(options.rounds * options.seconds / (2 * PAUSE_SECONDS))
+    milliseconds: dict[str, list[float]] = defaultdict(list)
+    with (
+        run_cluster(servers, next(prefixes), 1, *options.set) as cluster,
+        cluster.client() as client,
+        put_and_commit(servers, next(prefixes), payload, count) as floor,
+    ):
+        producer = create_producer(client, "lone", "lone")
+        cases: dict[str, Callable[[], object]] = {"PUT and commit": floor, "Folio": lambda: producer.send(payload)}
+        for _ in range(count):
+            for name, request in cases.items():
+                time.sleep(PAUSE_SECONDS)
+                began = time.perf_counter()
+                request()
+                milliseconds[name].append((time.perf_counter() - began) * 1000)
+
+    print(f"\nMilliseconds for each of {count} lone requests")
+    for name, times in milliseconds.items():
+        print(f"  {name:<20}{spread(times, 1)}")
+    ratio = statistics.median(milliseconds["Folio"]) / statistics.median(milliseconds["PUT and commit"])
+    is_met = ratio <= MAX_LATENCY_RATIO
+    print(f"  ratio {ratio:.2f}: target {'met' if is_met else 'MISSED'} (target {MAX_LATENCY_RATIO})")
+    return is_met
 
 
 def main() -> int:
@@ -123,7 +166,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="runs of each throughput case")
     parser.add_argument("--seconds", type=int, default=SECONDS, help="the duration of each run")
     parser.add_argument("--rate", type=int, default=RATE, help="messages per second while PUTs are counted")
-    parser.add_argument("--only", choices=["throughput", "puts"], help="run one of the two measurements")
+    parser.add_argument("--only", choices=["throughput", "puts", "latency"], help="run one of the measurements")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of the broker")
     options = parser.parse_args()
     if min(options.rounds, options.seconds, options.rate) < 1:
@@ -136,10 +179,12 @@ def main() -> int:
 
     servers = Servers()
     met = []
-    if options.only != "puts":
+    if options.only in (None, "throughput"):
         met += [measure_throughput(servers, options, delay) for delay in DELAYS]
-    if options.only != "throughput":
+    if options.only in (None, "puts"):
         met.append(measure_puts(servers, options))
+    if options.only in (None, "latency"):
+        met.append(measure_latency(servers, options))
     if options.rounds < ROUNDS or options.seconds < SECONDS:
         print("\nThis run is too short to judge the targets.")
         return 0

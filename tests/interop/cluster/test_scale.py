@@ -216,3 +216,28 @@ def test_busy_topics_spread_out_and_then_stay(servers: Servers) -> None:
         for stream in streams:
             stream.drain()
             stream.verify(client)
+
+
+def test_admin_requests_create_topics_and_subscriptions_as_cheaply_as_clients(servers: Servers) -> None:
+    count = 320
+    with run_cluster(servers, "creation", 3) as cluster, cluster.client() as client:
+
+        def through_client(name: str) -> None:
+            client.subscribe(name, "all").close()
+
+        def through_admin(name: str) -> None:
+            cluster.admin("PUT", name)
+            cluster.admin("PUT", f"{name}/subscription/all")
+
+        commits = []
+        for create in (through_client, through_admin):
+            before = servers.etcd_counter("etcd_server_proposals_committed_total")
+            began = time.monotonic()
+            with ThreadPoolExecutor(32) as pool:
+                list(pool.map(create, [f"{create.__name__}-{number}" for number in range(count)]))
+            seconds = time.monotonic() - began
+            commits.append((servers.etcd_counter("etcd_server_proposals_committed_total") - before) / count)
+            print(f"\n{create.__name__}: {commits[-1]:.1f} commits for each topic, {seconds:.1f} s in total")
+
+    # The counts vary with how many writes happen to share a request.
+    assert commits[1] <= 1.5 * commits[0]

@@ -105,6 +105,10 @@ class Servers:
         listing = self._s3.list_objects(self.bucket, f"{prefix}/", recursive=True)
         return {str(item.object_name): StoredObject(item.size or 0, str(item.etag)) for item in listing}
 
+    def upload_url(self, name: str) -> str:
+        """Returns a URL that accepts a PUT of the object `name` without credentials."""
+        return self._s3.presigned_put_object(self.bucket, name)
+
     def delete_object(self, name: str) -> None:
         self._s3.remove_object(self.bucket, name)
 
