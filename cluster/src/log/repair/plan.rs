@@ -170,11 +170,12 @@ impl Plan {
     /// It probably had no receipts, so it must not bring its topic back. But brokers on a restored etcd may have
     /// deleted the topic without knowing of acknowledged entries.
     pub(super) fn set_aside_debris_of_deleted_groups(&mut self) {
-        let is_deleted = |group: &String, additions: &mut Vec<Addition>| {
-            !self.last_ids.contains_key(group) && additions.iter().all(|added| added.may_be_debris)
-        };
-        let debris: Vec<_> =
-            self.additions.extract_if(.., is_deleted).flat_map(|(_, additions)| additions).collect();
+        let mut debris = Vec::new();
+        for (group, additions) in &mut self.additions {
+            if !self.last_ids.contains_key(group) && additions.iter().all(|added| added.may_be_debris) {
+                debris.append(additions);
+            }
+        }
         self.additions.entry(LOST_AND_FOUND.to_owned()).or_default().extend(debris);
     }
 
