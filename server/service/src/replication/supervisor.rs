@@ -14,6 +14,7 @@ use super::remotes::managed;
 use crate::catalog::Kind;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::util::run_blocking;
 
 #[derive(Default)]
 pub(crate) struct Supervisor {
@@ -106,7 +107,7 @@ impl Replication {
         if !self.topics.member.is_single() {
             return list.await;
         }
-        tokio::task::spawn_blocking(|| folio_broker::wait(list)).await.map_err(Refusal::temporary)?
+        run_blocking(|| folio_broker::wait(list)).await.map_err(Refusal::temporary)?
     }
 
     /// Returns the replicated topics that are closed, and the open ones that were not opened through [`attach`](Self::attach).

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use folio_broker::{Error, StoredTopic, TopicChanges, wait};
 use serde_json::Value;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::watch::{Observed, Watch};
@@ -20,6 +19,7 @@ use crate::policy::table::RETENTION;
 use crate::policy::table::expiry::{INACTIVE_TOPICS, SUBSCRIPTION_EXPIRY};
 use crate::refusal::Refusal;
 use crate::service::Service;
+use crate::util::run_blocking;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The number of topics that a scan reads at once.
@@ -219,7 +219,7 @@ impl Dormant {
     ) -> Result<Vec<(TopicName, StoredTopic)>, Refusal> {
         // A store on disk is read on the calling thread.
         let broker = service.topics.broker.clone();
-        let results = spawn_blocking(move || -> Vec<(Result<_, Error>, _)> {
+        let results = run_blocking(move || -> Vec<(Result<_, Error>, _)> {
             names.into_iter().map(|name| (wait(broker.stored_topic(&name.stored())), name)).collect()
         });
 
