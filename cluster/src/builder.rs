@@ -17,6 +17,7 @@ use crate::threads::Threads;
 
 /// The upper limit of an object's target size, and of an entry's size.
 pub(crate) const MAX_OBJECT_BYTES: usize = 256 << 20;
+const MIN_QUOTA_BYTES: u64 = 1 << 20;
 const MAX_FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -136,6 +137,15 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets the part of etcd's `--quota-backend-bytes` that is for this cluster, at least 1 MiB. The default is 2 GiB.
+    ///
+    /// The processes together write at most a 2,048th of it each second, in equal shares, so that etcd's history
+    /// fits. Beyond that, cursors are stored less often, and then transactions wait or are refused.
+    pub fn etcd_quota_bytes(mut self, bytes: u64) -> Self {
+        self.log.etcd_quota_bytes = bytes;
+        self
+    }
+
     /// Sets how long appends are gathered into one object at most, from 1 ms to 10 s. The default is 100 ms.
     ///
     /// The process averages at most one PUT request per interval, unless its objects are full. It saves up to 1,000
@@ -248,6 +258,8 @@ pub(crate) fn validate(log: &LogOptions) -> Result<(), Error> {
     } else if !(1..=MAX_OBJECT_BYTES).contains(&log.max_entry_bytes) {
         let bytes = log.max_entry_bytes;
         format!("the maximum entry size must be from 1 to {MAX_OBJECT_BYTES} bytes, but is {bytes}")
+    } else if log.etcd_quota_bytes < MIN_QUOTA_BYTES {
+        format!("etcd's quota must be at least {MIN_QUOTA_BYTES} bytes, but is {}", log.etcd_quota_bytes)
     } else if log.buffer_bytes < log.object_bytes.max(log.max_entry_bytes) {
         format!(
             "the buffer of {} bytes must hold one object of {} bytes, and one entry of {} bytes",

@@ -4,14 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use folio_ledger::storage::{LogStorage, MetadataStore};
-use folio_sync::atomic::AtomicU64;
 
 use crate::builder::ClusterBuilder;
 use crate::error::Error;
 use crate::kv::Kv;
 use crate::kv::batching::Batching;
 use crate::log::{Log, LogOptions, ObjectLog};
-use crate::metadata::EtcdMetadata;
+use crate::metadata::{EtcdMetadata, Usage};
 use crate::objects::Objects;
 use crate::threads::Threads;
 
@@ -25,8 +24,7 @@ pub struct Cluster {
     pub(crate) threads: Arc<Threads>,
     pub(crate) kv: Arc<dyn Kv>,
     pub(crate) log: Arc<Log>,
-    /// The number of claims on bundles that this process has adopted. See [`MetadataStore::takeovers`].
-    pub(crate) takeovers: Arc<AtomicU64>,
+    pub(crate) usage: Arc<Usage>,
 }
 
 impl Cluster {
@@ -43,8 +41,11 @@ impl Cluster {
         options: LogOptions,
     ) -> Self {
         let kv: Arc<dyn Kv> = Arc::new(Batching::new(kv));
+        let quota_bytes = options.etcd_quota_bytes;
         let log = Log::start(&threads.handle, Arc::clone(&kv), objects, options);
-        Self { threads: Arc::new(threads), kv, log, takeovers: Arc::default() }
+
+        let usage = Usage::new(quota_bytes, Arc::clone(&log.processes));
+        Self { threads: Arc::new(threads), kv, log, usage: Arc::new(usage) }
     }
 
     /// Returns the log store, which keeps entries in the bucket and commits them in etcd.
@@ -54,7 +55,7 @@ impl Cluster {
 
     /// Returns the metadata store, which keeps its keys in etcd.
     pub fn metadata(&self) -> impl MetadataStore + use<> {
-        EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads), Arc::clone(&self.takeovers))
+        EtcdMetadata::new(Arc::clone(&self.kv), Arc::clone(&self.threads), Arc::clone(&self.usage))
     }
 
     /// Checks that the log is not stuck retrying an upload or a commit. This sends no request.

@@ -1,13 +1,16 @@
 //! The [`MetadataStore`] on etcd. A key's version is the revision at which it was last written.
 
+mod budget;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use folio_ledger::storage::{Change, Done, Expected, MetadataLimits, MetadataStore, StoreError, Versioned};
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use self::budget::HistoryBudget;
 use crate::kv::{Compare, Kv, KvError, MAX_OPERATIONS, Op, Txn};
 use crate::threads::Threads;
 
@@ -20,8 +23,7 @@ const TRANSIENT_PREFIX: &str = "server/";
 /// etcd accepts requests of 1,536 KiB by default. The rest is for the prefixes, and for the copies of each key
 /// in the comparisons and the failure branch: less than 2 KiB for each of 128 changes.
 ///
-/// etcd keeps every version of a value until its next compaction. If that retains 5 to 10 minutes, the budget
-/// amounts to 75 MiB for each broker.
+/// The budget for cursors keeps a few large ones from using up the [`HistoryBudget`], which would delay all others.
 const LIMITS: MetadataLimits = MetadataLimits::new(MAX_OPERATIONS, 1280 << 10).with_cursor_budget(128 << 10);
 
 /// The maximum number of requests in flight. Over TLS, etcd 3.4 allows 250 on a connection, and lease renewals
@@ -44,16 +46,31 @@ pub(crate) fn is_transient(etcd_key: &str) -> bool {
     etcd_key.strip_prefix(PREFIX).is_some_and(|key| key.starts_with(TRANSIENT_PREFIX))
 }
 
+/// What the metadata stores of one process share.
+pub(crate) struct Usage {
+    /// The number of claims on bundles that this process has adopted. See [`MetadataStore::takeovers`].
+    pub(crate) takeovers: Arc<AtomicU64>,
+    /// The number of processes in the cluster, as last seen.
+    processes: Arc<AtomicUsize>,
+    budget: HistoryBudget,
+}
+
+impl Usage {
+    pub(crate) fn new(quota_bytes: u64, processes: Arc<AtomicUsize>) -> Self {
+        Self { takeovers: Arc::default(), processes, budget: HistoryBudget::new(quota_bytes) }
+    }
+}
+
 pub(crate) struct EtcdMetadata {
     kv: Arc<dyn Kv>,
     threads: Arc<Threads>,
     in_flight: Arc<Semaphore>,
-    takeovers: Arc<AtomicU64>,
+    usage: Arc<Usage>,
 }
 
 impl EtcdMetadata {
-    pub(crate) fn new(kv: Arc<dyn Kv>, threads: Arc<Threads>, takeovers: Arc<AtomicU64>) -> Self {
-        Self { kv, threads, in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)), takeovers }
+    pub(crate) fn new(kv: Arc<dyn Kv>, threads: Arc<Threads>, usage: Arc<Usage>) -> Self {
+        Self { kv, threads, in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)), usage }
     }
 
     /// Runs `request` once fewer than [`MAX_IN_FLIGHT`] others are running.
@@ -147,6 +164,9 @@ impl MetadataStore for EtcdMetadata {
         if let Err(error) = LIMITS.validate(&changes) {
             return done.complete(Err(error));
         }
+        // Relaxed: an outdated number only makes the share inexact.
+        self.usage.budget.charge(&changes, self.usage.processes.load(Ordering::Relaxed));
+
         let kv = Arc::clone(&self.kv);
         self.spawn(done, async move { commit(&*kv, changes).await });
     }
@@ -157,7 +177,11 @@ impl MetadataStore for EtcdMetadata {
 
     fn takeovers(&self) -> u64 {
         // Relaxed: the count grows under the lock of the ownership state, which a broker takes before it opens a topic.
-        self.takeovers.load(Ordering::Relaxed)
+        self.usage.takeovers.load(Ordering::Relaxed)
+    }
+
+    fn write_debt(&self) -> Duration {
+        self.usage.budget.debt()
     }
 }
 

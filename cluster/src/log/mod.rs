@@ -41,6 +41,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_ledger::storage::StoreError;
+use folio_sync::atomic::AtomicUsize;
 use quick_cache::sync::Cache;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -94,6 +95,8 @@ pub(crate) struct Log {
     span_ended: Notify,
     uploading: Outage,
     committing: Outage,
+    /// The number of running writers, as last read.
+    pub(crate) processes: Arc<AtomicUsize>,
     /// When the log was started, and the time since the Unix epoch then.
     started: (Instant, Duration),
 }
@@ -119,6 +122,7 @@ impl Log {
             span_ended: Notify::new(),
             uploading: Outage::new("uploading to the bucket"),
             committing: Outage::new("committing to etcd"),
+            processes: Arc::default(),
             started: (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default()),
         });
         let (writing, collecting) = (Arc::clone(&log), Arc::clone(&log));

@@ -19,6 +19,8 @@ pub(crate) struct LogOptions {
     /// How long the uncommitted objects of a retired writer are kept.
     pub(crate) debris_time: Duration,
     pub(crate) max_entry_bytes: usize,
+    /// The part of etcd's storage quota that is for this cluster.
+    pub(crate) etcd_quota_bytes: u64,
     /// Whether recovery skips missing objects instead of failing, as it must after etcd has been restored.
     pub(crate) recover_with_missing_objects: bool,
     /// Whether etcd may be incomplete, so that nothing is collected or copied.
@@ -36,6 +38,7 @@ impl Default for LogOptions {
             backup_interval: Duration::from_secs(60),
             debris_time: Duration::from_secs(7 * 24 * 60 * 60),
             max_entry_bytes: (5 << 20) + (64 << 10),
+            etcd_quota_bytes: 2 << 30,
             recover_with_missing_objects: false,
             is_repairing: false,
         }

@@ -7,7 +7,11 @@ use super::*;
 use crate::test_util::{Faults, MemoryEngines};
 
 fn store(kv: impl Kv) -> EtcdMetadata {
-    EtcdMetadata::new(Arc::new(kv), Arc::new(Threads::borrowed(Handle::current())), Arc::default())
+    EtcdMetadata::new(
+        Arc::new(kv),
+        Arc::new(Threads::borrowed(Handle::current())),
+        Arc::new(Usage::new(u64::MAX, Arc::default())),
+    )
 }
 
 fn put(key: &str, expected: Expected, bytes: usize) -> Change {

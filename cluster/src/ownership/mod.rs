@@ -113,7 +113,7 @@ impl Cluster {
         let shared = Arc::new(Shared {
             kv: Arc::clone(&self.kv),
             log: Arc::clone(&self.log),
-            state: Mutex::new(State::new(Arc::clone(&self.takeovers))),
+            state: Mutex::new(State::new(Arc::clone(&self.usage.takeovers))),
             started_at: Instant::now(),
             remaining: Cache::new(1_024),
         });

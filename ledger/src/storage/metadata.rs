@@ -1,5 +1,7 @@
 //! The [`MetadataStore`] trait and its request and result types.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use folio_sync::Arc;
 
@@ -96,6 +98,16 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn takeovers(&self) -> u64 {
         0
     }
+
+    /// Returns how long this process would have to stop committing to be within its budget, if the store has one.
+    ///
+    /// This is for a store that keeps a history of its values, and so fills up if they change too fast. Each cursor
+    /// waits that long between its periodic writes, and a broker slows its transactions down.
+    ///
+    /// Must not block. The default returns zero. A store that wraps another must forward this method.
+    fn write_debt(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
@@ -129,6 +141,10 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn takeovers(&self) -> u64 {
         (**self).takeovers()
+    }
+
+    fn write_debt(&self) -> Duration {
+        (**self).write_debt()
     }
 }
 

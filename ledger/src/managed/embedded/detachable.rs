@@ -175,6 +175,11 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
         let handle = self.handles.local().lock().clone();
         handle.map_or(0, |handle| handle.0.takeovers())
     }
+
+    fn write_debt(&self) -> Duration {
+        let handle = self.handles.local().lock().clone();
+        handle.map_or(Duration::ZERO, |handle| handle.0.write_debt())
+    }
 }
 
 #[cfg(test)]

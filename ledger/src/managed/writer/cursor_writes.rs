@@ -293,7 +293,10 @@ impl LedgerWriter {
     fn interval_after(&self, bytes: usize) -> Duration {
         let paced =
             self.core.cursor_budget.as_ref().map(|budget| budget.charge(bytes, self.core.clock.now()));
-        self.options.cursor_interval.max(paced.unwrap_or_default())
+
+        let mut debt = Duration::ZERO;
+        contained(|| debt = self.core.metadata.write_debt());
+        self.options.cursor_interval.max(paced.unwrap_or_default()).max(debt)
     }
 
     /// Applies the result of a cursor write, completes its callbacks and schedules the next write.

@@ -36,6 +36,8 @@ pub struct StorageSettings {
     pub(super) s3_trust: Option<PathBuf>,
     /// `s3InstanceCredentials`
     pub(super) uses_instance_credentials: bool,
+    /// `etcdQuotaBytes`
+    pub(super) etcd_quota_bytes: u64,
     /// `storageFlushIntervalMillis`
     pub(super) flush_interval: Duration,
     /// `storageObjectSizeBytes`
@@ -69,6 +71,7 @@ impl Default for StorageSettings {
             s3_region: None,
             s3_trust: None,
             uses_instance_credentials: false,
+            etcd_quota_bytes: 2 << 30,
             flush_interval: Duration::from_millis(100),
             object_bytes: 8 << 20,
             collect_interval: Duration::from_secs(60),
@@ -108,6 +111,7 @@ impl StorageSettings {
         let mut builder = Cluster::builder(url, etcd.split(',').map(str::trim))
             .etcd_prefix(&self.etcd_prefix)
             .s3_instance_credentials(self.uses_instance_credentials)
+            .etcd_quota_bytes(self.etcd_quota_bytes)
             .flush_interval(self.flush_interval)
             .object_bytes(self.object_bytes)
             .collect_interval(self.collect_interval)

@@ -375,6 +375,7 @@ pub(super) const CLUSTER: &[Setting] = &[
     field!("etcdTrustCertsFilePath", Optional(Text), storage.etcd_trust),
     field!("etcdCertificateFilePath", Optional(Text), storage.etcd_certificate),
     field!("etcdKeyFilePath", Optional(Text), storage.etcd_key),
+    field!("etcdQuotaBytes", COUNT.min(1 << 20).max(1 << 40), storage.etcd_quota_bytes),
     field!("s3Endpoint", Optional(Urls), storage.s3_endpoint),
     field!("s3Region", Optional(Text), storage.s3_region),
     field!("s3TrustCertsFilePath", Optional(Text), storage.s3_trust),
