@@ -7,7 +7,7 @@ use folio_ledger::storage::{FileOptions, LogStorage, MetadataStore, RedbOptions}
 use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactory, StartError, ask, detach};
 use folio_sync::{Arc, Mutex};
 
-use super::{Broker, BrokerParts, Budget, Housekeeping, InheritedPolicies, OwnershipCheck};
+use super::{Assignment, Broker, BrokerParts, Budget, Housekeeping, InheritedPolicies, OwnershipCheck};
 use crate::error::Error;
 use crate::options::{
     BrokerOptions, CompactionOptions, Deduplication, TopicOptions, TopicPolicies, TransactionOptions,
@@ -39,6 +39,7 @@ pub struct BrokerBuilder {
     transactions: TransactionOptions,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
+    assignment: Option<Assignment>,
     unload_idle_after: Option<Duration>,
     delete_on_unload: bool,
     memory_budget: Option<u64>,
@@ -121,6 +122,21 @@ impl BrokerBuilder {
         F: Future<Output = bool> + Send + 'static,
     {
         Self { ownership: Some(OwnershipCheck(Box::new(move |topic| Box::pin(may_open(topic))))), ..self }
+    }
+
+    /// Divides the background work on stored topics among the brokers that share the stores.
+    ///
+    /// Without this, each broker with an [ownership check](Self::ownership_check) reads all topics every five minutes
+    /// to expire their messages. With it, a broker reads only those that `is_assigned` accepts, and then follows
+    /// its own changes until `generation` returns another number. Every name, even one that is not a topic's, must be
+    /// assigned to some broker, and no other may open it before the generation changes. Neither function may block.
+    pub fn assigned_topics(
+        self,
+        is_assigned: impl Fn(&str) -> bool + Send + Sync + 'static,
+        generation: impl Fn() -> u64 + Send + Sync + 'static,
+    ) -> Self {
+        let assignment = Assignment { is_assigned: Box::new(is_assigned), generation: Box::new(generation) };
+        Self { assignment: Some(assignment), ..self }
     }
 
     /// Sets the memory that the broker stays within, in bytes. Defaults to no budget.
@@ -294,6 +310,7 @@ impl BrokerBuilder {
             splits_ranges: self.splits_ranges,
             inherited: self.inherited,
             ownership: self.ownership,
+            assignment: self.assignment,
             policies: self.policies,
             deduplication: self.deduplication,
             compaction,
@@ -342,6 +359,7 @@ impl Broker {
             transactions: TransactionOptions::default(),
             inherited: None,
             ownership: None,
+            assignment: None,
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
             delete_on_unload: false,
             memory_budget: None,

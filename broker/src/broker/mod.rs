@@ -29,7 +29,7 @@ use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
 use self::inherited::InheritedPolicies;
 use self::memory::Budget;
-use self::ownership::OwnershipCheck;
+use self::ownership::{Assignment, OwnershipCheck};
 use self::registry::TopicRegistry;
 use self::sweep::Sweep;
 use self::transactions::Resolver;
@@ -63,6 +63,7 @@ struct Housekeeping {
     splits_ranges: bool,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
+    assignment: Option<Assignment>,
     /// The default policies, for those that [`BrokerOptions`] has no fields for.
     policies: TopicPolicies,
     /// The settings that apply if a policy enables deduplication.

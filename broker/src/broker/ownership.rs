@@ -16,7 +16,33 @@ impl fmt::Debug for OwnershipCheck {
     }
 }
 
+/// Divides the background work on stored topics among brokers. See [`crate::BrokerBuilder::assigned_topics`].
+pub(super) struct Assignment {
+    pub(super) is_assigned: Box<dyn Fn(&str) -> bool + Send + Sync>,
+    pub(super) generation: Box<dyn Fn() -> u64 + Send + Sync>,
+}
+
+impl fmt::Debug for Assignment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Assignment").finish_non_exhaustive()
+    }
+}
+
 impl Broker {
+    pub(super) fn assignment(&self) -> Option<&Assignment> {
+        self.0.housekeeping.as_ref()?.assignment.as_ref()
+    }
+
+    /// Returns `false` if another broker does the background work for `name`.
+    pub(super) fn is_assigned(&self, name: &str) -> bool {
+        self.assignment().is_none_or(|assignment| (assignment.is_assigned)(name))
+    }
+
+    /// Returns `true` if other brokers can change any topic without this one noticing.
+    pub(super) fn shares_all_topics(&self) -> bool {
+        self.ownership_check().is_some() && self.assignment().is_none()
+    }
+
     /// Returns the ownership check, or `None` if the broker may open any topic.
     pub(super) fn ownership_check(&self) -> Option<&OwnershipCheck> {
         self.0.housekeeping.as_ref()?.ownership.as_ref()

@@ -9,8 +9,9 @@
 //! A scan of all topics fills a [`Calendar`] with the nearest deadlines. Until those are used up, a sweep reads
 //! only the topics that are due or that have been open, so closed topics cost nothing.
 //!
-//! Brokers that share their stores each scan all topics, and the ownership check lets one of them open each.
-//! The others keep a due topic in mind until it has been dealt with, because they may become its owner.
+//! Brokers that share their stores each scan the topics that are assigned to them, and again when the assignment
+//! changes. Without an assignment, each scans all topics in every sweep, and the ownership check lets one of them open
+//! each. The others keep a due topic in mind until it has been dealt with, because they may become its owner.
 
 mod calendar;
 mod limits;
@@ -33,6 +34,8 @@ use crate::util::time::{millis, unix_millis};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum time between two scans, which also find the changes that were not made through this broker.
 const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// With an assignment, the time between two scans for each stored name, because every broker lists all names.
+const SCAN_TIME_PER_NAME: Duration = Duration::from_millis(10);
 /// The maximum number of names in the calendar.
 const MAX_TRACKED_TOPICS: usize = 100_000;
 /// The number of due topics that one maintenance run reads, which bounds how long it delays other timers.
@@ -48,6 +51,10 @@ pub(super) struct Sweep {
     swept_until_ms: u64,
     /// When the last sweep that considered all past deadlines started.
     restarted_at: Option<Instant>,
+    /// The generation of the assignment at the last sweep.
+    generation: u64,
+    /// The number of names that the last scan has listed.
+    listed_names: u32,
     /// The topics that were due, but were open or could not be opened.
     postponed: BTreeSet<String>,
     /// `None` if the next sweep must scan all topics.
@@ -66,6 +73,8 @@ struct DueTopic {
 /// One sweep, while it selects the topics to open.
 struct Selection {
     period_ms: (u64, u64),
+    /// The number of stored names, if they have been listed.
+    listed_names: Option<u32>,
     postponed: BTreeSet<String>,
     calendar: Calendar,
     due: VecDeque<DueTopic>,
@@ -76,6 +85,17 @@ impl Sweep {
     pub(super) fn restart(&mut self) {
         self.swept_until_ms = 0;
         self.changes = None;
+    }
+
+    /// Restarts if the assignment has a new `generation`. Returns `true` if a scan is needed, but must wait.
+    fn follow_assignment(&mut self, generation: u64, now: Instant) -> bool {
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.restart();
+        }
+
+        let pause = SCAN_TIME_PER_NAME * self.listed_names;
+        self.swept_until_ms == 0
+            && self.restarted_at.is_some_and(|restarted_at| now.since(restarted_at) < pause)
     }
 }
 
@@ -88,9 +108,16 @@ impl Broker {
         let now = self.clock().now();
         let now_ms = unix_millis(self.clock());
 
+        let generation = self.assignment().map(|assignment| (assignment.generation)());
+
         let mut sweep = housekeeping.sweep.lock();
         let is_recent = sweep.started_at.is_some_and(|started_at| now.since(started_at) < SWEEP_INTERVAL);
         if sweep.is_running || sweep.due.is_empty() && is_recent {
+            return;
+        }
+        if sweep.due.is_empty()
+            && generation.is_some_and(|generation| sweep.follow_assignment(generation, now))
+        {
             return;
         }
         sweep.is_running = true;
@@ -113,6 +140,7 @@ impl Broker {
         let from_ms = std::mem::replace(&mut sweep.swept_until_ms, now_ms);
         let selection = Selection {
             period_ms: (from_ms, now_ms),
+            listed_names: None,
             postponed: std::mem::take(&mut sweep.postponed),
             calendar: std::mem::take(&mut sweep.calendar),
             due: VecDeque::new(),
@@ -139,11 +167,12 @@ impl Broker {
         let mut sweep = housekeeping.sweep.lock();
         sweep.calendar = selection.calendar;
         sweep.due = selection.due;
+        sweep.listed_names = selection.listed_names.unwrap_or(sweep.listed_names);
     }
 
     /// Returns the topics that have been open since the last sweep, or `None` if any topic may have changed.
     fn recently_open_topics(&self, sweep: &mut Sweep) -> Option<BTreeSet<String>> {
-        if self.ownership_check().is_some() {
+        if self.shares_all_topics() {
             return None;
         }
 
@@ -170,16 +199,33 @@ impl Broker {
             selection.period_ms.0 = from_ms.min(selection.calendar.scanned_at_ms);
             selection.calendar =
                 Calendar::new(now_ms, now_ms.saturating_add(millis(SCAN_INTERVAL)), MAX_TRACKED_TOPICS);
-            return factory.visit_stored("", |stored| self.consider(selection, stored)).await;
+            return self.scan(selection).await;
         };
 
         names.extend(due);
         names.extend(selection.postponed.iter().cloned());
-        for name in names {
+        for name in names.into_iter().filter(|name| self.is_assigned(name)) {
             if let Some(stored) = factory.find(&name).await? {
                 self.consider(selection, stored);
             }
         }
+        Ok(())
+    }
+
+    /// Considers all topics that are assigned to this broker.
+    async fn scan(&self, selection: &mut Selection) -> Result<(), LedgerOpenError> {
+        let mut listed_names = 0_u32;
+        let is_wanted = |name: &str| {
+            listed_names = listed_names.saturating_add(1);
+            self.is_assigned(name)
+        };
+        self.0
+            .context
+            .factory
+            .visit_selected("", is_wanted, |stored| self.consider(selection, stored))
+            .await?;
+
+        selection.listed_names = Some(listed_names);
         Ok(())
     }
 
@@ -197,7 +243,7 @@ impl Broker {
 
         // After a crash, the age of the last ledger's messages is unknown until the topic is opened.
         let has_unknown_deadline = stored.has_open_ledger && limits.has_deadlines();
-        let is_wanted = if self.ownership_check().is_some() {
+        let is_wanted = if self.shares_all_topics() {
             // Another broker can crash at any time, and so leave a ledger open.
             has_unknown_deadline || is_overdue && is_postponed
         } else {

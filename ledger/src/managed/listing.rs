@@ -57,6 +57,22 @@ impl LedgerFactory {
     pub async fn visit_stored(
         &self,
         prefix: &str,
+        visit: impl FnMut(StoredLedger),
+    ) -> Result<(), LedgerOpenError> {
+        self.visit_selected(prefix, |_| true, visit).await
+    }
+
+    /// Like [`visit_stored`](Self::visit_stored), but reads only the managed ledgers whose names `is_wanted` selects.
+    ///
+    /// # Errors
+    /// Fails if the metadata store fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn visit_selected(
+        &self,
+        prefix: &str,
+        mut is_wanted: impl FnMut(&str) -> bool,
         mut visit: impl FnMut(StoredLedger),
     ) -> Result<(), LedgerOpenError> {
         let stores = self.stores();
@@ -66,6 +82,7 @@ impl LedgerFactory {
             if names.len() == PAGE_NAMES {
                 next = names.pop();
             }
+            names.retain(|name| is_wanted(name));
 
             let mut reads =
                 Pipeline::new(names, |name: &String| spawn(read_stored(stores.clone(), name.clone())));

@@ -81,6 +81,11 @@ impl Member {
     pub(crate) fn restrict(&self, catalog: &Arc<Catalog>, builder: BrokerBuilder) -> BrokerBuilder {
         let Some(ownership) = self.ownership().cloned() else { return builder };
         let catalog = Arc::clone(catalog);
+        let assigned = ownership.clone();
+        let changing = ownership.clone();
+        let builder = builder
+            .assigned_topics(move |stored| assigned.is_assigned(stored), move || changing.generation());
+
         builder.ownership_check(move |stored| {
             let (is_owned, catalog) = (ownership.acquire(stored), Arc::clone(&catalog));
             async move { is_owned.await && catalog.refresh().await.is_ok() }

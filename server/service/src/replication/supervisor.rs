@@ -99,7 +99,8 @@ impl Replication {
                     names.push(stored.name);
                 }
             };
-            replication.topics.broker.ledger_factory().visit_stored("", visit).await?;
+            let is_assigned = |stored: &str| replication.topics.member.is_assigned(stored);
+            replication.topics.broker.ledger_factory().visit_selected("", is_assigned, visit).await?;
             Ok(names)
         };
 

@@ -32,6 +32,9 @@ use crate::names::{Prefix, TopicName};
 use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics, SUBSCRIPTION_EXPIRY};
 use crate::refusal::Refusal;
 
+/// In a cluster, the time between two sweeps for each stored topic, because every broker lists all names.
+const SWEEP_TIME_PER_NAME: Duration = Duration::from_millis(10);
+
 /// What a sweep may delete.
 #[derive(Clone, Copy)]
 struct Checks {
@@ -129,8 +132,9 @@ pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
                 // This fails only if the catalogue is dropped.
                 drop(changes.changed().await);
             }
+            let pause = SWEEP_TIME_PER_NAME * sweeper.listed_names;
             for index in (0..due.len()).filter(|index| is_due[*index]) {
-                due[index] = intervals[index].map(|interval| Instant::now() + interval);
+                due[index] = intervals[index].map(|interval| Instant::now() + interval.max(pause));
             }
         }
     })
@@ -145,6 +149,8 @@ struct Sweeper {
     watches: Watches,
     /// The other watches. `None` in a cluster, before the first sweep, and after an error.
     dormant: Option<Dormant>,
+    /// The number of names in the last listing of a cluster's topics.
+    listed_names: u32,
 }
 
 /// The stored persistent topics.
@@ -158,7 +164,7 @@ struct Listing {
 
 impl Sweeper {
     fn new(service: Arc<Service>) -> Self {
-        Self { service, generation: 0, watches: Watches::new(), dormant: None }
+        Self { service, generation: 0, watches: Watches::new(), dormant: None, listed_names: 0 }
     }
 
     /// Returns `false` if another broker may have served a watched topic.
@@ -266,10 +272,12 @@ impl Sweeper {
     /// Lists the stored topics of a cluster, and reads the metadata of the watched ones other than `known`.
     ///
     /// Omits a topic whose metadata cannot be read.
-    async fn list(&self, known: BTreeSet<TopicName>) -> Result<Listing, Refusal> {
+    async fn list(&mut self, known: BTreeSet<TopicName>) -> Result<Listing, Refusal> {
         let service = &*self.service;
         let mut listing = Listing::default();
+        self.listed_names = 0;
         let is_wanted = |stored: &str| {
+            self.listed_names = self.listed_names.saturating_add(1);
             let Some(name) = TopicName::from_stored(stored).filter(|name| name.is_persistent) else {
                 return false;
             };
