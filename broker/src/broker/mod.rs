@@ -134,8 +134,9 @@ impl Broker {
             turn: AsyncLock::default(),
         });
         let records = Arc::new(Records::new(
-            Arc::clone(&factory.parts().metadata),
+            &factory,
             Arc::clone(&clock),
+            Arc::clone(&timers),
             housekeeping.as_ref().map(|housekeeping| housekeeping.transactions).unwrap_or_default(),
             housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.ownership.is_none()),
         ));

@@ -1,6 +1,8 @@
 //! The API that begins and ends transactions by their IDs.
 
 mod end;
+#[cfg(not(any(loom, shuttle)))]
+mod recover;
 
 use std::fmt;
 use std::pin::Pin;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
-use folio_ledger::{CursorError, LedgerError, Position, ReadError, Unanswered};
+use folio_ledger::{CursorError, LedgerError, LedgerOpenError, Position, ReadError, Unanswered};
 
 use super::{AckError, Cause, ErrorKind, SubscribeError, TopicError, is_retryable_after_reopen};
 
@@ -40,6 +40,10 @@ pub(crate) enum TransactionError {
          end transactions sooner"
     )]
     TooManyHolds(usize),
+    #[error(
+        "the broker has used up its budget for writes to the metadata store; use fewer transactions for a while"
+    )]
+    OverBudget,
     #[error("transactions are not available {0}")]
     Unsupported(&'static str),
     #[error("the record {0:?} is damaged, or is from a later release")]
@@ -54,6 +58,10 @@ pub(crate) enum TransactionError {
     Ledger(#[from] LedgerError),
     #[error("failed to store the state of a transaction: {0}")]
     Cursor(#[from] CursorError),
+    #[error("failed to append to the journal of transactions: {0}")]
+    Journal(String),
+    #[error("{0}")]
+    Unopened(#[from] LedgerOpenError),
     #[error("{0}")]
     Read(#[from] ReadError),
     #[error("{0}")]
@@ -89,7 +97,8 @@ impl Cause for TransactionError {
             Self::Malformed(_) | Self::Store(StoreError::Damaged(_) | StoreError::Invalid(_)) => {
                 (ErrorKind::Storage, false)
             }
-            Self::Store(_) | Self::PartlyStored => (ErrorKind::Storage, true),
+            Self::OverBudget => (ErrorKind::LimitExceeded, true),
+            Self::Store(_) | Self::Journal(_) | Self::PartlyStored => (ErrorKind::Storage, true),
             Self::Interrupted
             | Self::Read(ReadError::Closed | ReadError::Fenced)
             | Self::Ledger(LedgerError::Closed | LedgerError::Fenced | LedgerError::Unanswered)
@@ -99,6 +108,7 @@ impl Cause for TransactionError {
             Self::Ledger(error) => error.classify(),
             Self::Cursor(error) => (ErrorKind::Storage, is_retryable_after_reopen(error)),
             Self::Read(error) => (ErrorKind::Storage, error.is_retryable()),
+            Self::Unopened(error) => error.classify(),
             Self::Topic(error) => error.classify(),
             Self::Subscribe(error) => error.classify(),
             Self::Ack(error) => error.classify(),

@@ -8,14 +8,21 @@ use folio_sync::Arc;
 use super::{ConsumerHandle, Inner, Subscription};
 use crate::dispatch::{ACKED, Acknowledgement, ConsumerState, ENTRIES, HoldEvents, REDELIVER};
 use crate::error::{AckError, TransactionError};
-use crate::transaction::TransactionState;
+use crate::transaction::{Participants, TransactionState};
 use crate::util::StdArc;
-use crate::util::task::spawn;
 
 /// A consumer that may acknowledge in transactions. Unlike its handle, this does not close it when dropped.
 pub(crate) struct Holder {
     subscription: Subscription,
     consumer: Arc<ConsumerState>,
+}
+
+/// How a change of a hold is stored.
+pub(crate) enum Storing {
+    /// It is among the additions that the topic's next write of its transactions stores.
+    WithTopic,
+    /// The cursor is being flushed, which also stores the additions up to the number `last_addition`.
+    WithCursor { flushed: Answer<PersistStatus, CursorError>, last_addition: u64 },
 }
 
 impl ConsumerHandle {
@@ -28,12 +35,13 @@ impl ConsumerHandle {
 }
 
 impl Holder {
-    /// Adds `acks` to the hold of `id`, and returns a future that completes once that is stored.
+    /// Adds `acks` to the hold of `id`, and starts storing that unless the topic must.
     pub(crate) fn hold(
         &self,
         id: u64,
         mut acks: Vec<Acknowledgement>,
-    ) -> Result<Answer<PersistStatus, CursorError>, TransactionError> {
+        participants: &Participants,
+    ) -> Result<Storing, TransactionError> {
         if self.consumer.is_shared && acks.iter().any(|ack| ack.is_cumulative) {
             return Err(AckError::Shared.into());
         }
@@ -52,7 +60,15 @@ impl Holder {
         if self.consumer.is_shared && inner.state.push_hold_events(events) {
             inner.demand(ACKED);
         }
-        Ok(ask(|done| self.subscription.flush(done)))
+
+        if participants.records.are_writes_costly()
+            && let Some(text) = inner.state.addition(id, &acks)
+            && participants.try_add(id, &inner.state.subscription, text, inner.state.property_bytes())
+        {
+            return Ok(Storing::WithTopic);
+        }
+        let last_addition = participants.last_addition();
+        Ok(Storing::WithCursor { flushed: ask(|done| self.subscription.flush(done)), last_addition })
     }
 }
 
@@ -62,33 +78,48 @@ impl Subscription {
         self.0.state.holders()
     }
 
-    /// Applies the `outcome` of `id` to its hold, and returns a future that completes once that is stored.
+    /// Returns the text of the hold of `id`, if it has an intact one.
+    pub(crate) fn hold_text(&self, id: u64) -> Option<String> {
+        self.0.state.hold_text(id)
+    }
+
+    /// Removes the property of a [released](Self::release) hold, so that it takes no room until the next flush.
+    ///
+    /// Each write of the cursor then has either the hold or its acknowledgements, unless it leaves some out.
+    pub(crate) fn unstore_hold_early(&self, id: u64) -> Result<(), CursorError> {
+        let state = &self.0.state;
+        if state.is_hold_damaged(id) || state.has_unstored_progress() {
+            Ok(())
+        } else {
+            state.unstore_hold(id)
+        }
+    }
+
+    /// Applies the `outcome` of `id` to its hold, and returns a future that stores that once it is polled.
     pub(crate) fn release(
         &self,
         id: u64,
         outcome: TransactionState,
-    ) -> Result<Answer<(), TransactionError>, CursorError> {
-        let state = Arc::clone(&self.0.state);
-        if let Err(error) = self.0.release(id, outcome) {
-            // A damaged hold must not keep the transaction's other subscriptions waiting.
-            return if state.is_hold_damaged(id) {
-                Ok(spawn(async move { Err(error.into()) }))
-            } else {
-                Err(error)
-            };
+    ) -> Result<impl Future<Output = Result<(), TransactionError>> + Send + use<>, CursorError> {
+        let released = self.0.release(id, outcome);
+        // A damaged hold must not keep the transaction's other subscriptions waiting.
+        if !self.0.state.is_hold_damaged(id) {
+            released.clone()?;
         }
 
-        let flushed = (outcome == TransactionState::Committed).then(|| ask(|done| self.flush(done)));
-        Ok(spawn(async move {
+        let subscription = self.clone();
+        Ok(async move {
+            released?;
+
             // Until the acknowledgements are stored, the hold lets the next owner make them again.
-            if let Some(flushed) = flushed
-                && flushed.await? != PersistStatus::Persisted
+            if outcome == TransactionState::Committed
+                && ask(|done| subscription.flush(done)).await? != PersistStatus::Persisted
             {
                 return Err(TransactionError::PartlyStored);
             }
             // If this is lost, the hold is released again, which changes nothing.
-            Ok(state.unstore_hold(id)?)
-        }))
+            Ok(subscription.0.state.unstore_hold(id)?)
+        })
     }
 }
 

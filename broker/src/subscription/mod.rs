@@ -31,6 +31,7 @@ use crate::util::StdArc;
 
 pub(crate) use self::expiry::BytesFrom;
 pub use self::handle::ConsumerHandle;
+pub(crate) use self::holds::Storing;
 pub(crate) use self::position::find_time;
 use self::position::reset;
 pub(crate) use self::properties::{from_cursor, to_cursor};

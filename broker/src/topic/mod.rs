@@ -36,7 +36,9 @@ pub(crate) use self::context::{SharedOptions, TopicContext};
 pub(crate) use self::replication::StreamRequest;
 pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
-pub(crate) use self::transactions::Confirmation;
+pub(crate) use self::transactions::{Confirmation, Urgency};
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::transactions::{LastWrite, store_aborted};
 
 /// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {

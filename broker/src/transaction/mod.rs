@@ -14,17 +14,29 @@
 //!    participants, and aborts a transaction that has timed out, so it depends on no other broker.
 //! 6. The record is **deleted** two minutes later, and a missing record means aborted. The record of a commit
 //!    therefore stays until each of its topics has confirmed step 5 with a fenced write.
+//!
+//! If the log can outlive the metadata, a commit is also appended to a [journal] between steps 4 and 5.
 
 mod joins;
+mod journal;
 mod participants;
 mod record;
 mod records;
 mod retirement;
 
+pub(crate) use self::journal::HeldMessages;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::journal::{
+    COMPLETE_DAYS, DAY_MS, Event, JOURNAL_PREFIX, JournalEntry, journal_day, open_untrimmed,
+};
 pub(crate) use self::participants::{CheckedEntries, Enlisted, Participants, Role};
 pub use self::participants::{TransactionGuard, TransactionStatus};
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::record::key as record_key;
 pub(crate) use self::record::{KEY_PREFIX, NEXT_ID_KEY, Record};
 pub use self::record::{TransactionInfo, TransactionState};
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::records::BLOCK_SIZE;
 pub(crate) use self::records::Records;
 
 /// The ledger property of a topic that has used transactions.

@@ -10,12 +10,15 @@
 //! the stable position, or listed as aborted, or committed. A check before the read is not enough, because a
 //! transaction can become a writer and append between the check and the read.
 
+mod additions;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
 use folio_ledger::{Answer, Entry, Position, Promise};
 use folio_sync::{Arc, Mutex};
 
+use self::additions::Additions;
 use super::{Record, Records, TransactionState, transaction_of};
 use crate::error::TransactionError;
 use crate::stall::STALL_AFTER;
@@ -72,12 +75,15 @@ pub(crate) struct CheckedEntries {
 struct Participant {
     /// The subscriptions in which the transaction may hold messages.
     subscriptions: BTreeSet<String>,
+    additions: Additions,
     /// Whether the record names the topic.
     is_joined: bool,
     /// Whether the topic has stored the transaction as a writer. Only then can the transaction have entries.
     is_stored: bool,
     /// Whether the topic has started to apply the outcome, and so refuses new guards.
     is_ending: bool,
+    /// Whether a journal has the commit, with the holds in this topic.
+    is_journaled: bool,
     /// Whether a poll of the record is in flight.
     is_polling: bool,
     polls: u32,
@@ -101,6 +107,8 @@ struct State {
     aborted: HashSet<u64>,
     committed_writers: u64,
     aborted_writers: u64,
+    /// The number of the latest [addition](additions) to a hold.
+    last_addition: u64,
 }
 
 /// The transactions of one topic, shared by its producers and everything that reads its log.
@@ -160,6 +168,7 @@ impl Participants {
             aborted: HashSet::new(),
             committed_writers: 0,
             aborted_writers: 0,
+            last_addition: 0,
         };
         Self { records, state: Mutex::new(state) }
     }
@@ -256,6 +265,18 @@ impl Participants {
         Some(drained)
     }
 
+    /// Returns `true` if the commit of the participant `id` must be journaled before the topic applies it.
+    pub(crate) fn must_journal(&self, id: u64) -> bool {
+        self.records.has_journal()
+            && self.state.lock().by_id.get(&id).is_some_and(|participant| !participant.is_journaled)
+    }
+
+    pub(crate) fn on_journaled(&self, id: u64) {
+        if let Some(participant) = self.state.lock().by_id.get_mut(&id) {
+            participant.is_journaled = true;
+        }
+    }
+
     /// Returns `true` if `id` is a writer that may have entries, and is not listed as aborted.
     pub(crate) fn has_unlisted_entries(&self, id: u64) -> bool {
         let state = self.state.lock();
@@ -302,6 +323,7 @@ impl Participants {
         let mut holders = Vec::new();
 
         for (id, participant) in &mut state.by_id {
+            participant.additions.remove_subscription(subscription);
             if participant.subscriptions.remove(subscription) {
                 holders.push(*id);
             }

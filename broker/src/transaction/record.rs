@@ -62,7 +62,7 @@ pub(crate) struct Record {
 }
 
 /// Returns the metadata key of the transaction `id`. The padding makes keys sort like IDs.
-pub(super) fn key(id: u64) -> String {
+pub(crate) fn key(id: u64) -> String {
     format!("{KEY_PREFIX}{id:020}")
 }
 
@@ -80,7 +80,7 @@ impl Record {
         }
     }
 
-    pub(super) fn encode(&self) -> Result<Bytes, TransactionError> {
+    pub(crate) fn encode(&self) -> Result<Bytes, TransactionError> {
         let info = &self.info;
         let too_large = || TransactionError::TooManyTopics(MAX_VALUE_BYTES);
 
@@ -97,7 +97,7 @@ impl Record {
     }
 
     /// Decodes the record of the transaction `id`. Returns `None` if it is malformed or has another version.
-    pub(super) fn decode(id: u64, bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(id: u64, bytes: &[u8]) -> Option<Self> {
         let (&[VERSION, state, is_transient], mut bytes) = bytes.split_first_chunk()? else { return None };
         let begun_at_ms = bytes.try_get_u64_le().ok()?;
         let deadline_ms = bytes.try_get_u64_le().ok()?;

@@ -5,25 +5,34 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_ledger::ask;
-use folio_ledger::storage::{Change, Expected, MetadataStore, StoreError};
+use folio_ledger::storage::{Change, Durability, Expected, MetadataStore, StoreError};
+use folio_ledger::{LedgerFactory, ask};
 use folio_sync::time::Clock;
+use folio_sync::timers::Timers;
 use folio_sync::{Arc, Mutex};
 
 use super::joins::JoinRound;
+use super::journal::{Event, HeldMessages, Journal, JournalEntry};
 use super::record::key;
 use super::retirement::Retirement;
 use super::{NEXT_ID_KEY, Record, TransactionInfo, TransactionState};
 use crate::error::TransactionError;
 use crate::options::TransactionOptions;
 use crate::util::lock::AsyncLock;
+use crate::util::retry::sleep;
 use crate::util::time::{millis, unix_millis};
 
 /// The number of IDs that are reserved at a time.
 ///
 /// A block starts at the time in milliseconds multiplied by this size, or later. IDs are therefore not repeated
 /// even if a repair loses the counter. Repeating the ID of an aborted transaction would hide new messages.
-pub(super) const BLOCK_SIZE: u64 = 1_024;
+pub(crate) const BLOCK_SIZE: u64 = 1_024;
+/// How long a block is used, so that a repair finds it among the recent entries of the journals.
+const BLOCK_LIFETIME_MS: u64 = 60 * 60 * 1_000;
+/// The store's [debt](MetadataStore::write_debt) beyond which transactions wait. Cursors are slowed down first.
+const MAX_WRITE_DEBT: Duration = Duration::from_secs(120);
+/// How long an operation waits for the debt to fall, before it is refused.
+const MAX_ADMISSION_TIME: Duration = Duration::from_secs(10);
 /// The number of attempts at a write that other brokers compete for.
 const MAX_ATTEMPTS: u32 = 64;
 /// The number of attempts that a write with an unknown result uses up.
@@ -32,7 +41,10 @@ const COST_OF_FAILURE: u32 = MAX_ATTEMPTS / 3;
 /// A broker's access to the records.
 pub(crate) struct Records {
     pub(super) metadata: Arc<dyn MetadataStore>,
+    /// `None` unless the log can outlive the metadata.
+    journal: Option<Journal>,
     clock: Arc<dyn Clock>,
+    timers: Arc<dyn Timers>,
     options: TransactionOptions,
     /// Whether no other broker uses the stores.
     is_sole_user: bool,
@@ -56,14 +68,18 @@ struct Local {
 
 impl Records {
     pub(crate) fn new(
-        metadata: Arc<dyn MetadataStore>,
+        factory: &LedgerFactory,
         clock: Arc<dyn Clock>,
+        timers: Arc<dyn Timers>,
         options: TransactionOptions,
         is_sole_user: bool,
     ) -> Self {
+        let is_replicated = factory.parts().log.capabilities().durability == Durability::Replicated;
         Self {
-            metadata,
+            metadata: Arc::clone(&factory.parts().metadata),
+            journal: is_replicated.then(|| Journal::new(factory.clone())),
             clock,
+            timers,
             options,
             is_sole_user,
             local: Mutex::default(),
@@ -75,6 +91,49 @@ impl Records {
 
     pub(crate) fn now_ms(&self) -> u64 {
         unix_millis(&*self.clock)
+    }
+
+    /// Returns `true` if commits must be [journaled](Self::journal_commit).
+    pub(crate) fn has_journal(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    /// Returns `true` if the store keeps a history, so that each byte that is written takes space for a while.
+    pub(crate) fn are_writes_costly(&self) -> bool {
+        self.metadata.limits().cursor_budget.is_some()
+    }
+
+    /// Appends the commit of `id` with some of its `holds` to the journal, if there is one.
+    pub(crate) async fn journal_commit(
+        &self,
+        id: u64,
+        holds: Vec<HeldMessages>,
+    ) -> Result<(), TransactionError> {
+        self.append_to_journal(Event::Committed { id, holds }).await
+    }
+
+    async fn append_to_journal(&self, event: Event) -> Result<(), TransactionError> {
+        let Some(journal) = &self.journal else { return Ok(()) };
+        journal.append(&JournalEntry { time_ms: self.now_ms(), event }).await
+    }
+
+    /// Waits until the store's budget allows a transaction to write more. Fails at once if that would take too long.
+    ///
+    /// The end of a transaction never waits, because it causes a bounded number of writes.
+    pub(crate) async fn admit(&self) -> Result<(), TransactionError> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let excess = self.metadata.write_debt().saturating_sub(MAX_WRITE_DEBT);
+            if excess.is_zero() {
+                return Ok(());
+            }
+
+            waited = waited.saturating_add(excess);
+            if waited > MAX_ADMISSION_TIME {
+                return Err(TransactionError::OverBudget);
+            }
+            sleep(&*self.timers, excess).await?;
+        }
     }
 
     /// Returns the number of transactions that this broker has begun, and that it has not seen end.
@@ -115,7 +174,9 @@ impl Records {
         let mut attempts = 0;
 
         loop {
-            if let Some(id) = self.local.lock().unused_ids.next() {
+            let next = self.local.lock().unused_ids.next();
+            let is_recent = |id: &u64| self.now_ms().saturating_sub(id / BLOCK_SIZE) < BLOCK_LIFETIME_MS;
+            if let Some(id) = next.filter(is_recent) {
                 return Ok(id);
             }
 
@@ -132,9 +193,12 @@ impl Records {
 
             let value = Bytes::copy_from_slice(&end.to_le_bytes());
             if self.try_write(NEXT_ID_KEY.to_owned(), expected, value, &mut attempts).await? {
+                self.append_to_journal(Event::Reserved(first..end)).await?;
+
                 let mut local = self.local.lock();
-                local.unused_ids = first..end;
+                local.unused_ids = first + 1..end;
                 local.first_id.get_or_insert(first);
+                return Ok(first);
             }
         }
     }
@@ -153,6 +217,7 @@ impl Records {
             return Err(TransactionError::Timeout(max_timeout));
         }
 
+        self.admit().await?;
         let id = self.next_id().await?;
         let info = TransactionInfo {
             id,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_ledger::{Answer, LedgerError, Promise};
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::{Job, unwind};
 
@@ -46,6 +47,13 @@ pub(crate) fn schedule(
         unwind::discard(payload);
         None
     })
+}
+
+/// Returns a future that completes after `delay`. It fails if `timers` has stopped.
+pub(crate) fn sleep(timers: &dyn Timers, delay: Duration) -> Answer<(), LedgerError> {
+    let (promise, elapsed) = Promise::new();
+    schedule(timers, delay, move || promise.complete(Ok(())));
+    elapsed
 }
 
 /// Cancels `timer` if it has not fired. A panic is caught.

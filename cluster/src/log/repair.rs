@@ -116,11 +116,12 @@ impl Log {
         store: &dyn LogStorage,
     ) -> Result<(RepairReport, BTreeSet<String>), Failure> {
         let known_groups: BTreeSet<_> = plan.last_ids.keys().cloned().collect();
-        let Placement { salvages, by_group, .. } = Placement::new(&mut plan);
+        let Placement { salvages, by_group, has_diverged, .. } = Placement::new(&mut plan);
         let Plan { updates, seals, last_ids, mut report, .. } = plan;
 
         // Once the rows match the bucket, a repetition finds nothing missing.
         notes::merge_losses(self, &mut report).await?;
+        report.has_diverged = notes::merge_divergence(self, has_diverged).await?;
         let new_groups = last_ids.keys().filter(|group| !known_groups.contains(*group));
         report.rebuilt = self.merge_rebuilt(new_groups.cloned().collect()).await?;
         report.rebuilt.retain(|group| last_ids.contains_key(group));

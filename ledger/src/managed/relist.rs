@@ -27,7 +27,8 @@ const ID_MARGIN: i64 = 1_000_000_000;
 ///
 /// This is the last step of repairing stores that cannot be [copied](crate::repair()). No factory may use them.
 /// `groups` must name the log's groups, and all its ledgers must be closed. A group without a record becomes a
-/// managed ledger. With `must_hold`, all are [held](crate::SalvagedLedger::must_hold).
+/// managed ledger. With `must_hold`, all are [held](crate::SalvagedLedger::must_hold). The ledgers that one managed
+/// ledger had not listed as closed all get the same close time, which is the current time.
 ///
 /// Returns the managed ledgers that were changed, and for each whether it got a new record.
 ///

@@ -32,6 +32,8 @@ pub struct RepairReport {
     pub rebuilt: Vec<String>,
     /// The managed ledgers, in order, that have a filler for lost entries, and so keep their positions.
     pub filled: Vec<String>,
+    /// Whether the outdated metadata was used before the repair, so that one position may have named two entries.
+    pub has_diverged: bool,
 }
 
 impl RepairReport {

@@ -7,7 +7,7 @@ mod stores;
 #[cfg(test)]
 mod tests;
 
-use folio_broker::StoredSnapshots;
+use folio_broker::{StoredSnapshots, TransactionCoordinator};
 use folio_cluster::{Cluster, ClusterBuilder};
 use folio_ledger::{LedgerFactory, RepairReport, StoredLedger, ask, wait};
 use folio_service::error::Error;
@@ -15,14 +15,15 @@ use folio_service::error::Error;
 use self::catalog::repair_catalog;
 use self::partitions::restore_partitions;
 use self::stores::{may_be_outdated, store_error, with_catalog, with_factory};
-use super::losses::{LOST_TRANSACTIONS, describe_lost_blocks, lost_snapshot};
+use super::losses::{describe_lost_blocks, lost_snapshot};
 use crate::builder::ServerBuilder;
 
 impl ServerBuilder {
     /// Repairs the cluster that `storageUrl` and `etcdEndpoints` name, as `folio repair` does.
     ///
     /// In addition to [`ClusterBuilder::repair`](folio_cluster::ClusterBuilder::repair), it gives partitioned
-    /// topics the partitions that were added after etcd's state. Like [`repair`](crate::repair()), it replaces damaged
+    /// topics the partitions that were added after etcd's state, and transactions their outcomes.
+    /// Like [`repair`](crate::repair()), it replaces damaged
     /// settings, and holds the topics that depend on them. No broker may be running.
     ///
     /// # Errors
@@ -58,13 +59,15 @@ fn repair_topics(cluster: &Cluster, report: &mut RepairReport) -> Result<(), Err
         // This goes first, because a damaged catalogue cannot be loaded.
         repair_catalog(factory, &ledgers, report)?;
         with_catalog(cluster, |catalog| restore_partitions(catalog, &ledgers, report))?;
-        restore_compaction(factory, &ledgers, report)
+        restore_compaction(factory, &ledgers, report)?;
+
+        if was_outdated {
+            wait(TransactionCoordinator::recover(factory, &ledgers, report))?;
+        }
+        Ok(())
     })?;
 
     describe_lost_blocks(report);
-    if was_outdated {
-        report.other_losses.push(LOST_TRANSACTIONS.to_owned());
-    }
     Ok(())
 }
 

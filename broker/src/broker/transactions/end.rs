@@ -7,13 +7,20 @@ use folio_sync::Arc;
 
 use crate::broker::Broker;
 use crate::error::{TopicError, TransactionError};
-use crate::topic::{Confirmation, TopicState};
-use crate::transaction::{Record, TransactionState};
+use crate::topic::{Confirmation, TopicState, Urgency};
+use crate::transaction::{KEY_PREFIX, Record, TransactionState};
 use crate::util::retry::{cancel, schedule};
 use crate::util::task::spawn;
 
 /// How long the end of a transaction waits for its topics. An unreachable topic finds the outcome by polling.
 const RESOLVE_TIME: Duration = Duration::from_secs(3);
+
+/// The topics of an ended transaction.
+struct Topics {
+    local: Vec<String>,
+    /// Whether all topics of other brokers have confirmed the outcome, if there are any.
+    remote: Option<Answer<bool, TransactionError>>,
+}
 
 impl Broker {
     /// Ends the transaction `id`, and applies its actual outcome. Fails if the outcome is not `wanted`.
@@ -26,6 +33,12 @@ impl Broker {
         let result = if record.info.state == wanted { Ok(()) } else { Err(record.ended()) };
         self.schedule_maintenance();
 
+        // Other brokers start first, so that they do not wait for the journal.
+        let topics = self.start_resolving(&record);
+        if record.info.state == TransactionState::Committed && self.records().has_journal() {
+            self.journal_commit(id, &topics.local).await?;
+        }
+
         // The decision is stored, so neither a slow topic nor a failed topic changes the result.
         let (promise, applied) = Promise::<(), TransactionError>::new();
         let promise = Arc::new(promise);
@@ -34,7 +47,7 @@ impl Broker {
 
         let broker = self.clone();
         detach(async move {
-            let confirmations = broker.resolve(&record).await;
+            let confirmations = broker.resolve(&record, topics).await;
             if let Some(timer) = timer {
                 cancel(broker.timers(), timer);
             }
@@ -48,20 +61,51 @@ impl Broker {
         result
     }
 
-    /// Applies the outcome of `record` to all its topics.
-    ///
-    /// Returns the confirmations of the local topics, or `None` if any topic has failed.
-    async fn resolve(&self, record: &Record) -> Option<Vec<Confirmation>> {
+    /// Makes the other brokers apply the outcome of `record` to their topics.
+    fn start_resolving(&self, record: &Record) -> Topics {
         // Without a resolver, this broker opens every topic itself.
         let is_local =
             |name: &String| self.0.resolver.get().is_none() || self.0.registry.lock().is_open(name);
         let (local, remote): (Vec<_>, Vec<_>) = record.info.topics.iter().cloned().partition(is_local);
 
-        // The local topics start first, so that they do not wait for other brokers.
-        let local: Vec<_> = local.into_iter().map(|name| self.resolve_locally(name, record)).collect();
-        let mut is_complete = match self.0.resolver.get() {
-            Some(resolver) if !remote.is_empty() => resolver(record.info.id, remote).await,
-            _ => true,
+        let resolver = self.0.resolver.get().filter(|_| !remote.is_empty());
+        let calls = resolver.map(|resolver| resolver(record.info.id, remote));
+        Topics { local, remote: calls.map(|calls| spawn(async move { Ok(calls.await) })) }
+    }
+
+    /// Appends the commit of `id` to the journal, with its holds in the open ones of the `local` topics.
+    ///
+    /// The other topics append it themselves, but the client's answer does not wait for them.
+    async fn journal_commit(&self, id: u64, local: &[String]) -> Result<(), TransactionError> {
+        let mut holds = Vec::new();
+        let mut included = Vec::new();
+
+        for name in local {
+            let is_open = self.0.registry.lock().is_open(name);
+            if is_open
+                && let Ok(topic) = ask(|done| self.get_topic(name, false, done)).await
+                && let Ok(held) = TopicState::held_by(&topic.0, id).await
+            {
+                holds.extend(held);
+                included.push(topic);
+            }
+        }
+
+        self.records().journal_commit(id, holds).await?;
+        for topic in included {
+            topic.0.on_journaled(id);
+        }
+        Ok(())
+    }
+
+    /// Applies the outcome of `record` to its local `topics`, and waits for the others.
+    ///
+    /// Returns the confirmations of the local topics, or `None` if any topic has failed.
+    async fn resolve(&self, record: &Record, topics: Topics) -> Option<Vec<Confirmation>> {
+        let local: Vec<_> = topics.local.into_iter().map(|name| self.resolve_locally(name, record)).collect();
+        let mut is_complete = match topics.remote {
+            Some(resolved) => resolved.await.unwrap_or(false),
+            None => true,
         };
 
         let mut confirmations = Vec::new();
@@ -87,7 +131,7 @@ impl Broker {
 
         spawn(async move {
             match ask(|done| broker.get_topic(&name, false, done)).await {
-                Ok(topic) => TopicState::resolve(&topic.0, id, outcome).await.map(Some),
+                Ok(topic) => TopicState::resolve(&topic.0, id, outcome, Urgency::Deferrable).await.map(Some),
                 Err(TopicError::Open(LedgerOpenError::NotFound)) => Ok(None),
                 Err(error) => Err(error.into()),
             }
@@ -130,11 +174,16 @@ impl Broker {
 
     /// Finishes the records of transactions that ended long ago. Continues after a failure, and returns it.
     async fn finish_abandoned(&self) -> Result<(), TransactionError> {
+        // Otherwise each broker would list the records of all.
+        if !self.is_assigned(KEY_PREFIX) {
+            return Ok(());
+        }
+
         let mut result = Ok(());
         for id in self.records().unfinished().await? {
             match self.records().abandoned(id).await {
                 Ok(Some(record)) if record.info.state == TransactionState::Committed => {
-                    let confirmations = self.resolve(&record).await;
+                    let confirmations = self.resolve(&record, self.start_resolving(&record)).await;
                     self.finish(&record, confirmations).await;
                 }
                 Ok(Some(record)) => self.records().finish(&record),

@@ -85,7 +85,7 @@ impl Hold {
     }
 
     /// Holds `indexes` of the batch at `position`, and returns all of its indexes that are then held.
-    fn add_indexes(&mut self, position: Position, batch_size: u32, indexes: &[u64]) -> &[u64] {
+    pub(super) fn add_indexes(&mut self, position: Position, batch_size: u32, indexes: &[u64]) -> &[u64] {
         let held = self.batches.entry(position).or_default();
         held.batch_size = held.batch_size.max(batch_size);
         held.mask = mask::union(&held.mask, indexes);

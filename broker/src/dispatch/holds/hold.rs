@@ -77,6 +77,32 @@ impl Hold {
         }
     }
 
+    /// Returns what is held individually of the entries at `positions`.
+    pub(super) fn part(&self, positions: impl Iterator<Item = Position>) -> Self {
+        let mut part = Self::default();
+        for position in positions {
+            if self.has_entry(position) {
+                part.add_entry(position);
+            } else if let Some(held) = self.batches.get(&position) {
+                part.batches.insert(position, held.clone());
+            }
+        }
+        part
+    }
+
+    /// Adds a [`part`](Self::part) of the same hold, which may be older or newer.
+    pub(super) fn merge(&mut self, part: &Self) {
+        for (&position, held) in &part.batches {
+            if !self.has_entry(position) {
+                self.add_indexes(position, held.batch_size, &held.mask);
+            }
+        }
+        for position in part.entries() {
+            self.batches.remove(&position);
+            self.add_entry(position);
+        }
+    }
+
     /// Returns the entries that are held individually and whole.
     pub(super) fn entries(&self) -> impl Iterator<Item = Position> {
         self.runs

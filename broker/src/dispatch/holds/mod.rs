@@ -6,6 +6,8 @@
 mod claim;
 mod hold;
 mod release;
+#[cfg(not(any(loom, shuttle)))]
+mod replay;
 mod stored;
 
 use std::collections::BTreeMap;
@@ -23,6 +25,8 @@ use crate::util::mask;
 pub use self::claim::Acknowledgement;
 pub(crate) use self::hold::Indexes;
 pub(crate) use self::release::{HoldEvents, Returned};
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::replay::acknowledge_stored;
 pub(crate) use self::stored::stored_holders;
 
 #[derive(Default)]

@@ -27,7 +27,7 @@ pub(crate) struct HoldEvents {
 }
 
 /// Ignores the error for an entry that a repair has removed from the end of its ledger.
-fn ignore_missing<T>(result: Result<T, CursorError>) -> Result<(), CursorError> {
+pub(super) fn ignore_missing<T>(result: Result<T, CursorError>) -> Result<(), CursorError> {
     match result {
         Ok(_) | Err(CursorError::NoSuchEntry(_)) => Ok(()),
         Err(error) => Err(error),

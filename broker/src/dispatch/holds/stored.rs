@@ -3,8 +3,8 @@
 use folio_ledger::storage::StoreError;
 use folio_ledger::{CursorError, LedgerError, MAX_PROPERTIES_BYTES, Properties};
 
-use super::Holds;
 use super::hold::Hold;
+use super::{Acknowledgement, Holds};
 use crate::dispatch::batches::Copies;
 use crate::dispatch::{DispatchState, subscription_event};
 use crate::error::TransactionError;
@@ -16,6 +16,8 @@ const COPIES_PROPERTY: &str = "folio.copies";
 const MAX_COPIES_BYTES: usize = 4 << 10;
 /// The length to which the stored copies are padded, so that their summary always fits.
 const SUMMARY_BYTES: usize = 128;
+/// Follows the text of each addition to a hold.
+const ADDITION_END: char = ';';
 /// Stands for the transaction of a hold whose name is damaged.
 const UNKNOWN_ID: u64 = u64::MAX;
 
@@ -44,7 +46,7 @@ impl DispatchState {
         let properties = self.cursor.properties();
         for (name, text) in properties.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
             let id = holder(name);
-            let hold = id.and_then(|_| Hold::parse(text)).unwrap_or_else(|| {
+            let hold = id.and_then(|id| self.restore_hold(id, text)).unwrap_or_else(|| {
                 subscription_event!(error, self, property = name, "a transaction's hold is damaged");
                 Hold::damaged()
             });
@@ -60,6 +62,40 @@ impl DispatchState {
             holds.last = holds.last.max(copies.last());
             holds.copies = copies;
         }
+    }
+
+    /// Parses the stored hold of `id`, with the additions that its topic has stored. Returns `None` if it is damaged.
+    fn restore_hold(&self, id: u64, text: &str) -> Option<Hold> {
+        let mut hold = Hold::parse(text)?;
+
+        let participants = self.delivery_limits.participants();
+        let additions = participants.and_then(|all| all.restored_additions(id, &self.subscription));
+        for addition in additions.iter().flat_map(|text| text.split_terminator(ADDITION_END)) {
+            hold.merge(&Hold::parse(addition)?);
+        }
+        Some(hold)
+    }
+
+    /// Returns the text of what `acks` have added to the hold of `id`, or `None` if only a flush can store that.
+    pub(crate) fn addition(&self, id: u64, acks: &[Acknowledgement]) -> Option<String> {
+        let holds = self.lock_holds();
+        // The record of the copies must be stored with the acknowledgements that have changed it.
+        if holds.copies.last().is_some() || acks.iter().any(|ack| ack.is_cumulative) {
+            return None;
+        }
+
+        let part = holds.by_id.get(&id)?.part(acks.iter().map(|ack| ack.position));
+        Some(format!("{part}{ADDITION_END}"))
+    }
+
+    /// Returns the text of the hold of `id`, if it has an intact one.
+    pub(crate) fn hold_text(&self, id: u64) -> Option<String> {
+        self.lock_holds().by_id.get(&id).filter(|hold| !hold.is_damaged()).map(Hold::to_string)
+    }
+
+    /// Returns the size of the cursor's properties, all of which each write of the cursor repeats.
+    pub(crate) fn property_bytes(&self) -> usize {
+        self.cursor.properties().iter().map(|(name, value)| name.len() + value.len()).sum()
     }
 
     /// Fails if a hold is damaged. Nothing may be delivered then, because any message may have been processed.

@@ -7,18 +7,22 @@ mod shards;
 mod store;
 mod visible;
 
-use folio_ledger::ManagedLedger;
+use folio_ledger::{ManagedLedger, PersistStatus};
 use folio_sync::Arc;
 use folio_sync::atomic::AtomicBool;
 
-pub(crate) use self::resolve::Confirmation;
+pub(crate) use self::resolve::{Confirmation, Urgency};
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::shards::store_aborted;
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::store::LastWrite;
 use self::store::{Cursors, Store};
 use super::{Topic, TopicState};
 use crate::dispatch::Acknowledgement;
 use crate::error::{AckError, Error, TopicError, TransactionError};
 use crate::options::PayloadFormat;
 use crate::publish::PendingPublish;
-use crate::subscription::ConsumerHandle;
+use crate::subscription::{ConsumerHandle, Storing};
 use crate::transaction::{
     Enlisted, Participants, Records, Role, TransactionGuard, TransactionState, TransactionStatus,
 };
@@ -89,7 +93,10 @@ impl Topic {
         let topic = StdArc::clone(&self.0);
         let name = self.name().to_owned();
 
-        let joined = spawn(async move { TopicState::enlist(&topic, id, Role::Writer).await.map(drop) });
+        let joined = spawn(async move {
+            topic.context.records.admit().await?;
+            TopicState::enlist(&topic, id, Role::Writer).await.map(drop)
+        });
         async move { joined.await.map_err(Error::of_topic(&name)) }
     }
 
@@ -123,14 +130,23 @@ impl Topic {
                 return Err(TransactionError::Ack(AckError::Closed));
             }
             let holder = holder?;
+            topic.context.records.admit().await?;
 
             // The guard delays the outcome until the hold exists, so that the outcome releases the hold.
             let guard = TopicState::enlist(&topic, id, Role::Holder).await?;
-            topic.transactions().participants.add_holder(id, &subscription);
-            let flushed = holder.hold(id, acks)?;
+            let Transactions { participants, store, .. } = topic.transactions();
+            participants.add_holder(id, &subscription);
+            let storing = holder.hold(id, acks, participants)?;
             drop(guard);
 
-            flushed.await?;
+            match storing {
+                Storing::WithTopic => Store::write(store, None).await?,
+                Storing::WithCursor { flushed, last_addition } => {
+                    if flushed.await? == PersistStatus::Persisted {
+                        participants.on_flushed(id, &subscription, last_addition);
+                    }
+                }
+            }
             Ok(())
         });
 

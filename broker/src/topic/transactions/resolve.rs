@@ -1,15 +1,30 @@
 //! Applies the outcomes of transactions to a topic.
 
+use std::time::Duration;
+
 use folio_ledger::{Answer, CursorError, Promise, ask, detach};
 use folio_sync::Arc;
 
 use super::Transactions;
 use super::store::Store;
 use crate::error::{Error, SubscribeError, TransactionError};
+use crate::subscription::Subscription;
 use crate::topic::{Topic, TopicState};
-use crate::transaction::TransactionState;
+use crate::transaction::{HeldMessages, TransactionState};
 use crate::util::StdArc;
+use crate::util::retry::sleep;
 use crate::util::task::spawn;
+
+/// The period at whose end the deferred confirmations of a topic share their writes.
+const CONFIRMATION_PERIOD_MS: u64 = 1_000;
+
+/// Whether anyone waits for a [`Confirmation`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Awaited,
+    /// The confirmation may wait for others, if that saves costly writes.
+    Deferrable,
+}
 
 /// Completes when the topic has stored an outcome, so that no later owner needs the transaction's record.
 pub(crate) type Confirmation = Answer<(), TransactionError>;
@@ -41,12 +56,19 @@ impl TopicState {
         this: &StdArc<Self>,
         id: u64,
         outcome: TransactionState,
+        urgency: Urgency,
     ) -> Result<Confirmation, TransactionError> {
         let Transactions { participants, store, .. } = this.transactions();
 
         // Even for an unknown transaction, only a fenced write shows that no later owner needs the record.
         let Some(drained) = participants.close(id) else { return Ok(Store::write(store, None)) };
         drained.await?;
+
+        // A commit that anyone has seen must survive the loss of its record.
+        if outcome == TransactionState::Committed && participants.must_journal(id) {
+            participants.records.journal_commit(id, Self::held_by(this, id).await?).await?;
+            participants.on_journaled(id);
+        }
 
         // Readers must know of an abort before the transaction's entries become readable.
         if outcome == TransactionState::Aborted {
@@ -72,18 +94,33 @@ impl TopicState {
             this.wake_readers();
         }
 
+        let subscriptions = Self::subscriptions_of(this, id).await?;
+        let is_deferred = urgency == Urgency::Deferrable
+            && participants.records.are_writes_costly()
+            && subscriptions.iter().all(|(name, _)| participants.has_flushed_whole(id, name));
+
         let mut releases = Vec::new();
-        for name in participants.subscriptions_of(id) {
-            match ask(|done| Self::subscription(this, &name, (None, done))).await {
-                Ok(subscription) => releases.push(subscription.release(id, outcome)?),
-                Err(SubscribeError::Cursor(CursorError::NotFound | CursorError::Deleted)) => {}
-                Err(error) => return Err(error.into()),
+        for (_, subscription) in subscriptions {
+            releases.push(subscription.release(id, outcome)?);
+            if is_deferred {
+                subscription.unstore_hold_early(id)?;
             }
         }
 
-        let written = Store::write(store, None);
+        let period_ended = is_deferred.then(|| {
+            let left_ms = CONFIRMATION_PERIOD_MS - participants.records.now_ms() % CONFIRMATION_PERIOD_MS;
+            sleep(&*this.context.timers, Duration::from_millis(left_ms))
+        });
+
+        let store = Arc::clone(store);
         let participants = Arc::clone(participants);
         Ok(spawn(async move {
+            if let Some(period_ended) = period_ended {
+                period_ended.await?;
+            }
+
+            let releases: Vec<_> = releases.into_iter().map(spawn).collect();
+            let written = Store::write(&store, None);
             for release in releases {
                 release.await?;
             }
@@ -93,6 +130,38 @@ impl TopicState {
             participants.remove(id);
             Ok(())
         }))
+    }
+
+    /// Opens the subscriptions in which the transaction `id` may hold messages, and returns each with its name.
+    async fn subscriptions_of(
+        this: &StdArc<Self>,
+        id: u64,
+    ) -> Result<Vec<(String, Subscription)>, TransactionError> {
+        let mut subscriptions = Vec::new();
+        for name in this.transactions().participants.subscriptions_of(id) {
+            match ask(|done| Self::subscription(this, &name, (None, done))).await {
+                Ok(subscription) => subscriptions.push((name, subscription)),
+                Err(SubscribeError::Cursor(CursorError::NotFound | CursorError::Deleted)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(subscriptions)
+    }
+
+    /// Returns the messages that the transaction `id` holds in the topic.
+    pub(crate) async fn held_by(this: &StdArc<Self>, id: u64) -> Result<Vec<HeldMessages>, TransactionError> {
+        let mut holds = Vec::new();
+        for (name, subscription) in Self::subscriptions_of(this, id).await? {
+            if let Some(text) = subscription.hold_text(id) {
+                holds.push(HeldMessages { topic: this.ledger.name().to_owned(), subscription: name, text });
+            }
+        }
+        Ok(holds)
+    }
+
+    /// Notes that a journal has the commit of `id`, with what it [holds](Self::held_by) in the topic.
+    pub(crate) fn on_journaled(&self, id: u64) {
+        self.transactions().participants.on_journaled(id);
     }
 
     /// Reads the record of `id`, applies its outcome and waits for the confirmation. Fails if it is open.
@@ -109,7 +178,7 @@ impl TopicState {
             Err(error) => return Err(error),
         };
 
-        let confirmation = Self::resolve(this, id, outcome).await?;
+        let confirmation = Self::resolve(this, id, outcome, Urgency::Awaited).await?;
         confirmation.await
     }
 

@@ -4,8 +4,9 @@
 //! shard, and a shard is deleted once all ledgers that can have its transactions' entries are trimmed.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
-use folio_ledger::{CursorError, CursorInfo, Position, ask};
+use folio_ledger::{CursorError, CursorInfo, Position, Properties, ask};
 
 use super::rows;
 use super::store::{Store, cursor_properties};
@@ -43,8 +44,7 @@ impl Shard {
 
     /// Stores the shard, and moves its cursor to the end of the log.
     async fn write(&mut self, store: &Store) -> Result<(), CursorError> {
-        let properties =
-            cursor_properties([(ABORTED, self.ids.clone()), (LAST_LEDGER, self.last_ledger.to_string())]);
+        let properties = shard_properties(self.ids.clone(), self.last_ledger);
         let cursor = store.open_cursor(&self.name, properties.clone()).await?;
 
         // Read before the cursor moves, so that `position` is never ahead of the cursor.
@@ -56,6 +56,35 @@ impl Shard {
         self.position = log_end;
         Ok(())
     }
+}
+
+fn shard_properties(ids: String, last_ledger: i64) -> Properties {
+    cursor_properties([(ABORTED, ids), (LAST_LEDGER, last_ledger.to_string())])
+}
+
+/// Adds shards with the aborted transactions `ids` to a topic that no broker has open.
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) async fn store_aborted<T: Send + 'static>(
+    ledger: &folio_ledger::ManagedLedger<T>,
+    ids: &[u64],
+) -> Result<(), CursorError> {
+    let last_ledger = ledger.ledger_sizes().last().map_or(i64::MAX, |(ledger, ..)| *ledger);
+
+    for ids in ids.chunks(MAX_IDS_PER_WRITE) {
+        let mut text = String::new();
+        let mut previous = [0];
+        for id in ids {
+            rows::push(&mut text, &mut previous, [id.cast_signed()]);
+        }
+
+        let name = CursorKind::Transactions.unused_name(ledger, &ids[0].to_string())?;
+        let properties = shard_properties(text, last_ledger);
+        let options =
+            folio_ledger::CursorOptions { first: Position::LATEST, properties, ..Default::default() };
+        let cursor = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
+        ask(|done| cursor.close(done)).await?;
+    }
+    Ok(())
 }
 
 /// The shards of one topic.
@@ -132,6 +161,16 @@ impl Shards {
         written
     }
 
+    /// Returns the IDs of a `deleted` shard that no other has. A repair lists an ID again if it adds entries.
+    fn only_in(&self, deleted: &Shard) -> HashSet<u64> {
+        let mut ids: HashSet<_> = deleted.parse_ids().into_iter().flatten().collect();
+        let later = self.list.iter().filter(|shard| shard.last_ledger > deleted.last_ledger);
+        for id in later.filter_map(Shard::parse_ids).flatten() {
+            ids.remove(&id);
+        }
+        ids
+    }
+
     /// Deletes the shards whose ledgers are trimmed, and moves the other cursors to the end of the log.
     pub(super) async fn maintain(&mut self, store: &Store) -> Result<(), CursorError> {
         // Deletion lags by one maintenance, because a read of a ledger that was just trimmed may be in flight.
@@ -146,7 +185,7 @@ impl Shards {
                 }
 
                 let deleted = self.list.remove(index);
-                store.participants.unlist_aborted(deleted.parse_ids().into_iter().flatten());
+                store.participants.unlist_aborted(self.only_in(&deleted));
             } else if shard.position < store.log_end() {
                 shard.write(store).await?;
             }

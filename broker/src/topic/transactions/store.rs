@@ -20,6 +20,10 @@ use crate::transaction::{Participants, USED_PROPERTY};
 
 /// The property of the main cursor. Each row has a writer's ID, and the last position before its entries.
 const WRITERS: &str = "writers";
+/// The start of the main cursor's properties that have the additions to a hold. The ID and the subscription follow.
+const ADDITIONS: &str = "held.";
+/// The property of the main cursor that has [`LastWrite::time_ms`], if the broker keeps a journal.
+const TIME: &str = "time";
 
 type Ledger = ManagedLedger<PendingPublish>;
 
@@ -30,6 +34,30 @@ pub(in crate::topic) struct Cursors {
     /// Opened by the first write.
     main: Option<ManagedCursor>,
     shards: Shards,
+}
+
+/// The moment up to which the stored cursors of a topic know its transactions.
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) struct LastWrite {
+    /// In milliseconds since the Unix epoch, or 0 if it is unknown.
+    pub(crate) time_ms: u64,
+    /// The position after the entries that the log had then.
+    pub(crate) log_end: Position,
+}
+
+#[cfg(not(any(loom, shuttle)))]
+impl LastWrite {
+    /// Reads it from the main cursor, if that is among the `cursors` of a topic's summary.
+    pub(crate) fn among(cursors: &[(CursorInfo, u64)]) -> Self {
+        let mut cursors = cursors.iter().map(|(cursor, _)| cursor);
+        let main = cursors.find(|cursor| {
+            CursorKind::Transactions.is_kind_of(cursor) && cursor.properties.contains_key(WRITERS)
+        });
+        Self {
+            time_ms: main.and_then(|main| main.properties.get(TIME)?.parse().ok()).unwrap_or(0),
+            log_end: main.map_or(Position::EARLIEST, |main| main.mark_deleted),
+        }
+    }
 }
 
 /// The requests that the next write serves together.
@@ -83,6 +111,12 @@ impl Cursors {
         } else if let Some(writers) = cursor.properties.get(WRITERS) {
             for [id, ledger, entry] in rows::parse(writers)? {
                 participants.restore_writer(id.cast_unsigned(), Position { ledger, entry });
+            }
+            for (name, text) in &cursor.properties {
+                if let Some(hold) = name.strip_prefix(ADDITIONS) {
+                    let (id, subscription) = hold.split_once('.')?;
+                    participants.restore_additions(id.parse().ok()?, subscription, text.clone());
+                }
             }
             self.main_name = Some(cursor.name);
         } else {
@@ -196,17 +230,34 @@ impl Store {
             cursors.shards.maintain(self).await?;
         }
 
+        // The cursor moves to where the log ended before the writers were listed. A repair can then take each
+        // transaction with an earlier entry to be listed or resolved.
+        let log_end = self.log_end();
+
+        // This causes a write even if nothing has changed, which callers rely on to detect a later owner.
+        main.set_properties(self.main_properties())?;
+        main.mark_delete(log_end)?;
+        ask(|done| main.flush(done)).await?;
+        Ok(())
+    }
+
+    fn main_properties(&self) -> Properties {
         let mut writers = String::new();
         let mut previous = [0; 3];
         for (id, after) in self.participants.status().open {
             rows::push(&mut writers, &mut previous, [id.cast_signed(), after.ledger, after.entry]);
         }
 
-        // This causes a write even if nothing has changed, which callers rely on to detect a later owner.
-        main.set_properties(cursor_properties([(WRITERS, writers)]))?;
-        main.clear_backlog()?;
-        ask(|done| main.flush(done)).await?;
-        Ok(())
+        let mut properties = cursor_properties([(WRITERS, writers)]);
+        self.participants.visit_additions(|id, subscription, text| {
+            properties.insert(format!("{ADDITIONS}{id}.{subscription}"), text);
+        });
+
+        let records = &self.participants.records;
+        if records.has_journal() {
+            properties.insert(TIME.to_owned(), records.now_ms().to_string());
+        }
+        properties
     }
 
     /// Opens the main cursor. If it has no `name` yet, chooses a name and creates the cursor.

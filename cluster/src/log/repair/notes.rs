@@ -10,11 +10,11 @@ use folio_ledger::RepairReport;
 use folio_ledger::storage::StoreError;
 
 use crate::kv::Op;
-use crate::log::Log;
 use crate::log::collect::Failure;
 use crate::log::deleted::DeletedTags;
 use crate::log::names::encode_head;
 use crate::log::row::{Row, StoredRow, head_of};
+use crate::log::{ACCEPTED, Log};
 
 /// The prefix of all notes.
 pub(crate) const NOTES: &str = "repair/";
@@ -24,6 +24,8 @@ const COPIES: &str = "repair/copy/";
 const LOSSES: &str = "repair/lost/";
 /// Followed by the name of a group that etcd did not know.
 const REBUILT: &str = "repair/rebuilt/";
+/// Exists if brokers have run on the outdated etcd.
+const DIVERGED: &str = "repair/diverged";
 
 /// Returns the key of the note on the copy of `source`.
 pub(super) fn copy_key(source: &Row) -> String {
@@ -82,6 +84,14 @@ pub(super) async fn merge_losses(log: &Log, report: &mut RepairReport) -> Result
     }
 
     Ok(log.kv.apply(keys.into_iter().map(|key| Op::Put(key, Bytes::new(), None))).await?)
+}
+
+/// Returns `true` if brokers have run on the outdated etcd. `is_found` says whether this attempt has found that.
+pub(super) async fn merge_divergence(log: &Log, is_found: bool) -> Result<bool, Failure> {
+    if is_found {
+        log.kv.apply([Op::Put(DIVERGED.to_owned(), Bytes::new(), None)]).await?;
+    }
+    Ok(log.kv.get(DIVERGED).await?.is_some() || log.kv.get(ACCEPTED).await?.is_some())
 }
 
 /// Stores the names of the `new` groups, and returns all stored names in order.

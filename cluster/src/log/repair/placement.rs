@@ -14,6 +14,8 @@ pub(super) struct Placement {
     pub(super) salvages: BTreeMap<String, Vec<Addition>>,
     /// All other additions.
     pub(super) by_group: BTreeMap<String, Vec<Addition>>,
+    /// Whether acknowledged entries get new IDs in their own group, because brokers have run on an outdated etcd.
+    pub(super) has_diverged: bool,
     /// The greatest ID that a known or added ledger has.
     max_id: i64,
 }
@@ -54,6 +56,7 @@ impl Placement {
         let last_id = plan.last_ids.get(&added.row.group).copied().unwrap_or(-1);
         if added.is_copy() || id <= last_id || plan.used_ids.contains(&id) {
             added.row.ledger = self.allocate_id();
+            self.has_diverged |= !added.may_be_debris;
         } else {
             plan.used_ids.insert(id);
         }

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use folio::Server;
+use folio_broker::wait;
 use folio_cluster::test_util::MemoryEngines;
 use folio_cluster::{Cluster, ClusterBuilder};
 use folio_test_support::quick_or_long;
@@ -19,6 +20,7 @@ pub(super) const CASES: &[Case] = &[
     ("storageObjectSizeBytes", object_size),
     ("storageCollectIntervalSeconds", collect_interval),
     ("storageBackupIntervalSeconds", backup_interval),
+    ("etcdQuotaBytes", etcd_quota),
     ("brokerLeaseSeconds", lease),
 ];
 
@@ -87,6 +89,16 @@ fn backup_interval(end: &End) {
     } else if end.is_low {
         assert_after(Duration::MAX, has_copy);
     }
+}
+
+/// Checks that transactions are refused once they have used up their share of the quota.
+fn etcd_quota(end: &End) {
+    let (server, _) = start(|log| log.etcd_quota_bytes(end.value.try_into().unwrap()));
+    let coordinator = server.broker().coordinator();
+
+    let owner = "o".repeat(50_000);
+    let begun = (0..3).take_while(|_| wait(coordinator.begin(60 * SECOND, &owner)).is_ok()).count();
+    assert_eq!(begun, if end.is_low { 2 } else { 3 });
 }
 
 /// Checks when a broker that cannot reach etcd loses its topic.
