@@ -5,6 +5,9 @@
 
 mod ledgers;
 mod managed;
+mod paused;
+mod scale;
+mod transactions;
 
 use std::ops::Range;
 use std::time::Duration;

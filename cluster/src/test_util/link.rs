@@ -14,7 +14,7 @@ use crate::builder::{ClusterBuilder, validate};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::identity;
-use crate::kv::{Kv, KvError, KvFuture, LeaseId, Op, Reply, Txn};
+use crate::kv::{KeyValue, Kv, KvError, KvFuture, LeaseId, Op, Reply, Txn};
 use crate::log::LogOptions;
 use crate::objects::{ObjectError, ObjectFuture, Objects};
 use crate::threads::Threads;
@@ -76,11 +76,37 @@ pub(crate) struct Requests {
     /// The transactions, and the keys that they have read.
     pub(crate) etcd: usize,
     pub(crate) keys: usize,
+    /// The records of managed ledgers among those keys, unless only their names were read.
+    pub(crate) records: usize,
     /// The transactions that could write, each of which etcd replicates and syncs.
     pub(crate) commits: usize,
+    /// The keys that they have put, and the size of those keys and their values.
+    pub(crate) written_keys: usize,
+    pub(crate) written_bytes: usize,
     /// The downloads, and the names that listings have returned.
     pub(crate) gets: usize,
     pub(crate) listed: usize,
+}
+
+impl Requests {
+    /// Counts what a transaction has read and written, including its nested ones.
+    fn add(&mut self, txn: &Txn, reply: &Reply) {
+        let is_record = |found: &&KeyValue| found.key.starts_with("m/ledgers/") && !found.value.is_empty();
+        self.keys += reply.results.iter().map(Vec::len).sum::<usize>();
+        self.records += reply.results.iter().flatten().filter(is_record).count();
+
+        let mut nested = reply.nested.iter();
+        for op in if reply.succeeded { &txn.then } else { &txn.otherwise } {
+            if let Op::Put(key, value, _) = op {
+                self.written_keys += 1;
+                self.written_bytes += key.len() + value.len();
+            } else if let Op::Txn(txn) = op
+                && let Some(reply) = nested.next()
+            {
+                self.add(txn, reply);
+            }
+        }
+    }
 }
 
 #[derive(Default)]
@@ -222,12 +248,12 @@ async fn delay(time: Duration) {
 impl Kv for Link {
     fn txn(&self, txn: Txn) -> KvFuture<'_, Reply> {
         Box::pin(async {
-            let is_commit = !txn.is_read_only();
+            let sent = txn.clone();
             let reply = self.call_kv(|kv| kv.txn(txn)).await?;
             let requests = &mut self.state.lock().requests;
-            requests.commits += usize::from(is_commit);
+            requests.commits += usize::from(!sent.is_read_only());
             requests.etcd += 1;
-            requests.keys += reply.results.iter().map(Vec::len).sum::<usize>();
+            requests.add(&sent, &reply);
             Ok(reply)
         })
     }

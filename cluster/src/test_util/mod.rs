@@ -19,9 +19,9 @@ mod memory_objects;
 use std::fmt;
 use std::sync::Arc;
 
-#[cfg(test)]
-pub(crate) use self::link::Faults;
 pub use self::link::Link;
+#[cfg(test)]
+pub(crate) use self::link::{Faults, Requests};
 pub(crate) use self::memory_kv::MemoryKv;
 pub(crate) use self::memory_objects::MemoryObjects;
 

@@ -18,8 +18,7 @@ async fn scan(mut names: Vec<String>) -> (usize, usize) {
     let mut requests = 0;
     let mut visited = 0;
     while let Some(Range { before, .. }) = &pages.range {
-        let is_inside =
-            |name: &String| before.as_ref().is_none_or(|before| name.as_bytes() < &before[..]);
+        let is_inside = |name: &String| before.as_ref().is_none_or(|before| name.as_bytes() < &before[..]);
         visited += names.partition_point(is_inside) - found.len();
         requests += 1;
         found.extend(pages.next(&kv).await.unwrap().unwrap().into_iter().map(|found| found.key));
@@ -42,10 +41,7 @@ async fn a_scan_finds_every_key_and_makes_etcd_visit_each_a_few_times() {
     for (shape, name_of) in name_of.into_iter().enumerate() {
         let (requests, visited) = scan((0..KEYS).map(name_of).collect()).await;
         // Without bounds, it would visit each key 50 times on average.
-        assert!(
-            visited <= 12 * KEYS && requests <= 3 * KEYS / PAGE_KEYS,
-            "{shape}: {requests}, {visited}"
-        );
+        assert!(visited <= 12 * KEYS && requests <= 3 * KEYS / PAGE_KEYS, "{shape}: {requests}, {visited}");
     }
 }
 
@@ -57,7 +53,6 @@ async fn a_scan_of_less_than_a_page_takes_one_request_and_edge_cases_lose_no_key
     for count in [PAGE_KEYS, PAGE_KEYS + 1, 3 * PAGE_KEYS] {
         scan((0..count).map(|index| format!("m/{}", "a".repeat(index))).collect()).await;
         let last = |index: usize| char::from_u32(0x10_ffff - u32::try_from(index).unwrap()).unwrap();
-        scan((0..count).map(|index| format!("m/{}", last(index))).chain(["m/".to_owned()]).collect())
-            .await;
+        scan((0..count).map(|index| format!("m/{}", last(index))).chain(["m/".to_owned()]).collect()).await;
     }
 }
