@@ -31,6 +31,7 @@ mod compaction;
 mod consumer;
 mod consuming;
 mod delivery;
+mod disasters;
 mod expiry;
 mod key_ranges;
 mod lifecycle;
@@ -42,6 +43,7 @@ mod proxies;
 mod publishing;
 mod replication;
 mod settings;
+mod shedding;
 mod state;
 mod subscriptions;
 mod topics;
@@ -133,7 +135,9 @@ const CLUSTER_OPERATIONS: &[(&str, usize, Operation)] = &[
     ("move bundle", 8, cluster::move_bundle),
     ("fail over", 3, cluster::fail_over),
     ("fail over at a full budget", 2, memory::fail_over_while_exhausted),
-    ("repair cluster", 2, cluster::repair),
+    ("repair cluster", 2, disasters::repair),
+    ("repair outdated etcd", 4, disasters::repair_outdated),
+    ("shed load", 1, shedding::shed_load),
 ];
 
 const DIRECTORY_OPERATIONS: &[(&str, usize, Operation)] = &[

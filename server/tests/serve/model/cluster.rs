@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::Command as Program;
 
 use folio_cluster::Ownership;
 use folio_test_support::wait_until;
@@ -11,19 +9,19 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
+use super::catalog;
 use super::link::Link;
-use super::process::{folio, serve};
+use super::process::serve;
 use super::state::namespace_of;
 use super::world::World;
-use super::{catalog, lifecycle};
 use crate::process::Process;
 
-fn variable(name: &str) -> String {
+pub(super) fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set; run this test with `ci/cluster model`"))
 }
 
 pub(super) struct Cluster {
-    prefix: String,
+    pub(super) prefix: String,
     /// `None` from a failover until all brokers are restarted.
     pub(super) peer: Option<Process>,
 }
@@ -33,7 +31,7 @@ impl Cluster {
         Self { prefix: format!("model-{}-{seed}", std::process::id()), peer: None }
     }
 
-    fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("s3://{}/{}", variable("FOLIO_BUCKET"), self.prefix)
     }
 
@@ -47,22 +45,6 @@ impl Cluster {
             "storageCollectIntervalSeconds=1".to_owned(),
             "storageBackupIntervalSeconds=1".to_owned(),
         ]
-    }
-
-    /// Runs an etcdctl command on a key of this cluster.
-    fn etcdctl(&self, command: &str, key: &str, argument: &str) {
-        let mut program = Program::new(Path::new(&variable("FOLIO_CLUSTER_BIN")).join("etcdctl"));
-        let key = format!("/{}/{key}", self.prefix);
-        let output = program.args(["--endpoints", &variable("FOLIO_ETCD"), command, &key, argument]).output();
-        assert!(output.as_ref().unwrap().status.success(), "{output:?}");
-    }
-
-    /// Returns the names in the folder of etcd's copies. `MinIO` stores each object as a folder.
-    fn copies(&self) -> Vec<std::ffi::OsString> {
-        let root = Path::new(&variable("FOLIO_SERVERS")).join("s3").join(variable("FOLIO_BUCKET"));
-        let folders = root.join(&self.prefix).read_dir().unwrap();
-        let copies = folders.flat_map(|folder| folder.unwrap().path().join("backups").read_dir());
-        copies.flatten().map(|copy| copy.unwrap().file_name()).collect()
     }
 }
 
@@ -155,35 +137,5 @@ pub(super) fn fail_over(world: &mut World) -> Option<()> {
         world.model.close(log, is_clean);
     }
     world.await_members();
-    catalog::check(world)
-}
-
-/// Kills the brokers, erases etcd or keeps it, and repairs the cluster.
-pub(super) fn repair(world: &mut World) -> Option<()> {
-    let (cluster, is_lost) = (world.cluster.as_ref()?, world.random.one_in(2));
-    // The first new copy may have been begun before the last change.
-    for _ in 0..2 * u8::from(is_lost) {
-        let newest = cluster.copies().into_iter().max();
-        wait_until("etcd has been copied", || {
-            cluster.etcdctl("put", "unrelated", "change");
-            cluster.copies().into_iter().max() > newest
-        });
-    }
-    lifecycle::shut_down(world, false);
-    let cluster = world.cluster.as_ref()?;
-    let run = |command: &str, arguments: &[&str], code: u8| {
-        let settings = cluster.settings().map(|setting| format!("--set={setting}"));
-        let output = folio(command).arg(cluster.url()).args(settings).args(arguments).output().unwrap();
-        assert_eq!(output.status.code(), Some(code.into()), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    if is_lost {
-        cluster.etcdctl("del", "", "--prefix");
-    }
-    let report = run("repair", &[], is_lost.into());
-    assert!(!report.contains("LOST: entries"), "{report}");
-    run("release", &["--all"], 0);
-    world.note(format_args!("repair, with etcd lost: {is_lost}: {report}"));
-    lifecycle::start(world);
     catalog::check(world)
 }

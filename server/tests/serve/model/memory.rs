@@ -18,7 +18,7 @@ use crate::websocket::Session;
 const WATCHERS_PER_CONNECTION: u64 = 50;
 
 /// The model does not know this tenant, so the operation that creates it also deletes it.
-const SCRATCH: &str = "scratch";
+pub(super) const SCRATCH: &str = "scratch";
 
 /// Returns the memory that the server counts for its clients.
 fn client_bytes(world: &World) -> u64 {

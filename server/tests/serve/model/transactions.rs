@@ -89,6 +89,21 @@ fn end(world: &mut World, id: u64, commits: bool) {
 pub(super) fn transact(world: &mut World) -> Option<()> {
     let pick = |world: &mut World| world.pick_log(|model, log| !model.logs[log].is_terminated);
     let logs = [pick(world)?, pick(world)?];
+    run(world, &logs, |world, round| disrupt(world, &logs[round % 2]))
+}
+
+/// Runs transactions on `logs`, and calls `halfway` once after one of their first messages.
+pub(super) fn transact_around(world: &mut World, logs: &[String; 2], mut halfway: impl FnMut(&mut World)) {
+    let chosen_round = world.random.below(3);
+    run(world, logs, |world, round| {
+        if round == chosen_round {
+            halfway(world);
+        }
+    });
+}
+
+/// Runs two transactions on `logs`, and calls `after_round` each time after it has published.
+fn run(world: &mut World, logs: &[String; 2], mut after_round: impl FnMut(&mut World, usize)) -> Option<()> {
     let ids = [(); 2].map(|()| Client::connect(world.server.address()).begin());
     let (outcomes, held) = ([(); 2].map(|()| !world.random.one_in(3)), hold(world, ids[0], ids[1]));
 
@@ -101,7 +116,7 @@ pub(super) fn transact(world: &mut World) -> Option<()> {
         );
         let stored = publishing::publish_in(world, log, which.map(|which| ids[which]));
         sent.extend(stored.into_iter().map(|(id, message)| (log.clone(), id, message, which)));
-        disrupt(world, log);
+        after_round(world, round);
     }
     end(world, ids[1], outcomes[1]);
     for (log, id, ..) in &sent {
