@@ -139,8 +139,8 @@ impl ClusterBuilder {
 
     /// Sets the part of etcd's `--quota-backend-bytes` that is for this cluster, at least 1 MiB. The default is 2 GiB.
     ///
-    /// The processes together write at most a 2,048th of it each second, in equal shares, so that etcd's history
-    /// fits. Beyond that, cursors are stored less often, and then transactions wait or are refused.
+    /// The processes have equal shares of a budget for metadata, which is a 2,048th of the quota each second, so that
+    /// etcd's history fits. Beyond a share, cursors are stored less often, and then transactions wait or are refused.
     pub fn etcd_quota_bytes(mut self, bytes: u64) -> Self {
         self.log.etcd_quota_bytes = bytes;
         self

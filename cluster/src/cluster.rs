@@ -44,7 +44,7 @@ impl Cluster {
         let quota_bytes = options.etcd_quota_bytes;
         let log = Log::start(&threads.handle, Arc::clone(&kv), objects, options);
 
-        let usage = Usage::new(quota_bytes, Arc::clone(&log.processes));
+        let usage = Usage::new(quota_bytes, Arc::clone(&log.census));
         Self { threads: Arc::new(threads), kv, log, usage: Arc::new(usage) }
     }
 

@@ -29,6 +29,7 @@
 #![cfg(not(any(loom, shuttle)))]
 
 mod builder;
+mod census;
 mod cluster;
 mod error;
 mod etcd;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folio_ledger::storage::{Change, Done, Expected, MetadataLimits, MetadataStore, StoreError, Versioned};
-use folio_sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use folio_sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::budget::HistoryBudget;
+use crate::census::Census;
 use crate::kv::{Compare, Kv, KvError, MAX_OPERATIONS, Op, Txn};
 use crate::threads::Threads;
 
@@ -50,14 +51,13 @@ pub(crate) fn is_transient(etcd_key: &str) -> bool {
 pub(crate) struct Usage {
     /// The number of claims on bundles that this process has adopted. See [`MetadataStore::takeovers`].
     pub(crate) takeovers: Arc<AtomicU64>,
-    /// The number of processes in the cluster, as last seen.
-    processes: Arc<AtomicUsize>,
+    census: Arc<Census>,
     budget: HistoryBudget,
 }
 
 impl Usage {
-    pub(crate) fn new(quota_bytes: u64, processes: Arc<AtomicUsize>) -> Self {
-        Self { takeovers: Arc::default(), processes, budget: HistoryBudget::new(quota_bytes) }
+    pub(crate) fn new(quota_bytes: u64, census: Arc<Census>) -> Self {
+        Self { takeovers: Arc::default(), census, budget: HistoryBudget::new(quota_bytes) }
     }
 }
 
@@ -164,8 +164,7 @@ impl MetadataStore for EtcdMetadata {
         if let Err(error) = LIMITS.validate(&changes) {
             return done.complete(Err(error));
         }
-        // Relaxed: an outdated number only makes the share inexact.
-        self.usage.budget.charge(&changes, self.usage.processes.load(Ordering::Relaxed));
+        self.usage.budget.charge(&changes, self.usage.census.processes());
 
         let kv = Arc::clone(&self.kv);
         self.spawn(done, async move { commit(&*kv, changes).await });
@@ -182,6 +181,10 @@ impl MetadataStore for EtcdMetadata {
 
     fn write_debt(&self) -> Duration {
         self.usage.budget.debt()
+    }
+
+    fn has_earlier_release(&self) -> bool {
+        self.usage.census.may_have_earlier_release()
     }
 }
 

@@ -51,8 +51,10 @@ pub(super) struct Sweep {
     swept_until_ms: u64,
     /// When the last sweep that considered all past deadlines started.
     restarted_at: Option<Instant>,
+    /// Whether another such sweep is needed.
+    must_restart: bool,
     /// The generation of the assignment at the last sweep.
-    generation: u64,
+    generation: Option<u64>,
     /// The number of names that the last scan has listed.
     listed_names: u32,
     /// The topics that were due, but were open or could not be opened.
@@ -81,21 +83,25 @@ struct Selection {
 }
 
 impl Sweep {
-    /// Makes the next sweep consider all past deadlines, which new options may have moved.
+    /// Makes a sweep consider all past deadlines, which new options may have moved.
     pub(super) fn restart(&mut self) {
-        self.swept_until_ms = 0;
-        self.changes = None;
+        self.must_restart = true;
     }
 
-    /// Restarts if the assignment has a new `generation`. Returns `true` if a scan is needed, but must wait.
-    fn follow_assignment(&mut self, generation: u64, now: Instant) -> bool {
-        if std::mem::replace(&mut self.generation, generation) != generation {
-            self.restart();
-        }
+    /// Prepares the next sweep to scan all topics, if that is needed. `generation` is that of the assignment, if any.
+    fn restart_if_due(&mut self, generation: Option<u64>, now: Instant) {
+        let age = self.restarted_at.map_or(Duration::MAX, |restarted_at| now.since(restarted_at));
+        let is_reassigned = std::mem::replace(&mut self.generation, generation) != generation;
+        // A topic that is consumed after its deadline can be unloaded before it has been trimmed.
+        self.must_restart |= is_reassigned || age >= SCAN_INTERVAL;
 
-        let pause = SCAN_TIME_PER_NAME * self.listed_names;
-        self.swept_until_ms == 0
-            && self.restarted_at.is_some_and(|restarted_at| now.since(restarted_at) < pause)
+        let is_too_soon = generation.is_some() && age < SCAN_TIME_PER_NAME * self.listed_names;
+        if self.must_restart && !is_too_soon {
+            self.must_restart = false;
+            self.restarted_at = Some(now);
+            self.swept_until_ms = 0;
+            self.changes = None;
+        }
     }
 }
 
@@ -107,17 +113,11 @@ impl Broker {
         let Some(housekeeping) = &self.0.housekeeping else { return };
         let now = self.clock().now();
         let now_ms = unix_millis(self.clock());
-
         let generation = self.assignment().map(|assignment| (assignment.generation)());
 
         let mut sweep = housekeeping.sweep.lock();
         let is_recent = sweep.started_at.is_some_and(|started_at| now.since(started_at) < SWEEP_INTERVAL);
         if sweep.is_running || sweep.due.is_empty() && is_recent {
-            return;
-        }
-        if sweep.due.is_empty()
-            && generation.is_some_and(|generation| sweep.follow_assignment(generation, now))
-        {
             return;
         }
         sweep.is_running = true;
@@ -128,14 +128,7 @@ impl Broker {
             return detach(async move { broker.maintain_due().await });
         }
 
-        // A topic that is consumed after its deadline can be unloaded before it has been trimmed.
-        if sweep.restarted_at.is_some_and(|restarted_at| now.since(restarted_at) >= SCAN_INTERVAL) {
-            sweep.restart();
-        }
-        if sweep.swept_until_ms == 0 {
-            sweep.restarted_at = Some(now);
-        }
-
+        sweep.restart_if_due(generation, now);
         sweep.started_at = Some(now);
         let from_ms = std::mem::replace(&mut sweep.swept_until_ms, now_ms);
         let selection = Selection {

@@ -36,7 +36,8 @@ impl TransactionCoordinator {
     /// Begins a transaction that is aborted after `timeout`, and returns its ID. `owner` is stored with it.
     ///
     /// # Errors
-    /// Fails if that would exceed one of the broker's [limits](crate::TransactionOptions), or if the store fails.
+    /// Fails if that would exceed one of the broker's [limits](crate::TransactionOptions), or if the store fails or is
+    /// far over its [budget for writes](folio_ledger::storage::MetadataStore::write_debt).
     pub async fn begin(&self, timeout: Duration, owner: &str) -> Result<u64, Error> {
         self.0.begin_transaction(timeout, owner.to_owned(), false).await
     }

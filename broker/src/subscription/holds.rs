@@ -61,7 +61,9 @@ impl Holder {
             inner.demand(ACKED);
         }
 
+        // An earlier release that took the topic over would ignore the additions.
         if participants.records.are_writes_costly()
+            && !participants.records.has_earlier_release()
             && let Some(text) = inner.state.addition(id, &acks)
             && participants.try_add(id, &inner.state.subscription, text, inner.state.property_bytes())
         {
@@ -83,42 +85,47 @@ impl Subscription {
         self.0.state.hold_text(id)
     }
 
-    /// Removes the property of a [released](Self::release) hold, so that it takes no room until the next flush.
-    ///
-    /// Each write of the cursor then has either the hold or its acknowledgements, unless it leaves some out.
-    pub(crate) fn unstore_hold_early(&self, id: u64) -> Result<(), CursorError> {
-        let state = &self.0.state;
-        if state.is_hold_damaged(id) || state.has_unstored_progress() {
-            Ok(())
-        } else {
-            state.unstore_hold(id)
-        }
-    }
-
     /// Applies the `outcome` of `id` to its hold, and returns a future that stores that once it is polled.
+    ///
+    /// If the future `is_deferred`, the hold's property is removed at once, so that it takes no room meanwhile. Each
+    /// write of the cursor then has either the hold or its acknowledgements, unless the cursor has become too large.
     pub(crate) fn release(
         &self,
         id: u64,
         outcome: TransactionState,
+        is_deferred: bool,
     ) -> Result<impl Future<Output = Result<(), TransactionError>> + Send + use<>, CursorError> {
+        let state = &self.0.state;
+        let text = if is_deferred { state.hold_text(id) } else { None };
+
         let released = self.0.release(id, outcome);
         // A damaged hold must not keep the transaction's other subscriptions waiting.
-        if !self.0.state.is_hold_damaged(id) {
+        if !state.is_hold_damaged(id) {
             released.clone()?;
+        }
+
+        let removed = text.filter(|_| !state.has_unstored_progress());
+        if removed.is_some() {
+            state.unstore_hold(id)?;
         }
 
         let subscription = self.clone();
         Ok(async move {
             released?;
+            let state = &subscription.0.state;
 
             // Until the acknowledgements are stored, the hold lets the next owner make them again.
             if outcome == TransactionState::Committed
                 && ask(|done| subscription.flush(done)).await? != PersistStatus::Persisted
             {
+                if let Some(text) = removed {
+                    state.store_hold_text(id, text)?;
+                    ask(|done| subscription.flush(done)).await?;
+                }
                 return Err(TransactionError::PartlyStored);
             }
             // If this is lost, the hold is released again, which changes nothing.
-            Ok(subscription.0.state.unstore_hold(id)?)
+            Ok(state.unstore_hold(id)?)
         })
     }
 }

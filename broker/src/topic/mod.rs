@@ -38,7 +38,7 @@ pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;
 pub(crate) use self::transactions::{Confirmation, Urgency};
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::transactions::{LastWrite, store_aborted};
+pub(crate) use self::transactions::{LastWrite, store_aborted, store_time};
 
 /// The state that the clones of a [`Topic`] share.
 pub(crate) struct TopicState {

@@ -3,7 +3,7 @@
 //! Each broker appends to a managed ledger of its own, and starts another each day. A commit is appended before its
 //! client is answered, and before any topic applies it. A block of IDs is appended before its first transaction
 //! begins. So if the journals have the block of a transaction but no commit, nobody has seen it committed, and a
-//! repair can abort it.
+//! repair can abort it. While a broker of an earlier release runs, blocks are therefore not appended.
 
 mod entry;
 
@@ -18,7 +18,7 @@ use folio_sync::{Arc, Mutex};
 use crate::error::TransactionError;
 use crate::util::lock::AsyncLock;
 
-pub(crate) use self::entry::{Event, HeldMessages, JournalEntry};
+pub(crate) use self::entry::{Event, JournalEntry, Part};
 
 /// The start of each journal's name, which continues with its day and a random number.
 ///
@@ -67,7 +67,7 @@ impl Journal {
         let mut is_last_attempt = false;
         loop {
             let ledger = self.ledger_for(entry.time_ms / DAY_MS).await?;
-            let Err(error) = append_parts(&ledger, entry).await else {
+            let Err(error) = append_whole(&ledger, entry).await else {
                 self.prune_once_a_day();
                 return Ok(());
             };
@@ -151,9 +151,9 @@ pub(crate) async fn open_untrimmed(
     ask(|done| factory.open_with(name, options, Promises, done)).await
 }
 
-async fn append_parts(ledger: &Ledger, entry: &JournalEntry) -> Result<(), AppendError> {
-    let parts = entry.encode(ledger.max_entry_bytes());
-    let appends: Vec<_> = parts.into_iter().map(|part| ledger.append_future(part)).collect();
+async fn append_whole(ledger: &Ledger, entry: &JournalEntry) -> Result<(), AppendError> {
+    let payloads = entry.encode(ledger.max_entry_bytes());
+    let appends: Vec<_> = payloads.into_iter().map(|payload| ledger.append_future(payload)).collect();
 
     for append in appends {
         append.await?;

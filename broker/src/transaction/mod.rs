@@ -24,7 +24,7 @@ mod record;
 mod records;
 mod retirement;
 
-pub(crate) use self::journal::HeldMessages;
+pub(crate) use self::journal::Part;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::journal::{
     COMPLETE_DAYS, DAY_MS, Event, JOURNAL_PREFIX, JournalEntry, journal_day, open_untrimmed,

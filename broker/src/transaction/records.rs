@@ -12,7 +12,7 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Mutex};
 
 use super::joins::JoinRound;
-use super::journal::{Event, HeldMessages, Journal, JournalEntry};
+use super::journal::{Event, Journal, JournalEntry, Part};
 use super::record::key;
 use super::retirement::Retirement;
 use super::{NEXT_ID_KEY, Record, TransactionInfo, TransactionState};
@@ -60,6 +60,8 @@ pub(crate) struct Records {
 #[derive(Default)]
 struct Local {
     unused_ids: Range<u64>,
+    /// Whether the block of `unused_ids` was reserved beside an earlier release, and so is not in the journal.
+    is_block_mixed: bool,
     /// The first ID that this process has reserved.
     first_id: Option<u64>,
     /// The deadline of each transaction that is not known to have ended, by ID.
@@ -103,13 +105,13 @@ impl Records {
         self.metadata.limits().cursor_budget.is_some()
     }
 
-    /// Appends the commit of `id` with some of its `holds` to the journal, if there is one.
-    pub(crate) async fn journal_commit(
-        &self,
-        id: u64,
-        holds: Vec<HeldMessages>,
-    ) -> Result<(), TransactionError> {
-        self.append_to_journal(Event::Committed { id, holds }).await
+    pub(crate) fn has_earlier_release(&self) -> bool {
+        self.metadata.has_earlier_release()
+    }
+
+    /// Appends the commit of `id` with what is known of its topics to the journal, if there is one.
+    pub(crate) async fn journal_commit(&self, id: u64, parts: Vec<Part>) -> Result<(), TransactionError> {
+        self.append_to_journal(Event::Committed { id, parts }).await
     }
 
     async fn append_to_journal(&self, event: Event) -> Result<(), TransactionError> {
@@ -174,7 +176,11 @@ impl Records {
         let mut attempts = 0;
 
         loop {
-            let next = self.local.lock().unused_ids.next();
+            let is_mixed = self.has_earlier_release();
+            let next = {
+                let mut local = self.local.lock();
+                local.unused_ids.next().filter(|_| local.is_block_mixed == is_mixed)
+            };
             let is_recent = |id: &u64| self.now_ms().saturating_sub(id / BLOCK_SIZE) < BLOCK_LIFETIME_MS;
             if let Some(id) = next.filter(is_recent) {
                 return Ok(id);
@@ -193,9 +199,13 @@ impl Records {
 
             let value = Bytes::copy_from_slice(&end.to_le_bytes());
             if self.try_write(NEXT_ID_KEY.to_owned(), expected, value, &mut attempts).await? {
-                self.append_to_journal(Event::Reserved(first..end)).await?;
+                // An earlier release can end any transaction, and would not journal its commit.
+                if !is_mixed {
+                    self.append_to_journal(Event::Reserved(first..end)).await?;
+                }
 
                 let mut local = self.local.lock();
+                local.is_block_mixed = is_mixed;
                 local.unused_ids = first + 1..end;
                 local.first_id.get_or_insert(first);
                 return Ok(first);

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
-use folio_sync::atomic::Ordering;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Log;
@@ -100,11 +99,11 @@ pub(super) async fn writers(log: &Log, prefix: &str) -> Result<Vec<WriterId>, Kv
 
 /// Returns the running writers, and for each whether it records its changes.
 pub(super) async fn alive_writers(log: &Log) -> Result<BTreeMap<WriterId, bool>, KvError> {
-    let keys = log.kv.scan(ALIVE, false).await?.into_iter();
-    // Relaxed: the number publishes no other data.
-    log.processes.store(keys.len(), Ordering::Relaxed);
+    let marks = log.kv.scan(ALIVE, false).await?;
+    log.census.update(&marks);
 
-    Ok(keys
+    Ok(marks
+        .iter()
         .filter_map(|found| Some((WriterId::parse(&found.key[ALIVE.len()..])?, !found.value.is_empty())))
         .collect())
 }

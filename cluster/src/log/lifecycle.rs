@@ -3,22 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::commit::{self, Lost};
-use super::names::{WriterId, encode_head};
+use super::names::{ALIVE, WriterId, encode_head};
 use super::outage::Backoff;
 use super::writer::Writer;
 use super::{Log, upload};
+use crate::census::MARK;
 use crate::kv::{Compare, KvError, LeaseId, Op, Txn};
 
 /// How long after a writer's death other brokers begin to collect its garbage. Safety does not depend on it.
 pub(super) const LEASE_TIME: Duration = Duration::from_secs(15);
-
-/// The value of a writer's mark. Earlier releases, which store no changes for the collector, leave it empty.
-const RECORDS_CHANGES: Bytes = Bytes::from_static(b"changes");
 
 /// Runs writers, one after the other, until the log is closed.
 pub(super) async fn run(log: &Arc<Log>) {
@@ -49,8 +46,14 @@ async fn announce(
     also: Option<Op>,
 ) -> Result<Option<LeaseId>, KvError> {
     let lease = log.kv.grant(LEASE_TIME).await?;
-    let then = also.into_iter().chain([Op::Put(id.alive_key(), RECORDS_CHANGES, Some(lease))]).collect();
-    let reply = log.kv.txn(Txn { when: vec![condition], then, otherwise: Vec::new() }).await?;
+    let mut then: Vec<_> = also.into_iter().chain([Op::Put(id.alive_key(), MARK, Some(lease))]).collect();
+    let marks_index = then.len();
+    then.push(Op::prefix(ALIVE.to_owned()));
+
+    let mut reply = log.kv.txn(Txn { when: vec![condition], then, otherwise: Vec::new() }).await?;
+    if reply.succeeded {
+        log.census.update(&reply.take(marks_index));
+    }
     Ok(reply.succeeded.then_some(lease))
 }
 

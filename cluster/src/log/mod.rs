@@ -41,7 +41,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_ledger::storage::StoreError;
-use folio_sync::atomic::AtomicUsize;
 use quick_cache::sync::Cache;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -56,6 +55,7 @@ pub(crate) use self::repair::NOTES;
 pub(crate) use self::store::ObjectLog;
 use self::window::Window;
 use self::writer::Writer;
+use crate::census::Census;
 use crate::error::Error;
 use crate::kv::Kv;
 use crate::objects::Objects;
@@ -95,8 +95,7 @@ pub(crate) struct Log {
     span_ended: Notify,
     uploading: Outage,
     committing: Outage,
-    /// The number of running writers, as last read.
-    pub(crate) processes: Arc<AtomicUsize>,
+    pub(crate) census: Arc<Census>,
     /// When the log was started, and the time since the Unix epoch then.
     started: (Instant, Duration),
 }
@@ -122,7 +121,7 @@ impl Log {
             span_ended: Notify::new(),
             uploading: Outage::new("uploading to the bucket"),
             committing: Outage::new("committing to etcd"),
-            processes: Arc::default(),
+            census: Arc::default(),
             started: (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default()),
         });
         let (writing, collecting) = (Arc::clone(&log), Arc::clone(&log));

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::paused::{Node, Time, connect, parts};
 use super::{index, seeds};
-use crate::kv::{Kv, Op, Txn};
+use crate::kv::{KeyValue, Kv, Op, Txn};
 use crate::log::LogOptions;
 use crate::test_util::{Faults, MemoryEngines, MemoryKv};
 use crate::{identity, repair};
@@ -79,6 +79,14 @@ impl World {
         let mut contents = self.engines.kv.contents();
         contents.retain(|found| found.lease.is_none());
         MemoryKv::with_contents(contents)
+    }
+
+    /// Makes the broker see one of an earlier release, for the next few minutes.
+    async fn add_earlier_release(&self) {
+        let lease = self.engines.kv.grant(300 * SECOND).await.unwrap();
+        let mark = Op::Put("alive/ffffffffffffffff".to_owned(), "changes".into(), Some(lease));
+        self.engines.kv.txn(Txn::always(vec![mark])).await.unwrap();
+        sleep(70 * SECOND).await;
     }
 
     /// Kills the broker, and returns etcd to `copy`.
@@ -324,25 +332,83 @@ async fn a_commit_is_neither_answered_nor_delivered_before_the_bucket_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outcomes_are_reported_as_unknown_if_the_journal_lacks_their_block() {
+async fn beside_an_earlier_release_no_transaction_is_taken_for_aborted() {
     let mut world = World::start().await;
     world.begin().await.abort().await.unwrap();
-
-    // An earlier release would have begun the next transaction like this.
-    let factory = world.broker().ledger_factory();
-    let journals = factory.names(JOURNALS).await.unwrap();
+    world.add_earlier_release().await;
     let copy = world.copy();
-    let mut contents = copy.contents();
-    contents.retain(|found| !found.key.contains(&journals[0]) && !found.key.starts_with("ledger/"));
-    contents.retain(|found| !found.key.starts_with("writer/"));
 
+    // The other broker could have committed this.
     let transaction = world.begin().await;
     world.send_in(&transaction, "output", "a").await;
-    world.restore(&MemoryKv::with_contents(contents)).await;
+    world.restore(&copy).await;
 
     let report = world.repair().await;
     assert!(report.to_string().contains(r#"some transactions of "output""#), "{report}");
     assert_eq!(world.received("output").await, set(["a"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_that_had_not_joined_in_the_copy_stays_committed_although_it_is_opened_late() {
+    let mut world = World::start().await;
+    let transaction = world.begin().await;
+    let is_record = |found: &KeyValue| found.key.starts_with("m/txn/");
+    let record = world.copy().contents().into_iter().find(is_record).unwrap();
+
+    // The topic has stored the writer, and the record is from before its join.
+    world.broker().create_topic("output").await.unwrap().join_transaction(transaction.id()).await.unwrap();
+    let mut contents = world.copy().contents();
+    *contents.iter_mut().find(|found| is_record(found)).unwrap() = record;
+    world.send_in(&transaction, "output", "a").await;
+    transaction.commit().await.unwrap();
+
+    world.restore(&MemoryKv::with_contents(contents)).await;
+    world.repair().await;
+    sleep(1_200 * SECOND).await;
+    assert!(!world.copy().contents().iter().any(is_record));
+    assert_eq!(world.received("output").await, set(["a"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_repair_does_not_undo_a_seek() {
+    let mut world = World::start().await;
+    let consumer = world.consumer("input").await;
+    world.send("input", [0]).await;
+    let copy = world.copy();
+    let transaction = world.begin().await;
+    consumer.acknowledge_in(&transaction, &consumer.receive().await.unwrap()).unwrap();
+    transaction.commit().await.unwrap();
+
+    world.restore(&copy).await;
+    world.repair().await;
+    assert_eq!(world.received("input").await, set([]));
+    world.consumer("input").await.seek(Position::EARLIEST).await.unwrap();
+
+    let copy = world.copy();
+    world.send("other", [0]).await;
+    world.restore(&copy).await;
+    world.repair().await;
+    assert_eq!(world.received("input").await, set(["0"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledgements_in_a_topic_that_never_learned_of_the_commit_are_reported() {
+    let mut world = World::start().await;
+    world.broker().coordinator().set_resolver(|_, _| async { false });
+    let consumer = world.consumer("input").await;
+    world.send("input", [0]).await;
+    let copy = world.copy();
+
+    let transaction = world.begin().await;
+    consumer.acknowledge_in(&transaction, &consumer.receive().await.unwrap()).unwrap();
+    sleep(SECOND / 10).await;
+    consumer.close().await.unwrap();
+    folio_ledger::ask(|done| world.broker().unload("input", done)).await.unwrap();
+    transaction.commit().await.unwrap();
+
+    world.restore(&copy).await;
+    let report = world.repair().await;
+    assert!(report.to_string().contains(r#"transactions made in "input""#), "{report}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -378,6 +444,7 @@ async fn journals_are_deleted_after_nine_days() {
         let time = Time::later_by(day * 24 * HOUR);
         let cluster = connect(&engines.link(), LogOptions::default());
         let broker = Broker::new(folio_broker::BrokerOptions::default(), parts(&cluster, &time)).unwrap();
+        sleep(SECOND).await;
         broker.transaction().await.unwrap().commit().await.unwrap();
         sleep(SECOND).await;
         counts.push(broker.ledger_factory().names(JOURNALS).await.unwrap().len());

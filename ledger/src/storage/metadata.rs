@@ -108,6 +108,15 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn write_debt(&self) -> Duration {
         Duration::ZERO
     }
+
+    /// Returns `true` if a process of an earlier release may be using the store, as during a rolling upgrade.
+    ///
+    /// A broker then stores nothing that only its own release would act on.
+    ///
+    /// Must not block. The default returns `false`. A store that wraps another must forward this method.
+    fn has_earlier_release(&self) -> bool {
+        false
+    }
 }
 
 impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
@@ -145,6 +154,10 @@ impl<S: MetadataStore + ?Sized> MetadataStore for Arc<S> {
 
     fn write_debt(&self) -> Duration {
         (**self).write_debt()
+    }
+
+    fn has_earlier_release(&self) -> bool {
+        (**self).has_earlier_release()
     }
 }
 

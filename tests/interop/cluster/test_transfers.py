@@ -83,7 +83,7 @@ def run_transfers(class_path: str, brokers: Sequence[Broker], log: Path) -> Iter
         finally:
             process.kill()
     wait_for(lambda: all(backlog(brokers[0], topic) == 0 for topic in INPUTS), "every input to be acknowledged")
-    print(f"{KILLS} kills in {time.monotonic() - began:.0f} s: {summary}")
+    print(f"{time.monotonic() - began:.0f} s: {summary}")
 
 
 def announce(number: int, victim: Broker, transfers: Transfers) -> None:
@@ -132,3 +132,20 @@ def test_cluster(servers: Servers, class_path: str, pytestconfig: pytest.Config)
                 transfers.wait_for_commits()
             victim.start()
             transfers.wait_for_commits()
+
+
+def test_rolling_upgrade(servers: Servers, class_path: str) -> None:
+    """Replaces each broker of the last release, then one of them back, and then that one again."""
+    old, new = os.environ["FOLIO_OLD_BIN"], os.environ["FOLIO_BIN"]
+    with (
+        run_cluster(servers, "transfers-upgrade", 3, DEDUPLICATION, binary=old) as cluster,
+        run_transfers(class_path, cluster.brokers, servers.directory / "upgrade-client.log") as transfers,
+    ):
+        for number, (index, binary) in enumerate([(0, new), (1, new), (2, new), (0, old), (0, new)], start=1):
+            victim = cluster.brokers[index]
+            announce(number, victim, transfers)
+            victim.kill()
+            victim.binary = binary
+            victim.start()
+            for _ in range(5):
+                transfers.wait_for_commits()

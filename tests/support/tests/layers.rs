@@ -16,7 +16,7 @@ const SERVICE: &str = "error refusal limits transport util < memory names transi
 const NET: &str = "connection pipe < socket < accept < websocket < lib";
 const ADMIN: &str = "admin cli < lib";
 const SERVER: &str = "server+builder < repair < lib";
-const CLUSTER: &str = "kv objects < error < threads options < etcd s3 identity metadata < log \
+const CLUSTER: &str = "kv objects < error < census threads options < etcd s3 identity metadata < log \
                        < cluster+builder < lock ownership repair < test_util < server_tests < simulation < lib";
 
 /// Returns the level and the unit of a top-level module.

@@ -8,7 +8,7 @@ use folio_sync::Arc;
 use crate::broker::Broker;
 use crate::error::{TopicError, TransactionError};
 use crate::topic::{Confirmation, TopicState, Urgency};
-use crate::transaction::{KEY_PREFIX, Record, TransactionState};
+use crate::transaction::{KEY_PREFIX, Part, Record, TransactionState};
 use crate::util::retry::{cancel, schedule};
 use crate::util::task::spawn;
 
@@ -36,7 +36,7 @@ impl Broker {
         // Other brokers start first, so that they do not wait for the journal.
         let topics = self.start_resolving(&record);
         if record.info.state == TransactionState::Committed && self.records().has_journal() {
-            self.journal_commit(id, &topics.local).await?;
+            self.journal_commit(&record).await?;
         }
 
         // The decision is stored, so neither a slow topic nor a failed topic changes the result.
@@ -73,25 +73,28 @@ impl Broker {
         Topics { local, remote: calls.map(|calls| spawn(async move { Ok(calls.await) })) }
     }
 
-    /// Appends the commit of `id` to the journal, with its holds in the open ones of the `local` topics.
+    /// Appends a commit to the journal, with its holds in the topics that this broker has open.
     ///
-    /// The other topics append it themselves, but the client's answer does not wait for them.
-    async fn journal_commit(&self, id: u64, local: &[String]) -> Result<(), TransactionError> {
-        let mut holds = Vec::new();
+    /// The other topics append it themselves, but the client's answer does not wait long for them.
+    async fn journal_commit(&self, record: &Record) -> Result<(), TransactionError> {
+        let id = record.info.id;
+        let mut parts = Vec::new();
         let mut included = Vec::new();
 
-        for name in local {
+        for name in &record.info.topics {
             let is_open = self.0.registry.lock().is_open(name);
             if is_open
                 && let Ok(topic) = ask(|done| self.get_topic(name, false, done)).await
                 && let Ok(held) = TopicState::held_by(&topic.0, id).await
             {
-                holds.extend(held);
+                parts.extend(held);
                 included.push(topic);
+            } else {
+                parts.push(Part::Delegated(name.clone()));
             }
         }
 
-        self.records().journal_commit(id, holds).await?;
+        self.records().journal_commit(id, parts).await?;
         for topic in included {
             topic.0.on_journaled(id);
         }

@@ -22,7 +22,7 @@ use super::TransactionCoordinator;
 use crate::broker::catalog::is_topic;
 use crate::dispatch::acknowledge_stored;
 use crate::error::{Error, TransactionError};
-use crate::topic::{LastWrite, store_aborted};
+use crate::topic::{LastWrite, store_aborted, store_time};
 use crate::transaction::{
     BLOCK_SIZE, DAY_MS, JOURNAL_PREFIX, KEY_PREFIX, NEXT_ID_KEY, Record, TransactionState, journal_day,
     open_untrimmed, record_key,
@@ -32,6 +32,9 @@ use crate::util::time::unix_millis;
 /// The most by which the clocks of two brokers are assumed to differ.
 const MAX_SKEW_MS: u64 = 60 * 60 * 1_000;
 const READ_LIMITS: ReadLimits = ReadLimits { entries: usize::MAX, bytes: 4 << 20 };
+
+/// The IDs of transactions, by the topics in which they have entries.
+type Writers = BTreeMap<String, BTreeSet<u64>>;
 
 impl TransactionCoordinator {
     /// Restores the outcomes of transactions after [`relist`](folio_ledger::relist) has updated outdated metadata.
@@ -97,12 +100,12 @@ impl Recovery<'_> {
 
         for record in records.values().filter(|record| record.info.state == TransactionState::Open) {
             match journals.outcome(record.info.id) {
-                Some(outcome) => self.decide(record, outcome).await?,
+                Some(outcome) => self.decide(record, outcome, &writers).await?,
                 None => unknown.extend(&record.info.topics),
             }
         }
 
-        report_losses(report, &unknown);
+        report_losses(report, &unknown, &journals.topics_with_unknown_holds());
         self.release_journals(report).await
     }
 
@@ -138,10 +141,7 @@ impl Recovery<'_> {
     /// Returns the transactions that have entries of which their topics' cursors may not know, by topic.
     ///
     /// `before_repair_ms` is any time before the ledgers were relisted.
-    async fn restored_writers(
-        self,
-        before_repair_ms: u64,
-    ) -> Result<BTreeMap<String, BTreeSet<u64>>, TransactionError> {
+    async fn restored_writers(self, before_repair_ms: u64) -> Result<Writers, TransactionError> {
         let mut writers = BTreeMap::new();
 
         for stored in self.ledgers.iter().filter(|stored| is_topic(&stored.name)) {
@@ -172,7 +172,7 @@ impl Recovery<'_> {
 
     async fn last_write(self, topic: &str) -> Result<LastWrite, TransactionError> {
         let summary = self.factory.summary(topic).await?;
-        Ok(LastWrite::among(&summary.map(|summary| summary.cursors).unwrap_or_default()))
+        Ok(LastWrite::of(summary.as_ref()))
     }
 
     /// Calls `visit` with each entry from `start` to the end of its ledger.
@@ -208,17 +208,34 @@ impl Recovery<'_> {
 
         let ledger = open_untrimmed(self.factory, name, false).await?;
         store_aborted(&ledger, aborted).await?;
-        for (subscription, texts) in holds.into_iter().flatten() {
-            acknowledge_stored(&ledger, subscription, texts).await?;
+        if let Some(holds) = holds {
+            for (subscription, texts) in &holds.by_subscription {
+                acknowledge_stored(&ledger, subscription, texts).await?;
+            }
+            // Otherwise the next repair would acknowledge them again, perhaps after a seek.
+            store_time(&ledger, holds.last_commit_ms.saturating_add(1)).await?;
         }
         Ok(ask(|done| ledger.close(done)).await?)
     }
 
-    /// Gives an open `record` its `outcome`.
-    async fn decide(self, record: &Record, outcome: TransactionState) -> Result<(), TransactionError> {
+    /// Gives an open `record` its `outcome`, and the topics in which `writers` has found its entries.
+    async fn decide(
+        self,
+        record: &Record,
+        outcome: TransactionState,
+        writers: &Writers,
+    ) -> Result<(), TransactionError> {
         let mut ended = record.clone();
         ended.info.state = outcome;
         ended.ended_at_ms = record.info.begun_at_ms;
+
+        // A topic can list a writer before it has joined. It takes a record that is deleted without it for an abort.
+        let topics = &mut ended.info.topics;
+        topics.extend(
+            writers.iter().filter(|(_, ids)| ids.contains(&record.info.id)).map(|(name, _)| name.clone()),
+        );
+        topics.sort_unstable();
+        topics.dedup();
 
         let change =
             Change { key: record_key(record.info.id), expected: Expected::Any, value: Some(ended.encode()?) };
@@ -241,12 +258,17 @@ impl Recovery<'_> {
     }
 }
 
-/// Reports the topics that have transactions with `unknown` outcomes, and what a divergence means.
-fn report_losses(report: &mut RepairReport, unknown: &BTreeSet<&String>) {
+/// Reports the topics that have transactions with `unknown` outcomes or `unknown_holds`, and what a divergence means.
+fn report_losses(report: &mut RepairReport, unknown: &BTreeSet<&String>, unknown_holds: &BTreeSet<&String>) {
     for topic in unknown {
         report.other_losses.push(format!(
             "the outcomes of some transactions of {topic:?}; it may deliver aborted messages, or lack committed ones"
         ));
+    }
+
+    for topic in unknown_holds {
+        let loss = format!("any acknowledgements that the last committed transactions made in {topic:?}");
+        report.other_losses.push(loss);
     }
 
     if report.has_diverged {

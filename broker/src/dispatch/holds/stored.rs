@@ -70,9 +70,13 @@ impl DispatchState {
 
         let participants = self.delivery_limits.participants();
         let additions = participants.and_then(|all| all.restored_additions(id, &self.subscription));
-        for addition in additions.iter().flat_map(|text| text.split_terminator(ADDITION_END)) {
+        let Some(additions) = additions else { return Some(hold) };
+        for addition in additions.split_terminator(ADDITION_END) {
             hold.merge(&Hold::parse(addition)?);
         }
+
+        // If the cursor has no room, the topic still stores the additions.
+        let _stored = self.store_hold_text(id, hold.to_string());
         Some(hold)
     }
 
@@ -117,9 +121,13 @@ impl DispatchState {
         self.set_property(COPIES_PROPERTY, format!("{:SUMMARY_BYTES$}", holds.copies.encode(max_bytes)))
     }
 
+    pub(crate) fn store_hold_text(&self, id: u64, text: String) -> Result<(), CursorError> {
+        self.set_property(&property(id), text)
+    }
+
     /// Stores `hold` as that of the transaction `id`.
     pub(super) fn store_hold(&self, holds: &Holds, id: u64, hold: &Hold) -> Result<(), TransactionError> {
-        let store = || self.set_property(&property(id), hold.to_string());
+        let store = || self.store_hold_text(id, hold.to_string());
         let store_with_summary = || self.set_copies_property(holds, 0).and_then(|()| store());
 
         // Only a partly held batch leads to copies that must be stored.

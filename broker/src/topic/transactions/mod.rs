@@ -1,5 +1,7 @@
 //! Lets transactions publish to a topic and acknowledge its messages. See [`crate::transaction`] for the protocol.
 
+#[cfg(not(any(loom, shuttle)))]
+mod offline;
 mod poll;
 mod resolve;
 mod rows;
@@ -11,11 +13,9 @@ use folio_ledger::{ManagedLedger, PersistStatus};
 use folio_sync::Arc;
 use folio_sync::atomic::AtomicBool;
 
+#[cfg(not(any(loom, shuttle)))]
+pub(crate) use self::offline::{LastWrite, store_aborted, store_time};
 pub(crate) use self::resolve::{Confirmation, Urgency};
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::shards::store_aborted;
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::store::LastWrite;
 use self::store::{Cursors, Store};
 use super::{Topic, TopicState};
 use crate::dispatch::Acknowledgement;
@@ -85,7 +85,7 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the transaction is not open, it has too many topics, the topic has 1,000 such transactions or
-    /// [raw](PayloadFormat::Raw) payloads, or the store fails.
+    /// [raw](PayloadFormat::Raw) payloads, or the store fails or is far over its budget for writes.
     ///
     /// # Cancel safety
     /// The operation starts at once, and continues if the future is dropped.
@@ -108,7 +108,8 @@ impl Topic {
     /// # Errors
     /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
     /// acknowledged or held, also by `id` itself. Also fails if the transaction is not open, the consumer is
-    /// closed or not durable, the subscription's holds would exceed 24 KiB, or the store fails.
+    /// closed or not durable, the subscription's holds would exceed 24 KiB, or the store fails or is far over its
+    /// budget for writes.
     ///
     /// # Cancel safety
     /// The operation starts at once, and continues if the future is dropped.

@@ -10,7 +10,7 @@ use super::store::Store;
 use crate::error::{Error, SubscribeError, TransactionError};
 use crate::subscription::Subscription;
 use crate::topic::{Topic, TopicState};
-use crate::transaction::{HeldMessages, TransactionState};
+use crate::transaction::{Part, TransactionState};
 use crate::util::StdArc;
 use crate::util::retry::sleep;
 use crate::util::task::spawn;
@@ -66,7 +66,9 @@ impl TopicState {
 
         // A commit that anyone has seen must survive the loss of its record.
         if outcome == TransactionState::Committed && participants.must_journal(id) {
-            participants.records.journal_commit(id, Self::held_by(this, id).await?).await?;
+            let mut parts = Self::held_by(this, id).await?;
+            parts.push(Part::Complete(this.ledger.name().to_owned()));
+            participants.records.journal_commit(id, parts).await?;
             participants.on_journaled(id);
         }
 
@@ -101,10 +103,7 @@ impl TopicState {
 
         let mut releases = Vec::new();
         for (_, subscription) in subscriptions {
-            releases.push(subscription.release(id, outcome)?);
-            if is_deferred {
-                subscription.unstore_hold_early(id)?;
-            }
+            releases.push(subscription.release(id, outcome, is_deferred)?);
         }
 
         let period_ended = is_deferred.then(|| {
@@ -149,11 +148,11 @@ impl TopicState {
     }
 
     /// Returns the messages that the transaction `id` holds in the topic.
-    pub(crate) async fn held_by(this: &StdArc<Self>, id: u64) -> Result<Vec<HeldMessages>, TransactionError> {
+    pub(crate) async fn held_by(this: &StdArc<Self>, id: u64) -> Result<Vec<Part>, TransactionError> {
         let mut holds = Vec::new();
         for (name, subscription) in Self::subscriptions_of(this, id).await? {
-            if let Some(text) = subscription.hold_text(id) {
-                holds.push(HeldMessages { topic: this.ledger.name().to_owned(), subscription: name, text });
+            if let Some(hold) = subscription.hold_text(id) {
+                holds.push(Part::Held { topic: this.ledger.name().to_owned(), subscription: name, hold });
             }
         }
         Ok(holds)

@@ -20,7 +20,7 @@ const LAST_LEDGER: &str = "ledger";
 /// The length of [`Shard::ids`] at which a shard is full.
 const SHARD_BYTES: usize = 8 << 10;
 /// The number of IDs that one write adds at most, which bounds how far a shard can exceed [`SHARD_BYTES`].
-const MAX_IDS_PER_WRITE: usize = SHARD_BYTES / 16;
+pub(super) const MAX_IDS_PER_WRITE: usize = SHARD_BYTES / 16;
 
 #[derive(Clone)]
 struct Shard {
@@ -58,33 +58,8 @@ impl Shard {
     }
 }
 
-fn shard_properties(ids: String, last_ledger: i64) -> Properties {
+pub(super) fn shard_properties(ids: String, last_ledger: i64) -> Properties {
     cursor_properties([(ABORTED, ids), (LAST_LEDGER, last_ledger.to_string())])
-}
-
-/// Adds shards with the aborted transactions `ids` to a topic that no broker has open.
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) async fn store_aborted<T: Send + 'static>(
-    ledger: &folio_ledger::ManagedLedger<T>,
-    ids: &[u64],
-) -> Result<(), CursorError> {
-    let last_ledger = ledger.ledger_sizes().last().map_or(i64::MAX, |(ledger, ..)| *ledger);
-
-    for ids in ids.chunks(MAX_IDS_PER_WRITE) {
-        let mut text = String::new();
-        let mut previous = [0];
-        for id in ids {
-            rows::push(&mut text, &mut previous, [id.cast_signed()]);
-        }
-
-        let name = CursorKind::Transactions.unused_name(ledger, &ids[0].to_string())?;
-        let properties = shard_properties(text, last_ledger);
-        let options =
-            folio_ledger::CursorOptions { first: Position::LATEST, properties, ..Default::default() };
-        let cursor = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
-        ask(|done| cursor.close(done)).await?;
-    }
-    Ok(())
 }
 
 /// The shards of one topic.
@@ -161,21 +136,31 @@ impl Shards {
         written
     }
 
-    /// Returns the IDs of a `deleted` shard that no other has. A repair lists an ID again if it adds entries.
-    fn only_in(&self, deleted: &Shard) -> HashSet<u64> {
-        let mut ids: HashSet<_> = deleted.parse_ids().into_iter().flatten().collect();
-        let later = self.list.iter().filter(|shard| shard.last_ledger > deleted.last_ledger);
-        for id in later.filter_map(Shard::parse_ids).flatten() {
-            ids.remove(&id);
-        }
-        ids
-    }
-
     /// Deletes the shards whose ledgers are trimmed, and moves the other cursors to the end of the log.
     pub(super) async fn maintain(&mut self, store: &Store) -> Result<(), CursorError> {
         // Deletion lags by one maintenance, because a read of a ledger that was just trimmed may be in flight.
         let trimmed_before = std::mem::replace(&mut self.trimmed_before, store.first_ledger());
 
+        let mut trimmed = HashSet::new();
+        let result = self.delete_or_advance(store, trimmed_before, &mut trimmed).await;
+
+        // A repair lists an ID again if it adds entries to a later ledger.
+        if !trimmed.is_empty() {
+            for id in self.list.iter().filter_map(Shard::parse_ids).flatten() {
+                trimmed.remove(&id);
+            }
+            store.participants.unlist_aborted(trimmed);
+        }
+        result
+    }
+
+    /// Maintains each shard, and adds the IDs of the deleted ones to `trimmed`.
+    async fn delete_or_advance(
+        &mut self,
+        store: &Store,
+        trimmed_before: i64,
+        trimmed: &mut HashSet<u64>,
+    ) -> Result<(), CursorError> {
         for index in (0..self.list.len()).rev() {
             let shard = &mut self.list[index];
             if shard.last_ledger < trimmed_before {
@@ -183,9 +168,7 @@ impl Shards {
                     Ok(()) | Err(CursorError::NotFound) => {}
                     Err(error) => return Err(error),
                 }
-
-                let deleted = self.list.remove(index);
-                store.participants.unlist_aborted(self.only_in(&deleted));
+                trimmed.extend(self.list.remove(index).parse_ids().into_iter().flatten());
             } else if shard.position < store.log_end() {
                 shard.write(store).await?;
             }

@@ -19,11 +19,11 @@ use crate::snapshot::filler;
 use crate::transaction::{Participants, USED_PROPERTY};
 
 /// The property of the main cursor. Each row has a writer's ID, and the last position before its entries.
-const WRITERS: &str = "writers";
+pub(super) const WRITERS: &str = "writers";
 /// The start of the main cursor's properties that have the additions to a hold. The ID and the subscription follow.
 const ADDITIONS: &str = "held.";
-/// The property of the main cursor that has [`LastWrite::time_ms`], if the broker keeps a journal.
-const TIME: &str = "time";
+/// The property of the main cursor that has the time of its last write, if the broker keeps a journal.
+pub(super) const TIME: &str = "time";
 
 type Ledger = ManagedLedger<PendingPublish>;
 
@@ -34,30 +34,6 @@ pub(in crate::topic) struct Cursors {
     /// Opened by the first write.
     main: Option<ManagedCursor>,
     shards: Shards,
-}
-
-/// The moment up to which the stored cursors of a topic know its transactions.
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) struct LastWrite {
-    /// In milliseconds since the Unix epoch, or 0 if it is unknown.
-    pub(crate) time_ms: u64,
-    /// The position after the entries that the log had then.
-    pub(crate) log_end: Position,
-}
-
-#[cfg(not(any(loom, shuttle)))]
-impl LastWrite {
-    /// Reads it from the main cursor, if that is among the `cursors` of a topic's summary.
-    pub(crate) fn among(cursors: &[(CursorInfo, u64)]) -> Self {
-        let mut cursors = cursors.iter().map(|(cursor, _)| cursor);
-        let main = cursors.find(|cursor| {
-            CursorKind::Transactions.is_kind_of(cursor) && cursor.properties.contains_key(WRITERS)
-        });
-        Self {
-            time_ms: main.and_then(|main| main.properties.get(TIME)?.parse().ok()).unwrap_or(0),
-            log_end: main.map_or(Position::EARLIEST, |main| main.mark_deleted),
-        }
-    }
 }
 
 /// The requests that the next write serves together.

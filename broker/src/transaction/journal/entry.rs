@@ -6,9 +6,10 @@
 //! | Time | Milliseconds since the Unix epoch, as a little-endian `u64` |
 //! | For a block, its first ID and the ID after its last | A little-endian `u64` each |
 //! | For a commit, its ID | A little-endian `u64` |
-//! | Then for each hold, its topic, subscription and text | A little-endian `u32` length, and that many bytes of UTF-8 |
+//! | Then each of its [parts](Part) | One byte for its kind, in the order of the variants, and then its texts |
+//! | A text | A little-endian `u32` length, and that many bytes of UTF-8 |
 //!
-//! A transaction can have several commits, each with some of its holds.
+//! A transaction can have several commits, each with some of its parts.
 
 use std::ops::Range;
 
@@ -30,23 +31,31 @@ pub(crate) enum Event {
     Reserved(Range<u64>),
     Committed {
         id: u64,
-        holds: Vec<HeldMessages>,
+        parts: Vec<Part>,
     },
 }
 
-/// The messages of one subscription that a transaction acknowledges.
+/// What a commit says about one topic of its transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HeldMessages {
-    pub(crate) topic: String,
-    pub(crate) subscription: String,
-    /// The text form of the hold.
-    pub(crate) text: String,
+pub(crate) enum Part {
+    /// The transaction acknowledges the messages of `hold`, which is in its text form.
+    Held { topic: String, subscription: String, hold: String },
+    /// The holds in this topic, if there are any, are left for its owner to append.
+    Delegated(String),
+    /// The owner of this topic has appended all its holds.
+    Complete(String),
 }
 
-impl HeldMessages {
+impl Part {
     fn encode(&self) -> Option<Vec<u8>> {
-        let mut out = Vec::new();
-        for text in [&self.topic, &self.subscription, &self.text] {
+        let (kind, texts): (u8, &[&String]) = match self {
+            Self::Held { topic, subscription, hold } => (0, &[topic, subscription, hold]),
+            Self::Delegated(topic) => (1, &[topic]),
+            Self::Complete(topic) => (2, &[topic]),
+        };
+
+        let mut out = vec![kind];
+        for text in texts {
             out.put_u32_le(text.len().try_into().ok()?);
             out.put_slice(text.as_bytes());
         }
@@ -55,18 +64,25 @@ impl HeldMessages {
 
     #[cfg(not(any(loom, shuttle)))]
     fn decode(bytes: &mut &[u8]) -> Option<Self> {
+        let kind = bytes.try_get_u8().ok()?;
         let mut next = || {
             let len = bytes.try_get_u32_le().ok()?.try_into().ok()?;
             String::from_utf8(bytes.split_off(..len)?.to_vec()).ok()
         };
-        Some(Self { topic: next()?, subscription: next()?, text: next()? })
+
+        match kind {
+            0 => Some(Self::Held { topic: next()?, subscription: next()?, hold: next()? }),
+            1 => next().map(Self::Delegated),
+            2 => next().map(Self::Complete),
+            _ => None,
+        }
     }
 }
 
 impl JournalEntry {
     /// Encodes the entry as one or more of at most `max_bytes`.
     ///
-    /// A hold that no entry can contain is left out, because the commit must not fail for its sake.
+    /// A part that no entry can contain is left out, because the commit must not fail for its sake.
     pub(super) fn encode(&self, max_bytes: usize) -> Vec<Bytes> {
         let start = |kind, numbers: &[u64]| {
             let mut out = vec![VERSION, kind];
@@ -77,20 +93,20 @@ impl JournalEntry {
 
         match &self.event {
             Event::Reserved(ids) => vec![start(BLOCK, &[ids.start, ids.end]).into()],
-            Event::Committed { id, holds } => {
+            Event::Committed { id, parts } => {
                 let header = start(COMMIT, &[*id]);
-                let holds = holds.iter().filter_map(HeldMessages::encode);
+                let parts = parts.iter().filter_map(Part::encode);
 
-                let mut parts = Vec::new();
-                let mut part = header.clone();
-                for hold in holds.filter(|hold| header.len() + hold.len() <= max_bytes) {
-                    if part.len() + hold.len() > max_bytes {
-                        parts.push(std::mem::replace(&mut part, header.clone()).into());
+                let mut entries = Vec::new();
+                let mut entry = header.clone();
+                for part in parts.filter(|part| header.len() + part.len() <= max_bytes) {
+                    if entry.len() + part.len() > max_bytes {
+                        entries.push(std::mem::replace(&mut entry, header.clone()).into());
                     }
-                    part.extend(hold);
+                    entry.extend(part);
                 }
-                parts.push(part.into());
-                parts
+                entries.push(entry.into());
+                entries
             }
         }
     }
@@ -105,11 +121,11 @@ impl JournalEntry {
         let event = match kind {
             BLOCK => Event::Reserved(id..bytes.try_get_u64_le().ok()?),
             COMMIT => {
-                let mut holds = Vec::new();
+                let mut parts = Vec::new();
                 while !bytes.is_empty() {
-                    holds.push(HeldMessages::decode(&mut bytes)?);
+                    parts.push(Part::decode(&mut bytes)?);
                 }
-                Event::Committed { id, holds }
+                Event::Committed { id, parts }
             }
             _ => return None,
         };
@@ -121,26 +137,24 @@ impl JournalEntry {
 mod tests {
     use super::*;
 
-    fn commit(texts: &[&str]) -> JournalEntry {
-        let hold = |text: &&str| HeldMessages {
-            topic: "tö".to_owned(),
-            subscription: "s".to_owned(),
-            text: (*text).to_owned(),
-        };
-        JournalEntry {
-            time_ms: 5,
-            event: Event::Committed { id: 7, holds: texts.iter().map(hold).collect() },
-        }
+    fn held(hold: &str) -> Part {
+        Part::Held { topic: "tö".to_owned(), subscription: "s".to_owned(), hold: hold.to_owned() }
+    }
+
+    fn commit<const N: usize>(parts: [Part; N]) -> JournalEntry {
+        JournalEntry { time_ms: 5, event: Event::Committed { id: 7, parts: parts.into() } }
     }
 
     #[test]
     fn format_1_is_read_and_written() {
         let block = JournalEntry { time_ms: 5, event: Event::Reserved(1_024..2_048) };
+        let parts = [held(" 3: 4"), Part::Delegated("d".to_owned()), Part::Complete("c".to_owned())];
         let fixtures: [(_, &[u8]); 2] = [
             (block, b"\x01\0\x05\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x08\0\0\0\0\0\0"),
             (
-                commit(&[" 3: 4"]),
-                b"\x01\x01\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x03\0\0\0t\xc3\xb6\x01\0\0\0s\x05\0\0\0 3: 4",
+                commit(parts),
+                b"\x01\x01\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\
+                  \0\x03\0\0\0t\xc3\xb6\x01\0\0\0s\x05\0\0\0 3: 4\x01\x01\0\0\0d\x02\x01\0\0\0c",
             ),
         ];
 
@@ -153,9 +167,9 @@ mod tests {
     }
 
     #[test]
-    fn holds_are_divided_among_entries() {
-        let parts = commit(&["a", "b", &"x".repeat(100), "c"]).encode(60);
-        let decoded: Vec<_> = parts.iter().filter_map(|part| JournalEntry::decode(part)).collect();
-        assert_eq!(decoded, [commit(&["a", "b"]), commit(&["c"])]);
+    fn parts_are_divided_among_entries() {
+        let entries = commit(["a", "b", &"x".repeat(100), "c"].map(held)).encode(60);
+        let decoded: Vec<_> = entries.iter().filter_map(|entry| JournalEntry::decode(entry)).collect();
+        assert_eq!(decoded, [commit(["a", "b"].map(held)), commit([held("c")])]);
     }
 }

@@ -75,6 +75,22 @@ async fn scattered_acknowledgements_cost_a_fraction_of_their_holds_and_survive_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn beside_an_earlier_release_each_acknowledgement_is_in_the_cursor() {
+    let world = World::start().await;
+    let (consumer, messages) = backlog(&world, 400).await;
+    world.add_earlier_release().await;
+
+    let transaction = world.begin().await;
+    for message in messages.iter().step_by(2) {
+        hold(&consumer, &transaction, message).await;
+    }
+
+    let stored = world.broker().stored_topic("input").await.unwrap().unwrap();
+    let hold = &stored.subscriptions[0].0.properties[&format!("folio.hold.{}.", transaction.id())];
+    assert!(hold.ends_with(" 396 398"), "{hold}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_seek_voids_the_acknowledgements_that_the_topic_has_stored() {
     let mut world = World::start().await;
     drop(world.broker().consumer("input", "other").await.unwrap());

@@ -180,6 +180,11 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
         let handle = self.handles.local().lock().clone();
         handle.map_or(Duration::ZERO, |handle| handle.0.write_debt())
     }
+
+    fn has_earlier_release(&self) -> bool {
+        let handle = self.handles.local().lock().clone();
+        handle.is_some_and(|handle| handle.0.has_earlier_release())
+    }
 }
 
 #[cfg(test)]

@@ -7,12 +7,18 @@ use folio_ledger::{Position, RepairReport};
 use super::Recovery;
 use crate::error::TransactionError;
 use crate::transaction::{
-    BLOCK_SIZE, COMPLETE_DAYS, Event, HeldMessages, JOURNAL_PREFIX, JournalEntry, Record, TransactionState,
+    BLOCK_SIZE, COMPLETE_DAYS, Event, JOURNAL_PREFIX, JournalEntry, Part, Record, TransactionState,
     journal_day,
 };
 
-/// The text forms of holds, by subscription.
-pub(super) type Holds = BTreeMap<String, BTreeSet<String>>;
+/// The holds in one topic that must be acknowledged again.
+#[derive(Default)]
+pub(super) struct Holds {
+    /// Their text forms.
+    pub(super) by_subscription: BTreeMap<String, BTreeSet<String>>,
+    /// The time of the latest of their commits.
+    pub(super) last_commit_ms: u64,
+}
 
 pub(super) struct Journals<'a> {
     recovery: Recovery<'a>,
@@ -25,8 +31,11 @@ pub(super) struct Journals<'a> {
     covered: BTreeSet<u64>,
     /// The holds of the commits that their topics have not stored, by topic.
     pub(super) holds: BTreeMap<String, Holds>,
+    /// The topics and the IDs of such commits whose holds may be missing, and of those whose holds are complete.
+    doubtful: BTreeSet<(String, u64)>,
+    complete: BTreeSet<(String, u64)>,
     /// When each topic last stored its transactions, as far as that has been read.
-    written_at_ms: BTreeMap<String, u64>,
+    written_at_ms: BTreeMap<String, Option<u64>>,
 }
 
 impl<'a> Journals<'a> {
@@ -42,6 +51,8 @@ impl<'a> Journals<'a> {
             committed: BTreeSet::new(),
             covered: BTreeSet::new(),
             holds: BTreeMap::new(),
+            doubtful: BTreeSet::new(),
+            complete: BTreeSet::new(),
             written_at_ms: BTreeMap::new(),
         }
     }
@@ -54,6 +65,11 @@ impl<'a> Journals<'a> {
 
         let decided = self.recorded_state(id).filter(|state| *state != TransactionState::Open);
         decided.or(self.covered.contains(&id).then_some(TransactionState::Aborted))
+    }
+
+    /// Returns the topics in which a committed transaction may have had holds that cannot be restored.
+    pub(super) fn topics_with_unknown_holds(&self) -> BTreeSet<&String> {
+        self.doubtful.difference(&self.complete).map(|(topic, _)| topic).collect()
     }
 
     fn recorded_state(&self, id: u64) -> Option<TransactionState> {
@@ -104,44 +120,67 @@ impl<'a> Journals<'a> {
                 self.covered.extend(self.wanted.range(ids));
             }
             Event::Reserved(_) => {}
-            Event::Committed { id, holds } => {
+            Event::Committed { id, parts } => {
                 self.committed.extend(self.wanted.get(&id));
-
-                // With a committed record, the metadata has the holds or their acknowledgements.
-                if self.recorded_state(id) != Some(TransactionState::Committed) {
-                    for held in holds {
-                        self.add_hold(held, entry.time_ms).await?;
-                    }
+                for part in parts {
+                    self.add_part(id, part, entry.time_ms).await?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Adds a hold that was committed at `time_ms`, unless its topic is gone or has stored a later state.
-    ///
-    /// A seek may have followed an earlier commit, whose acknowledgements must therefore not be repeated.
-    async fn add_hold(&mut self, held: HeldMessages, time_ms: u64) -> Result<(), TransactionError> {
-        let HeldMessages { topic, subscription, text } = held;
-        let ledgers = self.recovery.ledgers;
-        let found = ledgers.binary_search_by(|stored| stored.name.cmp(&topic));
-        if !found.is_ok_and(|index| ledgers[index].error.is_none()) {
-            return Ok(());
-        }
+    /// Adds a part of the commit of `id`, unless the metadata knows that commit.
+    async fn add_part(&mut self, id: u64, part: Part, time_ms: u64) -> Result<(), TransactionError> {
+        let (Part::Held { topic, .. } | Part::Delegated(topic) | Part::Complete(topic)) = &part;
 
-        if !self.written_at_ms.contains_key(&topic) {
-            let last_write = self.recovery.last_write(&topic).await?;
-            self.written_at_ms.insert(topic.clone(), last_write.time_ms);
-        }
-        if time_ms >= self.written_at_ms[&topic] {
-            self.holds.entry(topic).or_default().entry(subscription).or_default().insert(text);
+        match (self.is_forgotten(id, topic, time_ms).await?, part) {
+            (Some(true), Part::Held { topic, subscription, hold }) => {
+                let holds = self.holds.entry(topic).or_default();
+                holds.by_subscription.entry(subscription).or_default().insert(hold);
+                holds.last_commit_ms = holds.last_commit_ms.max(time_ms);
+            }
+            (Some(true), Part::Complete(topic)) => drop(self.complete.insert((topic, id))),
+            (Some(true) | None, Part::Delegated(topic)) | (None, Part::Held { topic, .. }) => {
+                self.doubtful.insert((topic, id));
+            }
+            (Some(false), _) | (None, Part::Complete(_)) => {}
         }
         Ok(())
+    }
+
+    /// Returns whether `topic` exists and lacks the commit of `id` at `time_ms`, or `None` if that is unknown.
+    ///
+    /// A seek may have followed a commit that the topic has stored, whose acknowledgements must not be repeated.
+    async fn is_forgotten(
+        &mut self,
+        id: u64,
+        topic: &str,
+        time_ms: u64,
+    ) -> Result<Option<bool>, TransactionError> {
+        let ledgers = self.recovery.ledgers;
+        let found = ledgers.binary_search_by(|stored| stored.name.as_str().cmp(topic));
+        if !found.is_ok_and(|index| ledgers[index].error.is_none()) {
+            return Ok(Some(false));
+        }
+
+        // With a committed record, the metadata has the holds or their acknowledgements.
+        if let Some(state) = self.recorded_state(id) {
+            return Ok(Some(state != TransactionState::Committed));
+        }
+
+        // The transaction either began later, or its record has been deleted.
+        if !self.written_at_ms.contains_key(topic) {
+            let last_write = self.recovery.last_write(topic).await?;
+            self.written_at_ms.insert(topic.to_owned(), last_write.time_ms);
+        }
+        Ok(self.written_at_ms[topic].map(|written_at_ms| time_ms >= written_at_ms))
     }
 }
 
 /// Returns `true` if a journal may lack entries. The repetition of a repair describes earlier losses as text.
 fn has_lost_entries(report: &RepairReport) -> bool {
     let names = report.lost_entries.iter().map(|(name, _)| name);
-    names.chain(&report.other_losses).any(|text| text.contains(JOURNAL_PREFIX))
+    let may_name_journal = |text: &String| text.contains(JOURNAL_PREFIX) || text.contains("an unknown topic");
+    names.chain(&report.other_losses).any(may_name_journal)
 }

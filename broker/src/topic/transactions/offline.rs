@@ -1,0 +1,71 @@
+//! Reads and changes the stored transactions of a topic that no broker has open, for a repair.
+
+use folio_ledger::{
+    CursorError, CursorInfo, CursorOptions, LedgerSummary, ManagedLedger, Position, Promise, ask,
+};
+
+use super::rows;
+use super::shards::{MAX_IDS_PER_WRITE, shard_properties};
+use super::store::{TIME, WRITERS, cursor_properties};
+use crate::backlog::CursorKind;
+
+/// The moment up to which the stored cursors of a topic know its transactions.
+pub(crate) struct LastWrite {
+    /// In milliseconds since the Unix epoch: 0 if there was no write, and `None` if an earlier release made it.
+    pub(crate) time_ms: Option<u64>,
+    /// The position after the entries that the log had then.
+    pub(crate) log_end: Position,
+}
+
+fn is_main(cursor: &CursorInfo) -> bool {
+    CursorKind::Transactions.is_kind_of(cursor) && cursor.properties.contains_key(WRITERS)
+}
+
+impl LastWrite {
+    pub(crate) fn of(summary: Option<&LedgerSummary>) -> Self {
+        let mut cursors = summary.into_iter().flat_map(|summary| &summary.cursors).map(|(cursor, _)| cursor);
+        let Some(main) = cursors.find(|cursor| is_main(cursor)) else {
+            return Self { time_ms: Some(0), log_end: Position::EARLIEST };
+        };
+        Self {
+            time_ms: main.properties.get(TIME).and_then(|time| time.parse().ok()),
+            log_end: main.mark_deleted,
+        }
+    }
+}
+
+/// Stores that the topic knows its commits before `time_ms`. Does not change [`LastWrite::log_end`].
+pub(crate) async fn store_time(ledger: &ManagedLedger<Promise>, time_ms: u64) -> Result<(), CursorError> {
+    let name = match ledger.cursors().into_iter().find(is_main) {
+        Some(main) => main.name,
+        None => CursorKind::Transactions.unused_name(ledger, WRITERS)?,
+    };
+    let properties = cursor_properties([(WRITERS, String::new())]);
+    let options = CursorOptions { properties, repair: true, ..CursorOptions::default() };
+    let main = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
+
+    let mut properties = (*main.properties()).clone();
+    properties.insert(TIME.to_owned(), time_ms.to_string());
+    main.set_properties(properties)?;
+    ask(|done| main.close(done)).await.map(drop)
+}
+
+/// Adds shards with the aborted transactions `ids`.
+pub(crate) async fn store_aborted(ledger: &ManagedLedger<Promise>, ids: &[u64]) -> Result<(), CursorError> {
+    let last_ledger = ledger.ledger_sizes().last().map_or(i64::MAX, |(ledger, ..)| *ledger);
+
+    for ids in ids.chunks(MAX_IDS_PER_WRITE) {
+        let mut text = String::new();
+        let mut previous = [0];
+        for id in ids {
+            rows::push(&mut text, &mut previous, [id.cast_signed()]);
+        }
+
+        let name = CursorKind::Transactions.unused_name(ledger, &ids[0].to_string())?;
+        let properties = shard_properties(text, last_ledger);
+        let options = CursorOptions { first: Position::LATEST, properties, ..CursorOptions::default() };
+        let cursor = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
+        ask(|done| cursor.close(done)).await?;
+    }
+    Ok(())
+}
