@@ -22,9 +22,9 @@ impl ServerBuilder {
     /// Repairs the cluster that `storageUrl` and `etcdEndpoints` name, as `folio repair` does.
     ///
     /// In addition to [`ClusterBuilder::repair`](folio_cluster::ClusterBuilder::repair), it gives partitioned
-    /// topics the partitions that were added after etcd's state, and transactions their outcomes.
-    /// Like [`repair`](crate::repair()), it replaces damaged
-    /// settings, and holds the topics that depend on them. No broker may be running.
+    /// topics the partitions that were added after etcd's state, and transactions their outcomes. Like
+    /// [`repair`](crate::repair()), it replaces damaged settings, and holds the topics that depend on them. No broker
+    /// may be running.
     ///
     /// # Errors
     /// Fails if a setting is invalid or missing, or like that method.
