@@ -212,11 +212,8 @@ impl Broker {
             listed_names = listed_names.saturating_add(1);
             self.is_assigned(name)
         };
-        self.0
-            .context
-            .factory
-            .visit_selected("", is_wanted, |stored| self.consider(selection, stored))
-            .await?;
+        let factory = &self.0.context.factory;
+        factory.visit_selected("", is_wanted, |stored| self.consider(selection, stored)).await?;
 
         selection.listed_names = Some(listed_names);
         Ok(())

@@ -1,8 +1,8 @@
 //! Counts a process's writes to the metadata store against its share of etcd's quota.
 //!
 //! etcd keeps each version of a key until it compacts its history, which takes up to ten minutes with the recommended
-//! setting. The budget of all brokers together is a 2,048th of the quota each second. Those ten minutes, the savings and the
-//! debt at which transactions wait then amount to less than 40% of the quota.
+//! setting. The budget of all brokers together is a 2,048th of the quota each second. Those ten minutes, the savings
+//! and the debt at which transactions wait then amount to less than 40% of the quota.
 
 use std::time::Duration;
 

@@ -85,7 +85,7 @@ impl Participants {
         self.state.lock().last_addition
     }
 
-    /// Notes that the cursor of `subscription` was stored whole, with a hold of `id` and the additions up to the number `last`.
+    /// Notes that the cursor of `subscription` was stored whole, with a hold of `id` and the additions up to `last`.
     pub(crate) fn on_flushed(&self, id: u64, subscription: &str, last: u64) {
         for (other, participant) in &mut self.state.lock().by_id {
             let recent = &mut participant.additions.recent;
