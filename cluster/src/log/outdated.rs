@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::backup;
 use super::collect::Failure;
-use super::names::{HEADS, ObjectName, WriterId, span_of};
+use super::names::{HEADS, ObjectName, WriterId, first_object_of, span_of};
 use super::reader::Reader;
 use super::row::head_of;
 use super::uncommitted::if_intact;
@@ -65,19 +65,10 @@ async fn has_moved_back(kv: &dyn Kv, reader: &Reader, stored: KeyValue) -> Resul
     let Some(writer) = WriterId::parse(&stored.key[HEADS.len()..]) else { return Ok(false) };
     let head = head_of(&stored)?;
 
-    let mut committed = 0;
-    for name in [ObjectName::Index(span_of(head)), ObjectName::Pack(span_of(head))] {
-        let table = if_intact(reader.load(writer, name).await)?;
-        committed = committed.max(table.map_or(0, |table| table.committed));
-    }
-
-    // The object after those that can be in flight at once records a later commit at the latest.
-    for object in (head..).take(MAX_UPLOADS + 1) {
-        let Some(table) = if_intact(reader.load(writer, ObjectName::Data(object)).await)? else { break };
-        committed = committed.max(table.committed);
-        if committed > head {
-            break;
-        }
+    // The head's own span may have ended without further entries.
+    let mut committed = recorded_commit(reader, writer, head, head).await?;
+    if committed <= head {
+        committed = recorded_commit(reader, writer, first_object_of(span_of(head) + 1), head).await?;
     }
     if committed <= head {
         return Ok(false);
@@ -86,4 +77,23 @@ async fn has_moved_back(kv: &dyn Kv, reader: &Reader, stored: KeyValue) -> Resul
     // Read after the objects, because a running writer keeps raising it.
     let head = kv.get(&stored.key).await?.as_ref().map(head_of).transpose()?;
     Ok(head.is_some_and(|head| head < committed))
+}
+
+/// Returns the highest head that the span of the object `first` records, or any that exceeds `head`.
+async fn recorded_commit(reader: &Reader, writer: WriterId, first: u64, head: u64) -> Result<u64, Failure> {
+    let mut committed = 0;
+    for name in [ObjectName::Index(span_of(first)), ObjectName::Pack(span_of(first))] {
+        let table = if_intact(reader.load(writer, name).await)?;
+        committed = committed.max(table.map_or(0, |table| table.committed));
+    }
+
+    // The object after those that can be in flight at once records a later commit at the latest.
+    for object in (first..).take(MAX_UPLOADS + 1) {
+        let Some(table) = if_intact(reader.load(writer, ObjectName::Data(object)).await)? else { break };
+        committed = committed.max(table.committed);
+        if committed > head {
+            break;
+        }
+    }
+    Ok(committed)
 }

@@ -60,6 +60,29 @@ async fn an_etcd_that_lacks_a_recorded_commit_is_refused_until_it_is_repaired() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_snapshot_from_the_end_of_a_span_is_refused() {
+    // The next span is still open, or has been packed.
+    for later_collections in [0, 3] {
+        let engines = identified().await;
+        let options = LogOptions { backup_interval: Duration::ZERO, ..LogOptions::default() };
+        let node = Node::with_options(&engines, options);
+        node.create(0).await;
+        node.fill(0..1, 0..3).await;
+        let snapshot = engines.kv.snapshot();
+
+        // The index of this span records no more than the snapshot has.
+        collections(1).await;
+        node.fill(0..1, 3..4).await;
+        collections(later_collections).await;
+        node.set_reachable(false);
+        assert_eq!(check(&engines, false).await, Ok(()));
+
+        engines.kv.restore(&snapshot);
+        assert_refused(&engines).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pack_records_the_commits_of_the_objects_that_it_has_replaced() {
     let engines = identified().await;
     let node =
