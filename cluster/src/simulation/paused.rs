@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 
 use crate::cluster::Cluster;
 use crate::log::LogOptions;
-use crate::ownership::{JoinOptions, Membership, TopicHost};
+use crate::ownership::{JoinOptions, Membership, Ownership, TopicHost};
 use crate::test_util::{Link, MemoryEngines};
 use crate::threads::Threads;
 
@@ -165,7 +165,7 @@ impl TopicHost for Host {
 /// One member of a cluster, set up like a server.
 pub(super) struct Node {
     pub(super) link: Link,
-    pub(super) ownership: crate::Ownership,
+    pub(super) ownership: Ownership,
     pub(super) broker: Broker,
     _membership: Membership,
 }

@@ -13,10 +13,11 @@ use tokio::time::{sleep, timeout};
 
 use super::paused::{Node, Time, connect, parts};
 use super::{index, seeds};
+use crate::identity;
 use crate::kv::{KeyValue, Kv, Op, Txn};
 use crate::log::LogOptions;
+use crate::repair;
 use crate::test_util::{Faults, MemoryEngines, MemoryKv};
-use crate::{identity, repair};
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 const SECOND: Duration = Duration::from_secs(1);

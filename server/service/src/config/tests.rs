@@ -75,6 +75,7 @@ fn each_setting_changes_its_own_value_and_no_other() {
         let candidates = match *name {
             "bindAddress" => &candidates[7..],
             "memoryBudgetMB" => &["256"],
+            "etcdQuotaBytes" => &["8589934592"],
             "authenticationProviders" => {
                 &["org.apache.pulsar.broker.authentication.AuthenticationProviderTls"]
             }
