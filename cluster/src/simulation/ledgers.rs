@@ -272,8 +272,8 @@ fn check_space(engines: &MemoryEngines, number: u64) {
     for name in engines.objects.contents().into_keys() {
         assert!(!name.contains(".pack"), "seed {number}: {name} is left");
 
-        // A writer's one record of deletions can arrive late too, and does not count towards its limit on uploads.
-        if !name.ends_with("/deleted") {
+        // A writer's record of deletions and its tombstone stay with its uploads, but do not count towards their limit.
+        if !name.ends_with("/deleted") && !name.ends_with("/retired") {
             *left.entry(name[..16].to_owned()).or_default() += 1;
         }
     }

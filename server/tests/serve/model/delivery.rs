@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::replication;
 use super::world::World;
 
 const LIMITS: &[&str] = &["0", "3", "12"];
@@ -45,6 +46,9 @@ pub(super) fn change(world: &mut World) -> Option<()> {
         world.change("DELETE", &path, "");
     } else {
         let value = world.random.pick(values)?;
+        if name == "replication" {
+            replication::hide_other_partitions(world, &scope);
+        }
         world.change("POST", &path, value);
         world.model.settings.insert((scope, name), serde_json::from_str(value).unwrap());
     }

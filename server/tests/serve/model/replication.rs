@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::link::{self, Link};
 use super::process::serve;
+use super::state::is_within;
 use super::world::World;
+use crate::client::http_at;
 use crate::process::Process;
 use crate::replication::forwarder::Forwarder;
 
@@ -62,6 +64,21 @@ pub(super) fn stop_remote(world: &mut World) -> Option<()> {
         world.note("kill the remote cluster");
     }
     Some(())
+}
+
+/// Stops the remote cluster if it has other partitions of a topic in `scope`, because the server would then refuse
+/// to begin replicating it. A topic can be created again with fewer partitions, or grow while it is not replicated.
+pub(super) fn hide_other_partitions(world: &mut World, scope: &str) {
+    let Some(remote) = &world.remote.server else { return };
+
+    let differs = |(topic, partitions): (&String, &u32)| {
+        let path = format!("persistent/{topic}/partitions");
+        let (status, body) = http_at(remote.http_address(), "GET", &path, "", "");
+        status == 200 && serde_json::from_str::<Value>(&body).unwrap()["partitions"] != *partitions
+    };
+    if world.model.topics.iter().filter(|(topic, _)| is_within(topic, scope)).any(differs) {
+        stop_remote(world);
+    }
 }
 
 /// Starts the remote cluster, and checks that it receives the replicated messages in order.

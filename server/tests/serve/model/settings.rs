@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::state::Model;
-use super::topics;
 use super::world::World;
+use super::{replication, topics};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Level {
@@ -173,6 +173,9 @@ impl Setting {
     fn set(&self, world: &mut World, scope: &str, value: &str) {
         let (method, template, status) = self.set;
         let path = self.path(template, scope).replace("{value}", value.trim_matches('"'));
+        if self.name == "replication" {
+            replication::hide_other_partitions(world, scope);
+        }
         world.expect(status, method, &path, value);
         world.model.settings.insert((scope.to_owned(), self.name), serde_json::from_str(value).unwrap());
         world.model.apply_policies();

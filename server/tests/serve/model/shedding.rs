@@ -66,7 +66,7 @@ pub(super) fn shed_load(world: &mut World) -> Option<()> {
         std::thread::sleep(Duration::from_millis(250));
     }
 
-    // The other bundles of the same move may still be on their way.
+    // The other bundles of the same move may still be moving.
     std::thread::sleep(Duration::from_secs(2));
     for topic in &topics {
         assert_delivers(world, topic, count);
