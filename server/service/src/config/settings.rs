@@ -139,6 +139,14 @@ impl Settings {
         let ledger = &mut self.broker.topic.ledger;
         ledger.max_queued = smallest_entries.clamp(ledger.max_queued, MAX_QUEUED_ENTRIES);
     }
+
+    /// Adds the size of the publish buffer to that of the cache.
+    ///
+    /// One commit in etcd can confirm the whole buffer. A smaller cache would evict those messages before their
+    /// consumers have had a chance to read them, and each would then be downloaded from the bucket.
+    pub(super) const fn enlarge_cache_for_cluster(&mut self) {
+        self.cache_bytes = self.cache_bytes.saturating_add(self.limits.max_buffered_bytes as u64);
+    }
 }
 
 impl Default for Settings {

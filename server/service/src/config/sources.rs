@@ -27,6 +27,8 @@ pub struct Config {
     pub has_buffer_limit: bool,
     /// Whether the memory for the keys of a compaction run was chosen.
     pub(super) has_key_memory: bool,
+    /// Whether the size of the cache was chosen.
+    pub(super) has_cache_size: bool,
 }
 
 /// Where a server stores its messages.
@@ -141,6 +143,7 @@ impl Config {
         match key {
             "maxMessagePublishBufferSizeInMB" => self.has_buffer_limit = is_chosen,
             "topicCompactionKeyMemoryMB" => self.has_key_memory = is_chosen,
+            "managedLedgerCacheSizeMB" => self.has_cache_size = is_chosen,
             _ => {}
         }
 
@@ -227,7 +230,8 @@ impl Config {
 
     /// Warns about ignored keys, checks the settings against each other, and applies the process-wide one.
     pub fn finish(self, store: Store) -> Result<Settings, String> {
-        let Self { mut settings, ignored, unprefixed, has_buffer_limit, has_key_memory } = self;
+        let Self { mut settings, ignored, unprefixed, has_buffer_limit, has_key_memory, has_cache_size } =
+            self;
         check_cluster_settings(&settings, store)?;
         let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
         settings.apply_memory_budget(has_buffer_limit, is_cluster);
@@ -236,6 +240,9 @@ impl Config {
         }
         if is_cluster {
             settings.raise_limits_for_cluster();
+        }
+        if is_cluster && !has_cache_size {
+            settings.enlarge_cache_for_cluster();
         }
         if !ignored.is_empty() {
             let keys = Vec::from_iter(ignored).join(", ");

@@ -324,3 +324,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_the_default_cache_of_a_cluster_grows_by_the_publish_buffer() {
+    let mebibytes = |text: &str, store| read(text).unwrap().finish(store).unwrap().cache_bytes >> 20;
+
+    assert_eq!(mebibytes("memoryBudgetMB=8192", Store::Memory), 64);
+    assert_eq!(mebibytes("memoryBudgetMB=8192", Store::GivenCluster), 192);
+    assert_eq!(mebibytes("memoryBudgetMB=256", Store::GivenCluster), 80);
+    assert_eq!(mebibytes("managedLedgerCacheSizeMB=64", Store::GivenCluster), 64);
+}
