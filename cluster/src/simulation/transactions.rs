@@ -3,6 +3,7 @@
 mod costs;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use folio_broker::client::{Consumer, Received, Transaction};
@@ -16,6 +17,7 @@ use super::{index, seeds};
 use crate::identity;
 use crate::kv::{KeyValue, Kv, Op, Txn};
 use crate::log::LogOptions;
+use crate::objects::Objects;
 use crate::repair;
 use crate::test_util::{Faults, MemoryEngines, MemoryKv};
 
@@ -347,6 +349,51 @@ async fn beside_an_earlier_release_no_transaction_is_taken_for_aborted() {
     let report = world.repair().await;
     assert!(report.to_string().contains(r#"some transactions of "output""#), "{report}");
     assert_eq!(world.received("output").await, set(["a"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_transactions_beside_an_earlier_release_are_reported() {
+    let mut world = World::start().await;
+    world.add_earlier_release().await;
+    let copy = world.copy();
+
+    let transaction = world.begin().await;
+    world.send_in(&transaction, "output", "a").await;
+    world.send("other", [0]).await;
+    world.restore(&copy).await;
+
+    let report = world.repair().await;
+    assert!(report.to_string().contains(r#"some transactions of "output""#), "{report}");
+    assert!(!report.to_string().contains(r#"transactions of "other""#), "{report}");
+    assert_eq!(world.received("output").await, set(["a"]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_entry_is_reported_and_the_transactions_around_it_keep_their_outcomes() {
+    const PAYLOAD: &str = "payload";
+
+    let mut world = World::start().await;
+    let copy = world.copy();
+    let transaction = world.begin().await;
+    world.send_in(&transaction, "output", "before").await;
+    // It is too large to share a checksum with its neighbours.
+    world.send("output", [PAYLOAD.repeat(300_000)]).await;
+    world.send_in(&world.begin().await, "output", "after").await;
+
+    // The span gets an index, so that only the search for transactions reads its entries.
+    sleep(70 * SECOND).await;
+    world.restore(&copy).await;
+    let objects = Arc::clone(&world.engines.objects);
+    let intact = objects.damage(PAYLOAD.as_bytes());
+
+    let report = world.repair().await;
+    assert!(report.to_string().contains(r#"1 damaged entries of "output""#), "{report}");
+
+    for (name, contents) in intact {
+        objects.put(&name, contents).await.unwrap();
+    }
+    let lengths: Vec<_> = world.received("output").await.iter().map(String::len).collect();
+    assert_eq!(lengths, [300_000 * PAYLOAD.len()]);
 }
 
 #[tokio::test(start_paused = true)]

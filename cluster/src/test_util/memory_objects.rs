@@ -24,6 +24,20 @@ impl MemoryObjects {
         self.objects.lock().clone()
     }
 
+    /// Changes the first occurrence of `text` in each object. Returns the previous contents of those objects.
+    #[cfg(test)]
+    pub(crate) fn damage(&self, text: &[u8]) -> BTreeMap<String, Bytes> {
+        let mut intact = BTreeMap::new();
+        for (name, contents) in &mut *self.objects.lock() {
+            if let Some(offset) = contents.windows(text.len()).position(|found| found == text) {
+                let mut damaged = contents.to_vec();
+                damaged[offset] ^= 1;
+                intact.insert(name.clone(), std::mem::replace(contents, damaged.into()));
+            }
+        }
+        intact
+    }
+
     #[cfg(test)]
     pub(crate) fn start_replica(&self) {
         *self.replica.lock() = Some(self.contents());

@@ -1,4 +1,4 @@
-//! Gives transactions their outcomes again, after the metadata has lost changes that the log still has.
+//! Restores the outcomes of transactions, after the metadata has lost changes that the log still has.
 //!
 //! The metadata knows all transactions up to some moment. This finds the later ones in the restored entries and in the
 //! brokers' journals, and stores what their topics would have stored:
@@ -32,6 +32,7 @@ use crate::util::time::unix_millis;
 /// The most by which the clocks of two brokers are assumed to differ.
 const MAX_SKEW_MS: u64 = 60 * 60 * 1_000;
 const READ_LIMITS: ReadLimits = ReadLimits { entries: usize::MAX, bytes: 4 << 20 };
+const ONE_ENTRY: ReadLimits = ReadLimits { entries: 1, ..READ_LIMITS };
 
 /// The IDs of transactions, by the topics in which they have entries.
 type Writers = BTreeMap<String, BTreeSet<u64>>;
@@ -69,12 +70,13 @@ impl Recovery<'_> {
     async fn run(self, report: &mut RepairReport) -> Result<(), TransactionError> {
         let reserved_at_ms = self.last_reservation_ms().await?;
         let newest_day = self.ledgers.iter().filter_map(|stored| journal_day(&stored.name)).max();
-        let Some(used_at_ms) = reserved_at_ms.max(newest_day.map(|day| day.saturating_mul(DAY_MS))) else {
-            return Ok(());
-        };
+        // Brokers of earlier releases keep no journal, so their first transactions may have left only entries.
+        let used_at_ms = reserved_at_ms
+            .max(newest_day.map(|day| day.saturating_mul(DAY_MS)))
+            .unwrap_or_else(|| self.last_close_ms());
 
         let records = self.records().await?;
-        let writers = self.restored_writers(self.safely_before(used_at_ms)).await?;
+        let writers = self.restored_writers(self.safely_before(used_at_ms), report).await?;
         let open = records.values().filter(|record| record.info.state == TransactionState::Open);
         let wanted = writers.values().flatten().copied().chain(open.map(|record| record.info.id)).collect();
 
@@ -115,6 +117,11 @@ impl Recovery<'_> {
         time_ms.min(now_ms).saturating_sub(MAX_SKEW_MS)
     }
 
+    /// Returns the latest time at which a ledger was closed, which is that of the repair if it has restored entries.
+    fn last_close_ms(self) -> u64 {
+        self.ledgers.iter().filter_map(|stored| stored.closed_at_ms.last().copied()).max().unwrap_or(0)
+    }
+
     /// Returns the time at which the metadata last reserved IDs, if it ever has.
     async fn last_reservation_ms(self) -> Result<Option<u64>, StoreError> {
         let counter = ask(|done| self.factory.parts().metadata.get(NEXT_ID_KEY, done)).await?;
@@ -140,8 +147,12 @@ impl Recovery<'_> {
 
     /// Returns the transactions that have entries of which their topics' cursors may not know, by topic.
     ///
-    /// `before_repair_ms` is any time before the ledgers were relisted.
-    async fn restored_writers(self, before_repair_ms: u64) -> Result<Writers, TransactionError> {
+    /// `before_repair_ms` is any time before the ledgers were relisted. Damaged entries are added to `report`.
+    async fn restored_writers(
+        self,
+        before_repair_ms: u64,
+        report: &mut RepairReport,
+    ) -> Result<Writers, TransactionError> {
         let mut writers = BTreeMap::new();
 
         for stored in self.ledgers.iter().filter(|stored| is_topic(&stored.name)) {
@@ -154,6 +165,7 @@ impl Recovery<'_> {
             let start = self.last_write(&stored.name).await?.log_end;
 
             let mut ids = BTreeSet::new();
+            let mut damaged = 0;
             for &ledger in stored.ledger_ids[first_restored..].iter().filter(|id| **id >= start.ledger) {
                 // The checksum is verified, because a topic with raw payloads can contain anything.
                 let visit = |entry: &[u8]| {
@@ -161,7 +173,11 @@ impl Recovery<'_> {
                         folio_wire::Entry::parse(entry).ok().and_then(|entry| entry.metadata.txn_least_bits),
                     );
                 };
-                self.visit_entries(start.max(Position { ledger, entry: 0 }), visit).await?;
+                damaged += self.visit_entries(start.max(Position { ledger, entry: 0 }), visit).await?;
+            }
+
+            if damaged > 0 {
+                report.other_losses.push(format!("{damaged} damaged entries of {:?}", stored.name));
             }
             if !ids.is_empty() {
                 writers.insert(stored.name.clone(), ids);
@@ -175,14 +191,29 @@ impl Recovery<'_> {
         Ok(LastWrite::of(summary.as_ref()))
     }
 
-    /// Calls `visit` with each entry from `start` to the end of its ledger.
-    async fn visit_entries(self, start: Position, mut visit: impl FnMut(&[u8])) -> Result<(), StoreError> {
+    /// Calls `visit` with each intact entry from `start` to the end of its ledger. Returns the number of damaged ones.
+    async fn visit_entries(self, start: Position, mut visit: impl FnMut(&[u8])) -> Result<u64, StoreError> {
         let log = &self.factory.parts().log;
         let last = ask(|done| log.last_confirmed(start.ledger, done)).await?;
 
         let mut next = start.entry;
+        let mut damaged = 0;
         while next <= last {
-            let entries = ask(|done| log.read(start.ledger, next, READ_LIMITS, done)).await?;
+            let mut read = ask(|done| log.read(start.ledger, next, READ_LIMITS, done)).await;
+            // The damage may be in a later entry.
+            if matches!(read, Err(StoreError::Damaged(_))) {
+                read = ask(|done| log.read(start.ledger, next, ONE_ENTRY, done)).await;
+            }
+
+            let entries = match read {
+                // An error would end every repetition of the repair.
+                Err(StoreError::Damaged(_)) => {
+                    damaged += 1;
+                    next += 1;
+                    continue;
+                }
+                entries => entries?,
+            };
             if entries.is_empty() {
                 return Err(StoreError::ReadFailed(format!("entry {}:{next} is missing", start.ledger)));
             }
@@ -192,7 +223,7 @@ impl Recovery<'_> {
                 next += 1;
             }
         }
-        Ok(())
+        Ok(damaged)
     }
 
     /// Takes steps 1 and 2 for the topic `name`.

@@ -45,7 +45,8 @@ pub(crate) async fn store_time(ledger: &ManagedLedger<Promise>, time_ms: u64) ->
     let main = ask(|done| ledger.open_cursor(&name, options, || (), done)).await?;
 
     let mut properties = (*main.properties()).clone();
-    properties.insert(TIME.to_owned(), time_ms.to_string());
+    let stored_ms = properties.get(TIME).and_then(|time| time.parse().ok()).unwrap_or(0);
+    properties.insert(TIME.to_owned(), time_ms.max(stored_ms).to_string());
     main.set_properties(properties)?;
     ask(|done| main.close(done)).await.map(drop)
 }

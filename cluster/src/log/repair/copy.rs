@@ -11,7 +11,7 @@ use super::notes;
 use crate::log::Log;
 use crate::log::collect::Failure;
 use crate::log::outage::Backoff;
-use crate::log::reader::View;
+use crate::log::reader::{Fault, View};
 use crate::log::row::Row;
 use crate::log::uncommitted::if_intact;
 
@@ -19,7 +19,15 @@ use crate::log::uncommitted::if_intact;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_BATCH_ENTRIES: usize = 50_000;
 
-/// Copies the intact entries from `first` on to a new ledger, and returns their number.
+/// Numbers of entries.
+#[derive(Clone, Copy)]
+pub(super) struct Counts {
+    pub(super) restored: i64,
+    /// Those that fail their checksums. The survey has not found them, because it reads only tables.
+    pub(super) damaged: i64,
+}
+
+/// Copies the intact entries from `first` on to a new ledger.
 ///
 /// The writer, tag and end of `row` locate the entries. Its ID, group and epoch are those of the new ledger.
 pub(super) async fn copy_entries(
@@ -27,10 +35,11 @@ pub(super) async fn copy_entries(
     store: &dyn LogStorage,
     row: &Row,
     first: i64,
-) -> Result<i64, Failure> {
+) -> Result<Counts, Failure> {
     // The note precedes the ledger, so that a repetition finds every unfinished copy.
     notes::begin_copy(log, row).await?;
     let mut destination = Destination::create(store, row).await?;
+    let mut damaged = 0;
 
     let view = View { writer: row.writer(), tag: row.tag, extent: row.end.unwrap_or_default() };
     for span in view.extent.spans() {
@@ -41,7 +50,11 @@ pub(super) async fn copy_entries(
             if slice.end() <= first {
                 continue;
             }
-            let Some(entries) = if_intact(log.reader.entries(view, span, slice).await)? else { continue };
+            let read = log.reader.entries(view, span, slice).await;
+            if matches!(read, Err(Fault::Corrupt(_))) {
+                damaged += slice.end() - slice.first.max(first);
+            }
+            let Some(entries) = if_intact(read)? else { continue };
 
             // Only the slice that contains `first` has entries to skip.
             let skipped = usize::try_from(first - slice.first).unwrap_or(0);
@@ -51,7 +64,7 @@ pub(super) async fn copy_entries(
         }
     }
 
-    Ok(destination.close().await?)
+    Ok(Counts { restored: destination.close().await?, damaged })
 }
 
 /// A new ledger, and the entries that are buffered for its next append.

@@ -15,6 +15,7 @@ use crate::log::seal::list_objects;
 use crate::log::table::{Extent, Origin, Section, Table};
 use crate::log::tombstone::Tombstone;
 use crate::log::uncommitted::{Uncommitted, if_intact};
+use crate::objects::WHOLE;
 
 const PARALLEL_SPANS: usize = 8;
 /// The number of tables that are read at a time within one span.
@@ -207,10 +208,31 @@ impl<'a> Survey<'a> {
         }
 
         tables.insert(0, stored);
-        let merged = Table::merge(&tables, covered_objects);
-        let (contents, packed) = build_pack(self.log, self.writer, span, &merged).await?;
+        let mut merged = Table::merge(&tables, covered_objects);
+        let (contents, packed) = match build_pack(self.log, self.writer, span, &merged).await {
+            Err(Fault::Corrupt(_)) => {
+                self.remove_damaged_slices(span, &mut merged).await?;
+                build_pack(self.log, self.writer, span, &merged).await?
+            }
+            built => built?,
+        };
         self.log.objects.put(&self.writer.object(ObjectName::Pack(span)), contents).await?;
         Ok(packed)
+    }
+
+    /// Removes the slices that fail their checksums from the `table` of `span`, so that they count as missing.
+    async fn remove_damaged_slices(&self, span: u64, table: &mut Table) -> Result<(), Fault> {
+        let sources: BTreeSet<_> = table.slices().map(|slice| slice.source(span)).collect();
+
+        for source in sources {
+            let contents = self.log.reader.download(&self.writer.object(source), WHOLE).await?;
+            for section in &mut table.sections {
+                section
+                    .slices
+                    .retain(|slice| slice.source(span) != source || slice.copy_from(&contents, 0).is_some());
+            }
+        }
+        Ok(())
     }
 
     /// Returns `true` if the missing `object` is among the uploads that were in flight when the writer died.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use folio_ledger::RepairReport;
 use folio_ledger::storage::Seed;
+use folio_ledger::{Position, RepairReport};
 use tokio::time::timeout;
 
 use super::*;
@@ -211,6 +211,38 @@ async fn a_damaged_object_is_reported_and_the_entries_after_it_are_saved() {
     assert_eq!(lost, [(5, 5)]);
     assert_eq!(contents(&engines, "group").await, entries(0, 0..5));
     assert_eq!(contents(&engines, "lost+found-1").await, entries(0, 6..40));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_entry_behind_an_intact_table_is_reported() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    node.create(0).await;
+    node.fill(0..1, 0..40).await;
+    node.set_reachable(false);
+    assert!(!engines.objects.damage(&payload(0, 5)).is_empty());
+
+    let report = repaired(&engines).await;
+    let lost = Position { ledger: 0, entry: 5 };
+    assert_eq!(report.lost_entries, [("group".to_owned(), lost..=lost)]);
+    assert_eq!(contents(&engines, "group").await, entries(0, 0..5));
+    assert_eq!(contents(&engines, "lost+found-1").await, entries(0, 6..40));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_entry_among_those_that_are_saved_is_reported() {
+    let engines = identified().await;
+    let node = Node::with_options(&engines, LogOptions { is_repairing: true, ..LogOptions::default() });
+    node.create(0).await;
+    node.fill(0..1, 0..40).await;
+    // The span gets an index, so that only the copy reads its entries.
+    node.cluster.close().await.unwrap();
+    engines.objects.delete(vec![objects(&engines)[5].0.clone()]).await.unwrap();
+    assert!(!engines.objects.damage(&payload(0, 20)).is_empty());
+
+    let report = repaired(&engines).await;
+    assert!(report.to_string().contains(r#"1 damaged entries of "lost+found-1""#), "{report}");
+    assert_eq!(contents(&engines, "lost+found-1").await, [entries(0, 6..20), entries(0, 21..40)].concat());
 }
 
 #[tokio::test(start_paused = true)]

@@ -97,9 +97,9 @@ impl<'a> Journals<'a> {
             for (&ledger, _) in ledgers.filter(|(_, closed_at_ms)| **closed_at_ms >= since_ms) {
                 let mut entries = Vec::new();
                 let visit = |entry: &[u8]| entries.push(JournalEntry::decode(entry));
-                recovery.visit_entries(Position { ledger, entry: 0 }, visit).await?;
+                let damaged = recovery.visit_entries(Position { ledger, entry: 0 }, visit).await?;
 
-                is_whole &= entries.iter().all(Option::is_some);
+                is_whole &= damaged == 0 && entries.iter().all(Option::is_some);
                 for entry in entries.into_iter().flatten() {
                     self.add(entry, day.saturating_add(COMPLETE_DAYS) >= newest_day).await?;
                 }
@@ -140,7 +140,8 @@ impl<'a> Journals<'a> {
                 holds.by_subscription.entry(subscription).or_default().insert(hold);
                 holds.last_commit_ms = holds.last_commit_ms.max(time_ms);
             }
-            (Some(true), Part::Complete(topic)) => drop(self.complete.insert((topic, id))),
+            // The coordinator's entry can count as forgotten although that of the topic's owner does not.
+            (Some(_), Part::Complete(topic)) => drop(self.complete.insert((topic, id))),
             (Some(true) | None, Part::Delegated(topic)) | (None, Part::Held { topic, .. }) => {
                 self.doubtful.insert((topic, id));
             }
