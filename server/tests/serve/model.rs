@@ -126,7 +126,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("check catalogue", 2, catalog::check),
     ("stop", 2, lifecycle::stop),
     ("crash", 3, lifecycle::crash),
-    ("stop remote", 2, replication::stop_remote),
+    ("stop remote", 2, replication::interrupt_remote),
     ("check remote", 2, replication::check_remote),
 ];
 

@@ -53,7 +53,15 @@ pub(super) fn add_cluster(world: &mut World) {
     );
 }
 
-/// Stops or kills the remote cluster.
+/// Stops or kills the remote cluster. It is down most of the time, and is then checked first, which starts it.
+pub(super) fn interrupt_remote(world: &mut World) -> Option<()> {
+    if world.remote.server.is_none() {
+        check_remote(world)?;
+    }
+    stop_remote(world)
+}
+
+/// Stops or kills the remote cluster, if it is running.
 pub(super) fn stop_remote(world: &mut World) -> Option<()> {
     let mut server = world.remote.server.take()?;
     world.remote.forwarder.state().target = None;
