@@ -397,6 +397,28 @@ async fn a_damaged_entry_is_reported_and_the_transactions_around_it_keep_their_o
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_commit_whose_journal_entry_is_damaged_is_reported_and_not_taken_for_an_abort() {
+    let mut world = World::start().await;
+    world.begin().await.abort().await.unwrap();
+    let copy = world.copy();
+    let consumer = world.broker().consumer("input", "only in the journal").shared().await.unwrap();
+    world.send("input", [0]).await;
+
+    let transaction = world.begin().await;
+    world.send_in(&transaction, "output", "a").await;
+    consumer.acknowledge_in(&transaction, &consumer.receive().await.unwrap()).unwrap();
+    transaction.commit().await.unwrap();
+    // The span gets an index, so that only the search for transactions reads its entries.
+    sleep(70 * SECOND).await;
+    world.restore(&copy).await;
+    assert!(!world.engines.objects.damage(b"only in the journal").is_empty());
+
+    let report = world.repair().await;
+    assert!(report.to_string().contains(&format!(r#"damaged entries of "{JOURNALS}"#)), "{report}");
+    assert_eq!(world.received("output").await, set(["a"]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_topic_that_had_not_joined_in_the_copy_stays_committed_although_it_is_opened_late() {
     let mut world = World::start().await;
     let transaction = world.begin().await;

@@ -76,11 +76,11 @@ impl<'a> Journals<'a> {
         self.records.get(&id).map(|record| record.info.state)
     }
 
-    /// Reads the journals. The metadata must have been current at `known_at_ms`.
+    /// Reads the journals. The metadata must have been current at `known_at_ms`. Adds damaged entries to `report`.
     pub(super) async fn read(
         &mut self,
         known_at_ms: u64,
-        report: &RepairReport,
+        report: &mut RepairReport,
     ) -> Result<(), TransactionError> {
         let recovery = self.recovery;
         let journals =
@@ -98,6 +98,9 @@ impl<'a> Journals<'a> {
                 let mut entries = Vec::new();
                 let visit = |entry: &[u8]| entries.push(JournalEntry::decode(entry));
                 let damaged = recovery.visit_entries(Position { ledger, entry: 0 }, visit).await?;
+                if damaged > 0 {
+                    report.other_losses.push(format!("{damaged} damaged entries of {:?}", stored.name));
+                }
 
                 is_whole &= damaged == 0 && entries.iter().all(Option::is_some);
                 for entry in entries.into_iter().flatten() {
