@@ -171,5 +171,8 @@ fn a_file_is_whole_for_as_long_as_its_gradual_removal_leaves_it_a_name() {
             let size = file.size().unwrap();
             assert!(size == BYTES || !temp.path().join("segment").exists(), "{size} bytes have a name");
         }
+
+        // ThreadSanitizer sees a join, but not the wait at the end of a scope.
+        removal.join().unwrap();
     });
 }
