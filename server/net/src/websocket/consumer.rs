@@ -281,6 +281,10 @@ impl Endpoint for Consumer {
         self.inbox_bytes + self.current.as_ref().map_or(0, Unpacker::payload_bytes) + chunk_bytes
     }
 
+    fn is_using_pools(&self) -> bool {
+        self.unpacking_request.is_waiting() || self.client.space.is_in_pool()
+    }
+
     fn on_written(&mut self, outbox: &Outbox) {
         if !self.client.space.is_in_use() {
             return;

@@ -65,6 +65,11 @@ pub(super) trait Endpoint: Send + 'static {
         0
     }
 
+    /// Returns `true` while the server's pools limit the buffered messages, which then wait for the server.
+    fn is_using_pools(&self) -> bool {
+        false
+    }
+
     /// Called after each attempt to write `outbox`.
     fn on_written(&mut self, _outbox: &Outbox) {}
 
@@ -390,8 +395,9 @@ impl Session {
         let is_within_large_message =
             metered.is_receiving_large_message() && metered.partial_message_bytes() > SMALL_FRAME_BYTES;
         // An endpoint that takes no input waits for a broker, not for its client.
-        let is_endpoint_waiting =
-            self.endpoint.buffered_bytes() > MAX_IDLE_BYTES && self.endpoint.wants_input(&self.outbox);
+        let is_endpoint_waiting = self.endpoint.buffered_bytes() > MAX_IDLE_BYTES
+            && self.endpoint.wants_input(&self.outbox)
+            && !self.endpoint.is_using_pools();
 
         self.is_blocked || is_within_large_message || is_endpoint_waiting
     }

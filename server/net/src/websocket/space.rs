@@ -91,7 +91,7 @@ impl Space {
         self.is_in_pool() || self.claim.is_some()
     }
 
-    fn is_in_pool(&self) -> bool {
+    pub(super) fn is_in_pool(&self) -> bool {
         self.received.is_some() || self.decompressed.is_some()
     }
 

@@ -199,25 +199,57 @@ fn sessions_take_turns_to_encode_a_large_message_and_all_get_it() {
     });
 }
 
+fn random_letters(count: usize) -> String {
+    let mut random = Random::split_mix(1);
+    (0..count).map(|_| char::from(b'a' + random.below(26_u8))).collect()
+}
+
+fn compressed_entry(text: &str) -> Vec<u8> {
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.compression = 1;
+    metadata.uncompressed_bytes = text.len().try_into().unwrap();
+    Entry::new(metadata, &lz4_flex::block::compress(text.as_bytes())).encode().unwrap()
+}
+
+/// Asserts that each of `sessions` prompt consumers receives `text` once `publish` is called.
+fn assert_all_receive(server: &Server, sessions: usize, text: &str, publish: impl FnOnce()) {
+    let consumers: Vec<_> = (0..sessions).map(|name| open(server, &format!("{CONSUMER}{name}"))).collect();
+    std::thread::scope(|scope| {
+        for mut consumer in consumers {
+            scope.spawn(move || assert!(consumer.take() == text));
+        }
+        publish();
+    });
+}
+
 #[test]
 fn sessions_that_wait_to_decompress_a_large_entry_are_not_closed() {
     // Together, the copies of the entry are three times what stalled sessions may retain.
     let server = Server::builder().set("memoryBudgetMB", "32").unwrap().in_memory().unwrap();
-    let consumers: Vec<_> = (0..60).map(|name| open(&server, &format!("{CONSUMER}{name}"))).collect();
-    let mut random = Random::split_mix(1);
-    let text: String = (0..400_000).map(|_| random.pick('a'..='z').unwrap()).collect();
-
-    let mut metadata = Metadata::new("p", 0, 1);
-    metadata.compression = 1;
-    metadata.uncompressed_bytes = 400_000;
-    let entry = Entry::new(metadata, &lz4_flex::block::compress(text.as_bytes())).encode().unwrap();
+    let text = random_letters(400_000);
+    let entry = compressed_entry(&text);
 
     let mut producer = Client::producer(&server, "orders");
-    std::thread::scope(|scope| {
-        for mut consumer in consumers {
-            let text = &text;
-            scope.spawn(move || assert!(consumer.take() == *text));
-        }
+    assert_all_receive(&server, 60, &text, || producer.write(&send_entry(0, &entry)));
+}
+
+#[test]
+fn sessions_that_wait_behind_stalled_ones_do_not_count_as_stalled() {
+    let builder = Server::builder().set("memoryBudgetMB", "256").unwrap();
+    let server = builder.set("maxMessagePublishBufferSizeInMB", "6").unwrap().in_memory().unwrap();
+
+    // These never read, so each in turn holds most of the pool for decompression for a second.
+    let path = CONSUMER.replace("orders", "other");
+    let _stalled: Vec<_> = (0..3).map(|name| open(&server, &format!("{path}{name}"))).collect();
+    let blocking = compressed_entry(&"a".repeat(6_000_000));
+    let mut other = Client::producer(&server, "other");
+
+    // Three copies of this entry exceed what stalled sessions may retain.
+    let text = random_letters(2_400_000);
+    let entry = compressed_entry(&text);
+    let mut producer = Client::producer(&server, "orders");
+    assert_all_receive(&server, 4, &text, || {
+        other.write(&send_entry(0, &blocking));
         producer.write(&send_entry(0, &entry));
     });
 }
