@@ -17,7 +17,7 @@ use bytes::Bytes;
 use folio_ledger::storage::{Change, Expected, ReadLimits, StoreError};
 use folio_ledger::{LedgerFactory, Position, RepairReport, StoredLedger, ask};
 
-use self::journals::{Holds, Journals};
+use self::journals::{DISTRUSTED_THROUGH, Holds, Journals};
 use super::TransactionCoordinator;
 use crate::broker::catalog::is_topic;
 use crate::dispatch::acknowledge_stored;
@@ -108,7 +108,7 @@ impl Recovery<'_> {
         }
 
         report_losses(report, &unknown, &journals.topics_with_unknown_holds());
-        self.release_journals(report).await
+        self.release_journals(journals.is_whole && !report.has_diverged, report).await
     }
 
     /// Returns a time that no broker's clock showed after `time_ms`, and this clock not during the repair.
@@ -198,14 +198,15 @@ impl Recovery<'_> {
 
         let mut next = start.entry;
         let mut damaged = 0;
+        // A large read fails for any damaged entry in its range, so single entries are read until one has been passed.
+        let mut damaged_at_failure = None;
         while next <= last {
-            let mut read = ask(|done| log.read(start.ledger, next, READ_LIMITS, done)).await;
-            // The damage may be in a later entry.
-            if matches!(read, Err(StoreError::Damaged(_))) {
-                read = ask(|done| log.read(start.ledger, next, ONE_ENTRY, done)).await;
-            }
-
-            let entries = match read {
+            let limits = if damaged_at_failure.is_some() { ONE_ENTRY } else { READ_LIMITS };
+            let entries = match ask(|done| log.read(start.ledger, next, limits, done)).await {
+                Err(StoreError::Damaged(_)) if damaged_at_failure.is_none() => {
+                    damaged_at_failure = Some(damaged);
+                    continue;
+                }
                 // An error would end every repetition of the repair.
                 Err(StoreError::Damaged(_)) => {
                     damaged += 1;
@@ -214,6 +215,8 @@ impl Recovery<'_> {
                 }
                 entries => entries?,
             };
+            damaged_at_failure.take_if(|before| damaged > *before);
+
             if entries.is_empty() {
                 return Err(StoreError::ReadFailed(format!("entry {}:{next} is missing", start.ledger)));
             }
@@ -275,9 +278,18 @@ impl Recovery<'_> {
     }
 
     /// Releases the journals, which nothing trims, so that the report and later releases name only topics.
-    async fn release_journals(self, report: &mut RepairReport) -> Result<(), TransactionError> {
+    ///
+    /// Unless they `are_trusted`, this also marks their ledgers for later repairs, which could not tell.
+    async fn release_journals(
+        self,
+        are_trusted: bool,
+        report: &mut RepairReport,
+    ) -> Result<(), TransactionError> {
         for stored in self.ledgers.iter().filter(|stored| stored.name.starts_with(JOURNAL_PREFIX)) {
             let ledger = open_untrimmed(self.factory, &stored.name, false).await?;
+            if !are_trusted && let Some(last) = stored.ledger_ids.last() {
+                ask(|done| ledger.set_property(DISTRUSTED_THROUGH, &last.to_string(), done)).await?;
+            }
             ask(|done| ledger.release_rescued(done)).await?;
             ask(|done| ledger.close(done)).await?;
         }

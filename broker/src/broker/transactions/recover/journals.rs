@@ -11,6 +11,11 @@ use crate::transaction::{
     journal_day,
 };
 
+/// The property of a journal with the ID of its last ledger at a repair that found a gap or a divergence.
+///
+/// Up to there, a missing commit proves no abort, and the position of a hold may be that of another message.
+pub(super) const DISTRUSTED_THROUGH: &str = "folio.distrusted-through";
+
 /// The holds in one topic that must be acknowledged again.
 #[derive(Default)]
 pub(super) struct Holds {
@@ -29,6 +34,8 @@ pub(super) struct Journals<'a> {
     committed: BTreeSet<u64>,
     /// Those of them that would have a commit if anyone had seen them committed.
     covered: BTreeSet<u64>,
+    /// Whether no entry is known to be missing or damaged.
+    pub(super) is_whole: bool,
     /// The holds of the commits that their topics have not stored, by topic.
     pub(super) holds: BTreeMap<String, Holds>,
     /// The topics and the IDs of such commits whose holds may be missing, and of those whose holds are complete.
@@ -50,6 +57,7 @@ impl<'a> Journals<'a> {
             wanted,
             committed: BTreeSet::new(),
             covered: BTreeSet::new(),
+            is_whole: true,
             holds: BTreeMap::new(),
             doubtful: BTreeSet::new(),
             complete: BTreeSet::new(),
@@ -91,8 +99,11 @@ impl<'a> Journals<'a> {
         let first_wanted_ms = self.wanted.first().map_or(u64::MAX, |id| id / BLOCK_SIZE);
         let since_ms = recovery.safely_before(known_at_ms.min(first_wanted_ms));
 
-        let mut is_whole = !has_lost_entries(report);
+        self.is_whole = !has_lost_entries(report);
         for (day, stored) in journals {
+            let distrusted = stored.properties.get(DISTRUSTED_THROUGH);
+            let last_distrusted = distrusted.map_or(-1, |id| id.parse().unwrap_or(i64::MAX));
+
             let ledgers = stored.ledger_ids.iter().zip(&stored.closed_at_ms);
             for (&ledger, _) in ledgers.filter(|(_, closed_at_ms)| **closed_at_ms >= since_ms) {
                 let mut entries = Vec::new();
@@ -102,15 +113,19 @@ impl<'a> Journals<'a> {
                     report.other_losses.push(format!("{damaged} damaged entries of {:?}", stored.name));
                 }
 
-                is_whole &= damaged == 0 && entries.iter().all(Option::is_some);
+                self.is_whole &= damaged == 0 && entries.iter().all(Option::is_some);
                 for entry in entries.into_iter().flatten() {
-                    self.add(entry, day.saturating_add(COMPLETE_DAYS) >= newest_day).await?;
+                    if ledger > last_distrusted {
+                        self.add(entry, day.saturating_add(COMPLETE_DAYS) >= newest_day).await?;
+                    } else if let Event::Committed { id, .. } = entry.event {
+                        self.committed.extend(self.wanted.get(&id));
+                    }
                 }
             }
-            is_whole &= stored.error.is_none();
+            self.is_whole &= stored.error.is_none();
         }
 
-        if !is_whole {
+        if !self.is_whole {
             self.covered.clear();
         }
         Ok(())
