@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Log;
 use super::collect::{Failure, alive_writers};
-use super::names::{HEADS, LEDGERS, RETIRED, SEALED, WriterId, decode_head, encode_head, parse_hex};
+use super::names::{CHANGES, HEADS, LEDGERS, RETIRED, SEALED, WriterId, decode_head, encode_head, parse_hex};
 use super::outage::Outage;
 use super::reader::{Fault, Reader};
 use super::uncommitted::if_intact;
@@ -27,7 +27,7 @@ const FOLDER: &str = "backups";
 /// The key of the number after that of the newest copy, encoded like a head.
 const COUNT: &str = "copies";
 /// The other keys are leased, matter only to running writers, or repeat the rows.
-const PREFIXES: [&str; 5] = [HEADS, SEALED, RETIRED, LEDGERS, metadata::PREFIX];
+const PREFIXES: [&str; 6] = [HEADS, SEALED, RETIRED, LEDGERS, CHANGES, metadata::PREFIX];
 const PART_BYTES: usize = 4 << 20;
 const KEPT_COPIES: usize = 3;
 /// How often the other processes check whether it is their turn, and a failed copy is repeated.

@@ -1,7 +1,8 @@
 //! Records in the bucket which of a writer's ledgers have been deleted.
 //!
-//! A repair from older metadata needs this to tell the remains of a deleted ledger from a damaged one. The set
-//! may lack tags, because collectors overwrite each other's additions, but has no wrong ones.
+//! A repair from older metadata needs this to tell the remains of a deleted ledger from a damaged one, and its
+//! debris from a newer ledger. The set may lack tags, because collectors overwrite each other's additions, but has no
+//! wrong ones.
 
 use roaring::RoaringTreemap;
 

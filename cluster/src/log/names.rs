@@ -14,6 +14,7 @@ pub(super) const HEADS: &str = "head/";
 pub(crate) const ALIVE: &str = "alive/";
 pub(super) const SEALED: &str = "sealed/";
 pub(super) const RETIRED: &str = "retired/";
+pub(super) const CHANGES: &str = "changes/";
 pub(super) const LEDGERS: &str = crate::identity::ROWS;
 
 /// The number of keys over which a writer's creations are spread, so that they can share a request to etcd.
@@ -96,7 +97,7 @@ impl WriterId {
     }
 
     pub(super) fn changes_prefix(self) -> String {
-        format!("changes/{self}/")
+        format!("{CHANGES}{self}/")
     }
 
     pub(super) fn row_key(self, tag: u64) -> String {

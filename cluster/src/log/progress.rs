@@ -127,6 +127,9 @@ impl Progress {
         let changes: Vec<_> = changes.iter().map(Change::decode).collect::<Result<_, _>>()?;
         let changes: Vec<_> = changes.into_iter().map(|change| self.apply(change)).collect();
         if own.is_none() && self.needed.is_empty() {
+            // The retirement deletes the changes, but the debris of their ledgers stays.
+            self.store_deleted(log, own, &status).await?;
+
             // Otherwise a row has been created since the scan, or the writer is back.
             self.needs_scan |= !retire(log, self.writer, status.key).await?;
             return Ok(());
@@ -136,6 +139,19 @@ impl Progress {
             status = sealed;
         }
         self.add_new_spans(log, &status).await?;
+        self.store_deleted(log, own, &status).await?;
+        let result = result.and(self.examine_due(log, &status, &kept, credit).await);
+        self.store_progress(log, &status, changes).await?;
+        result
+    }
+
+    /// Records the tags of the deleted ledgers in the bucket, unless etcd is known to be outdated.
+    async fn store_deleted(
+        &mut self,
+        log: &Log,
+        own: Option<&Writer>,
+        status: &Status,
+    ) -> Result<(), Failure> {
         if own.is_none() && !status.is_sealed && !self.deleted.is_empty() && !self.is_ahead_of_etcd {
             self.is_ahead_of_etcd = is_ahead_of_etcd(log, self.writer, status.head).await?;
         }
@@ -143,9 +159,7 @@ impl Progress {
         if !self.is_ahead_of_etcd {
             self.deleted.store(log, self.writer).await?;
         }
-        let result = result.and(self.examine_due(log, &status, &kept, credit).await);
-        self.store_progress(log, &status, changes).await?;
-        result
+        Ok(())
     }
 
     /// Reads the writer's status, and the rows if no change will tell of them. Returns `None` if it is retired.
@@ -247,7 +261,8 @@ impl Progress {
             self.needed.entry(tag).and_modify(|spans| *spans = needed.clone());
             needed.end..u64::MAX
         };
-        if is_deleted && !released.is_empty() {
+        // Even an empty ledger can have debris after its cut.
+        if is_deleted && (!released.is_empty() || row.cut.is_some()) {
             self.deleted.insert(tag);
         }
         self.release(released.clone(), is_deleted.then_some(tag));

@@ -24,7 +24,6 @@ use folio_ledger::storage::LogStorage;
 use folio_sync::Mutex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use self::copy::Counts;
 pub(crate) use self::notes::NOTES;
 use self::placement::Placement;
 use self::plan::{Addition, Plan};
@@ -130,13 +129,11 @@ impl Log {
         // A row that ends before a gap hides the later entries from a repetition, so those entries are copied first.
         for stage in [salvages, by_group] {
             let stored = stream::iter(stage.into_values()).map(|additions| self.add_all(additions, store));
-            for (group, counts) in stored.buffer_unordered(PARALLEL_GROUPS).try_concat().await? {
-                report.entries += counts.restored.cast_unsigned();
-                if counts.damaged > 0 {
-                    report.other_losses.push(format!("{} damaged entries of {group:?}", counts.damaged));
-                }
-            }
+            let counts: Vec<_> = stored.buffer_unordered(PARALLEL_GROUPS).try_collect().await?;
+            report.entries += counts.iter().sum::<i64>().cast_unsigned();
         }
+        // The copies may have found damaged entries.
+        notes::merge_losses(self, &mut report).await?;
         self.kv.apply(updates).await?;
 
         // The seals go last, because a ledger in committed objects counts as deleted if it has no row.
@@ -149,22 +146,17 @@ impl Log {
         notes::merge_rebuilt(self, new).await
     }
 
-    /// Stores the additions of one group, in order. Returns the group and the entries of each.
-    async fn add_all(
-        &self,
-        additions: Vec<Addition>,
-        store: &dyn LogStorage,
-    ) -> Result<Vec<(String, Counts)>, Failure> {
-        let mut added = Vec::new();
+    /// Stores the additions of one group, in order. Returns the number of their entries.
+    async fn add_all(&self, additions: Vec<Addition>, store: &dyn LogStorage) -> Result<i64, Failure> {
+        let mut entries = 0;
         for Addition { row, copy_from, .. } in additions {
-            let counts = if let Some(first) = copy_from {
-                copy::copy_entries(self, store, &row, first).await?
+            if let Some(first) = copy_from {
+                entries += copy::copy_entries(self, store, &row, first).await?;
             } else {
                 self.kv.apply(row.put(&[])).await?;
-                Counts { restored: row.end.map_or(0, |end| end.entries), damaged: 0 }
-            };
-            added.push((row.group, counts));
+                entries += row.end.map_or(0, |end| end.entries);
+            }
         }
-        Ok(added)
+        Ok(entries)
     }
 }

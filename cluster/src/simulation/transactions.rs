@@ -1,9 +1,9 @@
 //! Transactions on a cluster: their outcomes after a repair, and what they cost etcd.
 
 mod costs;
+mod damage;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use folio_broker::client::{Consumer, Received, Transaction};
@@ -17,7 +17,6 @@ use super::{index, seeds};
 use crate::identity;
 use crate::kv::{KeyValue, Kv, Op, Txn};
 use crate::log::LogOptions;
-use crate::objects::Objects;
 use crate::repair;
 use crate::test_util::{Faults, MemoryEngines, MemoryKv};
 
@@ -139,6 +138,14 @@ impl World {
         let report = self.try_repair(HOUR).await.unwrap();
         self.replace_broker().await;
         report
+    }
+
+    /// Restores an etcd that lacks only a message of the topic `other`, and repairs the cluster.
+    async fn repair_again(&mut self) {
+        let copy = self.copy();
+        self.send("other", [0]).await;
+        self.restore(&copy).await;
+        self.repair().await;
     }
 }
 
@@ -369,56 +376,6 @@ async fn the_first_transactions_beside_an_earlier_release_are_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_entry_is_reported_and_the_transactions_around_it_keep_their_outcomes() {
-    const PAYLOAD: &str = "payload";
-
-    let mut world = World::start().await;
-    let copy = world.copy();
-    let transaction = world.begin().await;
-    world.send_in(&transaction, "output", "before").await;
-    // It is too large to share a checksum with its neighbours.
-    world.send("output", [PAYLOAD.repeat(300_000)]).await;
-    world.send_in(&world.begin().await, "output", "after").await;
-
-    // The span gets an index, so that only the search for transactions reads its entries.
-    sleep(70 * SECOND).await;
-    world.restore(&copy).await;
-    let objects = Arc::clone(&world.engines.objects);
-    let intact = objects.damage(PAYLOAD.as_bytes());
-
-    let report = world.repair().await;
-    assert!(report.to_string().contains(r#"1 damaged entries of "output""#), "{report}");
-
-    for (name, contents) in intact {
-        objects.put(&name, contents).await.unwrap();
-    }
-    let lengths: Vec<_> = world.received("output").await.iter().map(String::len).collect();
-    assert_eq!(lengths, [300_000 * PAYLOAD.len()]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_commit_whose_journal_entry_is_damaged_is_reported_and_not_taken_for_an_abort() {
-    let mut world = World::start().await;
-    world.begin().await.abort().await.unwrap();
-    let copy = world.copy();
-    let consumer = world.broker().consumer("input", "only in the journal").shared().await.unwrap();
-    world.send("input", [0]).await;
-
-    let transaction = world.begin().await;
-    world.send_in(&transaction, "output", "a").await;
-    consumer.acknowledge_in(&transaction, &consumer.receive().await.unwrap()).unwrap();
-    transaction.commit().await.unwrap();
-    // The span gets an index, so that only the search for transactions reads its entries.
-    sleep(70 * SECOND).await;
-    world.restore(&copy).await;
-    assert!(!world.engines.objects.damage(b"only in the journal").is_empty());
-
-    let report = world.repair().await;
-    assert!(report.to_string().contains(&format!(r#"damaged entries of "{JOURNALS}"#)), "{report}");
-    assert_eq!(world.received("output").await, set(["a"]));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_topic_that_had_not_joined_in_the_copy_stays_committed_although_it_is_opened_late() {
     let mut world = World::start().await;
     let transaction = world.begin().await;
@@ -454,10 +411,7 @@ async fn a_second_repair_does_not_undo_a_seek() {
     assert_eq!(world.received("input").await, set([]));
     world.consumer("input").await.seek(Position::EARLIEST).await.unwrap();
 
-    let copy = world.copy();
-    world.send("other", [0]).await;
-    world.restore(&copy).await;
-    world.repair().await;
+    world.repair_again().await;
     assert_eq!(world.received("input").await, set(["0"]));
 }
 
@@ -502,6 +456,9 @@ async fn acknowledgements_are_not_restored_at_positions_that_brokers_have_used_a
 
     let report = world.repair().await;
     assert!(report.has_diverged && mentions_transactions(&report), "{report}");
+    assert_eq!(world.received("input").await, set(["new", "old"]));
+
+    world.repair_again().await;
     assert_eq!(world.received("input").await, set(["new", "old"]));
 }
 

@@ -19,15 +19,7 @@ use crate::log::uncommitted::if_intact;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_BATCH_ENTRIES: usize = 50_000;
 
-/// Numbers of entries.
-#[derive(Clone, Copy)]
-pub(super) struct Counts {
-    pub(super) restored: i64,
-    /// Those that fail their checksums. The survey has not found them, because it reads only tables.
-    pub(super) damaged: i64,
-}
-
-/// Copies the intact entries from `first` on to a new ledger.
+/// Copies the intact entries from `first` on to a new ledger, and returns their number.
 ///
 /// The writer, tag and end of `row` locate the entries. Its ID, group and epoch are those of the new ledger.
 pub(super) async fn copy_entries(
@@ -35,7 +27,7 @@ pub(super) async fn copy_entries(
     store: &dyn LogStorage,
     row: &Row,
     first: i64,
-) -> Result<Counts, Failure> {
+) -> Result<i64, Failure> {
     // The note precedes the ledger, so that a repetition finds every unfinished copy.
     notes::begin_copy(log, row).await?;
     let mut destination = Destination::create(store, row).await?;
@@ -64,7 +56,12 @@ pub(super) async fn copy_entries(
         }
     }
 
-    Ok(Counts { restored: destination.close().await?, damaged })
+    // The survey has not found these, because it reads only tables. A repetition skips the copy once it is closed.
+    if damaged > 0 {
+        let loss = format!("{damaged} damaged entries of {:?}, in its ledger {}", row.group, row.ledger);
+        notes::add_loss(log, &loss).await?;
+    }
+    Ok(destination.close().await?)
 }
 
 /// A new ledger, and the entries that are buffered for its next append.

@@ -20,6 +20,8 @@ use crate::log::{ACCEPTED, Log};
 pub(crate) const NOTES: &str = "repair/";
 /// Followed by the writer and the tag of a ledger. The value is the ID of its copy, encoded like a head.
 const COPIES: &str = "repair/copy/";
+/// Followed by the [key](copy_key) that a copy of an unfinished copy would have.
+const DISCARDED: &str = "repair/discarded/";
 /// Followed by the description of a loss.
 const LOSSES: &str = "repair/lost/";
 /// Followed by the name of a group that etcd did not know.
@@ -38,12 +40,14 @@ pub(super) async fn begin_copy(log: &Log, row: &Row) -> Result<(), Failure> {
     Ok(log.kv.apply([Op::Put(copy_key(row), id, None)]).await?)
 }
 
-/// Deletes the copies that an earlier attempt has left unfinished. Returns the [keys](copy_key) of the finished ones.
+/// Deletes the copies that an earlier attempt has left unfinished.
+///
+/// Returns the [keys](copy_key) of the ledgers that need no copy: those that have one, and the deleted copies.
 pub(super) async fn discard_unfinished_copies(log: &Log) -> Result<BTreeSet<String>, Failure> {
     let mut finished = BTreeSet::new();
     for note in log.kv.scan(COPIES, false).await? {
         let ledger = head_of(&note)?.cast_signed();
-        let mut deletions = match log.row(ledger).await {
+        let mut operations = match log.row(ledger).await {
             // A ledger that was closed without being fenced has all the entries that its writer meant it to have.
             Ok(StoredRow { row, .. }) if row.end.is_some() && row.cut.is_none() => {
                 finished.insert(note.key);
@@ -54,20 +58,32 @@ pub(super) async fn discard_unfinished_copies(log: &Log) -> Result<BTreeSet<Stri
                 let mut deleted = DeletedTags::default();
                 deleted.insert(row.tag);
                 deleted.store(log, row.writer()).await?;
-                row.delete()
+
+                // They must not be taken for the debris of a broker either.
+                let discarded = Op::Put(format!("{DISCARDED}{}", copy_key(&row)), Bytes::new(), None);
+                [vec![discarded], row.delete()].concat()
             }
             // The attempt ended before it created the ledger.
             Err(StoreError::NoSuchLedger(_)) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
 
-        deletions.push(Op::Delete(note.key));
-        log.kv.apply(deletions).await?;
+        operations.push(Op::Delete(note.key));
+        log.kv.apply(operations).await?;
+    }
+
+    for note in log.kv.scan(DISCARDED, true).await? {
+        finished.insert(note.key[DISCARDED.len()..].to_owned());
     }
     Ok(finished)
 }
 
-/// Stores the losses of `report`, and adds to it the losses that only an earlier attempt has found.
+/// Stores a loss, which the next [`merge_losses`] adds to the report.
+pub(super) async fn add_loss(log: &Log, loss: &str) -> Result<(), Failure> {
+    Ok(log.kv.apply([Op::Put(format!("{LOSSES}{loss}"), Bytes::new(), None)]).await?)
+}
+
+/// Stores the losses of `report`, and adds to it the stored losses that it lacks.
 pub(super) async fn merge_losses(log: &Log, report: &mut RepairReport) -> Result<(), Failure> {
     let mut keys = BTreeSet::new();
     for (name, range) in &report.lost_entries {

@@ -23,6 +23,11 @@ pub(super) struct Placement {
 impl Placement {
     /// Takes the additions out of `plan`, and records their groups and IDs in it.
     pub(super) fn new(plan: &mut Plan) -> Self {
+        for additions in plan.additions.values_mut() {
+            additions
+                .retain(|added| !added.is_copy() || !plan.finished_copies.contains(&copy_key(&added.row)));
+        }
+
         let added_ids = plan.additions.values().flatten().map(|added| added.row.ledger);
         let max_id = added_ids.chain(plan.used_ids.last().copied()).max().unwrap_or(0);
         let mut placement = Self { max_id, ..Self::default() };
@@ -30,16 +35,17 @@ impl Placement {
         for (group, mut additions) in std::mem::take(&mut plan.additions) {
             additions.sort_by_key(|added| added.row.ledger);
             for added in additions {
-                if added.is_copy() && plan.finished_copies.contains(&copy_key(&added.row)) {
-                    continue;
-                }
-
                 if group == LOST_AND_FOUND {
                     placement.add_to_new_group(plan, added);
                 } else {
                     placement.add_to_own_group(plan, added);
                 }
             }
+        }
+
+        // If a copy of debris were stored first, a repetition would take its high ID for a divergence.
+        for additions in placement.by_group.values_mut() {
+            additions.sort_by_key(|added| added.row.ledger);
         }
         placement
     }

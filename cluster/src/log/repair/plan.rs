@@ -11,7 +11,7 @@ use crate::kv::Op;
 use crate::log::collect::Failure;
 use crate::log::deleted::DeletedTags;
 use crate::log::names::{SPAN_OBJECTS, first_object_of};
-use crate::log::row::{Row, StoredRow};
+use crate::log::row::{Change, Row, StoredRow};
 use crate::log::seal::sealing_operations;
 
 /// The key in [`Plan::additions`] of the entries that go to a `lost+found` topic each.
@@ -48,7 +48,7 @@ pub(crate) struct Plan {
     pub(super) last_ids: BTreeMap<String, i64>,
     /// The ledger IDs that are taken, in any group.
     pub(super) used_ids: BTreeSet<i64>,
-    /// The [keys](super::notes::copy_key) of the copies that an earlier attempt has completed.
+    /// The [keys](super::notes::copy_key) of the ledgers that need no copy after an earlier attempt.
     pub(super) finished_copies: BTreeSet<String>,
     pub(super) report: RepairReport,
     /// Whether the bucket shows changes that etcd lacks.
@@ -62,8 +62,35 @@ struct WriterState {
     has_objects: bool,
     /// The tags of the ledgers whose deletion is recorded in the bucket.
     deleted: RoaringTreemap,
+    /// The tags of the ledgers whose deletion is recorded in etcd, because no collector has finished it.
+    uncollected: RoaringTreemap,
     /// Whether a crash can explain the uncommitted objects, even if etcd is current.
     may_be_debris: bool,
+}
+
+impl WriterState {
+    async fn load(survey: &Survey<'_>) -> Result<Self, Failure> {
+        let mut uncollected = RoaringTreemap::new();
+        for stored in survey.log.kv.scan(&survey.writer.changes_prefix(), false).await? {
+            let change = Change::decode(&stored)?;
+            if change.is_deleted {
+                uncollected.insert(change.row.tag);
+            }
+        }
+
+        Ok(Self {
+            head: survey.head,
+            has_objects: !survey.objects.is_empty(),
+            deleted: DeletedTags::load(survey.log, survey.writer).await?,
+            uncollected,
+            may_be_debris: survey.uncommitted.may_be_debris_from(survey.head),
+        })
+    }
+
+    /// Returns `true` if the ledger `tag` has been deleted, and a crash can explain its uncommitted entries.
+    fn is_deleted_with_debris(&self, tag: u64) -> bool {
+        self.may_be_debris && (self.deleted.contains(tag) || self.uncollected.contains(tag))
+    }
 }
 
 impl Plan {
@@ -73,13 +100,7 @@ impl Plan {
         survey: &Survey<'_>,
         mut ledgers: BTreeMap<u64, SurveyedLedger>,
     ) -> Result<(), Failure> {
-        let deleted = DeletedTags::load(survey.log, survey.writer).await?;
-        let writer = WriterState {
-            head: survey.head,
-            has_objects: !survey.objects.is_empty(),
-            deleted,
-            may_be_debris: survey.uncommitted.may_be_debris_from(survey.head),
-        };
+        let writer = WriterState::load(survey).await?;
 
         for stored in survey.log.kv.scan(&survey.writer.rows_prefix(), false).await? {
             let stored = StoredRow::decode(&stored)?;
@@ -109,8 +130,11 @@ impl Plan {
         let has_uncommitted = found.written.entries > 0 && found.written.last_object >= writer.head;
 
         if !is_complete && writer.deleted.contains(row.tag) {
-            // The ledger was deleted and collected after etcd's state, so nothing is lost.
+            // The ledger was deleted and collected after etcd's state, so only its debris can be needed.
             self.delete(row);
+            if writer.may_be_debris {
+                self.copy_uncommitted(row.clone(), found, writer);
+            }
         } else if !writer.has_objects && length > 0 {
             // The list of deleted ledgers is collected with a writer's last objects, so a deletion looks like a loss.
             self.delete(row);
@@ -132,22 +156,31 @@ impl Plan {
 
     /// Plans the changes for a ledger without a row. If etcd has committed all its objects, it was simply deleted.
     fn add_unknown_ledger(&mut self, row: Row, found: &SurveyedLedger, writer: &WriterState) {
-        if found.written.first_object >= writer.head {
+        if found.written.first_object < writer.head {
+            self.copy_uncommitted(row, found, writer);
+        } else if writer.is_deleted_with_debris(row.tag) {
+            self.report_gaps(&row, found, found.written.entries);
+            self.copy_uncommitted(row, found, writer);
+        } else {
             // The whole ledger was written after etcd's state.
             self.is_outdated = true;
             if !writer.deleted.contains(row.tag) {
                 self.restore(row, found);
             }
-        } else if found.first_uncommitted.is_some() {
-            // Brokers may have deleted the ledger after the restore, without knowing of its newer entries.
-            self.is_outdated |= !writer.may_be_debris;
-            let row = Row { end: Some(found.written), ..row };
-            self.add(Addition {
-                row,
-                copy_from: found.first_uncommitted,
-                may_be_debris: writer.may_be_debris,
-            });
         }
+    }
+
+    /// Plans to copy the uncommitted entries of a deleted ledger, if it has any.
+    ///
+    /// Brokers may have deleted it after a restore, without knowing of those entries.
+    fn copy_uncommitted(&mut self, row: Row, found: &SurveyedLedger, writer: &WriterState) {
+        if found.first_uncommitted.is_none() {
+            return;
+        }
+
+        self.is_outdated |= !writer.may_be_debris;
+        let row = Row { end: Some(found.written), ..row };
+        self.add(Addition { row, copy_from: found.first_uncommitted, may_be_debris: writer.may_be_debris });
     }
 
     /// Plans to seal a writer after its last span, and to let the collector examine it from the start.

@@ -5,9 +5,10 @@ use std::ops::Range;
 
 use futures_util::{StreamExt, stream};
 
+use super::notes;
 use crate::log::Log;
 use crate::log::collect::Failure;
-use crate::log::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of};
+use crate::log::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of, span_of};
 use crate::log::pack::build_pack;
 use crate::log::reader::Fault;
 use crate::log::row::{Row, head_of};
@@ -95,6 +96,8 @@ pub(super) struct Survey<'a> {
     pub(super) writer: WriterId,
     /// The first object that is not known to be committed.
     pub(super) head: u64,
+    /// Whether etcd has the writer as neither sealed nor retired, so that its rows may lack their lengths.
+    is_open: bool,
     pub(super) objects: BTreeSet<ObjectName>,
     pub(super) uncommitted: Uncommitted,
 }
@@ -103,12 +106,10 @@ impl<'a> Survey<'a> {
     /// Reads the head of `writer`, and lists its objects.
     pub(super) async fn new(log: &'a Log, writer: WriterId) -> Result<Self, Failure> {
         // A writer has at most one of these keys.
-        let mut head = None;
-        for key in [writer.head_key(), writer.sealed_key()] {
-            if let Some(stored) = log.kv.get(&key).await? {
-                head = Some(head_of(&stored)?);
-            }
-        }
+        let open = log.kv.get(&writer.head_key()).await?;
+        let sealed = log.kv.get(&writer.sealed_key()).await?;
+        let is_open = open.is_some();
+        let head = open.or(sealed).as_ref().map(head_of).transpose()?;
 
         // Otherwise it is retired, or newer than etcd's state. etcd soon forgets which, but its tombstone tells.
         let head = if let Some(head) = head {
@@ -121,7 +122,7 @@ impl<'a> Survey<'a> {
 
         let objects: BTreeSet<_> = list_objects(log, writer).await?.into_iter().collect();
         let uncommitted = Uncommitted::find(&log.reader, writer, objects.iter().copied(), head).await?;
-        Ok(Self { log, writer, head, objects, uncommitted })
+        Ok(Self { log, writer, head, is_open, objects, uncommitted })
     }
 
     pub(super) fn spans(&self) -> BTreeSet<u64> {
@@ -164,12 +165,18 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the table in the pack or index of `span`, without the slices whose objects are missing.
-    async fn stored_table(&self, span: u64) -> Result<Table, Fault> {
+    async fn stored_table(&self, span: u64) -> Result<Table, Failure> {
         // A pack supersedes the index, even if it is damaged.
         let pack = ObjectName::Pack(span);
         let name = if self.objects.contains(&pack) { pack } else { ObjectName::Index(span) };
 
-        let mut table = self.load(name).await?.unwrap_or_default();
+        let table = self.load(name).await?;
+        // A damaged index loses nothing, because its data objects have tables of their own.
+        if table.is_none() && name == pack {
+            self.note_unreadable(pack).await?;
+        }
+
+        let mut table = table.unwrap_or_default();
         for section in &mut table.sections {
             section.slices.retain(|slice| self.objects.contains(&slice.source(span)));
         }
@@ -198,10 +205,16 @@ impl<'a> Survey<'a> {
                 break;
             }
 
-            if let Some(table) = loaded? {
-                tables.push(table);
+            match loaded? {
+                Some(table) => tables.push(table),
+                None => self.note_unreadable(ObjectName::Data(object)).await?,
             }
             covered_objects = object + 1 - first;
+        }
+
+        // The pack below hides the missing objects from a repetition.
+        for name in self.missing_objects(span, &stored, &tables) {
+            self.note_unreadable(name).await?;
         }
         if tables.is_empty() {
             return Ok(stored);
@@ -218,6 +231,45 @@ impl<'a> Survey<'a> {
         };
         self.log.objects.put(&self.writer.object(ObjectName::Pack(span)), contents).await?;
         Ok(packed)
+    }
+
+    /// Returns the committed data objects of `span` that are missing, and that its `stored` table does not cover.
+    ///
+    /// `tables` are those of the other uncovered objects.
+    fn missing_objects(&self, span: u64, stored: &Table, tables: &[Table]) -> Vec<ObjectName> {
+        let mut committed = tables.iter().map(|table| table.committed).max().unwrap_or(0);
+        if self.is_open && span_of(self.head) == span {
+            committed = committed.max(self.head);
+        }
+
+        let uncovered = first_object_of(span) + stored.data_objects..committed.min(first_object_of(span + 1));
+        let (present, missing): (Vec<_>, _) =
+            uncovered.map(ObjectName::Data).partition(|name| self.objects.contains(name));
+
+        // If all are gone, the span has been collected, and only debris is left of it.
+        if present.is_empty() { Vec::new() } else { missing }
+    }
+
+    /// Records the loss of an object whose table is unknown, unless rows or later tables show what it had.
+    ///
+    /// It may have had the last entries of a ledger, which leave no gap.
+    async fn note_unreadable(&self, name: ObjectName) -> Result<(), Failure> {
+        let first_unknown = if self.is_open {
+            // The length of an open ledger comes from the last finished span, and the objects after it.
+            first_object_of(span_of(self.head).saturating_sub(1))
+        } else if matches!(name, ObjectName::Pack(_)) {
+            // The last pack of a sealed writer ends at its head.
+            self.head.next_multiple_of(SPAN_OBJECTS)
+        } else {
+            self.head
+        };
+        if name.is_below(first_unknown) {
+            return Ok(());
+        }
+
+        let object = self.writer.object(name);
+        let loss = format!("any entries of an unknown topic in the missing or damaged object {object}");
+        notes::add_loss(self.log, &loss).await
     }
 
     /// Removes the slices that fail their checksums from the `table` of `span`, so that they count as missing.

@@ -1,12 +1,9 @@
 //! The objects of a retired writer: those that a restored etcd has forgotten, and those that a replica has kept.
 
-use tokio::time::timeout;
-
-use super::repair::{ID, contents, entries, identified, repaired};
+use super::repair::{contents, entries, identified, interrupt_repair, repaired};
 use super::*;
 use crate::log::retire::GRACE_COLLECTIONS;
-use crate::repair;
-use crate::test_util::{Faults, MemoryKv};
+use crate::test_util::MemoryKv;
 
 const DEBRIS_COLLECTIONS: u32 = 30;
 
@@ -76,6 +73,120 @@ async fn the_debris_of_a_deleted_topic_is_set_aside() {
     assert_eq!(contents(&engines, "lost+found-1").await, entries(0, 3..4));
 }
 
+/// Uploads the first entry of ledger 0, which gets no receipt. Returns the heir, which has deleted the empty ledger.
+async fn crash_during_a_first_commit(engines: &MemoryEngines) -> Node {
+    let dead = Node::start(engines);
+    dead.create(0).await;
+    dead.link.set_etcd_reachable(false);
+    let _uncommitted = dead.append(0, 0..1);
+    sleep(Duration::from_secs(1)).await;
+    dead.set_reachable(false);
+
+    let backup_interval = Duration::from_secs(1);
+    let heir = Node::with_options(engines, LogOptions { backup_interval, ..LogOptions::default() });
+    assert_eq!(heir.recover(0).await, Ok(-1));
+    heir.delete(0).await;
+    heir
+}
+
+#[tokio::test(start_paused = true)]
+async fn debris_that_is_a_whole_ledger_does_not_bring_its_topic_back() {
+    // The heir has copied etcd at both times, and has retired the writer only at the second.
+    for (seconds, is_etcd_lost) in [(50, false), (50, true), (200, false), (200, true)] {
+        let engines = identified().await;
+        let heir = crash_during_a_first_commit(&engines).await;
+        sleep(Duration::from_secs(seconds)).await;
+        heir.set_reachable(false);
+        if is_etcd_lost {
+            engines.kv.restore(&MemoryKv::default());
+        }
+
+        let report = repaired(&engines).await;
+        assert_eq!(report.rebuilt, ["lost+found-1"], "{:?}", (seconds, is_etcd_lost));
+        assert_eq!(contents(&engines, "group").await, []);
+        assert_eq!(contents(&engines, "lost+found-1").await, entries(0, 0..1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn debris_that_is_a_whole_ledger_does_not_make_a_current_etcd_look_outdated() {
+    let engines = identified().await;
+    let heir = crash_during_a_first_commit(&engines).await;
+    heir.create(1).await;
+    heir.fill(1..2, 0..2).await;
+    collections(3).await;
+    heir.set_reachable(false);
+
+    let report = repaired(&engines).await;
+    assert!(report.is_lossless() && !report.has_diverged, "{report:?}");
+    assert_eq!(contents(&engines, "group").await, [entries(1, 0..2), entries(0, 0..1)].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_first_entry_returns_although_a_restored_etcd_has_deleted_its_open_ledger() {
+    let engines = identified().await;
+    let before = Node::start(&engines);
+    before.create(0).await;
+    before.fill(0..1, 0..2).await;
+    before.create(1).await;
+    let snapshot = engines.kv.snapshot();
+    before.fill(1..2, 0..1).await;
+    before.set_reachable(false);
+    engines.kv.restore(&snapshot);
+
+    // Ledger 0 keeps the writer from being retired.
+    let after = Node::start(&engines);
+    after.delete(1).await;
+    collections(3).await;
+    after.set_reachable(false);
+
+    repaired(&engines).await;
+    assert_eq!(contents(&engines, "group").await, [entries(0, 0..2), entries(1, 0..1)].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_entry_returns_if_the_snapshot_that_brokers_have_run_on_is_restored_again() {
+    let engines = identified().await;
+    let before = Node::start(&engines);
+    before.create(0).await;
+    before.fill(0..1, 0..3).await;
+    let snapshot = engines.kv.snapshot();
+    before.fill(0..1, 3..4).await;
+    before.set_reachable(false);
+    engines.kv.restore(&snapshot);
+
+    let after = Node::start(&engines);
+    after.delete(0).await;
+    collections(3).await;
+    after.set_reachable(false);
+    engines.kv.restore(&snapshot);
+
+    repaired(&engines).await;
+    assert_eq!(contents(&engines, "group").await, entries(0, 3..4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_copy_of_debris_does_not_cost_a_newer_ledger_its_id() {
+    let start = identified().await;
+    let heir = crash_during_a_first_commit(&start).await;
+    let snapshot = start.kv.snapshot();
+    heir.create(1).await;
+    heir.fill(1..2, 0..2).await;
+    heir.set_reachable(false);
+    start.kv.restore(&snapshot);
+
+    for millis in (0..).step_by(5) {
+        let engines = MemoryEngines::load(&start.save()).unwrap();
+        let has_finished = interrupt_repair(&engines, millis).await;
+
+        assert!(!repaired(&engines).await.has_diverged, "after {millis} ms");
+        assert_eq!(contents(&engines, "group").await, [entries(1, 0..2), entries(0, 0..1)].concat());
+        if has_finished {
+            break;
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_repair_of_a_current_etcd_restores_only_the_debris_of_a_trimmed_ledger_even_if_it_is_interrupted() {
     let start = identified().await;
@@ -98,16 +209,12 @@ async fn a_repair_of_a_current_etcd_restores_only_the_debris_of_a_trimmed_ledger
 
     for millis in (0..).step_by(10) {
         let engines = MemoryEngines::load(&start.save()).unwrap();
-        repair::begin(&*engines.kv).await.unwrap();
-        let node = Node::with_options(&engines, repair::repair_options());
-        node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
-        let first = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
-        node.set_reachable(false);
+        let has_finished = interrupt_repair(&engines, millis).await;
 
         let report = repaired(&engines).await;
         let expected = [entries(1, 0..3), entries(2, 0..3), entries(0, 3..4)].concat();
         assert_eq!(contents(&engines, "group").await, expected, "after {millis} ms: {report:?}");
-        if first.is_ok() {
+        if has_finished {
             assert!(report.is_lossless(), "{report:?}");
             break;
         }

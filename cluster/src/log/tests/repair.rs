@@ -39,6 +39,17 @@ pub(super) async fn repaired(engines: &MemoryEngines) -> RepairReport {
     try_repair(engines, Faults::default()).await.unwrap()
 }
 
+/// Kills a repair after `millis`, or before it deletes its notes. Returns `true` in the second case.
+pub(super) async fn interrupt_repair(engines: &MemoryEngines, millis: u64) -> bool {
+    repair::begin(&*engines.kv).await.unwrap();
+    let node = Node::with_options(engines, repair::repair_options());
+    node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
+
+    let run = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
+    node.set_reachable(false);
+    run.is_ok()
+}
+
 /// Returns the ledger and the entry that each entry of `group` was written as, in the order of reading.
 pub(super) async fn contents(engines: &MemoryEngines, group: &str) -> Vec<(i64, i64)> {
     let (node, mut found) = (Node::start(engines), Vec::new());
@@ -180,12 +191,8 @@ async fn a_repair_that_is_interrupted_anywhere_can_be_repeated() {
 
     for millis in (0..).step_by(10) {
         let engines = MemoryEngines::load(&start.save()).unwrap();
-        repair::begin(&*engines.kv).await.unwrap();
-        let node = Node::with_options(&engines, repair::repair_options());
-        node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
-        let first = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
-        node.set_reachable(false);
-        if first.is_ok() {
+        let has_finished = interrupt_repair(&engines, millis).await;
+        if has_finished {
             break;
         }
         let report = repaired(&engines).await;
@@ -240,9 +247,36 @@ async fn a_damaged_entry_among_those_that_are_saved_is_reported() {
     engines.objects.delete(vec![objects(&engines)[5].0.clone()]).await.unwrap();
     assert!(!engines.objects.damage(&payload(0, 20)).is_empty());
 
+    for millis in (0..).step_by(20) {
+        let engines = MemoryEngines::load(&engines.save()).unwrap();
+        let has_finished = interrupt_repair(&engines, millis).await;
+
+        let report = repaired(&engines).await;
+        assert!(report.to_string().contains(r#"1 damaged entries of "lost+found-1""#), "{report}");
+        assert_eq!(
+            contents(&engines, "lost+found-1").await,
+            [entries(0, 6..20), entries(0, 21..40)].concat()
+        );
+        if has_finished {
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_object_with_the_last_entry_of_an_open_ledger_is_reported_once() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    node.create(0).await;
+    node.fill(0..1, 0..3).await;
+    node.set_reachable(false);
+    let (last, _) = objects(&engines).remove(2);
+    engines.objects.delete(vec![last.clone()]).await.unwrap();
+
     let report = repaired(&engines).await;
-    assert!(report.to_string().contains(r#"1 damaged entries of "lost+found-1""#), "{report}");
-    assert_eq!(contents(&engines, "lost+found-1").await, [entries(0, 6..20), entries(0, 21..40)].concat());
+    assert!(report.to_string().contains(&last), "{report}");
+    assert_eq!(contents(&engines, "group").await, entries(0, 0..2));
+    assert!(repaired(&engines).await.is_lossless());
 }
 
 #[tokio::test(start_paused = true)]
@@ -355,14 +389,10 @@ async fn a_repetition_reports_the_topics_that_an_interrupted_repair_has_rebuilt(
 
     for millis in (0..).step_by(10) {
         let engines = MemoryEngines::load(&start.save()).unwrap();
-        repair::begin(&*engines.kv).await.unwrap();
-        let node = Node::with_options(&engines, repair::repair_options());
-        node.link.set_faults(Faults { latency: Duration::from_millis(10), ..Faults::default() });
-        let first = timeout(Duration::from_millis(millis), repair::run(&node.cluster, ID, &|_| {})).await;
-        node.set_reachable(false);
+        let has_finished = interrupt_repair(&engines, millis).await;
 
         assert_eq!(repaired(&engines).await.rebuilt, ["group"], "after {millis} ms");
-        if first.is_ok() {
+        if has_finished {
             assert!(repaired(&engines).await.rebuilt.is_empty());
             break;
         }
