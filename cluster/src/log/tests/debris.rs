@@ -3,6 +3,7 @@
 use super::repair::{contents, entries, identified, interrupt_repair, repaired};
 use super::*;
 use crate::log::retire::GRACE_COLLECTIONS;
+use crate::objects::Objects;
 use crate::test_util::MemoryKv;
 
 const DEBRIS_COLLECTIONS: u32 = 30;
@@ -250,6 +251,11 @@ async fn a_replica_without_deletions_does_not_bring_back_what_went_before_the_co
     heir.set_reachable(false);
 
     engines.objects.switch_to_replica();
+
+    // The tombstone must be enough, because the record of deleted ledgers can lack tags.
+    let records = engines.objects.contents().into_keys().filter(|name| name.ends_with("/deleted"));
+    engines.objects.delete(records.collect()).await.unwrap();
+
     engines.kv.restore(&MemoryKv::default());
     assert_eq!(repaired(&engines).await.lost_entries, []);
     assert_eq!(contents(&engines, "group").await, entries(1, 0..2));
