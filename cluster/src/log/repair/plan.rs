@@ -19,6 +19,9 @@ use crate::log::seal::sealing_operations;
 /// It is also the group of a row whose objects do not name one.
 pub(super) const LOST_AND_FOUND: &str = "";
 
+/// The starts of the names that the broker reserves for compacted snapshots and for journals of transactions.
+const INTERNAL_PREFIXES: [&str; 2] = ["folio://compacted/", "folio://server/transactions/"];
+
 /// Entries that etcd does not know.
 pub(super) struct Addition {
     /// The ledger as it was written, with the extent of what is added.
@@ -202,6 +205,8 @@ impl Plan {
     ///
     /// It probably had no receipts, so it must not bring its topic back. But brokers on a restored etcd may have
     /// deleted the topic without knowing of acknowledged entries.
+    ///
+    /// The debris of an abandoned snapshot or an expired journal is dropped, because its entries are not messages.
     pub(super) fn set_aside_debris_of_deleted_groups(&mut self) {
         let mut debris = Vec::new();
         for (group, additions) in &mut self.additions {
@@ -209,6 +214,8 @@ impl Plan {
                 debris.append(additions);
             }
         }
+
+        debris.retain(|added| !INTERNAL_PREFIXES.iter().any(|prefix| added.row.group.starts_with(prefix)));
         self.additions.entry(LOST_AND_FOUND.to_owned()).or_default().extend(debris);
     }
 

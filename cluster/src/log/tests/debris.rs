@@ -1,5 +1,7 @@
 //! The objects of a retired writer: those that a restored etcd has forgotten, and those that a replica has kept.
 
+use folio_ledger::Position;
+
 use super::repair::{contents, entries, identified, interrupt_repair, repaired};
 use super::*;
 use crate::log::retire::GRACE_COLLECTIONS;
@@ -14,15 +16,20 @@ fn heir(engines: &MemoryEngines) -> Node {
     Node::with_options(engines, LogOptions { debris_time, ..LogOptions::default() })
 }
 
+/// Uploads `entry` of ledger 0, and kills `node` before etcd commits it.
+async fn crash_while_appending(node: &Node, entry: i64) {
+    node.link.set_etcd_reachable(false);
+    let _uncommitted = node.append(0, entry..entry + 1);
+    sleep(Duration::from_secs(1)).await;
+    node.set_reachable(false);
+}
+
 /// Writes 3 committed entries to ledger 0, and one that is uploaded but has no receipt. The writer then dies.
 async fn crash_during_a_commit(engines: &MemoryEngines) {
     let dead = Node::start(engines);
     dead.create(0).await;
     dead.fill(0..1, 0..3).await;
-    dead.link.set_etcd_reachable(false);
-    let _uncommitted = dead.append(0, 3..4);
-    sleep(Duration::from_secs(1)).await;
-    dead.set_reachable(false);
+    crash_while_appending(&dead, 3).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,16 +85,53 @@ async fn the_debris_of_a_deleted_topic_is_set_aside() {
 async fn crash_during_a_first_commit(engines: &MemoryEngines) -> Node {
     let dead = Node::start(engines);
     dead.create(0).await;
-    dead.link.set_etcd_reachable(false);
-    let _uncommitted = dead.append(0, 0..1);
-    sleep(Duration::from_secs(1)).await;
-    dead.set_reachable(false);
+    crash_while_appending(&dead, 0).await;
 
     let backup_interval = Duration::from_secs(1);
     let heir = Node::with_options(engines, LogOptions { backup_interval, ..LogOptions::default() });
     assert_eq!(heir.recover(0).await, Ok(-1));
     heir.delete(0).await;
     heir
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_debris_of_a_deleted_snapshot_or_journal_becomes_no_topic() {
+    let cases = [
+        ("folio://compacted/events/7.1", [].as_slice()),
+        ("folio://server/transactions/20000-0123456789abcdef", &[]),
+        ("folio://not-reserved", &["lost+found-1"]),
+    ];
+    for (group, expected) in cases {
+        for committed in [0, 3] {
+            let engines = identified().await;
+            let dead = Node::start(&engines);
+            ask(|done| dead.log.create(group, 0, 1, done)).await.unwrap();
+            dead.fill(0..1, 0..committed).await;
+            crash_while_appending(&dead, committed).await;
+
+            let heir = heir(&engines);
+            heir.delete(0).await;
+            collections(3).await;
+            heir.set_reachable(false);
+
+            let report = repaired(&engines).await;
+            assert_eq!(report.rebuilt, expected, "{group} with {committed} entries");
+            assert_eq!(report.is_lossless(), expected.is_empty(), "{report}");
+            assert_eq!(contents(&engines, group).await, []);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_debris_that_is_a_whole_ledger_is_reported() {
+    let engines = identified().await;
+    let heir = crash_during_a_first_commit(&engines).await;
+    collections(3).await;
+    heir.set_reachable(false);
+    assert!(!engines.objects.damage(&payload(0, 0)).is_empty());
+
+    let lost = Position { ledger: 0, entry: 0 };
+    assert_eq!(repaired(&engines).await.lost_entries, [("group".to_owned(), lost..=lost)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,10 +240,7 @@ async fn a_repair_of_a_current_etcd_restores_only_the_debris_of_a_trimmed_ledger
         dead.create(ledger).await;
     }
     dead.fill(0..3, 0..3).await;
-    dead.link.set_etcd_reachable(false);
-    let _uncommitted = dead.append(0, 3..4);
-    sleep(Duration::from_secs(1)).await;
-    dead.set_reachable(false);
+    crash_while_appending(&dead, 3).await;
 
     // The other ledgers keep the pack, and with it the consumed entries.
     let heir = heir(&start);

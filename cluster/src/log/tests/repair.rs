@@ -280,6 +280,26 @@ async fn a_missing_object_with_the_last_entry_of_an_open_ledger_is_reported_once
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_damaged_last_pack_of_a_sealed_writer_loses_only_the_entries_that_its_rows_name() {
+    let engines = identified().await;
+    let dead = Node::start(&engines);
+    dead.create(0).await;
+    dead.fill(0..1, 0..3).await;
+    dead.set_reachable(false);
+
+    let heir = Node::start(&engines);
+    collections(5).await;
+    heir.set_reachable(false);
+    let [(pack, ObjectName::Pack(0))] = &objects(&engines)[..] else { panic!("{:?}", objects(&engines)) };
+    engines.objects.put(pack, "damaged".into()).await.unwrap();
+
+    let report = repaired(&engines).await;
+    let lost = Position { ledger: 0, entry: 0 }..=Position { ledger: 0, entry: 2 };
+    assert_eq!(report.lost_entries, [("group".to_owned(), lost)]);
+    assert!(!report.to_string().contains("an unknown topic"), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_older_copy_replaces_a_damaged_one_and_an_empty_etcd_is_never_copied() {
     let engines = identified().await;
     let node = Node::start(&engines);

@@ -19,6 +19,7 @@ use super::{catalog, lifecycle, publishing, transactions};
 
 /// How long a repair listens for brokers before it changes anything.
 const ROLL_CALL_TIME: Duration = Duration::from_secs(5);
+const LOST_AND_FOUND: &str = "lost+found-";
 
 /// What is left of etcd after a disaster.
 enum Baseline {
@@ -152,14 +153,28 @@ fn recover(world: &mut World, is_outdated: bool) -> Option<()> {
 
     let output = cluster.command("repair").output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(output.status.code(), Some(i32::from(is_outdated && !has_finished)), "{output:?}");
+    let has_losses = (is_outdated && !has_finished) || report.contains(LOST_AND_FOUND);
+    assert_eq!(output.status.code(), Some(i32::from(has_losses)), "{output:?}");
+    assert!(!report.contains(r#"entries of "folio://"#), "{report}");
     assert!(!report.contains("LOST: entries") && !report.contains("transaction"), "{report}");
 
     let output = cluster.command("release").arg("--all").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     world.note(format_args!("repair, after one that was killed after {kill_after:?}: {report}"));
     lifecycle::start(world);
+    delete_lost_and_found(world);
     catalog::check(world)
+}
+
+/// Deletes the topics for messages that were in flight at a crash, and whose own topic has been deleted since.
+///
+/// If one had an acknowledged message of an existing topic, the model would miss that message.
+fn delete_lost_and_found(world: &mut World) {
+    let topics: Vec<String> = serde_json::from_value(world.get("namespaces/public/default/topics")).unwrap();
+    for topic in topics.iter().filter(|topic| topic.contains(LOST_AND_FOUND)) {
+        let path = topic.replace("://", "/").replace('+', "%2B");
+        world.change("DELETE", &format!("{path}?force=true"), "");
+    }
 }
 
 /// Kills the brokers, erases etcd or keeps it, and repairs the cluster.
