@@ -21,10 +21,6 @@ def kill_all(cluster: Cluster) -> None:
         broker.kill()
 
 
-def copies(cluster: Cluster) -> set[str]:
-    return {name for name in cluster.servers.objects(cluster.prefix) if "/backups/" in name}
-
-
 @pytest.mark.parametrize("etcd", ["restored", "lost"])
 def test_newer_messages_return_to_their_topics(servers: Servers, tmp_path: Path, etcd: str) -> None:
     old, consumed, deleted, new = (Stream(name) for name in ("old", "consumed", "deleted", "new"))
@@ -40,7 +36,7 @@ def test_newer_messages_return_to_their_topics(servers: Servers, tmp_path: Path,
         for broker in cluster.brokers:
             broker.stop()
         cluster.start("storageBackupIntervalSeconds=3600")
-        wait_for(lambda: copies(cluster), "a copy of etcd")
+        wait_for(cluster.copies, "a copy of etcd")
         servers.save_snapshot(tmp_path / "snapshot.db")
 
         cluster.admin("PUT", "new-partitioned/partitions", len(partitions))
@@ -138,9 +134,9 @@ def test_a_topic_that_was_created_again_as_the_other_kind_has_its_new_messages(s
         cluster.admin("PUT", "now-plain/partitions", 1)
         subscribe(cluster, Stream("now-plain"), Stream("now-partitioned"))
         cluster.brokers[0].stop()
-        before = copies(cluster)
+        before = cluster.copies()
         cluster.start()
-        wait_for(lambda: copies(cluster) - before, "a copy of etcd")
+        wait_for(lambda: cluster.copies() - before, "a copy of etcd")
         cluster.admin("DELETE", "now-plain/partitions?force=true")
         cluster.admin("DELETE", "now-partitioned?force=true")
         cluster.admin("PUT", "now-partitioned/partitions", 1)

@@ -81,6 +81,11 @@ async fn a_commit_whose_journal_entry_is_damaged_is_reported_and_not_taken_for_a
         assert!(report.to_string().contains(JOURNALS), "{report}");
         assert_eq!(world.received("output").await, set(["a"]));
 
+        // Later releases must find the mark under this name.
+        let mark = b"folio.distrusted-through";
+        let stored = world.engines.kv.contents();
+        assert!(stored.iter().any(|found| found.value.windows(mark.len()).any(|bytes| bytes == mark)));
+
         world.repair_again().await;
         assert_eq!(world.received("output").await, set(["a"]));
     }

@@ -115,6 +115,10 @@ class Cluster:
         line = [os.environ["FOLIO_BIN"], command, *self._store, *arguments]
         return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
 
+    def copies(self) -> set[str]:
+        """Returns the names of the objects that have copies of etcd."""
+        return {name for name in self.servers.objects(self.prefix) if "/backups/" in name}
+
     def started(self) -> list[Broker]:
         return [broker for broker in self.brokers if broker.is_started]
 
