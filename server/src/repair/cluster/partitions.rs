@@ -45,6 +45,12 @@ pub(super) fn restore_partitions(
         let key = Key::topic(&name);
         let recorded_count: u32 = catalog.get(&key, PARTITIONS).unwrap_or(0);
 
+        // A count is stored before its partitions, so these topics are only named like partitions. But brokers on
+        // an outdated etcd may have created the partitions of a forgotten topic again.
+        if recorded_count == 0 && !has_new && !report.has_diverged {
+            continue;
+        }
+
         // If both kinds are stored, the topic was deleted and created again as the other kind. The kind that etcd
         // did not know is the successor. If etcd knew both, the record decides.
         let plain = name.stored();

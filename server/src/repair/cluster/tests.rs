@@ -124,3 +124,18 @@ fn catalog_of_a_later_format_is_left_unchanged() {
     assert!(error.to_string().contains("upgrade Folio"), "{error}");
     assert_eq!([HEAD, TOPIC].map(|key| read(&cluster, key)), before);
 }
+
+#[test]
+fn a_held_topic_gets_a_partitioned_one_only_if_it_is_newer_than_etcd() {
+    for is_new in [false, true] {
+        let cluster = intact_cluster();
+        wait(folio_ledger::relist(cluster.log(), cluster.metadata(), [].into(), true)).unwrap();
+
+        let mut report = RepairReport::default();
+        report.rebuilt.extend(is_new.then(|| TOPICS[2].to_owned()));
+        repair_topics(&cluster, &mut report).unwrap();
+
+        assert_eq!(read(&cluster, "catalog/record/topic/persistent://shop/eu/carts").is_some(), is_new);
+        assert_eq!(report.is_lossless(), !is_new, "{report}");
+    }
+}
