@@ -153,7 +153,9 @@ pub(super) async fn build_pack(
     let mut stored: BTreeMap<_, _> = stored.into_iter().collect();
     let mut scratch = Scratch::default();
     // Only committed objects are packed while brokers run, and a repair commits all others before they start.
-    let mut builder = ObjectBuilder::new(&mut scratch).committed(first_object_of(span) + table.data_objects);
+    let mut builder = ObjectBuilder::new(&mut scratch)
+        .committed(first_object_of(span) + table.data_objects)
+        .unreadable(table.unreadable.clone());
     for Section { tag, extent, slices, origin } in &table.sections {
         builder.section(*tag, *extent, origin.clone());
         for slice in slices {

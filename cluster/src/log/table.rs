@@ -168,6 +168,9 @@ pub(super) struct Table {
     /// A head that etcd had committed when the object was written, or 0 if that is not known.
     #[prost(uint64, tag = "4")]
     pub(super) committed: u64,
+    /// The data objects that were missing or damaged when a repair packed the span.
+    #[prost(uint64, repeated, tag = "5")]
+    pub(super) unreadable: Vec<u64>,
 }
 
 impl Table {
@@ -248,18 +251,25 @@ pub(super) struct ObjectBuilder<'a> {
     sections: Vec<Section>,
     scratch: &'a mut Scratch,
     committed: u64,
+    unreadable: Vec<u64>,
 }
 
 impl<'a> ObjectBuilder<'a> {
     /// Creates a builder that uses `scratch` for the slices.
     pub(super) fn new(scratch: &'a mut Scratch) -> Self {
         scratch.reset();
-        Self { sections: Vec::new(), scratch, committed: 0 }
+        Self { sections: Vec::new(), scratch, committed: 0, unreadable: Vec::new() }
     }
 
     /// Sets [`Table::committed`].
     pub(super) const fn committed(mut self, head: u64) -> Self {
         self.committed = head;
+        self
+    }
+
+    /// Sets [`Table::unreadable`].
+    pub(super) fn unreadable(mut self, objects: Vec<u64>) -> Self {
+        self.unreadable = objects;
         self
     }
 
@@ -308,8 +318,13 @@ impl<'a> ObjectBuilder<'a> {
             (stored, rest) = rest.split_at(usize::try_from(slice.length).expect("the slice is in memory"));
             slice.checksum = crc32c::crc32c(stored);
         }
-        let mut table =
-            Table { sections: self.sections, data_objects, copies: Vec::new(), committed: self.committed };
+        let mut table = Table {
+            sections: self.sections,
+            data_objects,
+            copies: Vec::new(),
+            committed: self.committed,
+            unreadable: self.unreadable,
+        };
         let table_bytes = HEADER_BYTES + table.encoded_len() + 4 * (preceding.len() + 1);
         for object in preceding.iter().rev() {
             if table_bytes + self.scratch.slices().len() + object.len() > START_BYTES {

@@ -97,7 +97,7 @@ impl Span {
         let name = ObjectName::Index(number);
         let sections = sections.into_values().collect();
         let (contents, table) =
-            Table { sections, data_objects, copies: Vec::new(), committed: writer.head() }.into_head(name);
+            Table { sections, data_objects, committed: writer.head(), ..Table::default() }.into_head(name);
         (name, contents.into(), table)
     }
 }

@@ -197,6 +197,7 @@ impl<'a> Survey<'a> {
             .buffered(PARALLEL_OBJECTS);
 
         let mut tables = Vec::new();
+        let mut unreadable = stored.unreadable.clone();
         let mut covered_objects = stored.data_objects;
         while let Some((ObjectName::Data(object), loaded)) = loads.next().await {
             // Objects are committed in order, so nothing after an unfinished upload was acknowledged.
@@ -207,21 +208,22 @@ impl<'a> Survey<'a> {
 
             match loaded? {
                 Some(table) => tables.push(table),
-                None => self.note_unreadable(ObjectName::Data(object)).await?,
+                None => unreadable.push(object),
             }
             covered_objects = object + 1 - first;
         }
 
-        // The pack below hides the missing objects from a repetition.
-        for name in self.missing_objects(span, &stored, &tables) {
-            self.note_unreadable(name).await?;
+        unreadable.extend(self.missing_objects(span, &stored, &tables));
+        for &object in &unreadable {
+            self.note_unreadable(ObjectName::Data(object)).await?;
         }
         if tables.is_empty() {
             return Ok(stored);
         }
 
         tables.insert(0, stored);
-        let mut merged = Table::merge(&tables, covered_objects);
+        // The pack supersedes the unreadable objects, so it names them for a repair after another restore.
+        let mut merged = Table { unreadable, ..Table::merge(&tables, covered_objects) };
         let (contents, packed) = match build_pack(self.log, self.writer, span, &merged).await {
             Err(Fault::Corrupt(_)) => {
                 self.remove_damaged_slices(span, &mut merged).await?;
@@ -236,7 +238,7 @@ impl<'a> Survey<'a> {
     /// Returns the committed data objects of `span` that are missing, and that its `stored` table does not cover.
     ///
     /// `tables` are those of the other uncovered objects.
-    fn missing_objects(&self, span: u64, stored: &Table, tables: &[Table]) -> Vec<ObjectName> {
+    fn missing_objects(&self, span: u64, stored: &Table, tables: &[Table]) -> Vec<u64> {
         let mut committed = tables.iter().map(|table| table.committed).max().unwrap_or(0);
         if self.is_open && span_of(self.head) == span {
             committed = committed.max(self.head);
@@ -244,10 +246,11 @@ impl<'a> Survey<'a> {
 
         let uncovered = first_object_of(span) + stored.data_objects..committed.min(first_object_of(span + 1));
         let (present, missing): (Vec<_>, _) =
-            uncovered.map(ObjectName::Data).partition(|name| self.objects.contains(name));
+            uncovered.partition(|object| self.objects.contains(&ObjectName::Data(*object)));
 
-        // If all are gone, the span has been collected, and only debris is left of it.
-        if present.is_empty() { Vec::new() } else { missing }
+        // If all are gone and no pack has replaced them, the span has been collected, and only debris is left of it.
+        let has_damaged_pack = stored.data_objects == 0 && self.objects.contains(&ObjectName::Pack(span));
+        if present.is_empty() && !has_damaged_pack { Vec::new() } else { missing }
     }
 
     /// Records the loss of an object whose table is unknown, unless rows or later tables show what it had.

@@ -4,7 +4,10 @@
 //! FOLIO_STORE=$PWD/cluster/src/log/tests/NAME.bin cargo test -p folio-cluster --lib write_log -- --ignored
 //! ```
 
+use prost::Message;
+
 use super::*;
+use crate::log::table::Table;
 
 /// Each remaining ledger and its length: closed, open, and cut but not closed.
 const LEDGERS: [(i64, i64); 3] = [(0, 5), (1, 7), (2, 7)];
@@ -68,6 +71,14 @@ async fn a_log_with_a_tombstone_opens_whole_with_or_without_etcd() {
             expected.into_iter().flat_map(|(ledger, ids)| repair::entries(ledger, ids)).collect();
         assert_eq!(found, expected);
     }
+}
+
+#[test]
+fn the_unreadable_objects_of_a_pack_keep_their_encoding() {
+    let stored = [0x10, 3, 0x2a, 2, 0, 2];
+    let table = Table { data_objects: 3, unreadable: vec![0, 2], ..Table::default() };
+    assert_eq!(table.encode_to_vec(), stored);
+    assert_eq!(Table::decode(&stored[..]), Ok(table));
 }
 
 #[tokio::test(start_paused = true)]

@@ -108,6 +108,11 @@ async fn a_commit_in_an_unreadable_object_is_reported_and_not_taken_for_an_abort
             }
         }
 
+        let report = world.try_repair(HOUR).await.unwrap();
+        assert!(report.to_string().contains("missing or damaged object"), "{report}");
+
+        // An operator who sees the loss may well start again.
+        world.restore(&copy).await;
         let report = world.repair().await;
         assert!(report.to_string().contains("missing or damaged object"), "{report}");
         assert_eq!(world.received("output").await, set(["a"]));
