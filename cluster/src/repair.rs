@@ -3,7 +3,7 @@
 //! 1. Check that no broker uses the bucket, and store [`REPAIRING`], which keeps brokers from starting.
 //! 2. If etcd is empty, restore the newest copy of its keys from the bucket.
 //! 3. Make the log's rows describe the objects in the bucket.
-//! 4. Make the managed ledgers list those rows, and hold them if etcd was outdated.
+//! 4. Make the managed ledgers list those rows, and hold them if etcd was outdated or entries were added.
 //! 5. Run the caller's own steps.
 //! 6. Delete [`REPAIRING`].
 //!
@@ -33,7 +33,7 @@ const LEASE_WAIT: Duration = Duration::from_secs(25);
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Long enough for every broker to look for the [`ROLL_CALL`] twice.
 const ROLL_CALL_TIME: Duration = Duration::from_secs(5);
-/// The value of [`REPAIRING`] once the repair knows that etcd lacks changes.
+/// The value of [`REPAIRING`] once the repair knows that etcd lacks changes or entries.
 const OUTDATED: Bytes = Bytes::from_static(b"outdated");
 
 impl ClusterBuilder {
@@ -41,8 +41,8 @@ impl ClusterBuilder {
     ///
     /// An empty etcd first gets the newest [copy](Self::backup_interval) from the bucket. If etcd turns out to be
     /// outdated, all managed ledgers are held until they are [released](folio_ledger::ManagedLedger::release_rescued),
-    /// because their cursors and properties may have lost changes. No broker may be running, and none can start
-    /// until a repair has succeeded.
+    /// because their cursors and properties may have lost changes. They are also held if any entries are added. No
+    /// broker may be running, and none can start until a repair has succeeded.
     ///
     /// This function blocks, and calls `progress` with the percentage done.
     ///
@@ -175,8 +175,9 @@ pub(crate) async fn run(
     log.count_copies().await?;
 
     // The survey reads every span, so it gets most of the scale: from 5% to 80%.
-    let plan = log.plan_repair(&|done, total| progress(5 + 75 * done as u64 / total as u64)).await?;
-    if plan.is_outdated {
+    let survey_progress = |done: usize, total: usize| progress(5 + 75 * done as u64 / total as u64);
+    let plan = log.plan_repair(&cluster.metadata(), &survey_progress).await?;
+    if plan.is_ahead_of_etcd() {
         mark_outdated(&**kv).await?;
     }
     // The stored value also has the findings of earlier steps and attempts.
@@ -223,7 +224,7 @@ async fn restore_baseline(cluster: &Cluster, id: &str) -> Result<String, Error> 
         if kv.get(ACCEPTED).await?.is_some() || log.has_newer_copy().await? {
             mark_outdated(&**kv).await?;
         }
-        return Ok("etcd's snapshot".to_owned());
+        return Ok("etcd's snapshot, if you have restored one".to_owned());
     }
 
     mark_outdated(&**kv).await?;

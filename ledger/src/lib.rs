@@ -110,7 +110,7 @@ pub use managed::{
     Workers,
 };
 #[cfg(not(any(loom, shuttle)))]
-pub use managed::{FactoryBuilder, StartError, relist};
+pub use managed::{FactoryBuilder, StartError, has_ended, relist};
 pub use position::{Entry, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use repair::{

@@ -20,7 +20,7 @@ mod survey;
 use std::collections::BTreeSet;
 
 use folio_ledger::RepairReport;
-use folio_ledger::storage::LogStorage;
+use folio_ledger::storage::{LogStorage, MetadataStore};
 use folio_sync::Mutex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -70,6 +70,7 @@ impl Log {
     /// Compares the bucket with etcd. `progress` gets the number of spans that are done, and their total.
     pub(crate) async fn plan_repair(
         &self,
+        metadata: &dyn MetadataStore,
         progress: &(dyn Fn(usize, usize) + Sync),
     ) -> Result<Plan, Failure> {
         let mut surveys = Vec::new();
@@ -93,7 +94,7 @@ impl Log {
             let ledgers = survey.run(&count_span).await?;
             plan.add_writer(&survey, ledgers).await?;
         }
-        plan.set_aside_debris_of_deleted_groups();
+        plan.set_aside_debris(metadata).await?;
         Ok(plan)
     }
 

@@ -2,6 +2,7 @@
 
 mod costs;
 mod damage;
+mod debris;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -59,7 +59,7 @@ pub use listing::StoredLedger;
 pub use options::LedgerOptions;
 pub use record::{FILLER_PROPERTY, HELD_PROPERTY};
 #[cfg(not(any(loom, shuttle)))]
-pub use relist::relist;
+pub use relist::{has_ended, relist};
 pub use state::LedgerState;
 pub use submit::Handover;
 pub use summary::LedgerSummary;

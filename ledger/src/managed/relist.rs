@@ -11,7 +11,7 @@ use super::ids::NEXT_LEDGER_KEY;
 use super::list::ListedLedger;
 use super::record::LedgerRecord;
 use super::stores::{FetchedValue, Stores};
-use super::wall_millis;
+use super::{record_key, wall_millis};
 use crate::cursor::{CursorHead, parse_cursor_key};
 use crate::error::LedgerOpenError;
 use crate::future::ask;
@@ -66,6 +66,19 @@ pub async fn relist(
         changed.insert(found.name.clone(), found.record.is_none());
     }
     Ok(changed)
+}
+
+/// Returns `true` if the managed ledger `name` that an owner with `epoch` wrote to has been terminated or replaced.
+///
+/// A missing or damaged record proves neither.
+///
+/// # Errors
+/// Fails if the store fails.
+#[doc(hidden)]
+pub async fn has_ended(metadata: &dyn MetadataStore, name: &str, epoch: u64) -> Result<bool, StoreError> {
+    let stored = ask(|done| metadata.get(&record_key(name), done)).await?;
+    let record = stored.and_then(|stored| LedgerRecord::decode(&stored.value).ok());
+    Ok(record.is_some_and(|record| record.is_deleted || record.terminated.is_some() || record.id > epoch))
 }
 
 /// Returns the first of `count` ledger IDs that are greater than `newest` and than all that have been used.

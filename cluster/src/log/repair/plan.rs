@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use folio_ledger::{Position, RepairReport};
+use folio_ledger::storage::MetadataStore;
+use folio_ledger::{Position, RepairReport, has_ended};
 use roaring::RoaringTreemap;
 
 use super::survey::{Survey, SurveyedLedger};
@@ -54,8 +55,8 @@ pub(crate) struct Plan {
     /// The [keys](super::notes::copy_key) of the ledgers that need no copy after an earlier attempt.
     pub(super) finished_copies: BTreeSet<String>,
     pub(super) report: RepairReport,
-    /// Whether the bucket shows changes that etcd lacks.
-    pub(crate) is_outdated: bool,
+    /// Whether the bucket shows changes that etcd lacks, apart from the additions.
+    pub(super) is_outdated: bool,
 }
 
 /// What the decisions about a ledger need to know of its writer.
@@ -149,7 +150,6 @@ impl Plan {
             self.salvage_after_gap(row, found, length);
         } else if has_uncommitted && found.end > length && row.cut.is_some() {
             // Brokers may have recovered the ledger after the restore, and cut it at the outdated head.
-            self.is_outdated |= !writer.may_be_debris;
             self.report_gaps(row, found, found.written.entries);
 
             let row = Row { end: Some(found.written), ..row.clone() };
@@ -181,7 +181,6 @@ impl Plan {
             return;
         }
 
-        self.is_outdated |= !writer.may_be_debris;
         let row = Row { end: Some(found.written), ..row };
         self.add(Addition { row, copy_from: found.first_uncommitted, may_be_debris: writer.may_be_debris });
     }
@@ -201,22 +200,36 @@ impl Plan {
         self.seals.push(Op::DeletePrefix(writer.changes_prefix()));
     }
 
-    /// Moves the debris of deleted topics to `lost+found` topics.
+    /// Moves the debris of deleted and terminated topics to `lost+found` topics.
     ///
-    /// It probably had no receipts, so it must not bring its topic back. But brokers on a restored etcd may have
-    /// deleted the topic without knowing of acknowledged entries.
+    /// It probably had no receipts, so it must not bring its topic back, reopen it, or enter a later one of that name.
+    /// But brokers on a restored etcd may have ended the topic without knowing of acknowledged entries.
     ///
     /// The debris of an abandoned snapshot or an expired journal is dropped, because its entries are not messages.
-    pub(super) fn set_aside_debris_of_deleted_groups(&mut self) {
+    pub(super) async fn set_aside_debris(&mut self, metadata: &dyn MetadataStore) -> Result<(), Failure> {
         let mut debris = Vec::new();
-        for (group, additions) in &mut self.additions {
-            if !self.last_ids.contains_key(group) && additions.iter().all(|added| added.may_be_debris) {
-                debris.append(additions);
+        for (group, additions) in self.additions.iter_mut().filter(|(group, _)| *group != LOST_AND_FOUND) {
+            let is_deleted = !self.last_ids.contains_key(group);
+            for added in std::mem::take(additions) {
+                if added.may_be_debris && (is_deleted || has_ended(metadata, group, added.row.epoch).await?) {
+                    debris.push(added);
+                } else {
+                    additions.push(added);
+                }
             }
         }
 
         debris.retain(|added| !INTERNAL_PREFIXES.iter().any(|prefix| added.row.group.starts_with(prefix)));
         self.additions.entry(LOST_AND_FOUND.to_owned()).or_default().extend(debris);
+        Ok(())
+    }
+
+    /// Returns `true` if the topics must be held, and their transactions recovered.
+    ///
+    /// Added entries need that even if etcd is current: no subscription may retain them, and their topic may not know
+    /// that their transaction was aborted.
+    pub(crate) fn is_ahead_of_etcd(&self) -> bool {
+        self.is_outdated || self.additions.values().any(|additions| !additions.is_empty())
     }
 
     fn add(&mut self, added: Addition) {

@@ -76,7 +76,7 @@ async fn the_debris_of_a_deleted_topic_is_set_aside() {
     assert!(matches!(objects(&engines)[..], [(_, ObjectName::Data(3))]));
 
     let report = repaired(&engines).await;
-    assert!(report.held.is_empty() && report.rebuilt == ["lost+found-1"], "{report:?}");
+    assert!(report.held == report.rebuilt && report.rebuilt == ["lost+found-1"], "{report:?}");
     assert_eq!(contents(&engines, "group").await, []);
     assert_eq!(contents(&engines, "lost+found-1").await, entries(0, 3..4));
 }
@@ -154,7 +154,7 @@ async fn debris_that_is_a_whole_ledger_does_not_bring_its_topic_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn debris_that_is_a_whole_ledger_does_not_make_a_current_etcd_look_outdated() {
+async fn debris_that_is_a_whole_ledger_does_not_look_like_a_divergence() {
     let engines = identified().await;
     let heir = crash_during_a_first_commit(&engines).await;
     heir.create(1).await;
@@ -163,7 +163,7 @@ async fn debris_that_is_a_whole_ledger_does_not_make_a_current_etcd_look_outdate
     heir.set_reachable(false);
 
     let report = repaired(&engines).await;
-    assert!(report.is_lossless() && !report.has_diverged, "{report:?}");
+    assert!(report.lost_entries.is_empty() && !report.has_diverged, "{report:?}");
     assert_eq!(contents(&engines, "group").await, [entries(1, 0..2), entries(0, 0..1)].concat());
 }
 
@@ -214,9 +214,10 @@ async fn an_acknowledged_entry_returns_if_the_snapshot_that_brokers_have_run_on_
 async fn an_interrupted_copy_of_debris_does_not_cost_a_newer_ledger_its_id() {
     let start = identified().await;
     let heir = crash_during_a_first_commit(&start).await;
-    let snapshot = start.kv.snapshot();
     heir.create(1).await;
-    heir.fill(1..2, 0..2).await;
+    let snapshot = start.kv.snapshot();
+    heir.create(2).await;
+    heir.fill(2..3, 0..2).await;
     heir.set_reachable(false);
     start.kv.restore(&snapshot);
 
@@ -225,7 +226,7 @@ async fn an_interrupted_copy_of_debris_does_not_cost_a_newer_ledger_its_id() {
         let has_finished = interrupt_repair(&engines, millis).await;
 
         assert!(!repaired(&engines).await.has_diverged, "after {millis} ms");
-        assert_eq!(contents(&engines, "group").await, [entries(1, 0..2), entries(0, 0..1)].concat());
+        assert_eq!(contents(&engines, "group").await, [entries(2, 0..2), entries(0, 0..1)].concat());
         if has_finished {
             break;
         }
@@ -257,9 +258,28 @@ async fn a_repair_of_a_current_etcd_restores_only_the_debris_of_a_trimmed_ledger
         let expected = [entries(1, 0..3), entries(2, 0..3), entries(0, 3..4)].concat();
         assert_eq!(contents(&engines, "group").await, expected, "after {millis} ms: {report:?}");
         if has_finished {
-            assert!(report.is_lossless(), "{report:?}");
+            assert!(report.lost_entries.is_empty() && !report.has_diverged, "{report:?}");
+            assert!(repaired(&engines).await.is_lossless());
             break;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_pack_before_debris_is_reported_after_each_restore() {
+    let engines = identified().await;
+    let snapshot = engines.kv.snapshot();
+    crash_during_a_commit(&engines).await;
+    let heir = heir(&engines);
+    collections(5).await;
+    heir.set_reachable(false);
+
+    let (pack, _) = objects(&engines).into_iter().find(|(_, name)| *name == ObjectName::Pack(0)).unwrap();
+    engines.objects.put(&pack, "damaged".into()).await.unwrap();
+    for _ in 0..2 {
+        engines.kv.restore(&snapshot);
+        let report = repaired(&engines).await;
+        assert!(report.to_string().contains("missing or damaged object"), "{report}");
     }
 }
 

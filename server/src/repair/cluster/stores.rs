@@ -22,7 +22,7 @@ pub(super) fn is_held(ledger: &StoredLedger) -> bool {
     ledger.properties.contains_key(HELD_PROPERTY)
 }
 
-/// Returns `true` if `ledger` is held because etcd was outdated.
+/// Returns `true` if `ledger` is held because etcd was outdated, or lacked some entries of the bucket.
 pub(super) fn may_be_outdated(ledger: &StoredLedger) -> bool {
     ledger.properties.get(HELD_PROPERTY).is_some_and(|reason| reason != DAMAGED_SETTINGS)
 }

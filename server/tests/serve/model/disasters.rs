@@ -153,7 +153,9 @@ fn recover(world: &mut World, is_outdated: bool) -> Option<()> {
 
     let output = cluster.command("repair").output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
-    let has_losses = (is_outdated && !has_finished) || report.contains(LOST_AND_FOUND);
+    // The uploads that were in flight at a crash are restored or set aside even if etcd is current.
+    let has_debris = report.contains("since etcd's snapshot");
+    let has_losses = (is_outdated || has_debris) && !has_finished;
     assert_eq!(output.status.code(), Some(i32::from(has_losses)), "{output:?}");
     assert!(!report.contains(r#"entries of "folio://"#), "{report}");
     assert!(!report.contains("LOST: entries") && !report.contains("transaction"), "{report}");
@@ -166,7 +168,7 @@ fn recover(world: &mut World, is_outdated: bool) -> Option<()> {
     catalog::check(world)
 }
 
-/// Deletes the topics for messages that were in flight at a crash, and whose own topic has been deleted since.
+/// Deletes the topics for messages that were in flight at a crash, and whose own topic has ended since.
 ///
 /// If one had an acknowledged message of an existing topic, the model would miss that message.
 fn delete_lost_and_found(world: &mut World) {
