@@ -72,15 +72,16 @@ fn large_messages_of_many_sessions_take_turns_and_keep_their_order() {
                 }
             });
         }
-    });
 
-    let mut next = [0; 4];
-    for _ in 0..next.len() * sizes.len() {
-        let received = consumer.take();
-        let session: usize = received[..1].parse().unwrap();
-        assert!(received == payload(session, next[session]), "{} is out of order", &received[..2]);
-        next[session] += 1;
-    }
+        // A consumer that reads nothing while the buffer is full would be closed as stalled.
+        let mut next = [0; 4];
+        for _ in 0..next.len() * sizes.len() {
+            let received = consumer.take();
+            let session: usize = received[..1].parse().unwrap();
+            assert!(received == payload(session, next[session]), "{} is out of order", &received[..2]);
+            next[session] += 1;
+        }
+    });
 }
 
 #[test]
