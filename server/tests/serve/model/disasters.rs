@@ -19,6 +19,8 @@ use super::{catalog, lifecycle, publishing, transactions};
 
 /// How long a repair listens for brokers before it changes anything.
 const ROLL_CALL_TIME: Duration = Duration::from_secs(5);
+/// How long the bucket may take to finish the upload of a killed broker.
+const UPLOAD_TIME: Duration = Duration::from_secs(1);
 const LOST_AND_FOUND: &str = "lost+found-";
 
 /// What is left of etcd after a disaster.
@@ -41,6 +43,15 @@ fn read_files(folder: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -> std::io:
     Ok(())
 }
 
+/// Returns the paths in `folder`, or none if it does not exist.
+fn children(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    folder.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path())
+}
+
+fn file_name(path: &Path) -> &str {
+    path.file_name().unwrap().to_str().unwrap()
+}
+
 /// Runs etcdctl with `input`, and returns its output.
 fn etcdctl(arguments: &[&str], input: &[u8]) -> Vec<u8> {
     let mut program = Command::new(Path::new(&variable("FOLIO_CLUSTER_BIN")).join("etcdctl"));
@@ -58,11 +69,33 @@ impl Cluster {
         format!("/{}/{name}", self.prefix)
     }
 
-    /// Returns the folder of etcd's copies, once there is one. `MinIO` stores each object as a folder.
-    fn copies_folder(&self) -> Option<PathBuf> {
+    /// Returns the folders of the writers, among others. `MinIO` stores each object as a folder.
+    fn bucket_folders(&self) -> impl Iterator<Item = PathBuf> {
         let root = Path::new(&variable("FOLIO_SERVERS")).join("s3").join(variable("FOLIO_BUCKET"));
-        let folders = root.join(&self.prefix).read_dir().unwrap();
-        folders.map(|folder| folder.unwrap().path().join("backups")).find(|folder| folder.is_dir())
+        children(&root.join(&self.prefix)).flat_map(|folder| children(&folder))
+    }
+
+    /// Returns the folder of etcd's copies, once there is one.
+    fn copies_folder(&self) -> Option<PathBuf> {
+        self.bucket_folders().find(|folder| folder.ends_with("backups"))
+    }
+
+    /// Returns `true` if a killed broker has uploaded a data object that etcd has not committed.
+    fn has_debris(&self) -> bool {
+        std::thread::sleep(UPLOAD_TIME);
+        let keys = self.unleased_keys();
+
+        self.bucket_folders().any(|folder| {
+            let writer = file_name(&folder);
+            // etcd forgets a writer once its committed objects are deleted.
+            let head = ["head", "sealed", "retired"]
+                .iter()
+                .find_map(|state| keys.get(&self.key(&format!(":{state}/{writer}"))))
+                .map_or(0, |value| u64::from_be_bytes(value[..].try_into().unwrap()));
+
+            children(&folder.join("data"))
+                .any(|object| u64::from_str_radix(file_name(&object), 16).unwrap() >= head)
+        })
     }
 
     fn newest_copy(&self) -> Option<OsString> {
@@ -89,8 +122,11 @@ impl Cluster {
         Baseline::Copies(files)
     }
 
-    /// Returns the keys that have no lease.
     fn save_snapshot(&self) -> Baseline {
+        Baseline::Snapshot(self.unleased_keys())
+    }
+
+    fn unleased_keys(&self) -> BTreeMap<String, Vec<u8>> {
         let output = etcdctl(&["get", &self.key(""), "--prefix", "--write-out=json"], &[]);
         let found: Value = serde_json::from_slice(&output).unwrap();
         let decode = |field: &Value| BASE64_STANDARD.decode(field.as_str().unwrap_or("")).unwrap();
@@ -98,7 +134,7 @@ impl Cluster {
         let unleased = found["kvs"].as_array().unwrap().iter().filter(|pair| pair["lease"].is_null());
         let pairs =
             unleased.map(|pair| (String::from_utf8(decode(&pair["key"])).unwrap(), decode(&pair["value"])));
-        Baseline::Snapshot(pairs.collect())
+        pairs.collect()
     }
 
     fn erase_etcd(&self) {
@@ -148,21 +184,25 @@ impl Cluster {
 /// Repairs the cluster, perhaps after an interrupted attempt, and starts the brokers.
 fn recover(world: &mut World, is_outdated: bool) -> Option<()> {
     let cluster = world.cluster.as_ref()?;
+    let has_debris = !is_outdated && cluster.has_debris();
     let kill_after = world.random.one_in(3).then(|| Duration::from_millis(world.random.below(600_u64)));
     let has_finished = kill_after.is_some_and(|time| !cluster.interrupt_repair(time));
 
     let output = cluster.command("repair").output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
-    // The uploads that were in flight at a crash are restored or set aside even if etcd is current.
-    let has_debris = report.contains("since etcd's snapshot");
-    let has_losses = (is_outdated || has_debris) && !has_finished;
-    assert_eq!(output.status.code(), Some(i32::from(has_losses)), "{output:?}");
+    if has_debris && !has_finished {
+        // Debris is reported if it has messages, and dropped if it only repeats entries or belongs to no topic.
+        assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+    } else {
+        assert_eq!(output.status.code(), Some(i32::from(is_outdated && !has_finished)), "{output:?}");
+    }
     assert!(!report.contains(r#"entries of "folio://"#), "{report}");
     assert!(!report.contains("LOST: entries") && !report.contains("transaction"), "{report}");
 
     let output = cluster.command("release").arg("--all").output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    world.note(format_args!("repair, after one that was killed after {kill_after:?}: {report}"));
+    world
+        .note(format_args!("repair (debris: {has_debris}), after one killed after {kill_after:?}: {report}"));
     lifecycle::start(world);
     delete_lost_and_found(world);
     catalog::check(world)
