@@ -98,6 +98,16 @@ fn damaged_record_is_replaced_and_only_its_topics_are_held() {
 }
 
 #[test]
+fn damaged_record_gets_its_partition_count_although_etcd_is_also_outdated() {
+    let cluster = intact_cluster();
+    write(&cluster, TOPIC, Some("{"));
+    wait(folio_ledger::relist(cluster.log(), cluster.metadata(), [].into(), true)).unwrap();
+
+    repaired(&cluster).unwrap();
+    assert_eq!(read(&cluster, TOPIC).unwrap().value, r#"{"partitions":3}"#);
+}
+
+#[test]
 fn damaged_or_missing_head_is_replaced_without_a_loss() {
     let cluster = intact_cluster();
     let intact = read(&cluster, TOPIC);
