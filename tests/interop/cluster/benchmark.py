@@ -57,9 +57,9 @@ def run_baseline(servers: Servers, s3_url: str, seconds: int) -> float:
         os.sync()
 
 
-def run_folio(servers: Servers, s3_url: str, options: argparse.Namespace, *load: str) -> dict[str, float]:
+def run_folio(servers: Servers, s3_url: str, options: argparse.Namespace, seconds: int, *load: str) -> dict[str, float]:
     """Runs `folio perf` against a new cluster of one broker, and returns its metrics. Consumers verify each topic."""
-    load = ("messages=0", f"seconds={options.seconds}", f"payloadBytes={MESSAGE_BYTES}", "patienceSeconds=60", *load)
+    load = ("messages=0", f"seconds={seconds}", f"payloadBytes={MESSAGE_BYTES}", "patienceSeconds=60", *load)
     with ExitStack() as stack:
         stack.callback(os.sync)
         report = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -90,7 +90,7 @@ def measure_throughput(servers: Servers, options: argparse.Namespace, delay: flo
             shift = number % len(cases)
             for topics in cases[shift:] + cases[:shift]:
                 if topics:
-                    metrics = run_folio(servers, url, options, f"topics={topics}", *UNTHROTTLED)
+                    metrics = run_folio(servers, url, options, options.seconds, f"topics={topics}", *UNTHROTTLED)
                     megabytes[topics].append(metrics["published"] * MESSAGE_BYTES / 1e6)
                 else:
                     megabytes[0].append(run_baseline(servers, url, options.seconds) / 1e6)
@@ -116,10 +116,10 @@ def measure_puts(servers: Servers, options: argparse.Namespace) -> bool:
     for topics in RATE_TOPICS:
         with run_proxy(servers.s3_url, 0) as proxy:
             load = (f"topics={topics}", f"rate={options.rate}", f"producers.count={max(RATE_TOPICS)}")
-            metrics = run_folio(servers, proxy.url, options, *load)
+            metrics = run_folio(servers, proxy.url, options, options.rounds * options.seconds, *load)
 
-        # The broker saves PUTs while the producers connect, and spends them in a burst. The median is the rate that
-        # it sustains, and the average since its start includes the burst.
+        # The broker saves PUTs while the topics are created, and spends them in a burst that can fill most of a round.
+        # The median of a longer run is the rate that it sustains, and the average since its start includes the burst.
         started, _ = proxy.requests[0]
         times = [at - started for at, method in proxy.requests if method == "PUT"]
         rates.append(statistics.median(Counter(map(int, times)).values()))
@@ -163,8 +163,8 @@ def measure_latency(servers: Servers, options: argparse.Namespace) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="ci/cluster benchmark --", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=ROUNDS, help="runs of each throughput case")
-    parser.add_argument("--seconds", type=int, default=SECONDS, help="the duration of each run")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, help="rounds of each case")
+    parser.add_argument("--seconds", type=int, default=SECONDS, help="the duration of each round")
     parser.add_argument("--rate", type=int, default=RATE, help="messages per second while PUTs are counted")
     parser.add_argument("--only", choices=["throughput", "puts", "latency"], help="run one of the measurements")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of the broker")
