@@ -18,6 +18,7 @@ use super::collect::{Failure, alive_writers};
 use super::names::{CHANGES, HEADS, LEDGERS, RETIRED, SEALED, WriterId, decode_head, encode_head, parse_hex};
 use super::outage::Outage;
 use super::reader::{Fault, Reader};
+use super::registration::REGISTERED;
 use super::uncommitted::if_intact;
 use crate::kv::{Compare, Kv, KvError, Op, Pages, Txn};
 use crate::metadata;
@@ -27,7 +28,7 @@ const FOLDER: &str = "backups";
 /// The key of the number after that of the newest copy, encoded like a head.
 const COUNT: &str = "copies";
 /// The other keys are leased, matter only to running writers, or repeat the rows.
-const PREFIXES: [&str; 6] = [HEADS, SEALED, RETIRED, LEDGERS, CHANGES, metadata::PREFIX];
+const PREFIXES: [&str; 7] = [HEADS, SEALED, RETIRED, REGISTERED, LEDGERS, CHANGES, metadata::PREFIX];
 const PART_BYTES: usize = 4 << 20;
 const KEPT_COPIES: usize = 3;
 /// How often the other processes check whether it is their turn, and a failed copy is repeated.

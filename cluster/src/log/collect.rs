@@ -4,7 +4,7 @@
 //! replaced it. Objects that etcd does not know are never touched. Collectors need no lock, because a deleted
 //! tag never comes back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use folio_ledger::storage::StoreError;
@@ -18,8 +18,8 @@ use super::reader::Fault;
 use super::retire::Retired;
 use super::seal::list_objects;
 use crate::error::Error;
-use crate::kv::{KvError, Op};
-use crate::objects::ObjectError;
+use crate::kv::{Kv, KvError, Op};
+use crate::objects::{ObjectError, Objects};
 
 /// The number of collections after which all rows are read again, in case a change was not recorded.
 const RESCAN_COLLECTIONS: u64 = 1_440;
@@ -92,8 +92,8 @@ struct Collector {
     credit: u64,
 }
 
-pub(super) async fn writers(log: &Log, prefix: &str) -> Result<Vec<WriterId>, KvError> {
-    let keys = log.kv.scan(prefix, true).await?;
+pub(super) async fn writers(kv: &dyn Kv, prefix: &str) -> Result<Vec<WriterId>, KvError> {
+    let keys = kv.scan(prefix, true).await?;
     Ok(keys.iter().filter_map(|found| WriterId::parse(&found.key[prefix.len()..])).collect())
 }
 
@@ -124,7 +124,7 @@ impl Collector {
             !alive.contains_key(writer)
                 && rank.is_some_and(|rank| writer.0 % alive.len() as u64 == rank as u64)
         };
-        let mut assigned = [writers(log, HEADS).await?, writers(log, SEALED).await?].concat();
+        let mut assigned = [writers(&*log.kv, HEADS).await?, writers(&*log.kv, SEALED).await?].concat();
         assigned.retain(|writer| *writer == own.id || is_assigned(writer));
         self.progress.retain(|writer, _| assigned.contains(writer));
         self.collections += 1;
@@ -142,7 +142,7 @@ impl Collector {
             let own = Some(&*own).filter(|own| own.id == writer);
             result = result.and(progress.collect(log, own, &mut self.credit).await);
         }
-        let mut retired = writers(log, RETIRED).await?;
+        let mut retired = writers(&*log.kv, RETIRED).await?;
         retired.retain(is_assigned);
         result = result.and(self.retired.purge(log, &retired).await);
         if !self.has_looked_for_strangers {
@@ -153,19 +153,26 @@ impl Collector {
     }
 }
 
+/// Returns the writers that have a folder in the bucket, and that etcd does not know.
+pub(super) async fn unknown_writers(kv: &dyn Kv, objects: &dyn Objects) -> Result<Vec<WriterId>, Failure> {
+    // In this order, a writer that starts, is sealed or retires meanwhile is still found in etcd.
+    let folders = objects.list("").await?;
+    let mut known = BTreeSet::new();
+    for prefix in [HEADS, SEALED, RETIRED] {
+        known.extend(writers(kv, prefix).await?);
+    }
+    Ok(folders.iter().filter_map(|name| WriterId::parse(name)).filter(|id| !known.contains(id)).collect())
+}
+
 /// Warns if the bucket has objects of writers that etcd does not know.
 async fn warn_of_strangers(log: &Log) -> Result<(), Failure> {
-    // In this order, a writer that starts, is sealed or retires meanwhile is still found in etcd.
-    let folders = log.objects.list("").await?;
-    let known =
-        [writers(log, HEADS).await?, writers(log, SEALED).await?, writers(log, RETIRED).await?].concat();
     let mut strangers = Vec::new();
-    for writer in folders.iter().filter_map(|name| WriterId::parse(name)).filter(|id| !known.contains(id)) {
-        if list_objects(log, writer).await?.is_empty() {
+    for writer in unknown_writers(&*log.kv, log.objects()).await? {
+        if list_objects(log.objects(), writer).await?.is_empty() {
             // An earlier release has retired it, and does not know these.
             let keys = [Op::Delete(writer.mark_key()), Op::DeletePrefix(writer.changes_prefix())];
             log.kv.apply(writer.deletions_of_running_state().into_iter().chain(keys)).await?;
-            log.objects.delete(vec![writer.deleted_object(), writer.tombstone_object()]).await?;
+            log.objects.delete(writer.record_objects()).await?;
         } else {
             strangers.push(writer.to_string());
         }

@@ -10,7 +10,7 @@ use super::commit::{self, Lost};
 use super::names::{ALIVE, WriterId, encode_head};
 use super::outage::Backoff;
 use super::writer::Writer;
-use super::{Log, upload};
+use super::{Log, registration, upload};
 use crate::census::MARK;
 use crate::kv::{Compare, KvError, LeaseId, Op, Txn};
 
@@ -21,13 +21,10 @@ pub(super) const LEASE_TIME: Duration = Duration::from_secs(15);
 pub(super) async fn run(log: &Arc<Log>) {
     let mut backoff = Backoff::default();
     while !log.is_closing() {
-        // A failed registration may still be applied, so its ID is not used again.
-        let id = WriterId::random();
-        let new_head = Op::Put(id.head_key(), encode_head(0), None);
-        match announce(log, id, Compare::Revision(id.head_key(), 0), Some(new_head)).await {
-            Ok(Some(lease)) => {
+        match register(log).await {
+            Ok(Some((writer, lease))) => {
                 log.committing.succeeded();
-                write(log, id, lease).await;
+                write(log, Arc::new(writer), lease).await;
             }
             Ok(None) => {}
             Err(error) => log.committing.failed(&error),
@@ -36,6 +33,19 @@ pub(super) async fn run(log: &Arc<Log>) {
             backoff.wait().await;
         }
     }
+}
+
+/// Stores a new writer in etcd, unless its random ID is taken. Returns it with the lease that marks it as alive.
+async fn register(log: &Log) -> Result<Option<(Writer, LeaseId)>, KvError> {
+    // A failed attempt may still be applied, so its ID is not used again.
+    let id = WriterId::random();
+    let new_head = Op::Put(id.head_key(), encode_head(0), None);
+    let Some(lease) = announce(log, id, Compare::Revision(id.head_key(), 0), Some(new_head)).await? else {
+        return Ok(None);
+    };
+
+    let registration = registration::register(log).await?;
+    Ok(Some((Writer::new(id, registration, log.options.clone()), lease)))
 }
 
 /// Marks a writer as alive if `condition` holds, and returns the lease of the mark.
@@ -58,8 +68,8 @@ async fn announce(
 }
 
 /// Runs a registered writer until the log is closed or etcd has lost the writer's state.
-async fn write(log: &Arc<Log>, id: WriterId, mut lease: LeaseId) {
-    let writer = Arc::new(Writer::new(id, log.options.clone()));
+async fn write(log: &Arc<Log>, writer: Arc<Writer>, mut lease: LeaseId) {
+    let id = writer.id;
     log.writer.send_replace(Some(Arc::clone(&writer)));
     let (sender, receiver) = mpsc::unbounded_channel();
     let uploads = async {

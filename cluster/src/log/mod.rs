@@ -21,6 +21,7 @@ mod outdated;
 mod pack;
 mod progress;
 mod reader;
+mod registration;
 mod repair;
 mod retire;
 mod row;

@@ -112,6 +112,15 @@ impl WriterId {
         format!("{self}/retired")
     }
 
+    pub(super) fn collected_object(self) -> String {
+        format!("{self}/collected")
+    }
+
+    /// Returns the objects that tell a repair what has become of the writer's other objects.
+    pub(super) fn record_objects(self) -> Vec<String> {
+        vec![self.deleted_object(), self.collected_object(), self.tombstone_object()]
+    }
+
     pub(super) fn alive_key(self) -> String {
         format!("{ALIVE}{self}")
     }

@@ -1,21 +1,23 @@
 //! Keeps brokers from starting on an etcd that is older than the bucket.
 //!
 //! They would hide the acknowledged entries that etcd has forgotten, and use their ledger IDs again. The check takes a
-//! few requests for each writer, and can miss a snapshot that is newer than the last copy of etcd. That is why
-//! [uncommitted objects](super::uncommitted) are kept.
+//! few requests for each writer. It cannot notice a snapshot that lacks only the last commits of killed writers, because
+//! a crash just before those commits leaves the same state. That is why [debris](super::uncommitted) is kept.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::backup;
-use super::collect::Failure;
+use super::collect::{Failure, unknown_writers};
+use super::deleted::CollectedSpans;
 use super::names::{HEADS, ObjectName, WriterId, first_object_of, span_of};
 use super::reader::Reader;
 use super::row::head_of;
+use super::seal::list_objects;
 use super::uncommitted::if_intact;
 use super::upload::MAX_UPLOADS;
+use super::{backup, registration};
 use crate::error::Error;
 use crate::kv::{KeyValue, Kv, Op};
 use crate::objects::Objects;
@@ -51,13 +53,28 @@ pub(crate) async fn check_current(
 
 async fn is_outdated(kv: &dyn Kv, objects: Arc<dyn Objects>) -> Result<bool, Failure> {
     let reader = Reader::new(Arc::clone(&objects), CACHE_BYTES);
-    if backup::has_newer(kv, &*objects, &reader).await? {
+    if backup::has_newer(kv, &*objects, &reader).await? || has_newer_writer(kv, &*objects, &reader).await? {
         return Ok(true);
     }
 
     let checks = stream::iter(kv.scan(HEADS, false).await?).map(|head| has_moved_back(kv, &reader, head));
     let verdicts: Vec<_> = checks.buffer_unordered(PARALLEL_WRITERS).try_collect().await?;
     Ok(verdicts.contains(&true))
+}
+
+/// Returns `true` if the bucket has objects of a writer that started after etcd's state.
+async fn has_newer_writer(kv: &dyn Kv, objects: &dyn Objects, reader: &Reader) -> Result<bool, Failure> {
+    let unknown = unknown_writers(kv, objects).await?;
+    // Read after the listing, because a writer raises it before its first upload.
+    let highest = registration::highest(kv).await?;
+
+    for writer in unknown {
+        let names = list_objects(objects, writer).await?;
+        if registration::of_writer(reader, writer, &names).await? > Some(highest) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns `true` if an object records a commit beyond the `stored` head of its writer, which may be running.
@@ -69,6 +86,10 @@ async fn has_moved_back(kv: &dyn Kv, reader: &Reader, stored: KeyValue) -> Resul
     let mut committed = recorded_commit(reader, writer, head, head).await?;
     if committed <= head {
         committed = recorded_commit(reader, writer, first_object_of(span_of(head) + 1), head).await?;
+    }
+    // Both spans may have been collected, and only committed spans are.
+    if committed <= head {
+        committed = CollectedSpans::load(reader, writer).await?.max().map_or(0, first_object_of);
     }
     if committed <= head {
         return Ok(false);

@@ -38,13 +38,44 @@ pub(super) struct Span {
     table: Table,
 }
 
+/// The objects of a span.
+pub(super) struct SpanObjects {
+    writer: WriterId,
+    pub(super) span: u64,
+    form: Form,
+    data_objects: u64,
+}
+
+impl SpanObjects {
+    pub(super) async fn delete(&self, log: &Log) -> Result<(), Failure> {
+        if self.form != Form::Packed {
+            self.delete_unpacked(log).await?;
+        }
+        if self.form != Form::Indexed {
+            log.objects.delete(vec![self.writer.object(ObjectName::Pack(self.span))]).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the data objects and the index.
+    async fn delete_unpacked(&self, log: &Log) -> Result<(), Failure> {
+        let first = first_object_of(self.span);
+        let data = first..first + self.data_objects.min(SPAN_OBJECTS);
+        log.objects
+            .delete(data.clone().map(|object| self.writer.object(ObjectName::Data(object))).collect())
+            .await?;
+        data.for_each(|object| log.reader.forget(self.writer, object));
+
+        // The index goes last, so that an interrupted deletion is found again.
+        Ok(log.objects.delete(vec![self.writer.object(ObjectName::Index(self.span))]).await?)
+    }
+}
+
 pub(super) enum Outcome {
-    Deleted,
+    /// No ledger needs the span. The caller deletes it, after recording that in the bucket.
+    Garbage(SpanObjects),
     /// `fragmented_bytes` is the credit that was lacking for a pack.
-    Kept {
-        usage: Usage,
-        fragmented_bytes: Option<u64>,
-    },
+    Kept { usage: Usage, fragmented_bytes: Option<u64> },
 }
 
 impl Span {
@@ -80,7 +111,7 @@ impl Span {
         &self.table
     }
 
-    /// Frees what no ledger needs. `needed` has the spans of each tag in the table that may still have a row.
+    /// Packs the span if that pays. `needed` has the spans of each tag in the table that may still have a row.
     ///
     /// A writer's newest span always keeps its table, because a recovery cannot tell a missing table from a lost
     /// one. A span that has little garbage is packed only if that saves enough GETs, and `credit` pays for it.
@@ -108,24 +139,16 @@ impl Span {
             (stored_bytes, form) =
                 (live_bytes, if form == Form::Packed { form } else { Form::PackedWithLeftovers });
         }
-        if form == Form::PackedWithLeftovers || form == Form::Indexed && is_garbage {
-            let data =
-                first_object_of(number)..first_object_of(number) + table.data_objects.min(SPAN_OBJECTS);
-            log.objects
-                .delete(data.clone().map(|object| writer.object(ObjectName::Data(object))).collect())
-                .await?;
-            data.for_each(|object| log.reader.forget(writer, object));
-            // The index goes last, so that an interrupted deletion is found again.
-            log.objects.delete(vec![writer.object(ObjectName::Index(number))]).await?;
+
+        let objects = SpanObjects { writer, span: number, form, data_objects: table.data_objects };
+        if is_garbage {
+            return Ok(Outcome::Garbage(objects));
         }
-        if !is_garbage {
-            let fragmented_bytes = (is_fragmented && form == Form::Indexed).then_some(live_bytes);
-            return Ok(Outcome::Kept { usage: Usage::new(&table, holders, stored_bytes), fragmented_bytes });
+        if form == Form::PackedWithLeftovers {
+            objects.delete_unpacked(log).await?;
         }
-        if form != Form::Indexed {
-            log.objects.delete(vec![writer.object(pack)]).await?;
-        }
-        Ok(Outcome::Deleted)
+        let fragmented_bytes = (is_fragmented && form == Form::Indexed).then_some(live_bytes);
+        Ok(Outcome::Kept { usage: Usage::new(&table, holders, stored_bytes), fragmented_bytes })
     }
 }
 
@@ -155,6 +178,7 @@ pub(super) async fn build_pack(
     // Only committed objects are packed while brokers run, and a repair commits all others before they start.
     let mut builder = ObjectBuilder::new(&mut scratch)
         .committed(first_object_of(span) + table.data_objects)
+        .registration(table.registration)
         .unreadable(table.unreadable.clone());
     for Section { tag, extent, slices, origin } in &table.sections {
         builder.section(*tag, *extent, origin.clone());

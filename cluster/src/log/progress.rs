@@ -16,9 +16,9 @@ use tokio::time::Instant;
 
 use super::Log;
 use super::collect::Failure;
-use super::deleted::DeletedTags;
+use super::deleted::{CollectedSpans, DeletedTags};
 use super::names::{ObjectName, SPAN_OBJECTS, WriterId, decode_head, encode_head, span_of};
-use super::pack::{Outcome, Span};
+use super::pack::{Outcome, Span, SpanObjects};
 use super::reader::Fault;
 use super::retire::retire;
 use super::row::{Change, Row, StoredRow, head_of};
@@ -88,6 +88,7 @@ pub(super) struct Progress {
     /// The size of each span that is worth packing, but has not been for lack of credit.
     fragmented: BTreeMap<u64, u64>,
     deleted: DeletedTags,
+    collected: CollectedSpans,
 }
 
 impl Progress {
@@ -107,6 +108,7 @@ impl Progress {
             usage: BTreeMap::new(),
             fragmented: BTreeMap::new(),
             deleted: DeletedTags::default(),
+            collected: CollectedSpans::default(),
         }
     }
 
@@ -320,31 +322,62 @@ impl Progress {
         let mut spans: BTreeSet<_> = affordable.map(|(span, _)| *span).collect();
         spans.extend(&self.due);
         let mut result = Ok(());
+        let mut garbage = Vec::new();
         // Newest first, because a takeover reads those.
         for span in spans.into_iter().rev().filter(|span| !kept.contains(span) && *span < status.spans()) {
             self.fragmented.remove(&span);
             match self.examine(log, status, span, credit).await {
-                Ok(()) => _ = (self.due.remove(&span), self.new.remove(&span)),
+                Ok(Some(objects)) => garbage.push(objects),
+                Ok(None) => self.finish(span),
                 // Either another collector was faster, or the span is damaged. The others are unaffected.
                 Err(error @ Failure::Object(Fault::Missing(_) | Fault::Corrupt(_))) => result = Err(error),
-                Err(error) => return Err(error),
+                Err(error) => {
+                    result = Err(error);
+                    break;
+                }
             }
         }
+        self.delete_garbage(log, &garbage).await?;
         result
     }
 
+    async fn delete_garbage(&mut self, log: &Log, garbage: &[SpanObjects]) -> Result<(), Failure> {
+        if garbage.is_empty() {
+            return Ok(());
+        }
+
+        // The record goes first, because a repair takes a span that is missing without one for lost.
+        for objects in garbage {
+            self.collected.insert(objects.span);
+        }
+        self.collected.store(log, self.writer).await?;
+
+        for objects in garbage {
+            objects.delete(log).await?;
+            self.usage.remove(&objects.span);
+            self.finish(objects.span);
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, span: u64) {
+        self.due.remove(&span);
+        self.new.remove(&span);
+    }
+
+    /// Collects the span `number`. Returns its objects if all of them are garbage.
     async fn examine(
         &mut self,
         log: &Log,
         status: &Status,
         number: u64,
         credit: &mut u64,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<SpanObjects>, Failure> {
         let is_unfinished = number == span_of(status.head) && status.mark <= number;
         let loaded = Span::load(log, self.writer, number, is_unfinished.then_some(status.head)).await?;
         let Some(span) = loaded else {
             self.usage.remove(&number);
-            return Ok(());
+            return Ok(None);
         };
         if number >= self.scanned_spans && !self.usage.contains_key(&number) {
             self.learn_tags(log, span.table(), number).await?;
@@ -352,13 +385,13 @@ impl Progress {
         // Without its pack, an unfinished span would look damaged until the mark has passed it.
         let is_newest = is_unfinished || !status.is_sealed && number + 1 == status.spans();
         match span.collect(log, &self.needed, is_newest, credit).await? {
-            Outcome::Deleted => _ = self.usage.remove(&number),
+            Outcome::Garbage(objects) => Ok(Some(objects)),
             Outcome::Kept { usage, fragmented_bytes } => {
                 self.usage.insert(number, usage);
                 self.fragmented.extend(fragmented_bytes.map(|bytes| (number, bytes)));
+                Ok(None)
             }
         }
-        Ok(())
     }
 
     /// Reads the rows of the ledgers in the table of `span` that may have been created after the last scan.

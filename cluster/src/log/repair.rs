@@ -102,8 +102,8 @@ impl Log {
     async fn departed_writers(&self) -> Result<BTreeSet<WriterId>, Failure> {
         let folders = self.objects.list("").await?;
         let mut departed: BTreeSet<_> = folders.iter().filter_map(|name| WriterId::parse(name)).collect();
-        departed.extend(writers(self, HEADS).await?);
-        departed.extend(writers(self, SEALED).await?);
+        departed.extend(writers(&*self.kv, HEADS).await?);
+        departed.extend(writers(&*self.kv, SEALED).await?);
 
         let alive = alive_writers(self).await?;
         departed.retain(|writer| !alive.contains_key(writer));

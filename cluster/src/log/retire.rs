@@ -91,7 +91,7 @@ async fn delete_objects(log: &Log, writer: WriterId) -> Result<Left, Failure> {
     // Without the record, nothing is known to be garbage.
     let Some(record) = log.kv.get(&writer.retired_key()).await? else { return Ok(Left::Newer) };
     let head = head_of(&record)?;
-    let mut garbage = list_objects(log, writer).await?;
+    let mut garbage = list_objects(log.objects(), writer).await?;
     let uncommitted = Uncommitted::find(&log.reader, writer, garbage.iter().copied(), head).await?;
 
     let stored = Tombstone::load(log, writer).await?;
@@ -103,6 +103,9 @@ async fn delete_objects(log: &Log, writer: WriterId) -> Result<Left, Failure> {
         None => Left::Nothing,
         Some(ObjectName::Data(last)) if uncommitted.may_be_debris_from(head) => {
             if log.unix_seconds() < expiry {
+                if stored.is_none() {
+                    uncommitted.warn_of_debris(writer);
+                }
                 Left::DebrisUntil(expiry)
             } else {
                 tombstone.head = last + 1;
@@ -132,7 +135,7 @@ async fn delete_objects(log: &Log, writer: WriterId) -> Result<Left, Failure> {
 /// Deletes the record of a retired writer, and the objects that describe it unless a repair needs them.
 async fn forget(log: &Log, writer: WriterId, left: Left) -> Result<(), Failure> {
     if left == Left::Nothing {
-        log.objects.delete(vec![writer.deleted_object(), writer.tombstone_object()]).await?;
+        log.objects.delete(writer.record_objects()).await?;
     }
     Ok(log.kv.apply([Op::Delete(writer.retired_key())]).await?)
 }

@@ -11,6 +11,7 @@ use super::names::{ObjectName, WriterId, encode_head};
 use super::row::{Fence, Row, StoredRow, head_of};
 use super::uncommitted::Uncommitted;
 use crate::kv::{Compare, KeyValue, Op, Txn};
+use crate::objects::Objects;
 
 const PARALLEL_CLOSES: usize = 32;
 
@@ -24,17 +25,22 @@ pub(super) enum Sealing {
 }
 
 /// Returns the data objects, indexes and packs of a writer.
-pub(super) async fn list_objects(log: &Log, writer: WriterId) -> Result<Vec<ObjectName>, Failure> {
+pub(super) async fn list_objects(
+    objects: &dyn Objects,
+    writer: WriterId,
+) -> Result<Vec<ObjectName>, Failure> {
     // In this order, a pack is listed if it replaces data objects meanwhile.
-    let listed =
-        [log.objects.list(&writer.data_folder()).await?, log.objects.list(&writer.spans_folder()).await?];
+    let listed = [objects.list(&writer.data_folder()).await?, objects.list(&writer.spans_folder()).await?];
     Ok(listed.iter().flatten().filter_map(|name| ObjectName::parse(name)).collect())
 }
 
 /// Returns `true` if a departed writer has other objects from its `head` on than a crash leaves.
 pub(super) async fn is_ahead_of_etcd(log: &Log, writer: WriterId, head: u64) -> Result<bool, Failure> {
-    let uncommitted = Uncommitted::find(&log.reader, writer, list_objects(log, writer).await?, head).await?;
-    Ok(!uncommitted.may_be_debris_from(head))
+    Ok(!find_uncommitted(log, writer, head).await?.may_be_debris_from(head))
+}
+
+async fn find_uncommitted(log: &Log, writer: WriterId, head: u64) -> Result<Uncommitted, Failure> {
+    Ok(Uncommitted::find(&log.reader, writer, list_objects(log.objects(), writer).await?, head).await?)
 }
 
 /// Returns the operations that replace a writer's head with the record that it is sealed at `head`.
@@ -46,7 +52,8 @@ pub(super) fn sealing_operations(writer: WriterId, head: u64) -> Vec<Op> {
 
 pub(super) async fn seal(log: &Log, writer: WriterId, head: &KeyValue) -> Result<Sealing, Failure> {
     let cut = head_of(head)?;
-    if is_ahead_of_etcd(log, writer, cut).await? {
+    let uncommitted = find_uncommitted(log, writer, cut).await?;
+    if !uncommitted.may_be_debris_from(cut) {
         tracing::warn!(%writer, "etcd is older than the bucket; if it was restored from a snapshot, run `folio repair`");
         return Ok(Sealing::AheadOfEtcd);
     }
@@ -60,6 +67,7 @@ pub(super) async fn seal(log: &Log, writer: WriterId, head: &KeyValue) -> Result
         is_departed.into_iter().chain([Compare::UnchangedSince(writer.rows_prefix(), revision)]).collect();
     let txn = Txn { when, then: sealing_operations(writer, cut), otherwise: Vec::new() };
     Ok(if open.is_empty() && log.kv.txn(txn).await?.succeeded {
+        uncommitted.warn_of_debris(writer);
         Sealing::Sealed
     } else {
         Sealing::Interrupted

@@ -171,6 +171,9 @@ pub(super) struct Table {
     /// The data objects that were missing or damaged when a repair packed the span.
     #[prost(uint64, repeated, tag = "5")]
     pub(super) unreadable: Vec<u64>,
+    /// The writer's [registration](super::registration), or 0 if that is not known.
+    #[prost(uint64, tag = "6")]
+    pub(super) registration: u64,
 }
 
 impl Table {
@@ -180,7 +183,8 @@ impl Table {
         for section in tables.iter().flat_map(|table| &table.borrow().sections) {
             sections.entry(section.tag).or_default().extend(section);
         }
-        Self { sections: sections.into_values().collect(), data_objects, ..Self::default() }
+        let registration = tables.iter().map(|table| table.borrow().registration).max().unwrap_or(0);
+        Self { sections: sections.into_values().collect(), data_objects, registration, ..Self::default() }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -252,13 +256,14 @@ pub(super) struct ObjectBuilder<'a> {
     scratch: &'a mut Scratch,
     committed: u64,
     unreadable: Vec<u64>,
+    registration: u64,
 }
 
 impl<'a> ObjectBuilder<'a> {
     /// Creates a builder that uses `scratch` for the slices.
     pub(super) fn new(scratch: &'a mut Scratch) -> Self {
         scratch.reset();
-        Self { sections: Vec::new(), scratch, committed: 0, unreadable: Vec::new() }
+        Self { sections: Vec::new(), scratch, committed: 0, unreadable: Vec::new(), registration: 0 }
     }
 
     /// Sets [`Table::committed`].
@@ -270,6 +275,12 @@ impl<'a> ObjectBuilder<'a> {
     /// Sets [`Table::unreadable`].
     pub(super) fn unreadable(mut self, objects: Vec<u64>) -> Self {
         self.unreadable = objects;
+        self
+    }
+
+    /// Sets [`Table::registration`].
+    pub(super) const fn registration(mut self, registration: u64) -> Self {
+        self.registration = registration;
         self
     }
 
@@ -324,6 +335,7 @@ impl<'a> ObjectBuilder<'a> {
             copies: Vec::new(),
             committed: self.committed,
             unreadable: self.unreadable,
+            registration: self.registration,
         };
         let table_bytes = HEADER_BYTES + table.encoded_len() + 4 * (preceding.len() + 1);
         for object in preceding.iter().rev() {

@@ -52,6 +52,28 @@ impl Uncommitted {
         Ok(Self { names, tables, committed })
     }
 
+    /// Returns the highest head that the objects record, or 0 if they [are too many](Self::are_too_many_to_read).
+    pub(super) const fn committed(&self) -> u64 {
+        self.committed
+    }
+
+    /// Returns `true` if the objects are more than a crash can leave.
+    pub(super) fn are_too_many_to_read(&self) -> bool {
+        self.names.len() > MAX_READ_OBJECTS
+    }
+
+    /// Tells the operator of any debris, because only the operator knows whether etcd has been restored.
+    pub(super) fn warn_of_debris(&self, writer: WriterId) {
+        if !self.names.is_empty() {
+            tracing::warn!(
+                %writer,
+                objects = self.names.len(),
+                "a broker has left uploads without a commit, which is normal after a crash; if etcd was restored \
+                 from a snapshot, they may have acknowledged messages, so run `folio repair` within a week"
+            );
+        }
+    }
+
     /// Returns `true` if [`first_entry`](Self::first_entry) is exact, which a packed table is not.
     pub(super) fn knows_first_entries(&self) -> bool {
         self.names.len() <= MAX_UPLOADS && self.names.iter().all(|name| matches!(name, ObjectName::Data(_)))

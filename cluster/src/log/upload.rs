@@ -60,7 +60,8 @@ impl Span {
         let mut appends = writer.flush(number);
         // The sort is stable, so each ledger's appends stay in order.
         appends.sort_by_key(|append| append.tag);
-        let mut builder = ObjectBuilder::new(scratch).committed(writer.head());
+        let mut builder =
+            ObjectBuilder::new(scratch).committed(writer.head()).registration(writer.registration);
         for ledger in appends.chunk_by_mut(|a, b| a.tag == b.tag) {
             builder.section(ledger[0].tag, ledger[ledger.len() - 1].extent, ledger[0].origin.take());
             for append in ledger {
@@ -95,9 +96,14 @@ impl Span {
             sections.entry(tag).or_insert(Section { tag, extent, ..Section::default() });
         }
         let name = ObjectName::Index(number);
-        let sections = sections.into_values().collect();
-        let (contents, table) =
-            Table { sections, data_objects, committed: writer.head(), ..Table::default() }.into_head(name);
+        let table = Table {
+            sections: sections.into_values().collect(),
+            data_objects,
+            committed: writer.head(),
+            registration: writer.registration,
+            ..Table::default()
+        };
+        let (contents, table) = table.into_head(name);
         (name, contents.into(), table)
     }
 }

@@ -118,6 +118,7 @@ fn count(entries: &[Bytes]) -> i64 {
 /// One sequence of objects, and the ledgers that are written to it. Never calls a [`Done`] under its lock.
 pub(super) struct Writer {
     pub(super) id: WriterId,
+    pub(super) registration: u64,
     options: LogOptions,
     state: Mutex<State>,
     /// Notified when the time of the next flush may have changed.
@@ -125,8 +126,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(id: WriterId, options: LogOptions) -> Self {
-        Self { id, options, state: Mutex::new(State::default()), wake: Notify::new() }
+    pub(super) fn new(id: WriterId, registration: u64, options: LogOptions) -> Self {
+        Self { id, registration, options, state: Mutex::new(State::default()), wake: Notify::new() }
     }
 
     /// Returns the tag of a ledger that is about to be created, and the lowest object it can have entries in.

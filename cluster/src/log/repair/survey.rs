@@ -1,5 +1,7 @@
 //! Finds out which entries of each ledger a writer's objects still have.
 
+mod spans;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -98,6 +100,8 @@ pub(super) struct Survey<'a> {
     pub(super) head: u64,
     /// Whether etcd has the writer as neither sealed nor retired, so that its rows may lack their lengths.
     is_open: bool,
+    /// The objects below this number are garbage according to the writer's tombstone.
+    retired_head: u64,
     pub(super) objects: BTreeSet<ObjectName>,
     pub(super) uncommitted: Uncommitted,
 }
@@ -112,17 +116,18 @@ impl<'a> Survey<'a> {
         let head = open.or(sealed).as_ref().map(head_of).transpose()?;
 
         // Otherwise it is retired, or newer than etcd's state. etcd soon forgets which, but its tombstone tells.
+        let tombstone = Tombstone::load(log, writer).await?;
+        let retired_head = tombstone.map_or(0, |tombstone| tombstone.head);
         let head = if let Some(head) = head {
             head
         } else {
             let retired = log.kv.get(&writer.retired_key()).await?.as_ref().map(head_of).transpose()?;
-            let tombstone = Tombstone::load(log, writer).await?;
-            retired.max(tombstone.map(|tombstone| tombstone.head)).unwrap_or(0)
+            retired.unwrap_or(0).max(retired_head)
         };
 
-        let objects: BTreeSet<_> = list_objects(log, writer).await?.into_iter().collect();
+        let objects: BTreeSet<_> = list_objects(log.objects(), writer).await?.into_iter().collect();
         let uncommitted = Uncommitted::find(&log.reader, writer, objects.iter().copied(), head).await?;
-        Ok(Self { log, writer, head, is_open, objects, uncommitted })
+        Ok(Self { log, writer, head, is_open, retired_head, objects, uncommitted })
     }
 
     pub(super) fn spans(&self) -> BTreeSet<u64> {
@@ -134,6 +139,8 @@ impl<'a> Survey<'a> {
         &self,
         progress: &(dyn Fn() + Sync),
     ) -> Result<BTreeMap<u64, SurveyedLedger>, Failure> {
+        self.note_lost_spans().await?;
+
         let mut tables = stream::iter(self.spans())
             .map(|span| async move { (span, self.complete_table(span).await) })
             .buffered(PARALLEL_SPANS);
@@ -248,7 +255,7 @@ impl<'a> Survey<'a> {
         let (present, missing): (Vec<_>, _) =
             uncovered.partition(|object| self.objects.contains(&ObjectName::Data(*object)));
 
-        // If all are gone and no pack has replaced them, the span has been collected, and only debris is left of it.
+        // If all are gone and no pack has replaced them, the span has been collected, or is noted as a whole.
         let has_damaged_pack = stored.data_objects == 0 && self.objects.contains(&ObjectName::Pack(span));
         if present.is_empty() && !has_damaged_pack { Vec::new() } else { missing }
     }

@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::*;
 use crate::log::table::Table;
+use crate::objects::Objects;
 
 /// Each remaining ledger and its length: closed, open, and cut but not closed.
 const LEDGERS: [(i64, i64); 3] = [(0, 5), (1, 7), (2, 7)];
@@ -73,6 +74,26 @@ async fn a_log_with_a_tombstone_opens_whole_with_or_without_etcd() {
     }
 }
 
+/// This log also has registrations, and a writer with a collected span.
+#[tokio::test(start_paused = true)]
+async fn a_log_with_a_collected_span_opens_whole_without_etcd() {
+    let engines = MemoryEngines::load(include_bytes!("format-1-collected.bin")).unwrap();
+    crate::log::check_current(&*engines.kv, engines.objects.clone(), false).await.unwrap();
+
+    // Without the copies, only the registrations show that etcd is outdated, and only the record explains the span.
+    let copies = engines.objects.contents().into_keys().filter(|name| name.starts_with("backups/"));
+    engines.objects.delete(copies.collect()).await.unwrap();
+    engines.kv.restore(&crate::test_util::MemoryKv::default());
+    crate::log::check_current(&*engines.kv, engines.objects.clone(), false).await.unwrap_err();
+    let report = repair::repaired(&engines).await;
+    assert!(report.lost_entries.is_empty() && !report.to_string().contains("missing"), "{report}");
+
+    let mut found = repair::contents(&engines, "group").await;
+    found.retain(|(ledger, _)| *ledger != 4);
+    let expected = [(0, 3), (2, 2), (3, 20)].map(|(ledger, count)| repair::entries(ledger, 0..count));
+    assert_eq!(found, expected.concat());
+}
+
 #[test]
 fn the_unreadable_objects_of_a_pack_keep_their_encoding() {
     let stored = [0x10, 3, 0x2a, 2, 0, 2];
@@ -103,7 +124,12 @@ async fn write_log() {
     let writer = Node::start(&engines);
     writer.delete(1).await;
     writer.delete(4).await;
-    collections(3).await;
+    for ledger in 5..7 {
+        writer.create(ledger).await;
+        writer.fill(ledger..ledger + 1, 0..1).await;
+        writer.delete(ledger).await;
+        collections(2).await;
+    }
     for (ledger, count) in [(2, 2), (3, 20)] {
         writer.create(ledger).await;
         writer.fill(ledger..ledger + 1, 0..count).await;

@@ -83,6 +83,52 @@ async fn a_snapshot_from_the_end_of_a_span_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_snapshot_that_lacks_a_writer_is_refused_until_it_is_repaired() {
+    // The writer has a single data object, or only a pack.
+    for later_collections in [0, 3] {
+        let engines = identified().await;
+        let options = LogOptions { backup_interval: Duration::ZERO, ..LogOptions::default() };
+        let earlier = Node::with_options(&engines, options.clone());
+        earlier.create(1).await;
+        earlier.cluster.close().await.unwrap();
+        let snapshot = engines.kv.snapshot();
+
+        let node = Node::with_options(&engines, options);
+        node.create(0).await;
+        node.fill(0..1, 0..1).await;
+        collections(later_collections).await;
+        node.set_reachable(false);
+        assert_eq!(check(&engines, false).await, Ok(()));
+
+        engines.kv.restore(&snapshot);
+        write_keys(&engines, 100).await;
+        assert_refused(&engines).await;
+        assert!(!repaired(&engines).await.held.is_empty());
+        assert_eq!(check(&engines, false).await, Ok(()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_whose_next_spans_have_been_collected_is_refused() {
+    let engines = identified().await;
+    let node =
+        Node::with_options(&engines, LogOptions { backup_interval: Duration::ZERO, ..LogOptions::default() });
+    node.create(0).await;
+    let snapshot = engines.kv.snapshot();
+    node.fill(0..1, 0..600).await;
+    node.delete(0).await;
+    node.create(1).await;
+    node.fill(1..2, 0..1).await;
+    collections(3).await;
+    node.set_reachable(false);
+    assert!(objects(&engines).iter().all(|(_, name)| name.span() >= 2));
+    assert_eq!(check(&engines, false).await, Ok(()));
+
+    engines.kv.restore(&snapshot);
+    assert_refused(&engines).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pack_records_the_commits_of_the_objects_that_it_has_replaced() {
     let engines = identified().await;
     let node =

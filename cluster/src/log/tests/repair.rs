@@ -379,6 +379,7 @@ async fn every_retained_entry_returns_in_order_even_if_repairs_fail() {
             let _may_fail = try_repair(&engines, faults).await;
         }
         let report = repaired(&engines).await;
+        assert!(!report.to_string().contains("missing spans"), "seed {number}: {report}");
         let collector = Node::start(&engines);
         collections(3).await;
         collector.set_reachable(false);

@@ -118,3 +118,34 @@ async fn a_commit_in_an_unreadable_object_is_reported_and_not_taken_for_an_abort
         assert_eq!(world.received("output").await, set(["a"]));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_in_a_lost_span_is_reported_and_not_taken_for_an_abort() {
+    let mut world = World::start().await;
+    world.begin().await.abort().await.unwrap();
+    let copy = world.copy();
+    let consumer = world.broker().consumer("input", SUBSCRIPTION).shared().await.unwrap();
+    world.send("input", [0]).await;
+
+    // A span lasts a minute, so the commit is alone in the second one.
+    sleep(50 * SECOND).await;
+    let transaction = world.begin().await;
+    world.send_in(&transaction, "output", "a").await;
+    consumer.acknowledge_in(&transaction, &consumer.receive().await.unwrap()).unwrap();
+    sleep(20 * SECOND).await;
+    transaction.commit().await.unwrap();
+
+    // The third span has no index, which would name the journal.
+    sleep(130 * SECOND).await;
+    world.send("other", [0]).await;
+    world.restore(&copy).await;
+    let objects = &world.engines.objects;
+    let mut lost: Vec<_> = objects.contents().into_keys().collect();
+    lost.retain(|name| name.ends_with("/spans/0000000000000001.pack"));
+    assert_eq!(lost.len(), 1);
+    objects.delete(lost).await.unwrap();
+
+    let report = world.repair().await;
+    assert!(report.to_string().contains("1 missing spans"), "{report}");
+    assert_eq!(world.received("output").await, set(["a"]));
+}
