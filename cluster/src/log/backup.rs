@@ -27,6 +27,8 @@ use crate::objects::{Objects, WHOLE, checked, with_checksum};
 const FOLDER: &str = "backups";
 /// The key of the number after that of the newest copy, encoded like a head.
 const COUNT: &str = "copies";
+/// The writers go first, so that the first part has them.
+///
 /// The other keys are leased, matter only to running writers, or repeat the rows.
 const PREFIXES: [&str; 7] = [HEADS, SEALED, RETIRED, REGISTERED, LEDGERS, CHANGES, metadata::PREFIX];
 const PART_BYTES: usize = 4 << 20;
@@ -191,6 +193,38 @@ pub(super) async fn load_newest(log: &Log) -> Result<Option<Part>, Failure> {
     Ok(None)
 }
 
+/// What the newest copy knows of the writers, which can be more than a restored etcd does.
+#[derive(Default)]
+pub(super) struct CopiedWriters {
+    /// The head of each running or sealed writer.
+    pub(super) heads: BTreeMap<WriterId, u64>,
+    pub(super) highest_registration: u64,
+}
+
+impl CopiedWriters {
+    pub(super) async fn load(log: &Log) -> Result<Self, Failure> {
+        let head = |(key, value): (&String, &Bytes)| {
+            let writer = key.strip_prefix(HEADS).or_else(|| key.strip_prefix(SEALED))?;
+            WriterId::parse(writer).zip(decode_head(value))
+        };
+
+        for id in list(&*log.objects).await?.into_keys().rev() {
+            let Some(Part { keys, .. }) = first_part(&log.reader, id).await? else { continue };
+            return Ok(Self {
+                heads: keys.iter().filter_map(head).collect(),
+                highest_registration: keys.get(REGISTERED).and_then(|value| decode_head(value)).unwrap_or(0),
+            });
+        }
+        Ok(Self::default())
+    }
+}
+
+/// Returns the first part of a copy, unless it is missing or damaged.
+async fn first_part(reader: &Reader, id: CopyId) -> Result<Option<Part>, Fault> {
+    let stored = if_intact(reader.download(&part_name(id, 0), WHOLE).await)?;
+    Ok(stored.and_then(|stored| Part::decode(checked(&stored)?).ok()))
+}
+
 fn put_count(count: u64) -> Op {
     Op::Put(COUNT.to_owned(), encode_head(count), None)
 }
@@ -214,8 +248,7 @@ pub(super) async fn has_newer(kv: &dyn Kv, objects: &dyn Objects, reader: &Reade
     let (count, _) = read_count(kv).await?;
 
     for id in copies.into_keys().rev().take_while(|(number, _)| *number >= count) {
-        let stored = if_intact(reader.download(&part_name(id, 0), WHOLE).await)?;
-        let Some(part) = stored.and_then(|stored| Part::decode(checked(&stored)?).ok()) else { continue };
+        let Some(part) = first_part(reader, id).await? else { continue };
 
         // After the download, because another attempt at the same copy may have replaced the part.
         let (count, revision) = read_count(kv).await?;

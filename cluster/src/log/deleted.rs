@@ -38,7 +38,7 @@ impl DeletedTags {
     }
 }
 
-/// The spans that one collector has found to be garbage. It stores all of them each time, which undoes a late write.
+/// The spans that one collector has found to be garbage. It stores all each time, in case some were overwritten.
 #[derive(Default)]
 pub(super) struct CollectedSpans(RoaringTreemap);
 

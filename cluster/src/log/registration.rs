@@ -20,6 +20,10 @@ pub(super) async fn highest(kv: &dyn Kv) -> Result<u64, KvError> {
     Ok(kv.get(REGISTERED).await?.and_then(|found| decode_head(&found.value)).unwrap_or(0))
 }
 
+pub(super) fn put_highest(registration: u64) -> Op {
+    Op::Put(REGISTERED.to_owned(), encode_head(registration), None)
+}
+
 /// Returns the registration of a writer whose head has just been stored.
 ///
 /// It exceeds the highest one of every snapshot that lacks the head. Writers that start together can share one.
@@ -27,12 +31,12 @@ pub(super) async fn register(log: &Log) -> Result<u64, KvError> {
     // The time keeps the numbers rising after etcd has been restored.
     let registration = highest(&*log.kv).await?.saturating_add(1).max(log.unix_seconds());
 
-    // A repair, and its repetition, need the value that etcd was restored with.
+    // A repair needs the value that etcd was restored with, so it raises the value only at its end.
     if !log.options.is_repairing {
         let raise = Txn {
             when: vec![Compare::ValueGreater(REGISTERED.to_owned(), encode_head(registration))],
             then: Vec::new(),
-            otherwise: vec![Op::Put(REGISTERED.to_owned(), encode_head(registration), None)],
+            otherwise: vec![put_highest(registration)],
         };
         log.kv.txn(raise).await?;
     }

@@ -28,11 +28,11 @@ pub(crate) use self::notes::NOTES;
 use self::placement::Placement;
 use self::plan::{Addition, Plan};
 use self::survey::Survey;
-use super::Log;
-use super::backup::{self, load_newest};
+use super::backup::{self, CopiedWriters, load_newest};
 use super::collect::{Failure, alive_writers, writers};
 use super::names::{HEADS, LEDGERS, SEALED, WriterId};
 use super::row::StoredRow;
+use super::{Log, registration};
 use crate::kv::{KeyValue, Op};
 
 const PARALLEL_GROUPS: usize = 16;
@@ -73,9 +73,20 @@ impl Log {
         metadata: &dyn MetadataStore,
         progress: &(dyn Fn(usize, usize) + Sync),
     ) -> Result<Plan, Failure> {
+        let copied = CopiedWriters::load(self).await?;
+        let mut highest_registration = registration::highest(&*self.kv).await?;
+        let mut departed = self.departed_writers().await?;
+        // A newer copy also knows the writers whose folders are lost.
+        if copied.highest_registration > highest_registration {
+            departed.extend(copied.heads.keys());
+            highest_registration = copied.highest_registration;
+        }
+
         let mut surveys = Vec::new();
-        for writer in self.departed_writers().await? {
-            surveys.push(Survey::new(self, writer).await?);
+        for writer in departed {
+            let survey = Survey::new(self, writer, &copied).await?;
+            highest_registration = highest_registration.max(survey.registration.unwrap_or(0));
+            surveys.push(survey);
         }
 
         let total_spans = surveys.iter().map(|survey| survey.spans().len()).sum();
@@ -94,6 +105,8 @@ impl Log {
             let ledgers = survey.run(&count_span).await?;
             plan.add_writer(&survey, ledgers).await?;
         }
+        // Once they are sealed, none of these writers is newer than etcd.
+        plan.seals.push(registration::put_highest(highest_registration));
         plan.set_aside_debris(metadata).await?;
         Ok(plan)
     }

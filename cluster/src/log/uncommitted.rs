@@ -52,14 +52,9 @@ impl Uncommitted {
         Ok(Self { names, tables, committed })
     }
 
-    /// Returns the highest head that the objects record, or 0 if they [are too many](Self::are_too_many_to_read).
+    /// Returns the highest head that the objects record, or 0 if they are more than a crash can leave.
     pub(super) const fn committed(&self) -> u64 {
         self.committed
-    }
-
-    /// Returns `true` if the objects are more than a crash can leave.
-    pub(super) fn are_too_many_to_read(&self) -> bool {
-        self.names.len() > MAX_READ_OBJECTS
     }
 
     /// Tells the operator of any debris, because only the operator knows whether etcd has been restored.

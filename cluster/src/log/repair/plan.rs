@@ -189,9 +189,9 @@ impl Plan {
     fn seal(&mut self, survey: &Survey<'_>) {
         let writer = survey.writer;
 
-        // The newest committed spans may have been collected, and the head must not move back.
+        // The newest committed spans may have been collected or lost, and the head must not move back.
         let stored_spans = survey.spans().last().map_or(0, |span| span + 1);
-        let committed_spans = survey.head.div_ceil(SPAN_OBJECTS);
+        let committed_spans = survey.committed.div_ceil(SPAN_OBJECTS);
         let head = first_object_of(stored_spans.max(committed_spans));
         self.seals.extend(sealing_operations(writer, head));
 

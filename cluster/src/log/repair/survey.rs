@@ -8,7 +8,7 @@ use std::ops::Range;
 use futures_util::{StreamExt, stream};
 
 use super::notes;
-use crate::log::Log;
+use crate::log::backup::CopiedWriters;
 use crate::log::collect::Failure;
 use crate::log::names::{ObjectName, SPAN_OBJECTS, WriterId, first_object_of, span_of};
 use crate::log::pack::build_pack;
@@ -18,6 +18,7 @@ use crate::log::seal::list_objects;
 use crate::log::table::{Extent, Origin, Section, Table};
 use crate::log::tombstone::Tombstone;
 use crate::log::uncommitted::{Uncommitted, if_intact};
+use crate::log::{Log, registration};
 use crate::objects::WHOLE;
 
 const PARALLEL_SPANS: usize = 8;
@@ -104,11 +105,15 @@ pub(super) struct Survey<'a> {
     retired_head: u64,
     pub(super) objects: BTreeSet<ObjectName>,
     pub(super) uncommitted: Uncommitted,
+    pub(super) registration: Option<u64>,
+    /// The highest head that etcd or the bucket has evidence of.
+    pub(super) committed: u64,
+    lost_spans: BTreeSet<u64>,
 }
 
 impl<'a> Survey<'a> {
-    /// Reads the head of `writer`, and lists its objects.
-    pub(super) async fn new(log: &'a Log, writer: WriterId) -> Result<Self, Failure> {
+    /// Reads the head of `writer`, lists its objects, and records its lost spans.
+    pub(super) async fn new(log: &'a Log, writer: WriterId, copied: &CopiedWriters) -> Result<Self, Failure> {
         // A writer has at most one of these keys.
         let open = log.kv.get(&writer.head_key()).await?;
         let sealed = log.kv.get(&writer.sealed_key()).await?;
@@ -125,9 +130,21 @@ impl<'a> Survey<'a> {
             retired.unwrap_or(0).max(retired_head)
         };
 
-        let objects: BTreeSet<_> = list_objects(log.objects(), writer).await?.into_iter().collect();
-        let uncommitted = Uncommitted::find(&log.reader, writer, objects.iter().copied(), head).await?;
-        Ok(Self { log, writer, head, is_open, retired_head, objects, uncommitted })
+        let objects = list_objects(log.objects(), writer).await?;
+        let mut survey = Self {
+            log,
+            writer,
+            head,
+            is_open,
+            retired_head,
+            uncommitted: Uncommitted::find(&log.reader, writer, objects.iter().copied(), head).await?,
+            registration: registration::of_writer(&log.reader, writer, &objects).await?,
+            objects: objects.into_iter().collect(),
+            committed: head,
+            lost_spans: BTreeSet::new(),
+        };
+        survey.find_lost_spans(copied).await?;
+        Ok(survey)
     }
 
     pub(super) fn spans(&self) -> BTreeSet<u64> {
@@ -139,8 +156,6 @@ impl<'a> Survey<'a> {
         &self,
         progress: &(dyn Fn() + Sync),
     ) -> Result<BTreeMap<u64, SurveyedLedger>, Failure> {
-        self.note_lost_spans().await?;
-
         let mut tables = stream::iter(self.spans())
             .map(|span| async move { (span, self.complete_table(span).await) })
             .buffered(PARALLEL_SPANS);
@@ -230,6 +245,9 @@ impl<'a> Survey<'a> {
 
         tables.insert(0, stored);
         // The pack supersedes the unreadable objects, so it names them for a repair after another restore.
+        if self.lost_spans.contains(&span) {
+            unreadable.push(first + covered_objects);
+        }
         let mut merged = Table { unreadable, ..Table::merge(&tables, covered_objects) };
         let (contents, packed) = match build_pack(self.log, self.writer, span, &merged).await {
             Err(Fault::Corrupt(_)) => {
@@ -249,6 +267,9 @@ impl<'a> Survey<'a> {
         let mut committed = tables.iter().map(|table| table.committed).max().unwrap_or(0);
         if self.is_open && span_of(self.head) == span {
             committed = committed.max(self.head);
+        }
+        if self.committed > self.head && span_of(self.committed) == span {
+            committed = committed.max(self.committed);
         }
 
         let uncovered = first_object_of(span) + stored.data_objects..committed.min(first_object_of(span + 1));

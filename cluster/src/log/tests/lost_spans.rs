@@ -107,8 +107,70 @@ async fn the_lost_end_of_a_span_is_reported_although_an_interrupted_repair_has_p
         let has_finished = interrupt_repair(&engines, millis).await;
         assert_lost(&engines, 0).await;
         if has_finished {
+            // An operator who sees the loss may well start again.
+            engines.kv.restore(&snapshot);
+            assert!(repaired(&engines).await.to_string().contains("an unknown topic"));
             break;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newer_copy_of_etcd_shows_that_the_last_span_or_the_folder_is_lost() {
+    let start = identified().await;
+    let (node, snapshots) = write_spans(&start).await;
+    collections(3).await;
+    node.set_reachable(false);
+
+    for snapshot in snapshots {
+        let engines = MemoryEngines::load(&start.save()).unwrap();
+        engines.kv.restore(&snapshot);
+        lose(&engines, |name| name.span() == 3).await;
+        assert_lost(&engines, 3).await;
+
+        engines.kv.restore(&snapshot);
+        lose(&engines, |_| true).await;
+        assert!(repaired(&engines).await.to_string().contains("the missing folder"));
+        assert!(repaired(&engines).await.is_lossless());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_span_is_reported_although_brokers_have_run_on_the_snapshot() {
+    let engines = identified().await;
+    let (node, [snapshot, _]) = write_spans(&engines).await;
+    node.set_reachable(false);
+    engines.kv.restore(&snapshot);
+    lose(&engines, |name| name.span() == 1).await;
+
+    check_current(&*engines.kv, engines.objects.clone(), true).await.unwrap();
+    let node = Node::start(&engines);
+    collections(2).await;
+    node.set_reachable(false);
+    assert_lost(&engines, 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_index_that_was_in_flight_at_a_crash_is_not_lost() {
+    let engines = identified().await;
+    let snapshot = engines.kv.snapshot();
+    let node = Node::start(&engines);
+    node.create(0).await;
+    node.fill(0..1, 0..30).await;
+
+    // Neither the index nor the first object of the next span is committed, and only the latter is stored.
+    node.link.set_etcd_reachable(false);
+    collections(1).await;
+    let _uncommitted = node.append(0, 30..31);
+    sleep(Duration::from_secs(1)).await;
+    node.set_reachable(false);
+    lose(&engines, |name| name == ObjectName::Index(0)).await;
+    assert!(objects(&engines).iter().any(|(_, name)| name.span() == 1));
+
+    for _ in 0..2 {
+        engines.kv.restore(&snapshot);
+        let report = repaired(&engines).await;
+        assert!(!report.to_string().contains("an unknown topic"), "{report}");
     }
 }
 
@@ -140,7 +202,7 @@ async fn collected_spans_are_not_lost() {
 #[tokio::test(start_paused = true)]
 async fn the_late_upload_of_a_forgotten_writer_shows_neither_a_restore_nor_a_loss() {
     let start = identified().await;
-    let (node, _) = write_spans(&start).await;
+    let (node, snapshots) = write_spans(&start).await;
     node.set_reachable(false);
     let _uncommitted = node.append(3, 1..2);
 
@@ -156,7 +218,7 @@ async fn the_late_upload_of_a_forgotten_writer_shows_neither_a_restore_nor_a_los
     assert!(!objects(&start).is_empty());
     assert_eq!(check_current(&*start.kv, start.objects.clone(), false).await, Ok(()));
 
-    for snapshot in [start.kv.snapshot(), MemoryKv::default()] {
+    for snapshot in snapshots.into_iter().chain([start.kv.snapshot(), MemoryKv::default()]) {
         let engines = MemoryEngines::load(&start.save()).unwrap();
         engines.kv.restore(&snapshot);
         let report = repaired(&engines).await;

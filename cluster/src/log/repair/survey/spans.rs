@@ -1,30 +1,32 @@
 //! Finds the spans that the bucket has lost.
 //!
-//! Such a span leaves no gap in a ledger whose last entries it had, and may have had whole ledgers.
+//! Such a span leaves no gap in a ledger whose last entries it had, and may have had whole ledgers. A span counts as
+//! lost only on evidence that it was committed, because a loss makes the repair distrust the journals of transactions.
+
+use std::collections::BTreeSet;
 
 use super::Survey;
+use crate::log::backup::CopiedWriters;
 use crate::log::collect::Failure;
 use crate::log::deleted::CollectedSpans;
 use crate::log::names::{ObjectName, SPAN_OBJECTS, first_object_of, span_of};
-use crate::log::registration;
 use crate::log::repair::notes;
+use crate::log::uncommitted::Uncommitted;
+use crate::log::upload::MAX_UPLOADS;
+use crate::log::{ACCEPTED, registration};
 
 impl Survey<'_> {
-    /// Records the loss of the spans that were committed and not collected, unless rows show what they had.
+    /// Sets `committed` and `lost_spans`, and records the loss. Spans whose contents the rows show do not count.
     ///
     /// This must precede the packing, which gives a table to the remains of such a span.
-    pub(super) async fn note_lost_spans(&self) -> Result<(), Failure> {
+    pub(super) async fn find_lost_spans(&mut self, copied: &CopiedWriters) -> Result<(), Failure> {
         let writer = self.writer;
-        if self.objects.is_empty() {
-            // A retired writer's records are deleted too, so its retirement looks the same.
-            if self.is_open && self.head > self.retired_head {
-                let loss = format!(
-                    "any entries in the missing folder {writer}, unless they were consumed or deleted"
-                );
-                notes::add_loss(self.log, &loss).await?;
-            }
-            return Ok(());
-        }
+        let collected = CollectedSpans::load(&self.log.reader, writer).await?;
+        self.committed = self
+            .head
+            .max(self.recorded_head().await?)
+            .max(copied.heads.get(&writer).copied().unwrap_or(0))
+            .max(collected.max().map_or(0, first_object_of));
 
         // The length of an open ledger comes from the last finished span.
         let first_unknown = if self.is_open {
@@ -32,52 +34,77 @@ impl Survey<'_> {
         } else {
             self.head.div_ceil(SPAN_OBJECTS)
         };
-        let first = first_unknown.max(self.retired_head.div_ceil(SPAN_OBJECTS));
+        let spans = first_unknown.max(self.retired_head.div_ceil(SPAN_OBJECTS))
+            ..self.committed.div_ceil(SPAN_OBJECTS);
+        let missing: BTreeSet<_> =
+            spans.filter(|span| !collected.contains(*span) && self.is_missing(*span)).collect();
+        let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else { return Ok(()) };
 
-        let collected = CollectedSpans::load(&self.log.reader, writer).await?;
-        let last_stored = self.spans().last().copied().unwrap_or(0);
-        let committed =
-            self.head.max(self.uncommitted.committed()).max(collected.max().map_or(0, first_object_of));
-
-        let lost: Vec<_> = (first..=last_stored.max(span_of(committed)))
-            .filter(|span| !collected.contains(*span) && self.is_lost(*span, committed, last_stored))
-            .collect();
-        let (Some(first), Some(last)) = (lost.first(), lost.last()) else { return Ok(()) };
-        if !self.records_collections().await? {
+        if self.objects.is_empty() {
+            // A retired writer's records are deleted too, so its retirement looks the same.
+            let loss =
+                format!("any entries in the missing folder {writer}, unless they were consumed or deleted");
+            return notes::add_loss(self.log, &loss).await;
+        }
+        if !self.has_record_of_collections(copied).await? {
             return Ok(());
         }
 
         let loss = format!(
             "any entries of an unknown topic in {} missing spans of the folder {writer}, \
              from {first:016x} to {last:016x}",
-            lost.len()
+            missing.len()
         );
+        self.lost_spans = missing;
         notes::add_loss(self.log, &loss).await
     }
 
-    /// Returns `true` if `span` has no table although it has ended, or none of its objects below `committed`.
-    fn is_lost(&self, span: u64, committed: u64, last_stored: u64) -> bool {
+    /// Returns the highest head that the newest objects record, if etcd has not committed them.
+    async fn recorded_head(&self) -> Result<u64, Failure> {
+        let number = |name: &ObjectName| match *name {
+            ObjectName::Data(object) => object,
+            table => first_object_of(table.span() + 1) - 1,
+        };
+        let mut numbers: Vec<_> = self.objects.iter().map(number).collect();
+        numbers.sort_unstable();
+
+        let oldest = numbers.into_iter().nth_back(MAX_UPLOADS).unwrap_or(0).max(self.head);
+        let newest =
+            Uncommitted::find(&self.log.reader, self.writer, self.objects.iter().copied(), oldest).await?;
+        Ok(newest.committed())
+    }
+
+    /// Returns `true` if `span` has none of its committed objects, or has ended and nothing shows where.
+    fn is_missing(&self, span: u64) -> bool {
         if [ObjectName::Index(span), ObjectName::Pack(span)].iter().any(|table| self.objects.contains(table))
         {
             return false;
         }
 
-        let first = first_object_of(span);
         let end = first_object_of(span + 1);
-        if end <= committed || span < last_stored && self.uncommitted.are_too_many_to_read() {
-            return true;
+        if end <= self.committed {
+            // A full span ends with this object.
+            return !self.objects.contains(&ObjectName::Data(end - 2));
         }
-        first < committed
-            && self.objects.range(ObjectName::Data(first)..ObjectName::Data(committed)).next().is_none()
+        let committed = ObjectName::Data(first_object_of(span))..ObjectName::Data(self.committed);
+        self.objects.range(committed).next().is_none()
     }
 
-    /// Returns `false` if the writer is of an earlier release, or has uploaded objects after etcd had forgotten it.
-    async fn records_collections(&self) -> Result<bool, Failure> {
-        let objects: Vec<_> = self.objects.iter().copied().collect();
-        let Some(registration) = registration::of_writer(&self.log.reader, self.writer, &objects).await?
-        else {
-            return Ok(false);
-        };
-        Ok(self.is_open || self.head > 0 || registration > registration::highest(&*self.log.kv).await?)
+    /// Returns `false` if the writer is of an earlier release, or has been forgotten along with its records.
+    ///
+    /// A forgotten writer has objects if it has resumed its uploads since.
+    async fn has_record_of_collections(&self, copied: &CopiedWriters) -> Result<bool, Failure> {
+        let Some(registration) = self.registration else { return Ok(false) };
+
+        // Brokers that ran on an outdated etcd have raised the highest registration without knowing every writer.
+        if self.log.kv.get(ACCEPTED).await?.is_some() {
+            return Ok(true);
+        }
+
+        let is_in_etcd = self.is_open || self.head > 0;
+        let etcd_has_forgotten = !is_in_etcd && registration <= registration::highest(&*self.log.kv).await?;
+        let copy_has_forgotten =
+            !copied.heads.contains_key(&self.writer) && registration <= copied.highest_registration;
+        Ok(!etcd_has_forgotten && !copy_has_forgotten)
     }
 }
