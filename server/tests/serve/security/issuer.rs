@@ -38,6 +38,13 @@ fn respond(state: &Mutex<State>, mut stream: impl Read + Write) -> io::Result<()
     let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { return Ok(()) };
     let mut state = state.lock().unwrap();
     state.requests.push(path.to_owned());
+
+    // Like Kubernetes, the issuer has one media type for each document.
+    let media_type = if path == KEYS { "application/jwk-set+json" } else { "application/json" };
+    if !head.iter().any(|line| line.starts_with("accept:") && line.contains(media_type)) {
+        return stream.write_all(b"HTTP/1.1 406 Not Acceptable\r\nContent-Length: 0\r\n\r\n");
+    }
+
     let response =
         state.responses.get(path).map_or("HTTP/1.1 503 Down\r\nContent-Length: 0\r\n\r\n", |text| text);
     stream.write_all(response.as_bytes()).and_then(|()| stream.flush())

@@ -134,7 +134,28 @@ fn clients_share_one_fetch_and_others_do_not_wait_for_it() {
 }
 
 #[test]
-fn an_issuer_cannot_direct_the_server_elsewhere_or_send_unlimited_data() {
+fn an_issuer_may_name_another_server_for_its_keys_but_not_without_verified_tls() {
+    let key = SigningKey::new("a");
+    let authority = Authority::new();
+    let issuer = Issuer::start(&SigningKey::new("unused"), Some(&authority));
+    let trust = authority.path("ca.pem");
+
+    for (keys_authority, expected) in [(Some(&authority), 200), (Some(&Authority::new()), 503), (None, 503)] {
+        let keys = Issuer::start(&key, keys_authority);
+        let metadata = json!({ "issuer": issuer.url, "jwks_uri": keys.url.replace("/realm", KEYS) });
+        issuer.state().responses.insert(METADATA, ok(&metadata));
+        let server =
+            trusting(&issuer.url, &[("openIDTokenIssuerTrustCertsFilePath", &trust)]).in_memory().unwrap();
+
+        assert_eq!(status(&server, &key.sign(&issuer.claims())), expected);
+        assert_eq!(keys.state().requests.is_empty(), expected == 503);
+        // The server of the keys has not become an issuer.
+        assert_eq!(status(&server, &key.sign(&keys.claims())), 401);
+    }
+}
+
+#[test]
+fn an_issuer_cannot_redirect_the_server_or_send_unlimited_data() {
     let key = SigningKey::new("a");
     let (issuer, other) = (Issuer::start(&key, None), Issuer::start(&key, None));
     let keys_of = |issuer: &Issuer| issuer.url.replace("/realm", KEYS);
@@ -145,7 +166,7 @@ fn an_issuer_cannot_direct_the_server_elsewhere_or_send_unlimited_data() {
         (metadata(&issuer.url, keys_of(&issuer), 0), 200),
         (metadata(&issuer.url, keys_of(&issuer), 1 << 20), 503),
         (metadata(&other.url, keys_of(&issuer), 0), 503),
-        (metadata(&issuer.url, keys_of(&other), 0), 503),
+        (metadata(&issuer.url, keys_of(&other).replace("http", "ftp"), 0), 503),
         (format!("HTTP/1.1 302 Found\r\nLocation: {}\r\nContent-Length: 0\r\n\r\n", keys_of(&other)), 503),
         (ok(&json!("not an object")), 503),
     ] {

@@ -1,6 +1,5 @@
 //! Fetches the keys of an issuer, as OIDC Discovery describes.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +12,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::security::http::{Cause, Connection, read_body};
+use crate::security::http::{Cause, Connection, is_https, read_body};
 use crate::security::settings::OpenIdSettings;
 use crate::security::tls::ClientTls;
 
 const MAX_DOCUMENT_BYTES: usize = 1 << 20;
+/// Some issuers, such as Kubernetes, serve their keys only as the second type (RFC 7517, section 8.5).
+const MEDIA_TYPES: &str = "application/json, application/jwk-set+json";
 
 /// A key that an issuer signs tokens with.
 pub(super) struct Key {
@@ -40,54 +41,38 @@ impl Key {
     }
 }
 
-/// The scheme, host and port of a URL.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Origin {
-    has_tls: bool,
-    host: String,
-    port: u16,
-}
+/// Parses an HTTP or HTTPS URL that has a host, no user, and a valid port if it has any.
+fn parse_url(text: &str) -> Option<Uri> {
+    let url: Uri = text.parse().ok()?;
+    let host = url.host().filter(|host| !host.trim_matches(['[', ']']).is_empty())?;
+    let authority = url.authority()?.as_str();
 
-impl Origin {
-    fn of(url: &Uri) -> Option<Self> {
-        let (has_tls, default_port) = match url.scheme_str()? {
-            "https" => (true, 443),
-            "http" => (false, 80),
-            _ => return None,
-        };
-        let port = match url.authority()?.as_str().strip_prefix(url.host()?)? {
-            "" => default_port,
-            _ => url.port_u16()?,
-        };
-        let host = url.host()?.trim_matches(['[', ']']).to_ascii_lowercase();
-        (!host.is_empty()).then_some(Self { has_tls, host, port })
-    }
+    let is_valid = matches!(url.scheme_str()?, "http" | "https")
+        && !authority.contains('@')
+        && (authority == host || url.port_u16().is_some());
+    is_valid.then_some(url)
 }
 
 pub(super) struct Discovery {
-    /// Those of the configured issuers. No other is contacted.
-    origins: BTreeSet<Origin>,
-    /// `None` if no issuer has TLS.
-    tls: Option<ClientTls>,
+    tls: ClientTls,
     connect_timeout: Duration,
     read_timeout: Duration,
 }
 
 impl Discovery {
     pub(super) fn new(settings: &OpenIdSettings) -> Result<Self, String> {
-        let origins = settings.issuers.iter().map(|issuer| {
-            let origin = Origin::of(&issuer.parse().ok().filter(|_| !issuer.contains('#'))?)?;
-            (origin.has_tls || !settings.requires_https).then_some(origin)
-        });
-        let origins: BTreeSet<_> = origins.collect::<Option<_>>().ok_or(
-            "`openIDAllowedTokenIssuers` must be https:// URLs, or http:// ones if \
-             `openIDRequireIssuersUseHttps` is false",
-        )?;
-        let needs_tls = settings.trust.is_some() || origins.iter().any(|origin| origin.has_tls);
-        let tls = needs_tls.then(|| ClientTls::new(settings.trust.as_deref(), None)).transpose()?;
+        let is_valid = |issuer: &String| {
+            !issuer.contains('#')
+                && parse_url(issuer).is_some_and(|url| is_https(&url) || !settings.requires_https)
+        };
+        if !settings.issuers.iter().all(is_valid) {
+            return Err("`openIDAllowedTokenIssuers` must be https:// URLs, or http:// ones if \
+                        `openIDRequireIssuersUseHttps` is false"
+                .to_owned());
+        }
+
         Ok(Self {
-            origins,
-            tls,
+            tls: ClientTls::new(settings.trust.as_deref(), None)?,
             connect_timeout: settings.connect_timeout,
             read_timeout: settings.read_timeout,
         })
@@ -105,32 +90,34 @@ impl Discovery {
             keys: Vec<Value>,
         }
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let url = parse_url(&url).ok_or("the issuer's URL is invalid")?;
         let metadata: Metadata = self.get(&url).await?;
         if metadata.issuer != issuer {
             return Err(format!("{url} names another issuer, {:.200}", metadata.issuer));
         }
-        if issuer.starts_with("https:") && !metadata.jwks_uri.starts_with("https:") {
+
+        // The keys may be on any host, because the issuer is trusted to say which keys are its own.
+        let keys_url =
+            parse_url(&metadata.jwks_uri).ok_or_else(|| format!("{url} has an invalid `jwks_uri`"))?;
+        if is_https(&url) && !is_https(&keys_url) {
             return Err(format!("{url} has a `jwks_uri` without TLS"));
         }
-        let set: KeySet = self.get(&metadata.jwks_uri).await?;
+        let set: KeySet = self.get(&keys_url).await?;
         Ok(set.keys.iter().filter_map(Key::parse).collect())
     }
 
-    async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, String> {
-        let document =
-            async { Ok::<_, Cause>(serde_json::from_slice(&self.download(&url.parse()?).await?)?) };
-        document.await.map_err(|cause| format!("{url:.200}: {:.200}", cause.to_string()))
+    async fn get<T: DeserializeOwned>(&self, url: &Uri) -> Result<T, String> {
+        let document = async { Ok::<_, Cause>(serde_json::from_slice(&self.download(url).await?)?) };
+        document.await.map_err(|cause| format!("{:.200}: {:.500}", url.to_string(), cause.to_string()))
     }
 
     /// Returns the body at `url`. Follows no redirect, and uses no proxy.
     async fn download(&self, url: &Uri) -> Result<Bytes, Cause> {
-        let origin = Origin::of(url).filter(|origin| self.origins.contains(origin));
-        let origin = origin.ok_or("no URL in `openIDAllowedTokenIssuers` has this scheme, host and port")?;
-        let tls = if origin.has_tls { self.tls.as_ref() } else { None };
+        let tls = is_https(url).then_some(&self.tls);
         let mut connection = Connection::open(url, tls, Some(self.connect_timeout)).await?;
 
         let request = Request::builder()
-            .header(header::ACCEPT, "application/json")
+            .header(header::ACCEPT, MEDIA_TYPES)
             .header(header::USER_AGENT, concat!("Folio/", env!("CARGO_PKG_VERSION")));
         let exchange = async {
             let response = connection.send(request, Bytes::new()).await?;
