@@ -277,8 +277,8 @@ async fn run(
 ) -> Result<Response, Failure> {
     let (mut head, body) = request.into_parts();
     if websocket::is_endpoint(&head) {
-        websocket::check_origin(service, &head.headers)?;
         websocket::move_token_to_header(&mut head);
+        origin::check_websocket(service, &head.headers)?;
     } else {
         origin::check(&head)?;
     }

@@ -1,4 +1,4 @@
-//! Tells the console's requests from those that other web pages make a browser send.
+//! Tells the requests of programs and of the console from those that other web pages make a browser send.
 
 use std::net::IpAddr;
 
@@ -45,9 +45,64 @@ pub(super) fn check(request: &Parts) -> Result<(), Failure> {
     };
     if is_allowed {
         Ok(())
+    } else if headers.contains_key(CONSOLE_HEADER) {
+        let reason = "requests from other web pages are not allowed; a reverse proxy must pass `Host` on with its port";
+        Err(Failure::new(StatusCode::FORBIDDEN, reason))
     } else {
         Err(Failure::new(StatusCode::FORBIDDEN, "requests from web pages are not allowed"))
     }
+}
+
+/// Refuses a web page whose origin is not listed. Browsers let any page open a WebSocket, and state its origin.
+pub(super) fn check_websocket(service: &Service, headers: &HeaderMap) -> Result<(), Failure> {
+    let origin = text(headers, header::ORIGIN).to_ascii_lowercase();
+    let allowed_origins = &service.settings.websocket_origins;
+    if !headers.contains_key(header::ORIGIN)
+        || allowed_origins.contains(&origin)
+        || allowed_origins.contains("*")
+    {
+        return Ok(());
+    }
+
+    // Some libraries state the address that they connect to. So does a page that has pointed its host name at the
+    // server, but a page cannot hide the headers of its browser.
+    let is_browser = text(headers, header::USER_AGENT).starts_with("Mozilla/")
+        || [header::ACCEPT_LANGUAGE, header::ACCEPT_ENCODING].iter().all(|name| headers.contains_key(name))
+        || headers.contains_key("sec-fetch-site");
+    let reason = "the request's origin is not listed in `webSocketAllowedOrigins`";
+    if is_browser {
+        return Err(Failure::new(StatusCode::FORBIDDEN, reason));
+    }
+
+    // A proxy may remove those headers, so their absence is not enough. A browser adds a password or a certificate
+    // by itself, but never a token. The guard verifies the token next.
+    let scheme = text(headers, header::AUTHORIZATION).split(' ').next().unwrap_or_default();
+    let has_token = service.security.is_authenticating() && scheme.eq_ignore_ascii_case("Bearer");
+    if has_token || is_own_host(&origin, headers) {
+        return Ok(());
+    }
+
+    let remedy = "list it, send no `Origin`, or have the reverse proxy pass `Host` on";
+    Err(Failure::new(StatusCode::FORBIDDEN, format!("{reason}; {remedy}")))
+}
+
+/// Returns `true` if `origin` is on loopback, or on the host that the client has addressed.
+///
+/// Ignores the ports, because reverse proxies change or omit them.
+fn is_own_host(origin: &str, headers: &HeaderMap) -> bool {
+    let Some(Ok(origin)) = origin.split_once("://").map(|(_, authority)| authority.parse::<Authority>())
+    else {
+        return false;
+    };
+    let is_named_by = |name: &str| {
+        text(headers, name)
+            .parse::<Authority>()
+            .is_ok_and(|named| named.host().eq_ignore_ascii_case(origin.host()))
+    };
+
+    matches!(origin.host(), "localhost" | "127.0.0.1" | "[::1]")
+        || is_named_by("host")
+        || is_named_by("x-forwarded-host")
 }
 
 /// Returns `true` if a browser has addressed the server by a name that a web page could control.

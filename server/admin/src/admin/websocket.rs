@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use axum::extract::{self, FromRequestParts, Path};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use folio_net::websocket::{Caller, ConsumerOptions, OpenSession, ProducerOptions, Query};
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
-use folio_service::service::Service;
 use folio_service::transport::Stream;
 use folio_wire::protocol::command::ErrorCode;
 use hyper::upgrade::OnUpgrade;
@@ -40,34 +39,6 @@ pub(super) fn add_routes(routes: &mut Routes) {
 
 pub(super) fn is_endpoint(request: &Parts) -> bool {
     request.method == Method::GET && request.uri.path().starts_with("/ws/")
-}
-
-/// Refuses a web page whose origin is not listed. Browsers let any page open a WebSocket, and state its origin.
-pub(super) fn check_origin(service: &Service, headers: &HeaderMap) -> Result<(), Failure> {
-    if !headers.contains_key(header::ORIGIN) {
-        return Ok(());
-    }
-
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let origin = text(header::ORIGIN).to_ascii_lowercase();
-    let allowed_origins = &service.settings.websocket_origins;
-    if allowed_origins.contains(&origin) || allowed_origins.contains("*") {
-        return Ok(());
-    }
-
-    // Some libraries state the server's own address. So does a page that has pointed its host name at the
-    // server, but a page cannot hide the headers of its browser.
-    let is_own_address =
-        origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(text(header::HOST)));
-    let is_browser = text(header::USER_AGENT).starts_with("Mozilla/")
-        || [header::ACCEPT_LANGUAGE, header::ACCEPT_ENCODING].iter().all(|name| headers.contains_key(name))
-        || headers.contains_key("sec-fetch-site");
-    if is_own_address && !is_browser {
-        return Ok(());
-    }
-
-    let reason = "the request's origin is not listed in `webSocketAllowedOrigins`";
-    Err(Failure::new(StatusCode::FORBIDDEN, reason))
 }
 
 /// Treats the query's `token` as a bearer token, because a web page cannot set the headers of a WebSocket.

@@ -46,6 +46,11 @@ fn a_browser_needs_a_listed_origin_and_a_library_may_state_the_servers() {
         (&[own, rebound, browser], 403),
         (&[own, rebound, ("Accept-Language", "en"), ("Accept-Encoding", "gzip")], 403),
         (&[own], 403),
+        (&[own, ("Host", "broker")], 101),
+        (&[own, ("X-Forwarded-Host", "broker")], 101),
+        (&[own, ("Authorization", "Bearer unverified")], 403),
+        (&[("Origin", "http://localhost:9080")], 101),
+        (&[("Origin", "http://localhost:9080"), browser], 403),
         (&[("Origin", "null")], 403),
         (&[("Origin", "https://shop.example.evil.example"), ("X-Folio-Console", "1")], 403),
         (&[("Origin", "https://shop.example"), browser, rebound], 101),
@@ -57,6 +62,24 @@ fn a_browser_needs_a_listed_origin_and_a_library_may_state_the_servers() {
     let body = json!({ "messages": [] });
     assert_eq!(post(server.http_address(), TOPIC, "Origin: https://shop.example\r\n", &body).0, 403);
     assert!(Server::builder().set("webSocketAllowedOrigins", "shop.example").is_err());
+}
+
+#[test]
+fn a_library_with_a_token_may_state_the_address_of_any_reverse_proxy() {
+    let server = secured(&[("anonymousUserRole", "root")]).in_memory().unwrap();
+    let origin = ("Origin", "https://gateway.example");
+    let bearer = format!("Bearer {}", token("root"));
+
+    assert_eq!(status(&server, &format!("{PRODUCER}?token={}", token("root")), &[origin]), 101);
+    for (headers, expected) in [
+        (&[origin, ("Authorization", &bearer)][..], 101),
+        (&[origin, ("Authorization", "Bearer invalid")], 401),
+        (&[origin], 403),
+        // A proxy may have made this token from the browser's cookie.
+        (&[origin, ("Authorization", &bearer), ("User-Agent", "Mozilla/5.0")], 403),
+    ] {
+        assert_eq!(status(&server, PRODUCER, headers), expected, "{headers:?}");
+    }
 }
 
 #[test]
