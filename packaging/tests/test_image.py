@@ -90,6 +90,17 @@ def test_data_volume_of_another_user_is_reported(container: Container) -> None:
     assert "user 10000 must be able to write to /pulsar/data" in container.stderr
 
 
+@pytest.mark.parametrize("flags", [[], ["--wipe-data"]])
+def test_store_of_another_user_is_reported(container: Container, flags: list[str]) -> None:
+    container.mount_tmpfs("/pulsar/data")
+    store = container.root / "pulsar/data/folio"
+    store.mkdir(0o700)
+    os.chown(store, 10001, 0)
+    container.start(["bin/pulsar", "standalone", *flags])
+    assert container.wait() == 2
+    assert "its owner is user 10001, but this process runs as user 10000" in container.stderr
+
+
 @pytest.mark.parametrize("is_writable", [True, False])
 @pytest.mark.parametrize("has_stock_file", [True, False])
 def test_conf_volume_keeps_defaults_and_variables(

@@ -6,6 +6,7 @@ mod compare;
 mod consume;
 mod credentials;
 mod output;
+mod owner;
 mod perf;
 mod produce;
 mod repair;
@@ -143,6 +144,7 @@ fn print_completions(shell: Shell) -> Result<(), Failure> {
 
 fn inspect_store(dir: &Path, json: bool, good: &mut bool) -> Result<(), Failure> {
     repair::check_local(dir)?;
+    owner::check_owner(dir)?;
     let refused = |error| Failure::begin(format_args!("{error}"));
     let mut inspection = inspect(dir).map_err(refused)?;
     let snapshots = StoredSnapshots::new(inspection.managed.iter().map(|managed| &managed.name));

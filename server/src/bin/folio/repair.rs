@@ -8,6 +8,7 @@ use folio::{Server, ServerBuilder, repair};
 use folio_ledger::{RepairReport, release_rescued};
 
 use crate::output::{Failure, print, tell};
+use crate::owner::check_owner;
 use crate::sources::Sources;
 
 const HELP: &str = "\
@@ -70,6 +71,7 @@ fn cluster_settings(store: &Path, sources: &Sources) -> Result<Option<ServerBuil
     }
 
     if sources.is_empty() {
+        check_owner(store)?;
         return Ok(None);
     }
     Err(Failure::begin(

@@ -13,6 +13,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::output::{Failure, print};
+use crate::owner::check_owner;
 use crate::repair::is_url;
 use crate::sources::Sources;
 
@@ -207,6 +208,7 @@ impl Serve {
                 let remedy = "for a bucket, use --storage and --etcd";
                 return Err(Failure::Begin(format!("--data must be a directory, not a URL; {remedy}")));
             }
+            check_owner(&data)?;
             is_new_store = !data.read_dir().is_ok_and(|mut entries| entries.next().is_some());
             let started = builder.clone().open(&data);
             (started, format!("data     {}", std::path::absolute(&data).unwrap_or(data).display()))
