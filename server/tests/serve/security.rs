@@ -6,6 +6,7 @@ mod handshake;
 mod issuer;
 mod keys;
 mod openid;
+mod openssl_defaults;
 mod passwords;
 mod proxies;
 pub(crate) mod ranges;

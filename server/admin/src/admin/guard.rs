@@ -283,6 +283,9 @@ async fn run(
         origin::check(&head)?;
     }
     let authorized = authorize(service, (access, placement), target, &head).await;
+    if let (Access::Metrics, Err(refusal)) = (access, &authorized) {
+        service.security.warn_of_refused_scrape(refusal);
+    }
     let authorized = authorized.map_err(|refusal| deny(service, refusal, &head));
     if (!service.security.is_authenticating() || authorized.as_ref().is_ok_and(Principal::is_verified))
         && let Some(slot) = head.extensions.get().and_then(Weak::<Slot>::upgrade)

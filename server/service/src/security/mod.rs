@@ -11,6 +11,7 @@ mod proxies;
 mod settings;
 pub mod tls;
 mod token;
+mod warnings;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use futures_util::future::BoxFuture;
 
 use self::providers::Providers;
 use self::tls::ServerTls;
+use self::warnings::WarningLimit;
 use crate::refusal::Refusal;
 
 pub use self::login::{Login, Plugin};
@@ -116,6 +118,7 @@ pub struct Security {
     /// `None` if authentication is disabled.
     providers: Option<Providers>,
     pub tls: Option<Arc<ServerTls>>,
+    scrape_warnings: WarningLimit,
 }
 
 impl Security {
@@ -154,7 +157,7 @@ impl Security {
         login::check(settings)?;
         let providers = Providers::new(settings)?;
         let tls = has_tls_port.then(|| ServerTls::new(settings).map(Arc::new)).transpose()?;
-        Ok(Self { settings: settings.clone(), providers, tls })
+        Ok(Self { settings: settings.clone(), providers, tls, scrape_warnings: WarningLimit::new() })
     }
 
     /// Fails if the brokers of a cluster would refuse each other's calls over HTTPS.
@@ -166,6 +169,20 @@ impl Security {
                 .to_owned());
         }
         Ok(())
+    }
+
+    /// Warns of a refused request for `/metrics`. Scrapers that were set up for Pulsar send no credentials.
+    pub fn warn_of_refused_scrape(&self, refusal: &Refusal) {
+        if self.is_authenticating()
+            && self.settings.is_protecting_metrics
+            && self.scrape_warnings.try_acquire()
+        {
+            tracing::warn!(
+                error = refusal.message,
+                "refused a request for /metrics; give the scraper a superuser's credentials, or set \
+                 `authenticateMetricsEndpoint=false`"
+            );
+        }
     }
 
     pub fn is_authenticating(&self) -> bool {

@@ -1,8 +1,12 @@
 //! Accepts and opens TLS connections.
 
+mod advice;
+mod clients;
+mod keys;
 mod unverified;
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +16,18 @@ use futures_util::future::BoxFuture;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use simple_asn1::{ASN1Block, oid};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use self::clients::ClientVerifier;
+use super::warnings::WarningLimit;
 use super::{SecuritySettings, pem, validate_role};
 use crate::transport::Stream;
+
+pub use self::advice::explain_certificate_error;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -28,11 +35,29 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct ServerTls {
     settings: SecuritySettings,
     config: Mutex<Arc<ServerConfig>>,
+    warnings: WarningLimit,
 }
 
 impl ServerTls {
     pub(super) fn new(settings: &SecuritySettings) -> Result<Self, String> {
-        Ok(Self { config: Mutex::new(server_config(settings)?), settings: settings.clone() })
+        Ok(Self {
+            config: Mutex::new(server_config(settings)?),
+            settings: settings.clone(),
+            warnings: WarningLimit::new(),
+        })
+    }
+
+    /// Logs a failed handshake. A refused certificate is a warning, because its client learns only an alert code.
+    fn log_failure(&self, client: Option<SocketAddr>, error: &io::Error) {
+        let client = client.map(tracing::field::display);
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        let error = advice::explain_client_error(&error.to_string());
+
+        if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) && self.warnings.try_acquire() {
+            tracing::warn!(client, %error, "refused a client's certificate; `--log info` shows every refusal");
+        } else {
+            tracing::info!(client, %error, "TLS handshake failed");
+        }
     }
 
     /// Reloads the files periodically, so that they can be renewed without a restart.
@@ -60,7 +85,7 @@ pub fn accept(
 ) -> BoxFuture<'static, Option<(Stream, Option<CommonName>)>> {
     Box::pin(async move {
         let Some(tls) = tls else { return Some((Box::new(socket) as Stream, None)) };
-        let client = socket.peer_addr().ok().map(tracing::field::display);
+        let client = socket.peer_addr().ok();
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.config.lock()));
         // Boxed, so that the tasks of plain connections do not reserve space for the handshake.
         let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket))).await;
@@ -70,7 +95,7 @@ pub fn accept(
                 Some((Box::new(stream), name.map(CommonName)))
             }
             Err(error) => {
-                tracing::info!(client, %error, "TLS handshake failed");
+                tls.log_failure(client, &error);
                 None
             }
         }
@@ -79,8 +104,9 @@ pub fn accept(
 
 /// Returns the most specific common name in the subject of a verified certificate, if it is a valid role.
 fn common_name(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
-    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let subject = simple_asn1::from_der(parsed.subject()).ok()?;
+    // Only webpki's parser of trust anchors reads version 1.
+    let parsed = webpki::anchor_from_trusted_cert(certificate).ok()?;
+    let subject = simple_asn1::from_der(&parsed.subject).ok()?;
     let attributes = subject.iter().flat_map(|block| match block {
         ASN1Block::Set(_, attributes) => &attributes[..],
         _ => &[],
@@ -118,19 +144,20 @@ impl ClientTls {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(roots);
         let config = match identity {
-            Some((chain, key)) => builder
-                .with_client_auth_cert(pem::certificates(chain)?, pem::private_key(key)?)
-                .map_err(|error| unusable(chain, key, &error))?,
+            Some((chain, key)) => builder.with_client_cert_resolver(keys::load_identity(chain, key)?),
             None => builder.with_no_client_auth(),
         };
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Performs the handshake with `host`.
+    /// Performs the handshake with `host`. An error of TLS itself has the kind `InvalidData`.
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Stream> {
         let name =
             ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
-        Ok(Box::new(timeout(HANDSHAKE_TIMEOUT, self.0.connect(name, socket)).await??))
+        match timeout(HANDSHAKE_TIMEOUT, self.0.connect(name, socket)).await? {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => Err(io::Error::new(error.kind(), explain_certificate_error(&error.to_string()))),
+        }
     }
 }
 
@@ -139,29 +166,21 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-fn unusable(chain: &Path, key: &Path, error: &rustls::Error) -> String {
-    format!("cannot use the key {} with the certificate {}: {error}", key.display(), chain.display())
-}
-
-fn client_verifier(settings: &SecuritySettings) -> Result<Arc<dyn ClientCertVerifier>, String> {
-    let Some(path) = &settings.tls_trust else { return Ok(WebPkiClientVerifier::no_client_auth()) };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(pem::certificates(path)?);
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-    let builder =
-        if settings.requires_client_certificate { builder } else { builder.allow_unauthenticated() };
-    builder.build().map_err(|error| format!("cannot trust the certificates in {}: {error}", path.display()))
-}
-
 fn server_config(settings: &SecuritySettings) -> Result<Arc<ServerConfig>, String> {
     let (Some(chain_path), Some(key_path)) = (&settings.tls_certificate, &settings.tls_key) else {
         return Err("a TLS port needs `tlsCertificateFilePath` and `tlsKeyFilePath`".to_owned());
     };
-    let (chain, key) = (pem::certificates(chain_path)?, pem::private_key(key_path)?);
-    let verifier = client_verifier(settings)?;
+    let identity = keys::load_identity(chain_path, key_path)?;
+    let verifier = match &settings.tls_trust {
+        Some(path) => Arc::new(ClientVerifier::new(path, settings.requires_client_certificate)?),
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+
     let versions = if settings.allows_tls12 { rustls::DEFAULT_VERSIONS } else { &[&rustls::version::TLS13] };
     let config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(versions)
-        .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key));
-    config.map(Arc::new).map_err(|error| unusable(chain_path, key_path, &error))
+        .map_err(|error| error.to_string())?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity);
+    Ok(Arc::new(config))
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use folio::cli::Escaped;
 use folio_perf::{Progress, RunError};
+use folio_service::security::tls::explain_certificate_error;
 
 /// An error that ends the command.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl Failure {
             Self::Begin(why) => (2, why),
             Self::Wrong(why) => (1, why),
         };
-        tell(format_args!("folio: {why}"));
+        tell(format_args!("folio: {}", explain_certificate_error(&why)));
         ExitCode::from(code)
     }
 }

@@ -20,14 +20,14 @@ use crate::cluster::Brokers;
 use crate::http::Request;
 use crate::replication::publish;
 
-const PROVIDERS: (&str, &str) =
+pub(super) const PROVIDERS: (&str, &str) =
     ("authenticationProviders", "AuthenticationProviderTls,AuthenticationProviderToken");
 const REQUIRED: (&str, &str) = ("tlsRequireTrustedClientCertOnConnect", "true");
 
 /// An authority, and the certificates for 127.0.0.1 that it has issued. Each file has a byte order mark.
 pub(super) struct Authority {
     folder: tempfile::TempDir,
-    certificate: CertificateDer<'static>,
+    pub(super) certificate: CertificateDer<'static>,
 }
 
 impl Authority {
@@ -52,7 +52,7 @@ impl Authority {
         authority
     }
 
-    fn write(&self, file: &str, text: &str) {
+    pub(super) fn write(&self, file: &str, text: &str) {
         std::fs::write(self.path(file), format!("\u{feff}{text}")).unwrap();
     }
 
@@ -66,12 +66,12 @@ impl Authority {
         (vec![certificate], PrivateKeyDer::from_pem_slice(&read("key")).unwrap())
     }
 
-    fn with_files(&self, builder: ServerBuilder, files: &[(&str, &str)]) -> ServerBuilder {
+    pub(super) fn with_files(&self, builder: ServerBuilder, files: &[(&str, &str)]) -> ServerBuilder {
         files.iter().fold(builder, |builder, (key, file)| builder.set(key, &self.path(file)).unwrap())
     }
 
     /// Returns a builder for a server with TLS ports, which trusts this authority.
-    fn server(&self, settings: &[(&str, &str)]) -> ServerBuilder {
+    pub(super) fn server(&self, settings: &[(&str, &str)]) -> ServerBuilder {
         let ports = [("brokerServicePortTls", "0"), ("webServicePortTls", "0")];
         let files = [
             ("tlsCertificateFilePath", "server.pem"),

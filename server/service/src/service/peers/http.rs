@@ -1,6 +1,6 @@
 //! Sends a call to the admin port of another broker.
 
-use std::error::Error;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,7 +35,7 @@ fn choose_url(urls: &Urls, prefers_tls: bool) -> Option<&str> {
 /// Returns `true` for a failure that repeating the call would not help, such as an untrusted certificate.
 fn is_tls_error(cause: &Cause) -> bool {
     let Some(ConnectError::Tls(error)) = cause.downcast_ref() else { return false };
-    error.get_ref().is_some_and(<dyn Error + Send + Sync>::is::<rustls::Error>)
+    error.kind() == ErrorKind::InvalidData
 }
 
 /// Converts a response that has no outcomes.
