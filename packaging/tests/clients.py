@@ -1,5 +1,6 @@
 """Uses a server as its clients do."""
 
+import ssl
 import urllib.error
 import urllib.request
 from contextlib import closing
@@ -21,11 +22,12 @@ def publish_and_consume(url: str, topic: str = "orders", **options: Any) -> None
         consumer.acknowledge(message)
 
 
-def get(url: str, token: str | None = None) -> tuple[int, str]:
+def get(url: str, token: str | None = None, tls: ssl.SSLContext | None = None) -> tuple[int, str]:
     """Returns the status and the body. The status is 0 if the server is not listening."""
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"} if token else {})
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as response:
+        with opener.open(request, timeout=30) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         with error:

@@ -1,4 +1,4 @@
-"""The fixtures of the image's tests. FOLIO_IMAGE names the OCI archive."""
+"""The fixtures of the tests of the image and the chart. FOLIO_IMAGE names the OCI archive."""
 
 import os
 import shutil
@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from containers import Container, run
+from kubernetes import ApiServer, Release, api_server
+from node import Node
 
 pytest_plugins = ["pytester"]
 
@@ -38,3 +40,19 @@ def create(bundle: Path, tmp_path: Path) -> Iterator[Callable[[str], Container]]
 @pytest.fixture
 def container(create: Callable[[str], Container]) -> Container:
     return create("pulsar")
+
+
+@pytest.fixture(scope="session")
+def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
+    with api_server(tmp_path_factory.mktemp("kubernetes")) as api:
+        yield api
+
+
+@pytest.fixture
+def release(api: ApiServer) -> Release:
+    return Release(api)
+
+
+@pytest.fixture
+def node(release: Release, create: Callable[[str], Container], tmp_path: Path) -> Node:
+    return Node(release, create, tmp_path)

@@ -14,7 +14,7 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 BRIDGE = "folio0"
@@ -28,11 +28,11 @@ def run(*command: str | Path) -> str:
     return subprocess.check_output(command, text=True)
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
+def wait_until(what: str, condition: Callable[[], object], interval: float = 0.01) -> None:
     deadline = time.monotonic() + HANG_SECONDS
     while not condition():
         assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.01)
+        time.sleep(interval)
 
 
 def _copy(source: socket.socket, destination: socket.socket) -> None:
@@ -43,9 +43,20 @@ def _copy(source: socket.socket, destination: socket.socket) -> None:
         destination.shutdown(socket.SHUT_WR)
 
 
-def _forward(listener: socket.socket, target: tuple[str, int]) -> None:
+@contextlib.contextmanager
+def forward(target: Callable[[], tuple[str, int]], port: int = 0) -> Iterator[int]:
+    """Forwards each connection to a loopback port of the tests to `target()`. Yields the port."""
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        threading.Thread(target=_accept, args=(listener, target), daemon=True).start()
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+
+
+def _accept(listener: socket.socket, target: Callable[[], tuple[str, int]]) -> None:
     def relay(client: socket.socket) -> None:
-        with client, contextlib.suppress(OSError), socket.create_connection(target) as server:
+        with client, contextlib.suppress(OSError), socket.create_connection(target()) as server:
             threading.Thread(target=_copy, args=(client, server), daemon=True).start()
             _copy(server, client)
 
@@ -69,6 +80,7 @@ class Container:
 
         run("cp", "--archive", bundle / "rootfs", self.root)
         self._cleanup.callback(shutil.rmtree, self.root)
+        self.mount("/", "--bind", self.root)
         self.mount("/dev", "--types=tmpfs", "tmpfs")
         for device in ("null", "urandom"):
             (self.root / "dev" / device).touch()
@@ -103,10 +115,13 @@ class Container:
 
     def publish(self, port: int, host_port: int = 0) -> int:
         """Forwards a loopback port of the tests to `port`, and returns it."""
-        listener = self._cleanup.enter_context(socket.create_server(("127.0.0.1", host_port)))
-        self._cleanup.callback(listener.shutdown, socket.SHUT_RDWR)
-        threading.Thread(target=_forward, args=(listener, (self.address, port)), daemon=True).start()
-        return int(listener.getsockname()[1])
+        return self._cleanup.enter_context(forward(lambda: (self.address, port), host_port))
+
+    def set_user(self, uid: int, gid: int) -> None:
+        self._config["user"] = {"uid": uid, "gid": gid}
+
+    def make_root_read_only(self) -> None:
+        run("mount", "--options=remount,bind,ro", self.root)
 
     def start(self, command: Sequence[str] = (), environment: Mapping[str, str] | None = None) -> None:
         """Runs `command`, or else the image's own, as process 1."""
