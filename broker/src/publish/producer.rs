@@ -460,7 +460,7 @@ impl ProducerState {
                 publisher.counters.refused.add(1);
                 return Some(Err(PublishError::LastNumber));
             }
-            sequences.check_and_advance(message.sequence, pending.next_sequence)
+            sequences.check_and_advance(pending.next_sequence)
         } else {
             let chunk = Chunk::parse(payload).filter(|chunk| !chunk.is_last())?;
             pending.is_tracked_chunk = true;

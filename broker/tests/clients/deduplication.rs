@@ -87,7 +87,7 @@ fn sequence_id_is_recorded_before_the_listener_is_called() {
 }
 
 #[test]
-fn batch_is_checked_by_its_lowest_and_records_its_highest_sequence_id() {
+fn batch_is_stored_unless_all_its_messages_are_duplicates() {
     let node = TestNode::new(options(1_000));
     let topic = node.topic();
     let (listener, mut one) = producer(&topic, "one");
@@ -97,18 +97,13 @@ fn batch_is_checked_by_its_lowest_and_records_its_highest_sequence_id() {
     node.run();
     publish(&mut one, [10, 11]);
     (batch.sequence, batch.highest_sequence) = (11, 20);
-    let _backpressure = one.publish(batch);
-    node.run();
-    assert_eq!(
-        listener.take(),
-        [
-            stored(1, 0),
-            duplicate(10),
-            ProducerEvent::Completed(11, Err(PublishError::Unknown)),
-            stored(11, 1)
-        ]
-    );
-    assert_eq!(topic.statistics().messages, 11);
+    for _ in 0..2 {
+        let _backpressure = one.publish(batch.clone());
+        node.run();
+    }
+    assert_eq!(listener.take(), [stored(1, 0), duplicate(10), stored(11, 1), stored(11, 2), duplicate(11)]);
+    assert_eq!(one.last_sequence(), Some(20));
+    assert_eq!(topic.statistics().messages, 21);
 }
 
 /// This also holds after recovery.

@@ -83,10 +83,11 @@ impl Sequences {
 
     /// Returns the status of an entry, and records the entry as pushed if it is new.
     ///
-    /// `sequence` is its lowest sequence ID, and `next` is its highest plus 1.
+    /// `next` is its highest sequence ID plus 1. That ID decides, because a batch is stored or discarded as a whole,
+    /// and one that starts with duplicates can end with new messages.
     #[inline]
-    pub(crate) fn check_and_advance(&self, sequence: u64, next: u64) -> DedupStatus {
-        let status = self.check(sequence);
+    pub(crate) fn check_and_advance(&self, next: u64) -> DedupStatus {
+        let status = self.check(next - 1);
         if status == DedupStatus::New {
             self.pushed.store(next, Ordering::Relaxed);
         }

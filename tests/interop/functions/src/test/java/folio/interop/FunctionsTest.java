@@ -98,8 +98,8 @@ class FunctionsTest extends RunnerTestBase {
         // This has the effect of a crash between publishing and acknowledging.
         admin.topics().resetCursor(topic("in"), subscription, MessageId.earliest);
         assertEquals(2, stats("in").getMsgBacklog());
-        start(function);
-        // A new output in the same batch as the repeated ones would be discarded with them, also by Pulsar.
+        LocalRunner second = start(function);
+        // A new output in the same batch as the repeated ones would have them stored again.
         awaitAcknowledged("in");
 
         // The runner derives sequence IDs from message IDs, which must keep growing after the topic is reopened.
@@ -107,6 +107,17 @@ class FunctionsTest extends RunnerTestBase {
         publish("in", "c");
         assertEquals(List.of("c!"), receive(output, 1));
         awaitAcknowledged("in");
+        second.stop();
+
+        // Now the new output can share a batch with repeated ones. It must not be discarded with them.
+        admin.topics().resetCursor(topic("in"), subscription, MessageId.earliest);
+        publish("in", "d");
+        start(function);
+        String value;
+        do {
+            value = receive(output, 1).get(0);
+        } while (List.of("a!", "b!", "c!").contains(value));
+        assertEquals("d!", value);
     }
 
     @Test
