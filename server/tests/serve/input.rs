@@ -142,8 +142,10 @@ fn global_topic_policies_are_refused_and_leave_the_local_one() {
     Client::producer(&server, "orders");
     let path = format!("{TOPIC}/schemaCompatibilityStrategy");
     change(&server, "PUT", &path, r#""FORWARD""#);
-    for (method, flag) in [("PUT", "true"), ("PUT", "True"), ("GET", "true"), ("DELETE", "true")] {
-        assert_refused(&server, (method, &format!("{path}?isGlobal={flag}"), r#""BACKWARD""#), 501, "global");
+    for flag in ["true", "True"] {
+        let global = format!("{path}?isGlobal={flag}");
+        assert_refused(&server, ("PUT", &global, r#""BACKWARD""#), 501, "global");
+        change(&server, "DELETE", &global, "");
     }
     assert_eq!(get(&server, &format!("{path}?isGlobal=false")), "FORWARD");
 }

@@ -8,6 +8,7 @@ mod inactive;
 mod inert;
 mod routes;
 mod tenancy;
+mod unset;
 
 use folio::Server;
 use serde_json::{Value, json};

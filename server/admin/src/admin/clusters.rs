@@ -1,6 +1,7 @@
 //! The routes for clusters, and the replication of namespaces.
 
 mod compare;
+mod peers;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use folio_service::catalog::{Key, Kind};
+use folio_service::cluster::Urls;
 use folio_service::replication::{self, CLUSTER_DATA, Cluster};
 use folio_service::service::Service;
 use folio_service::transport::Client;
@@ -33,6 +35,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .at(&format!("{NAMESPACE}/replication"))
         .get(Access::NamespaceAdmin, get_replication)
         .post(Access::TenantAdmin, set_replication);
+    peers::add_routes(routes);
     topics::add_routes(routes);
 }
 
@@ -52,8 +55,24 @@ fn stored(service: &Service, name: &str) -> Result<Cluster, Failure> {
     if name == service.settings.cluster {
         return Err(precondition("the local cluster cannot be deleted"));
     }
-    let missing = || Failure::new(StatusCode::NOT_FOUND, format!("the cluster {name:?} does not exist"));
-    Cluster::stored(&service.catalog, name).ok_or_else(missing)
+    Cluster::stored(&service.catalog, name).ok_or_else(|| missing(name))
+}
+
+fn missing(name: &str) -> Failure {
+    Failure::new(StatusCode::NOT_FOUND, format!("the cluster {name:?} does not exist"))
+}
+
+/// Fails with status 404 unless the cluster `name` exists.
+pub(super) fn check_exists(service: &Service, name: &str) -> Result<(), Failure> {
+    if service.replication.cluster_exists(name) { Ok(()) } else { Err(missing(name)) }
+}
+
+/// Returns the data that was set for the cluster `name`, which may be the local one.
+fn data(service: &Service, name: &str) -> Result<Cluster, Failure> {
+    if name == service.settings.cluster {
+        return Ok(service.catalog.get(&local_record(), name).unwrap_or_default());
+    }
+    stored(service, name)
 }
 
 /// Returns a namespace or topic that replicates to the cluster `name`.
@@ -78,6 +97,9 @@ fn parse_cluster(service: &Service, body: &[u8]) -> Result<Cluster, Failure> {
 }
 
 async fn store(service: &Service, name: &str, cluster: Option<Cluster>) -> Result<(), Failure> {
+    if name == service.settings.cluster {
+        return Ok(service.change(&local_record(), name, cluster).await?);
+    }
     Ok(service.change(&Cluster::key(name), CLUSTER_DATA, cluster).await?)
 }
 
@@ -91,14 +113,23 @@ async fn get(
     Extension(client): Extension<Arc<Client>>,
     Path(name): Path<String>,
 ) -> Result<Json<Cluster>, Failure> {
+    let mut cluster = Cluster { has_declined_tls: false, ..data(&service, &name)? };
+
+    // Setting only the peers does not replace the local cluster's URLs.
+    let is_unset = Cluster { peer_cluster_names: None, ..cluster.clone() } == Cluster::default();
+    if name == service.settings.cluster && is_unset {
+        let urls = local_urls(&service, &client);
+        cluster.service_url = urls.http;
+        cluster.service_url_tls = urls.https;
+        cluster.broker_service_url = urls.binary;
+        cluster.broker_service_url_tls = urls.binary_tls;
+    }
+    Ok(Json(cluster))
+}
+
+/// Returns the URLs at which `client` reaches this server.
+pub(super) fn local_urls(service: &Service, client: &Client) -> Urls {
     let settings = &service.settings;
-    let shown = |cluster| Json(Cluster { has_declined_tls: false, ..cluster });
-    if name != settings.cluster {
-        return stored(&service, &name).map(shown);
-    }
-    if let Some(updated) = service.catalog.get(&local_record(), &name) {
-        return Ok(shown(updated));
-    }
     let url = |scheme: &str, listener: Option<SocketAddr>| {
         let port = listener?.port();
         Some(match &settings.advertised_host {
@@ -106,13 +137,13 @@ async fn get(
             None => format!("{scheme}://{}", SocketAddr::new(client.server_address.ip(), port)),
         })
     };
-    Ok(Json(Cluster {
-        service_url: url("http", settings.http.plain),
-        service_url_tls: url("https", settings.http.tls),
-        broker_service_url: url("pulsar", settings.binary.plain),
-        broker_service_url_tls: url("pulsar+ssl", settings.binary.tls),
-        ..Cluster::default()
-    }))
+    Urls {
+        http: url("http", settings.http.plain),
+        https: url("https", settings.http.tls),
+        binary: url("pulsar", settings.binary.plain),
+        binary_tls: url("pulsar+ssl", settings.binary.tls),
+        ..Urls::default()
+    }
 }
 
 async fn create(State(admin): State<Admin>, Path(name): Path<String>, body: Bytes) -> Result<(), Failure> {
@@ -129,7 +160,7 @@ async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Byte
     let cluster = parse_cluster(&admin.service, &body)?;
     let changing = admin.service.catalog.lock_changes().await?;
     if name == admin.service.settings.cluster {
-        return Ok(changing.finish(admin.service.change(&local_record(), &name, cluster)).await?);
+        return changing.finish(store(&admin.service, &name, Some(cluster))).await;
     }
     stored(&admin.service, &name)?;
     if let Err(cause) = cluster.addresses(&admin.service.settings.security)

@@ -29,6 +29,7 @@ mod tests;
 mod topics;
 mod transactions;
 mod unread;
+mod unsupported;
 mod websocket;
 
 use std::pin::pin;
@@ -110,6 +111,7 @@ fn routes() -> Routes {
     tenants::add_routes(&mut routes);
     topics::add_routes(&mut routes);
     transactions::add_routes(&mut routes);
+    unsupported::add_routes(&mut routes);
     websocket::add_routes(&mut routes);
     routes
 }

@@ -1,5 +1,7 @@
 //! The routes that get, set and remove the policies in the [table].
 
+mod unsupported;
+
 use std::collections::BTreeMap;
 
 use axum::Json;
@@ -10,8 +12,7 @@ use axum::response::{IntoResponse, Response};
 use folio_broker::TopicPolicies;
 use folio_service::catalog::Key;
 use folio_service::names::TopicName;
-use folio_service::policy::table::{self, REFUSED};
-use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, Unset};
+use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, Unset, effect_on_non_persistent, table};
 use folio_service::service::Service;
 use serde_json::{Map, Value, json};
 
@@ -58,6 +59,11 @@ pub(super) fn not_enforced(feature: &str) -> Failure {
     )
 }
 
+pub(super) fn partition_refused(policy: &str) -> Failure {
+    let reason = format!("{policy} is a policy of topics, and of all their partitions together");
+    Failure::new(StatusCode::PRECONDITION_FAILED, reason)
+}
+
 pub(super) fn add_routes(routes: &mut Routes) {
     for policy in table::all() {
         let row = policy.row();
@@ -69,14 +75,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
             Endpoint { policy, route }.add::<TopicPath>(routes, TOPIC, placement);
         }
     }
-    for (owner, own) in [(NAMESPACE, REFUSED.namespaces), (TOPIC, REFUSED.topics)] {
-        for policy in REFUSED.both.iter().chain(own) {
-            let name = policy.trim_end_matches("/{group}");
-            refuse(routes, &format!("{owner}/{policy}"), format!("the policy `{name}`"));
-        }
-    }
-    let feature = "a dispatch rate for one named subscription".to_owned();
-    refuse(routes, &format!("{TOPIC}/{{subscription}}/dispatchRate"), feature);
+    unsupported::add_routes(routes);
 }
 
 /// Logs a warning if `policy`, which `owner` has just set, has no effect. Omits the value, which may be secret.
@@ -86,17 +85,6 @@ pub(super) fn warn_if_inert(owner: &str, policy: &dyn AnyPolicy) {
     }
 }
 
-fn refuse(routes: &mut Routes, path: &str, feature: String) {
-    let handler = move || std::future::ready(not_enforced(&feature));
-    routes
-        .at(path)
-        .on(Placement::AnyBroker)
-        .get(Access::NamespaceAdmin, handler.clone())
-        .put(Access::NamespaceAdmin, handler.clone())
-        .post(Access::NamespaceAdmin, handler.clone())
-        .delete(Access::NamespaceAdmin, handler);
-}
-
 /// The namespace or topic that has a policy.
 enum Target {
     Namespace(String),
@@ -104,19 +92,21 @@ enum Target {
     Topic(TopicName),
     /// A topic that the broker stores the policy with.
     Ledger(TopicName),
+    /// A topic of this namespace in all clusters. Folio has no global policies, so it only inherits.
+    Global(String),
 }
 
 impl Target {
     fn topic(&self) -> Option<&TopicName> {
         match self {
-            Self::Namespace(_) => None,
+            Self::Namespace(_) | Self::Global(_) => None,
             Self::Topic(name) | Self::Ledger(name) => Some(name),
         }
     }
 
     fn namespace(&self) -> &str {
         match self {
-            Self::Namespace(name) => name,
+            Self::Namespace(name) | Self::Global(name) => name,
             Self::Topic(name) | Self::Ledger(name) => &name.namespace,
         }
     }
@@ -136,6 +126,19 @@ impl Target {
     /// Returns those that a topic inherits.
     fn inherited(&self, service: &Service) -> TopicPolicies {
         self.topic().map(|name| service.policies.inherited(name)).unwrap_or_default()
+    }
+
+    /// Returns the values in effect of the policies that the broker enforces.
+    async fn applied(&self, service: &Service) -> Result<TopicPolicies, Failure> {
+        let policies = match self.non_persistent() {
+            Some(name) => effect_on_non_persistent(service.policies.of_non_persistent(name)),
+            None => self.own(service).await?.or(self.inherited(service)),
+        };
+        Ok(policies.or(service.topics.default_policies()))
+    }
+
+    fn non_persistent(&self) -> Option<&TopicName> {
+        self.topic().filter(|name| !name.is_persistent)
     }
 }
 
@@ -164,24 +167,22 @@ impl TargetPath for NamespacePath {
 impl TargetPath for TopicPath {
     async fn resolve(&self, admin: &Admin, endpoint: Endpoint, flags: &Flags) -> Result<Target, Failure> {
         let (name, row) = (self.name()?, endpoint.policy.row());
-        if flags.is_global {
-            return Err(not_enforced("global topic policies"));
-        }
+        let is_stored_with_topic = row.is_stored_with_topic && name.is_persistent;
+
         // Any topic that is named like a partition reads the record of the partitioned topic.
-        let is_partition = if row.is_stored_with_topic {
+        let is_partition = if is_stored_with_topic {
             admin.service.topics.is_partition(&name)
         } else {
             name.parent().is_some()
         };
-        let is_for_broker = endpoint.policy.is_for_broker();
-        if is_partition || is_for_broker && !name.is_persistent {
-            let topics = if is_for_broker { "persistent topics" } else { "topics" };
-            let reason =
-                format!("{} is a policy of {topics}, and of all their partitions together", row.name);
-            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+        if is_partition {
+            return Err(partition_refused(row.name));
         }
+
         let partitions = topics::existing(admin, &name).await?;
-        Ok(if row.is_stored_with_topic && partitions == 0 {
+        Ok(if flags.is_global {
+            Target::Global(name.namespace)
+        } else if is_stored_with_topic && partitions == 0 {
             Target::Ledger(name)
         } else {
             Target::Topic(name)
@@ -254,11 +255,10 @@ impl Endpoint {
 
     async fn get(self, service: &Service, target: &Target, flags: &Flags) -> Result<Response, Failure> {
         let (Self { policy, route }, namespace, topic) = (self, target.namespace(), target.topic());
-        let value = match (policy.is_for_broker(), flags.applied && (route.has_applied || topic.is_some())) {
-            (true, true) => {
-                let own = target.own(service).await?;
-                policy.read(own.or(target.inherited(service)).or(service.topics.default_policies()))
-            }
+        let is_applied = flags.applied && (route.has_applied || !matches!(target, Target::Namespace(_)));
+        let value = match (policy.is_for_broker(), is_applied) {
+            (_, false) if matches!(target, Target::Global(_)) => None,
+            (true, true) => policy.read(target.applied(service).await?),
             (true, false) => policy.read(target.own(service).await?),
             (false, true) => policy.applied(&service.policies, namespace, topic),
             (false, false) => {
@@ -313,6 +313,12 @@ impl Endpoint {
             return value.is_null().then_some(StatusCode::NO_CONTENT).ok_or_else(refused);
         }
         let stored = policy.parse(value).map_err(|rejection| rejected(row.name, rejection))?;
+        if matches!(target, Target::Global(_)) {
+            return match stored {
+                Some(_) => Err(not_enforced("global topic policies")),
+                None => Ok(StatusCode::NO_CONTENT),
+            };
+        }
         let max = service.limits.max_message_bytes as u64;
         if row.name == table::admission::MAX_MESSAGE_SIZE.name()
             && stored.as_ref().and_then(Value::as_u64) > Some(max)
@@ -322,6 +328,14 @@ impl Endpoint {
         }
         let mut own = target.own(service).await?;
         policy.write(&mut own, stored.as_ref());
+        // A value that disables the policy is stored, because Terraform sets one and waits until it is returned.
+        if target.non_persistent().is_some()
+            && stored.is_some()
+            && policy.read(own) != policy.read(effect_on_non_persistent(own))
+        {
+            let reason = format!("{} can be enabled only on persistent topics", row.name);
+            return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+        }
         if let Some(check) = row.check.filter(|_| stored.is_some()) {
             check(&own.or(target.inherited(service))).map_err(|rejection| rejected(row.name, rejection))?;
         }

@@ -26,6 +26,7 @@ const FLAGS: &[&str] = &[
     "excludePublishers",
     "force",
     "isGlobal",
+    "migrated",
     "perPartition",
     "replicated",
 ];

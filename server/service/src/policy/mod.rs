@@ -92,6 +92,26 @@ fn deleting_nothing(policies: TopicPolicies) -> TopicPolicies {
     policies.retain_all().message_ttl(Duration::MAX).backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
 }
 
+/// Returns the values in effect on a non-persistent topic that has `policies`.
+///
+/// Only the publish rate and delayed delivery apply to such a topic, so the others are disabled.
+pub fn effect_on_non_persistent(policies: TopicPolicies) -> TopicPolicies {
+    let mut effect = TopicPolicies::new()
+        .retention(Duration::ZERO, 0)
+        .message_ttl(Duration::MAX)
+        .backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
+        .deduplication(false)
+        .compaction_threshold(0)
+        .publish_rate(0, 0)
+        .dispatch_rate(DispatchRate::default())
+        .subscription_dispatch_rate(DispatchRate::default())
+        .max_unacked_per_consumer(0)
+        .max_unacked_per_subscription(0);
+    effect.publish_rate = policies.publish_rate.or(effect.publish_rate);
+    effect.delayed_delivery = policies.delayed_delivery;
+    effect
+}
+
 /// Returns the key of the record that has the policies of `name`. Partitions share that of their topic.
 pub fn topic_key(name: &TopicName) -> Key {
     name.parent().map_or_else(|| Key::topic(name), |(parent, _)| Key::topic(&parent))
@@ -160,9 +180,10 @@ impl Policies {
     }
 
     /// Returns the policies of a non-persistent topic, which inherits only its namespace's publish rate.
-    pub(crate) fn of_non_persistent(&self, name: &TopicName) -> TopicPolicies {
+    pub fn of_non_persistent(&self, name: &TopicName) -> TopicPolicies {
         let mut policies = TopicPolicies::new();
-        policies.publish_rate = self.own(&table::PUBLISH_RATE, &Key::namespace(&name.namespace));
+        policies.publish_rate = self.get(&table::PUBLISH_RATE, name);
+        policies.delayed_delivery = self.own(&table::delivery::DELAYED_DELIVERY, &topic_key(name));
         policies
     }
 }

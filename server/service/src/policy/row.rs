@@ -191,7 +191,7 @@ impl<T> Policy<T> {
         self
     }
 
-    /// Has the broker enforce the policy. Only persistent topics can then have their own.
+    /// Has the broker enforce the policy. Most such policies do not apply to non-persistent topics.
     pub(super) const fn enforced_by_broker(mut self, slot: Slot<T>) -> Self {
         self.slot = Some(slot);
         self

@@ -1,8 +1,8 @@
 //! Declares each policy once.
 //!
 //! A row gives a policy its routes, its field in Pulsar's `Policies` object, its setting, its commands in
-//! `folio admin`, and the effect of a change. To add a policy, remove it from [`REFUSED`], add its row and its
-//! [`commands`], and read it with [`Policies::get`](super::Policies::get) where it is enforced.
+//! `folio admin`, and the effect of a change. To add a policy, remove it from the admin API's unsupported policies,
+//! add its row and its [`commands`], and read it with [`Policies::get`](super::Policies::get) where it is enforced.
 
 use std::time::Duration;
 
@@ -135,23 +135,3 @@ policies! {
         .setting("isSchemaValidationEnforced", || false)
         .inheritance(|levels| levels.topic.or(levels.namespace).max(levels.server));
 }
-
-/// The routes of Pulsar's other policies, which respond with status 501.
-pub struct Refused {
-    pub both: &'static [&'static str],
-    pub namespaces: &'static [&'static str],
-    pub topics: &'static [&'static str],
-}
-
-pub const REFUSED: Refused = Refused {
-    both: &["dispatcherPauseOnAckStatePersistent", "entryFilters"],
-    namespaces: &[
-        "allowedClusters",
-        "antiAffinity",
-        "migration",
-        "resourcegroup",
-        "resourcegroup/{group}",
-        "subscriptionAuthMode",
-    ],
-    topics: &["shadowTopics"],
-};

@@ -1,6 +1,6 @@
 //! The stored address and credentials of another cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use folio_wire::protocol::command::{LookupOutcome, LookupResponse};
@@ -71,6 +71,9 @@ pub struct Cluster {
     pub broker_client_tls_enabled: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker_client_trust_certs_file_path: Option<PathBuf>,
+    /// Only stored and returned. Pulsar redirects lookups to these clusters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer_cluster_names: Option<Vec<String>>,
     /// Whether a request has turned TLS off for a cluster with both broker URLs. It is not part of the admin API.
     ///
     /// The flag alone cannot say that: earlier releases stored it as false, and used TLS.
@@ -170,6 +173,8 @@ impl Cluster {
         });
         let mut cluster: Self = lenient::from_value(&fields.into_iter().collect()).map_err(unsupported)?;
         cluster.validate()?;
+        let peers = cluster.peer_cluster_names.take();
+        cluster.set_peers(peers);
 
         cluster.has_declined_tls =
             has_tls_flag && !cluster.broker_client_tls_enabled && cluster.has_both_broker_urls();
@@ -181,6 +186,16 @@ impl Cluster {
             );
         }
         Ok(cluster)
+    }
+
+    /// Replaces the peer clusters. Removes duplicates, and preserves the order.
+    pub fn set_peers(&mut self, mut peers: Option<Vec<String>>) {
+        if let Some(names) = peers.as_mut().filter(|names| !names.is_empty()) {
+            let mut seen = BTreeSet::new();
+            names.retain(|name| seen.insert(name.clone()));
+            tracing::warn!("a cluster's `peerClusterNames` have no effect in Folio");
+        }
+        self.peer_cluster_names = peers;
     }
 
     fn validate(&self) -> Result<(), String> {

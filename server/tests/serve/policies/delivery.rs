@@ -99,6 +99,17 @@ fn delays_are_limited_and_can_be_switched_off() {
 }
 
 #[test]
+fn a_non_persistent_topic_can_disable_delays() {
+    let server = server();
+    let topic = "non-persistent://public/default/orders";
+    let mut consumer = shared_consumer(&server, topic);
+
+    set(&server, &format!("non-{TOPIC}"), "delayedDelivery", &delays(false, 0, 0));
+    assert!(matches!(send_for_tomorrow(&mut Client::producer(&server, topic), 0), Command::SendReceipt(_)));
+    assert_receives(&mut consumer, 0..1);
+}
+
+#[test]
 fn consumers_keep_up_with_a_relative_rate() {
     for policy in ["dispatchRate", "subscriptionDispatchRate"] {
         for_each_owner(|server, owner, topic| {

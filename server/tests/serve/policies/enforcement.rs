@@ -114,7 +114,9 @@ fn check_publish_rate(server: &Server, owner: &str, topic: &str) {
 #[test]
 fn the_publish_rate_pauses_producers_until_it_is_removed() {
     for_each_owner(check_publish_rate);
-    check_publish_rate(&server(), NAMESPACE, "non-persistent://public/default/orders");
+    for owner in [NAMESPACE, "non-persistent/public/default/orders"] {
+        check_publish_rate(&server(), owner, "non-persistent://public/default/orders");
+    }
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn invalid_and_unenforced_policies_are_refused_and_not_stored() {
                 400,
                 "invalid subscriptionDispatchRate",
             ),
-            ("entryFilters", json!({}), 501, "`entryFilters`"),
+            ("entryFilters", json!({ "entryFilterNames": "jms" }), 501, "`entryFilters`"),
         ] {
             assert_refused(&server, ("POST", &format!("{owner}/{route}"), &body.to_string()), status, text);
         }
@@ -118,7 +118,7 @@ fn invalid_and_unenforced_policies_are_refused_and_not_stored() {
         ("namespaces/public/missing/messageTTL", 404, "does not exist"),
         ("persistent/public/default/missing/messageTTL", 404, "does not exist"),
         ("persistent/public/default/wide-partition-0/messageTTL", 412, "all their partitions"),
-        ("non-persistent/public/default/orders/messageTTL", 412, "persistent topics"),
+        ("non-persistent/public/default/orders/messageTTL", 404, "does not exist"),
         ("persistent/public/default/orders/messageTTL?isGlobal=true", 501, "global"),
         ("persistent/public/default/orders/billing/dispatchRate", 501, "one named subscription"),
     ] {

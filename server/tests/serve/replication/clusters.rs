@@ -48,7 +48,7 @@ fn a_cluster_survives_a_restart_and_is_deleted_only_when_unused() {
 fn cluster_fields_are_supported_or_refused() {
     let server = server();
     for (data, cause) in [
-        (json!({ "peerClusterNames": ["a"] }), "peerClusterNames"),
+        (json!({ "proxyProtocol": "SNI" }), "proxyProtocol"),
         (json!({ "tlsAllowInsecureConnection": true }), "tlsAllowInsecureConnection"),
         (json!({ "brokerServiceUrl": "http://localhost" }), "brokerServiceUrl"),
         (json!({ "brokerServiceUrl": "pulsar://user:secret@localhost" }), "brokerServiceUrl"),

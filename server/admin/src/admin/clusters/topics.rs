@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use folio_service::names::TopicName;
 
 use super::{check_allowed, compare, precondition};
-use crate::admin::policies::not_enforced;
+use crate::admin::policies::{not_enforced, partition_refused};
 use crate::admin::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body, topics};
 
 pub(super) fn add_routes(routes: &mut Routes) {
@@ -31,16 +31,11 @@ struct Flags {
     is_global: bool,
 }
 
-/// Returns the name of the topic if it exists and can have its own list.
-async fn resolve(admin: &Admin, path: &TopicPath, flags: Flags) -> Result<TopicName, Failure> {
+/// Returns the name of the topic if it exists and is not a partition.
+async fn resolve(admin: &Admin, path: &TopicPath) -> Result<TopicName, Failure> {
     let name = path.name()?;
-    if flags.is_global {
-        return Err(not_enforced("global topic policies"));
-    }
-    if name.parent().is_some() || !name.is_persistent {
-        return Err(precondition(
-            "replication is a policy of persistent topics, and of all their partitions together",
-        ));
+    if name.parent().is_some() {
+        return Err(partition_refused("replication"));
     }
     topics::existing(admin, &name).await?;
     Ok(name)
@@ -51,11 +46,13 @@ async fn get(
     Path(path): Path<TopicPath>,
     Query(flags): Query<Flags>,
 ) -> Result<Response, Failure> {
-    let (name, replication) = (resolve(&admin, &path, flags).await?, &admin.service.replication);
-    let clusters = if flags.applied {
-        Some(replication.applied_clusters(&name))
-    } else {
-        replication.own_clusters(&name)
+    let (name, replication) = (resolve(&admin, &path).await?, &admin.service.replication);
+    let clusters = match (flags.applied, flags.is_global) {
+        (true, _) if !name.is_persistent => Some(vec![admin.service.settings.cluster.clone()]),
+        (true, true) => Some(replication.clusters_of(&name.namespace)),
+        (true, false) => Some(replication.applied_clusters(&name)),
+        (false, true) => None,
+        (false, false) => replication.own_clusters(&name),
     };
     Ok(clusters.map_or_else(|| StatusCode::OK.into_response(), |clusters| Json(clusters).into_response()))
 }
@@ -66,9 +63,16 @@ async fn set(
     Query(flags): Query<Flags>,
     body: Bytes,
 ) -> Result<StatusCode, Failure> {
+    if flags.is_global {
+        return Err(not_enforced("global topic policies"));
+    }
+    if !path.name()?.is_persistent {
+        return Err(precondition("replication can be enabled only on persistent topics"));
+    }
+
     let clusters = parse_body::<Option<BTreeSet<String>>>(&body, "an array of cluster names")?;
     let (clusters, service) = (Vec::from_iter(clusters.unwrap_or_default()), &admin.service);
-    let (name, local) = (resolve(&admin, &path, flags).await?, &service.settings.cluster);
+    let (name, local) = (resolve(&admin, &path).await?, &service.settings.cluster);
     if !clusters.contains(local) {
         return Err(precondition(format!(
             "the replication clusters must include the local cluster, {local:?}"
@@ -80,7 +84,7 @@ async fn set(
 
     // The topic or a cluster may have been deleted during the comparison.
     let changing = service.catalog.lock_changes().await?;
-    resolve(&admin, &path, flags).await?;
+    resolve(&admin, &path).await?;
     check_allowed(service, tenant, &clusters)?;
     changing.finish(service.replication.set_topic_clusters(&name, Some(&clusters))).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -95,8 +99,10 @@ async fn delete(
     let (name, replication) = (path.name()?, &admin.service.replication);
     // An interrupted deletion can leave a list without its topic.
     if flags.is_global || name.parent().is_some() || replication.own_clusters(&name).is_none() {
-        resolve(&admin, &path, flags).await?;
+        resolve(&admin, &path).await?;
     }
-    changing.finish(replication.set_topic_clusters(&name, None)).await?;
+    if name.is_persistent && !flags.is_global {
+        changing.finish(replication.set_topic_clusters(&name, None)).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
