@@ -2,6 +2,7 @@
 //!
 //! It is in the library because it reads the policy table. It is not part of the public API.
 
+mod backlog;
 mod call;
 mod clusters;
 mod escape;
@@ -39,6 +40,7 @@ fn groups() -> Vec<Group> {
     };
     vec![
         group("brokers", "Check brokers, and change their settings", clusters::brokers(), None),
+        group("broker-stats", "Print a broker's statistics", clusters::broker_stats(), None),
         group("clusters", "Manage clusters", clusters::clusters(), None),
         group("tenants", "Manage tenants", namespaces::tenants(), None),
         group(

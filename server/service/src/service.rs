@@ -10,6 +10,7 @@ mod deletion;
 pub mod exclusion;
 mod expiry;
 mod fields;
+mod ledgers;
 mod listing;
 mod memory;
 pub mod partitions;

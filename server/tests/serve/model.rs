@@ -46,6 +46,7 @@ mod settings;
 mod shedding;
 mod state;
 mod subscriptions;
+mod tools;
 mod topics;
 mod transactions;
 mod watchers;
@@ -97,6 +98,9 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("check trimming", 3, topics::check_trimming),
     ("read key ranges", 3, key_ranges::read),
     ("browse", 4, browse::browse),
+    ("analyze backlog", 4, tools::analyze_backlog),
+    ("trim", 2, tools::trim),
+    ("grant on topics", 1, tools::grant_on_topics),
     ("compact", 7, compaction::compact),
     ("change compaction threshold", 2, compaction::change_threshold),
     ("drop compacted values", 1, compaction::drop_values),

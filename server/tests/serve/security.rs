@@ -1,5 +1,6 @@
 //! Tests authentication, permissions and TLS.
 
+mod bulk;
 mod certificates;
 mod commands;
 mod handshake;

@@ -1,5 +1,6 @@
 //! The admin routes for topics and lookups.
 
+mod backlog;
 mod messages;
 mod properties;
 mod subscriptions;

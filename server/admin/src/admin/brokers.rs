@@ -31,6 +31,8 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .at("/admin/v2/brokers/version")
         .on(Placement::ThisProcess)
         .get(Access::Authenticated, async || bare(env!("CARGO_PKG_VERSION")));
+    routes.at("/admin/v2/brokers/backlog-quota-check").get(Access::Superuser, check_quotas);
+    routes.at("/admin/v2/brokers/internal-configuration").get(Access::Superuser, metadata_stores);
     routes.at("/admin/v2/brokers").get(Access::Superuser, list);
     routes.at("/admin/v2/brokers/{cluster}").get(Access::Superuser, list_cluster);
     routes.at("/admin/v2/brokers/leaderBroker").get(Access::Superuser, leader);
@@ -88,6 +90,31 @@ async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure
         ));
     }
     Ok(bare("ok"))
+}
+
+/// Applies the policies of this broker's open topics again, which checks their backlog quotas.
+///
+/// A GET may do this, because the periodic check would have the same effect.
+async fn check_quotas(State(admin): State<Admin>) -> Result<StatusCode, Failure> {
+    admin.service.topics.broker.refresh_policies(|_| true).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Responds with the address of a cluster's etcd. A single server has no external store.
+async fn metadata_stores(State(Admin { service, .. }): State<Admin>) -> Json<BTreeMap<&'static str, String>> {
+    // The last two are the former names of the first two, and consoles still read them.
+    const FIELDS: [&str; 4] = [
+        "metadataStoreUrl",
+        "configurationMetadataStoreUrl",
+        "zookeeperServers",
+        "configurationStoreServers",
+    ];
+
+    let settings = dynamic::runtime(&service.settings, &service.catalog);
+    Json(match settings.get("etcdEndpoints").filter(|endpoints| !endpoints.is_empty()) {
+        Some(endpoints) => FIELDS.map(|field| (field, format!("etcd:{endpoints}"))).into(),
+        None => BTreeMap::new(),
+    })
 }
 
 /// Returns the admin URL of each live broker by its ID.

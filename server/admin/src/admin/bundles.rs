@@ -11,6 +11,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use folio_cluster::Ownership;
+use folio_service::names::TopicName;
 use folio_service::service::steps::Step;
 use folio_service::transport::Client;
 
@@ -43,6 +44,12 @@ fn name(bundles: Range<u16>) -> String {
     format!("{start:#010x}_{end:#010x}")
 }
 
+/// Returns the name of the bundle that has `topic`. A single server has one bundle.
+pub(super) fn name_of(topic: &TopicName, is_single: bool) -> String {
+    let bundle = Ownership::bundle_of(&topic.stored());
+    name(if is_single { 0..Ownership::BUNDLES } else { bundle..bundle + 1 })
+}
+
 fn parse(name: &str) -> Option<Range<u16>> {
     let boundary = |text: &str| {
         let digits = text.strip_prefix("0x").filter(|digits| !digits.starts_with('+'))?;
@@ -60,10 +67,8 @@ async fn find(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Result
         let reason = format!("each partition has its own bundle; name one, such as {}", topic.partition(0));
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
-    let bundle = Ownership::bundle_of(&topic.stored());
-    let bundles = if service.member.is_single() { 0..Ownership::BUNDLES } else { bundle..bundle + 1 };
     // Pulsar labels it as JSON, but sends no quotes.
-    Ok(([(header::CONTENT_TYPE, "application/json")], name(bundles)))
+    Ok(([(header::CONTENT_TYPE, "application/json")], name_of(&topic, service.member.is_single())))
 }
 
 async fn unload(

@@ -189,12 +189,16 @@ async fn authorize(
     });
     match authorized {
         Ok(()) => Ok(principal),
-        // Credentials may help, so ask for them. Pulsar also has this status for the client of a proxy.
-        Err(refusal) if principal.is_anonymous || principal.proxy().is_some() => {
-            Err(Refusal::new(ErrorCode::Authentication, refusal.message))
-        }
-        Err(refusal) => Err(refusal),
+        Err(refusal) => Err(ask_for_credentials(&principal, refusal)),
     }
+}
+
+/// Gives a denial the status 401 if credentials may help. Pulsar also has this status for the client of a proxy.
+pub(super) fn ask_for_credentials(principal: &Principal, refusal: Refusal) -> Refusal {
+    if principal.is_anonymous || principal.proxy().is_some() {
+        return Refusal::new(ErrorCode::Authentication, refusal.message);
+    }
+    refusal
 }
 
 fn deny(service: &Service, refusal: Refusal, request: &Parts) -> Response {

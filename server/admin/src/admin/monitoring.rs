@@ -1,5 +1,6 @@
 //! The routes for statistics and metrics.
 
+mod load;
 pub(super) mod report;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use super::{Admin, Failure, Placement, Routes, TOPIC, TopicPath};
 type Parameters<T> = Result<Query<T>, QueryRejection>;
 
 /// The number of partitions whose reports are in memory at a time.
-const PARTITIONS_PER_ROUND: usize = 256;
+pub(super) const PARTITIONS_PER_ROUND: usize = 256;
 
 pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{TOPIC}/stats")).get(Access::Lookup, topic_stats);
@@ -47,6 +48,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
     }
     // These have their own queues, so that clients of a public `/metrics` cannot lock them out.
     let reports = Reports::default();
+    load::add_routes(routes, &reports);
     routes
         .at("/admin/v2/broker-stats/topics")
         .on(Placement::ThisProcess)
@@ -74,13 +76,17 @@ pub(super) fn stats_report(
 }
 
 /// Runs `work` off the network threads, because statistics may list many clients.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+pub(super) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
     let result = tokio::task::spawn_blocking(work).await;
     result.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))
 }
 
 /// Responds with the result of `render` as JSON.
-async fn respond<T: Serialize>(render: impl FnOnce() -> T + Send + 'static) -> Result<Response, Failure> {
+pub(super) async fn respond<T: Serialize>(
+    render: impl FnOnce() -> T + Send + 'static,
+) -> Result<Response, Failure> {
     let body = run_blocking(move || serde_json::to_vec(&render()).expect("all keys are strings")).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }

@@ -1,5 +1,7 @@
 //! The routes that grant and revoke permissions on namespaces and topics, and reserve subscription names.
 
+mod bulk;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
@@ -51,6 +53,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .on(Placement::AnyBroker)
         .post(Access::TenantAdmin, grant_on_topic)
         .delete(Access::TenantAdmin, revoke_on_topic);
+    bulk::add_routes(routes);
 }
 
 fn check_role(role: &str) -> Result<(), Failure> {

@@ -49,7 +49,7 @@ fn topic_in(path: &str) -> Option<TopicName> {
 }
 
 /// Returns the URL of the request `uri` on the broker `owner`. The error says why there is none.
-fn location(owner: &Urls, has_tls: bool, host: Option<&str>, uri: &Uri) -> Result<String, String> {
+pub(super) fn location(owner: &Urls, has_tls: bool, host: Option<&str>, uri: &Uri) -> Result<String, String> {
     // A client that follows a redirect from HTTPS to HTTP would send its token unencrypted.
     let base = owner.http.as_ref().filter(|_| !has_tls).or(owner.https.as_ref());
     let base = base.ok_or("has no HTTPS port")?;

@@ -1,5 +1,7 @@
 //! The routes that list, create, delete and move subscriptions, and those of their properties.
 
+mod backlog;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -86,6 +88,13 @@ impl Target {
         Ok(Self { ledger_id: id, entry_id: id, batch_index: None, excluded: false, properties: None })
     }
 
+    fn parse_optional(body: &[u8]) -> Result<Option<Self>, Failure> {
+        match body.trim_ascii() {
+            b"" | b"null" => Ok(None),
+            body => Self::parse(body).map(Some),
+        }
+    }
+
     fn position(&self) -> Position {
         let ledger = self.ledger_id;
         let entry = self.entry_id.max(-1);
@@ -116,6 +125,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .post(Access::Consume, expire_all);
     routes.at(&format!("{one}/resetcursor")).post(Access::Consume, reset_to_id);
     routes.at(&format!("{one}/resetcursor/{{number}}")).post(Access::Consume, reset_to_time);
+    backlog::add_routes(routes);
 }
 
 impl From<SubscribeError> for Failure {
@@ -174,10 +184,7 @@ async fn create(
 ) -> Result<StatusCode, Failure> {
     let name = path.name()?;
     let subscription = subscription.name();
-    let target = match body.trim_ascii() {
-        b"" | b"null" => None,
-        body => Some(Target::parse(body)?),
-    };
+    let target = Target::parse_optional(&body)?;
 
     if !name.is_persistent {
         let reason = "only a consumer can create a subscription of a non-persistent topic";

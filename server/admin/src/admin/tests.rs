@@ -154,10 +154,10 @@ fn only_the_listed_changes_and_messages_need_less_than_an_administrator() {
             Access::Consume
         } else if path.starts_with("/topics/") || path.starts_with("/ws/v2/producer/") {
             Access::Produce
-        } else if path.starts_with("/ws/v2/") {
+        } else if path.starts_with("/ws/v2/") || path.ends_with("/backlogSize") {
             Access::Consume
-        } else if path.starts_with("/ws/v3/") {
-            // The session's connection checks each topic of the query.
+        } else if path.starts_with("/ws/v3/") || path.ends_with("PermissionsOnTopics") {
+            // The topics are in the query or the body, so the session or the handler checks them.
             Access::Authenticated
         } else if path.starts_with("/admin/v2/schemas/") && route.method != Method::DELETE {
             Access::Lookup

@@ -1,6 +1,7 @@
 //! The routes that list, create, delete, unload, truncate and terminate topics.
 
 mod compaction;
+mod ledgers;
 pub(super) mod lookup;
 pub(super) mod properties;
 
@@ -99,6 +100,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .on(Placement::AnyBroker)
         .post(Access::NamespaceAdmin, terminate_partitions);
     compaction::add_routes(routes);
+    ledgers::add_routes(routes);
     lookup::add_routes(routes);
     properties::add_routes(routes);
 }

@@ -1,10 +1,11 @@
-//! The groups `brokers` and `clusters`.
+//! The groups `brokers`, `broker-stats` and `clusters`.
 
 use folio_service::policy::command::Opt;
-use folio_service::policy::command::kinds::{FLAG, TEXT};
+use folio_service::policy::command::kinds::{FLAG, LIST, TEXT};
+use serde_json::Value;
 
 use super::call::{Call, Failure};
-use super::print;
+use super::print::{self, Layout};
 use super::spec::Target::{Cluster, Nothing};
 use super::spec::{Show, Spec};
 
@@ -19,6 +20,17 @@ pub(super) fn brokers() -> Vec<Spec> {
             .command("list", "List the live brokers of a cluster")
             .show("GET brokers/{target}", Show::Lines),
         Nothing.command("leader-broker", "Print the leader").show("GET brokers/leaderBroker", Show::Json),
+        Cluster
+            .command("namespaces", "List the bundles that a broker serves")
+            .options(&[Opt::new("--url -u", TEXT, "The broker, as `brokers list` prints it").required()])
+            .show("GET brokers/{target}/{url}/ownedNamespaces", Show::With(format_bundles)),
+        Nothing
+            .command("backlog-quota-check", "Check the backlog quotas now")
+            .send("GET brokers/backlog-quota-check", &[])
+            .handler(|_| print::line("ok")),
+        Nothing
+            .command("get-internal-config", "Print the address of the metadata store")
+            .show("GET brokers/internal-configuration", Show::Json),
         Nothing
             .command("list-dynamic-config", "List the settings that can change at run time")
             .show("GET brokers/configuration", Show::Lines),
@@ -37,6 +49,47 @@ pub(super) fn brokers() -> Vec<Spec> {
             .options(&[setting])
             .send("DELETE brokers/configuration/{config}", &[]),
     ]
+}
+
+fn format_bundles(bundles: &Value) -> String {
+    let mut lines = Vec::new();
+    for (bundle, status) in bundles.as_object().into_iter().flatten() {
+        let fields = ["broker_assignment", "is_controlled", "is_active"]
+            .map(|field| format!("{field}={}", print::plain(&status[field])));
+        lines.push(format!("{bundle}    [{}]", fields.join(" ")));
+    }
+    lines.join("\n")
+}
+
+pub(super) fn broker_stats() -> Vec<Spec> {
+    let indent = Opt::new("--indent -i", FLAG, "Indent the JSON");
+    vec![
+        Nothing
+            .command("monitoring-metrics", "Print the totals of each namespace")
+            .options(&[indent])
+            .handler(print_metrics),
+        Nothing
+            .command("topics", "Print the statistics of the open topics")
+            .options(&[indent])
+            .handler(print_topics),
+        Nothing
+            .command("load-report", "Print the broker's load")
+            .show("GET broker-stats/load-report", Show::Json),
+    ]
+}
+
+/// Prints the objects without the list around them, as `pulsar-admin` does.
+fn print_metrics(call: &Call) -> Result<(), Failure> {
+    for object in call.fetch("GET broker-stats/metrics")?.as_array().into_iter().flatten() {
+        let text = object.to_string();
+        print::line(if call.arguments.is_set("indent") { print::indent(&text, Layout::Gson) } else { text })?;
+    }
+    Ok(())
+}
+
+fn print_topics(call: &Call) -> Result<(), Failure> {
+    let response = call.send("GET broker-stats/topics", &Value::Null)?;
+    print::response(&response, if call.arguments.is_set("indent") { Show::Gson } else { Show::Text })
 }
 
 const CLUSTER: &[Opt] = &[
@@ -76,6 +129,13 @@ pub(super) fn clusters() -> Vec<Spec> {
         Cluster
             .command("update", "Replace a cluster's URLs and credentials")
             .send("POST clusters/{target}", CLUSTER),
+        Cluster
+            .command("get-peer-clusters", "List a cluster's peers")
+            .show("GET clusters/{target}/peers", Show::Json),
+        Cluster.command("update-peer-clusters", "Replace a cluster's peers").send(
+            "POST clusters/{target}/peers",
+            &[Opt::new("--peer-clusters", LIST, "The peers").required()],
+        ),
         Cluster.command("delete", "Remove a cluster").send("DELETE clusters/{target}", &[]),
     ]
 }

@@ -52,6 +52,7 @@ pub(super) fn response(response: &Response, show: Show) -> Result<(), Failure> {
             Value::Array(_) | Value::Object(_) => line(indent(&text, Layout::Jackson)),
             other => line(plain(&other)),
         },
+        Show::Gson => line(indent(&text, Layout::Gson)),
         Show::Lines => lines(&response.json()?),
         Show::With(format) => format(&response.json()?).lines().try_for_each(line),
     }

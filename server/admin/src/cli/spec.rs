@@ -30,6 +30,8 @@ pub(super) enum Show {
     Text,
     /// As indented JSON, except that a string has no quotes.
     Json,
+    /// As indented JSON, in the [other layout](print::Layout::Gson).
+    Gson,
     /// One line for each element of a list, or for each key and value of an object.
     Lines,
     With(fn(&Value) -> String),

@@ -12,7 +12,7 @@ use super::namespaces::{ACTIONS, KEY, ROLE, SUBSCRIPTION, SYSTEM_TOPICS};
 use super::policies::APPLIED;
 use super::spec::Target::{Namespace, Topic};
 use super::spec::{Show, Spec};
-use super::{messages, print};
+use super::{backlog, messages, print};
 
 const FORCE: Opt = Opt::new("--force -f", FLAG, "Disconnect its clients first");
 const DELETE_SCHEMA: Opt = Opt::new("--deleteSchema -d", FLAG, "Has no effect: the schema is always deleted");
@@ -22,7 +22,7 @@ const PROPERTY: Opt = METADATA.named("--property -p");
 const EXCLUDE: Opt = Opt::new("--exclude-reset-position -e", FLAG, "Use the position after the ID");
 const EXPIRE_TIME: Opt = Opt::new("--expireTime -t", SECONDS, "The age, such as 90, 5m or 2d");
 
-const MESSAGE_ID: Kind = Kind::new("LEDGER:ENTRY", |text| {
+pub(super) const MESSAGE_ID: Kind = Kind::new("LEDGER:ENTRY", |text| {
     let id = match &*text.trim().to_ascii_lowercase() {
         "earliest" => Some((-1, -1)),
         "latest" => Some((i64::MAX, i64::MAX)),
@@ -49,7 +49,7 @@ pub(super) fn replication() -> Vec<Spec> {
 }
 
 pub(super) fn commands() -> Vec<Spec> {
-    [lifecycle(), descriptions(), subscriptions(), messages::commands(), replication()]
+    [lifecycle(), descriptions(), subscriptions(), backlog::commands(), messages::commands(), replication()]
         .into_iter()
         .flatten()
         .collect()
@@ -87,6 +87,9 @@ fn lifecycle() -> Vec<Spec> {
         Topic
             .command("truncate", "Acknowledge all backlogs, and delete the closed ledgers")
             .send("DELETE {T}/truncate", &[]),
+        Topic
+            .command("trim-topic", "Delete the ledgers that are neither needed nor retained")
+            .send("POST {T}/trim", &[]),
         Topic.command("compact", "Start compacting a topic").send("PUT {T}/compaction", &[]).handler(
             |call| print::line(format_args!("Topic compaction requested for {}", call.arguments.topic()?)),
         ),
@@ -174,6 +177,9 @@ fn descriptions() -> Vec<Spec> {
         Topic
             .command("partitioned-stats-internal", "Print the ledgers and cursors of each partition")
             .show("GET {T}/partitioned-internalStats", Show::Json),
+        Topic
+            .command("info-internal", "Print the metadata of the ledgers and cursors")
+            .show("GET {T}/internal-info", Show::Gson),
         Topic.command("get-properties", "Print the properties").show("GET {T}/properties", Show::Lines),
         Topic
             .command("update-properties", "Add properties")

@@ -39,6 +39,10 @@ pub enum Step {
     Unload,
     /// Acknowledges the backlogs of all subscriptions, and deletes the closed ledgers.
     Truncate,
+    /// Starts deleting the ledgers that are neither needed nor retained.
+    Trim,
+    /// Returns the ledgers and the positions of the durable subscriptions as JSON.
+    LedgerInfo,
     /// Closes the topic's clients, and deletes its messages and subscriptions.
     Delete,
     /// Returns `false` if the subscription exists. Creates the topic if its name is `requested_topic`.
@@ -220,6 +224,8 @@ impl Service {
                 self.topics.broker_of(name)?.unload_topic(&name.stored()).await.map_err(refusal)?;
             }
             Step::Truncate => self.truncate(name).await?,
+            Step::Trim => self.trim(name).await?,
+            Step::LedgerInfo => return self.ledger_info(name).await,
             Step::Compact => return Ok(self.start_compaction(name).await?.into()),
             Step::CompactionStatus => return self.compaction_status(name).await,
             Step::ResolveTransaction(id) => self.resolve_transaction(name, *id).await?,

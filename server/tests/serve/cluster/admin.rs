@@ -8,6 +8,7 @@ mod placement;
 mod properties;
 mod security;
 mod spanning;
+mod tools;
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,6 @@
 //! Scans one topic or partition in either direction, on its owner.
 
+mod backlog;
 mod visit;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -38,6 +39,21 @@ pub(in crate::service) struct Scans(Semaphore);
 impl Default for Scans {
     fn default() -> Self {
         Self(Semaphore::new(MAX_SCANS))
+    }
+}
+
+impl Scans {
+    /// Waits for a turn, and runs a `scan` of the topic `name` with a time limit.
+    async fn run<T>(
+        &self,
+        name: &TopicName,
+        scan: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        let busy = |_| Refusal::temporary("too many searches for messages are in progress");
+        let _turn = timeout(MAX_WAIT, self.0.acquire()).await.map_err(busy)?;
+
+        let slow = |_| Refusal::temporary(format!("the storage of {name} did not respond in time"));
+        timeout(MAX_WAIT, scan).await.map_err(slow)?
     }
 }
 
@@ -167,11 +183,7 @@ impl Service {
         search: &Search,
         divisor: u64,
     ) -> Result<Value, Refusal> {
-        let busy = |_| Refusal::temporary("too many searches for messages are in progress");
-        let _turn = timeout(MAX_WAIT, self.scans.0.acquire()).await.map_err(busy)?;
-
-        let slow = |_| Refusal::temporary(format!("the storage of {name} did not respond in time"));
-        let page = timeout(MAX_WAIT, self.scan_page(name, search, divisor.max(1))).await.map_err(slow)??;
+        let page = self.scans.run(name, Box::pin(self.scan_page(name, search, divisor.max(1)))).await?;
         Ok(json!(page))
     }
 
