@@ -163,8 +163,8 @@ impl ServerBuilder {
 
     /// Like [`connect`](Self::connect), for a `cluster` that is already connected. The server closes it.
     ///
-    /// Of the cluster settings, only `brokerLeaseSeconds` applies. The cluster's maximum entry size and
-    /// buffer must suit the server's [`Limits`], as their defaults do.
+    /// Of the cluster settings, only `brokerLeaseSeconds` and `clusterRelayEnabled` apply. The cluster's maximum
+    /// entry size and buffer must suit the server's [`Limits`], as their defaults do.
     ///
     /// # Errors
     /// Fails like [`connect`](Self::connect).

@@ -15,5 +15,6 @@
 pub mod accept;
 pub mod connection;
 mod pipe;
+mod relay;
 mod socket;
 pub mod websocket;

@@ -22,6 +22,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use self::lend::{Flush, Lender, Reclaimed};
 use crate::connection::{Connection, Violation};
+use crate::relay;
 
 /// The number of reads after which a connection yields to the others.
 const READS_PER_TURN: usize = 2;
@@ -108,7 +109,12 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admi
         is_flushed: true,
         _admitted: admitted,
     });
-    let Some(mut driver) = run(driver, Connection::has_consumers).await else { return };
+    let must_move = |connection: &Connection| connection.has_consumers() || connection.is_handed_over();
+    let Some(mut driver) = run(driver, must_move).await else { return };
+    if let Some(relayed) = start_relay(&mut driver) {
+        return relayed.await;
+    }
+
     let moved = consuming.spawn(async move {
         // The timers stay with the other runtime.
         if let Err(error) = driver.stream.move_to_current_runtime() {
@@ -117,6 +123,13 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admi
         run(driver, |_| false).await;
     });
     let _ended = moved.await;
+}
+
+/// Returns the rest of a connection that must be relayed. It is boxed, so that other tasks have no space for it.
+fn start_relay(driver: &mut Driver) -> Option<BoxFuture<'_, ()>> {
+    let handover = driver.connection.take_handover()?;
+    driver.reservation = Reservation::None;
+    Some(Box::pin(relay::serve(&mut driver.stream, &mut driver.connection, handover)))
 }
 
 /// Polls `driver` until its connection is closed, or returns it once `should_return` is `true`.
@@ -161,13 +174,17 @@ async fn close(mut driver: Box<Driver>, reason: End) {
         _ => tracing::debug!(client, %reason, "connection closed"),
     }
     if matches!(reason, End::Drained) {
-        // Closing a socket with unread input resets it, which can discard the last receipts.
-        let linger = async {
-            driver.stream.shutdown().await?;
-            tokio::io::copy(&mut driver.stream, &mut tokio::io::sink()).await
-        };
-        let _closed = timeout(STALL_TIMEOUT, linger).await;
+        linger(&mut driver.stream).await;
     }
+}
+
+/// Ends the output, and briefly discards input. Closing a socket with unread input can discard the last receipts.
+pub(crate) async fn linger(stream: &mut Stream) {
+    let discarding = async {
+        stream.shutdown().await?;
+        tokio::io::copy(stream, &mut tokio::io::sink()).await
+    };
+    let _closed = timeout(STALL_TIMEOUT, discarding).await;
 }
 
 impl Flush for Box<Driver> {
@@ -229,6 +246,11 @@ impl Driver {
             let mut buffer = ReadBuf::new(buffer);
             match Pin::new(&mut self.stream).poll_read(context, &mut buffer)? {
                 Poll::Pending => Ok(0),
+                // A relay that is stopping still passes receipts on, so that its client resends nothing stored.
+                Poll::Ready(()) if buffer.filled().is_empty() && self.connection.is_relayed() => {
+                    self.connection.mailbox().drain();
+                    Ok(0)
+                }
                 Poll::Ready(()) if buffer.filled().is_empty() => Err(End::ByClient),
                 Poll::Ready(()) => {
                     Ok(self.connection.receive(buffer.filled()).map(|()| buffer.filled().len())?)

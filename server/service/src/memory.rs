@@ -16,6 +16,9 @@ use crate::limits::Share;
 /// What the process needs for its code, its threads, its store, and the freed memory that its allocator retains.
 const PROCESS_BYTES: u64 = 48 << 20;
 
+/// The buffer for each direction of a relayed connection. It holds one TLS record.
+pub const RELAY_BUFFER_BYTES: usize = 16 << 10;
+
 /// Returns the part of `budget` that is set aside for the process. A tiny budget must leave room for clients.
 pub(crate) fn process_bytes(budget: u64) -> u64 {
     PROCESS_BYTES.min(budget / 16 * 3)
@@ -39,6 +42,10 @@ pub enum Holder {
     Session {
         has_tls: bool,
     },
+    /// The connection to another broker through which a client is relayed, with the buffers of both directions.
+    Relay {
+        has_tls: bool,
+    },
     Producer,
     Consumer,
     Watcher,
@@ -51,6 +58,11 @@ impl Holder {
         match self {
             Self::Connection { has_tls } => (8 << 10) + tls(has_tls),
             Self::HttpConnection { has_tls } | Self::Session { has_tls } => (32 << 10) + tls(has_tls),
+            Self::Relay { has_tls } => {
+                // With TLS, each direction can also hold an encrypted copy of its buffer.
+                let buffers = 2 * (RELAY_BUFFER_BYTES as u64 + tls(has_tls));
+                Self::Connection { has_tls }.estimated_bytes() + buffers
+            }
             Self::Producer | Self::Consumer => 3 << 10,
             Self::Watcher => 20 << 10,
         }
@@ -58,7 +70,7 @@ impl Holder {
 
     pub(crate) fn noun(self) -> &'static str {
         match self {
-            Self::Connection { .. } | Self::HttpConnection { .. } => "connection",
+            Self::Connection { .. } | Self::HttpConnection { .. } | Self::Relay { .. } => "connection",
             Self::Session { .. } => "WebSocket session",
             Self::Producer => "producer",
             Self::Consumer => "consumer",

@@ -43,7 +43,7 @@ pub(super) struct Credentials {
     on_expiry: OnExpiry,
     /// The duration to restart the token's timer with.
     timer: Option<Duration>,
-    common_name: Option<CommonName>,
+    pub(super) common_name: Option<CommonName>,
     /// The identity that the HTTP port has verified, for a client within this process.
     verified: Option<Principal>,
     /// The task that verifies the client's credentials, while that has to wait. Dropping it aborts the task.
@@ -187,6 +187,10 @@ impl Connection {
     }
 
     fn accept_client(&mut self, principal: Principal, connect: &command::Connect) {
+        if self.try_hand_over(connect) {
+            return;
+        }
+
         self.phase = Phase::Open;
         let version = connect.client_version.chars().take(MAX_VERSION_CHARS).collect();
         self.client = Arc::new(Client { version, role: principal.role.clone(), ..*self.client });
@@ -247,7 +251,7 @@ impl Connection {
     }
 
     /// Sends `refusal`, and closes the connection.
-    fn reject_client(&mut self, refusal: Refusal) {
+    pub(super) fn reject_client(&mut self, refusal: Refusal) {
         tracing::info!(client = %self.client.address, error = refusal.message, "client rejected");
         self.output.push(&refusal.into_command(NO_REQUEST));
         self.drain();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use folio_service::cluster::{Owner, Urls};
 use folio_service::names::{TopicName, validate_namespace};
 use folio_service::refusal::Refusal;
+use folio_service::replication::REPLICATOR_NAME;
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode, LookupOutcome, TopicFilter};
@@ -28,13 +29,18 @@ impl Connection {
             is_named.then(|| Urls::default().with_listeners(settings))
         });
         let (address, is_proxied) = (self.client.server_address, own.is_none());
+        // A replicator would open a second connection to ask for the broker that the URLs name.
+        let has_urls = !self.client.version.starts_with(REPLICATOR_NAME);
         // The client may have come through a mapped port, so it must keep using its own address.
-        let same_address =
-            move || (Some(format!("pulsar://{address}")), Some(format!("pulsar+ssl://{address}")));
+        let same_address = move || {
+            let url = |scheme| has_urls.then(|| format!("{scheme}://{address}"));
+            (url("pulsar"), url("pulsar+ssl"))
+        };
         let is_coordinator = self.service.is_coordinator(&request.topic);
         if is_proxied && settings.creates_namespaces {
             return self.output.push(&found(request_id, same_address(), true));
         }
+        let is_relayed = settings.storage.relays && request.listener_name().is_empty();
         let (service, has_tls) = (Arc::clone(&self.service), self.client.has_tls);
         let owner_urls = async move {
             if !service.settings.creates_namespaces && !is_coordinator {
@@ -58,11 +64,11 @@ impl Connection {
             if url.is_none() {
                 return Err(Refusal::temporary(format!("the broker that owns {name} has no `{setting}`")));
             }
-            Ok((urls.binary, urls.binary_tls))
+            Ok(if is_relayed { in_both_schemes(urls) } else { (urls.binary, urls.binary_tls) })
         };
         self.respond_later(request_id, async move {
             Ok(match owner_urls.await {
-                Ok(urls) => found(request_id, urls, is_proxied),
+                Ok(urls) => found(request_id, urls, is_proxied || is_relayed),
                 Err(refusal) => failed_lookup(request_id, refusal),
             })
         });
@@ -134,6 +140,15 @@ impl Connection {
             Ok(Command::GetTopicsResponse(message!(command::GetTopicsResponse { request_id, topics })))
         });
     }
+}
+
+/// Returns a broker's URLs without and with TLS, for a client that only repeats one of them to the relay.
+///
+/// A load balancer that terminates TLS has clients that need a TLS URL, although the broker has no such port.
+fn in_both_schemes(Urls { binary, binary_tls, .. }: Urls) -> (Option<String>, Option<String>) {
+    let tls = binary_tls.or_else(|| Some(binary.as_ref()?.replacen("pulsar:", "pulsar+ssl:", 1)));
+    let plain = binary.or_else(|| Some(tls.as_ref()?.replacen("pulsar+ssl:", "pulsar:", 1)));
+    (plain, tls)
 }
 
 /// Returns the response that sends the client to the broker with these URLs, without and with TLS.

@@ -11,6 +11,7 @@ use folio_wire::protocol::Command;
 use super::authorize::Request;
 use super::handshake::Verified;
 use super::producers::{Created, StreamEvent};
+use super::relayed::Introduced;
 use super::subscribe::Joinable;
 
 /// The unwritten output at which deliveries to a connection pause.
@@ -40,6 +41,8 @@ pub(super) enum Event {
     Probe,
     /// The client's credentials have been checked in the background.
     Verified(Box<Verified>),
+    /// Another broker's introduction of its client has been checked.
+    Introduced(Box<Introduced>),
     /// A permission may have been revoked.
     PermissionsChanged,
     /// The server is stopping.

@@ -21,6 +21,7 @@ mod oversized;
 pub mod position;
 mod producers;
 mod publish;
+mod relayed;
 mod schemas;
 mod subscribe;
 #[cfg(test)]
@@ -54,18 +55,20 @@ use self::mailbox::{Event, HIGH_WATERMARK, Key};
 use self::output::Output;
 use self::producers::ProducerSlot;
 use self::publish::PublishRun;
+use self::relayed::Route;
 use self::subscribe::ConsumerSlot;
 use self::watch::WatcherSlot;
 
 pub(crate) use self::handshake::WEBSOCKET_VERSION;
 pub(crate) use self::mailbox::Mailbox;
+pub(crate) use self::relayed::{Handover, RELAY_METHOD};
 
 /// The maximum size of a command, without its payload.
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 /// The number of requests in progress at which reading pauses.
 const MAX_REQUESTS: usize = 256;
 /// The request ID of a command that the server initiates.
-const NO_REQUEST: u64 = u64::MAX;
+pub(crate) const NO_REQUEST: u64 = u64::MAX;
 
 /// The reason why the server closes a connection.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,6 +91,8 @@ pub(crate) enum Violation {
 enum Phase {
     Handshake,
     Open,
+    /// The relay copies all further input to another broker.
+    HandedOver,
     Draining,
 }
 
@@ -96,6 +101,7 @@ pub(crate) struct Connection {
     mailbox: Arc<Mailbox>,
     client: Arc<Client>,
     phase: Phase,
+    route: Route,
     credentials: Credentials,
     /// The permissions that producers and consumers were created with.
     grants: BTreeSet<Grant>,
@@ -143,6 +149,7 @@ impl Connection {
             mailbox: Arc::default(),
             client: Arc::new(client),
             phase: Phase::Handshake,
+            route: Route::Direct,
             credentials: Credentials::default(),
             grants: BTreeSet::new(),
             subscriptions: BTreeMap::new(),
@@ -204,7 +211,7 @@ impl Connection {
 
     /// Returns `false` while the driver should not read from the socket.
     pub(crate) fn wants_input(&self) -> bool {
-        self.phase != Phase::Draining
+        matches!(self.phase, Phase::Handshake | Phase::Open)
             && !self.is_waiting_for_broker()
             && self.output.response_bytes() < 2 * HIGH_WATERMARK
     }
@@ -270,6 +277,8 @@ impl Connection {
             match Frame::split(bytes, self.max_frame_bytes()) {
                 Ok(Some((frame, rest))) => match self.handle_frame(frame, &mut run) {
                     Ok(()) => bytes = rest,
+                    // This frame and the following ones are for the other broker.
+                    Err(_) if self.is_handed_over() => break Ok(bytes),
                     Err(violation) => break Err(violation),
                 },
                 Ok(None) => break Ok(bytes),
@@ -289,8 +298,8 @@ impl Connection {
         match (self.phase, frame.decode()) {
             (Phase::Draining, _) => {}
             (Phase::Open, Ok(Command::Send(send))) => return self.on_send(&send, frame.payload, run),
-            (Phase::Handshake, Ok(Command::Connect(connect))) => self.on_connect(&connect),
-            (Phase::Handshake, Ok(_)) | (_, Ok(Command::Connect(_))) => return Err(Violation::Handshake),
+            (Phase::Handshake, Ok(command)) => self.on_handshake_command(command)?,
+            (Phase::HandedOver, _) | (_, Ok(Command::Connect(_))) => return Err(Violation::Handshake),
             (Phase::Open, Ok(Command::GetSchema(_) | Command::GetOrCreateSchema(_))) => {
                 self.on_request(Request::Schema(frame.decode_schema_request()?));
             }
@@ -407,6 +416,7 @@ impl Connection {
                     self.check_watcher_permissions();
                 }
                 Event::Verified(verified) => self.on_verified(*verified),
+                Event::Introduced(introduced) => self.on_introduced(*introduced),
                 Event::Refreshed(refreshed) => self.on_refreshed(refreshed.0, refreshed.1),
                 Event::Drain => self.drain(),
                 Event::Abort => self.abort(),

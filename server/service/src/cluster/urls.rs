@@ -99,6 +99,22 @@ impl Urls {
         Some(self.http.as_ref().or(self.https.as_ref())?.split_once("://")?.1)
     }
 
+    /// Returns `true` if a listener serves the binary protocol at `address`, which is a URL or its host and port.
+    pub fn has_binary_address(&self, address: &str) -> bool {
+        // Clients differ in whether they repeat the scheme, and the brackets of an IPv6 address.
+        let normalize = |url: &str| {
+            let authority = url.split_once("://").map_or(url, |(_, authority)| authority);
+            authority.trim_end_matches('/').replace(['[', ']'], "").to_ascii_lowercase()
+        };
+        let address = normalize(address);
+
+        let listeners = std::iter::once(self).chain(self.listeners.values());
+        listeners
+            .flat_map(|urls| [&urls.binary, &urls.binary_tls])
+            .flatten()
+            .any(|url| normalize(url) == address)
+    }
+
     pub(super) fn encode(&self) -> String {
         serde_json::json!(self).to_string()
     }

@@ -47,7 +47,8 @@ fn check_cluster_settings(settings: &Settings, store: Store) -> Result<(), Strin
     let defaults = Settings::default();
     let changed = table::CLUSTER.iter().filter(|setting| setting.show(settings) != setting.show(&defaults));
     let mut names = changed.map(|setting| setting.name);
-    let Some(name) = names.find(|name| store != Store::GivenCluster || *name != "brokerLeaseSeconds") else {
+    let of_broker = ["brokerLeaseSeconds", "clusterRelayEnabled"];
+    let Some(name) = names.find(|name| store != Store::GivenCluster || !of_broker.contains(name)) else {
         return Ok(());
     };
     Err(match (store, name) {

@@ -48,6 +48,8 @@ pub struct StorageSettings {
     pub(super) backup_interval: Duration,
     /// `storageRecoverWithMissingObjects`
     pub(super) recovers_with_missing_objects: bool,
+    /// `clusterRelayEnabled`
+    pub relays: bool,
     /// `brokerLeaseSeconds`
     pub(crate) lease: Duration,
     /// `loadBalancerEnabled`
@@ -79,6 +81,7 @@ impl Default for StorageSettings {
             balances_load: true,
             sheds_load: true,
             recovers_with_missing_objects: false,
+            relays: false,
             lease: Duration::from_secs(5),
         }
     }

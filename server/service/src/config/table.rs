@@ -385,6 +385,7 @@ pub(super) const CLUSTER: &[Setting] = &[
     field!("storageCollectIntervalSeconds", SECONDS.min(1).max(DAY), storage.collect_interval),
     field!("storageBackupIntervalSeconds", SECONDS.max(DAY), storage.backup_interval),
     field!("storageRecoverWithMissingObjects", Flag, storage.recovers_with_missing_objects),
+    field!("clusterRelayEnabled", Flag, storage.relays),
     field!("brokerLeaseSeconds", SECONDS.min(1).max(600), storage.lease),
 ];
 

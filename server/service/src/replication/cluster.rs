@@ -90,18 +90,31 @@ pub struct Address {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) has_tls: bool,
+    /// The host and port of the broker to which this address must relay the connection.
+    pub(super) relay_to: Option<String>,
 }
 
 impl Address {
     fn parse(field: &str, url: &str, has_tls: bool) -> Result<Self, String> {
         let (scheme, default_port) = if has_tls { ("pulsar+ssl", 6651) } else { ("pulsar", 6650) };
-        parse_url(field, url, scheme, default_port).map(|(host, port)| Self { host, port, has_tls })
+        parse_url(field, url, scheme, default_port).map(|(host, port)| Self {
+            host,
+            port,
+            has_tls,
+            relay_to: None,
+        })
     }
 
     /// Returns the address that `response` names, to a lookup that was sent here. It has TLS if this one has.
     pub(super) fn follow(&self, response: &LookupResponse) -> Result<Self, String> {
         match response.outcome() {
-            LookupOutcome::Connect if response.proxy_through_service_url() => Ok(self.clone()),
+            LookupOutcome::Connect if response.proxy_through_service_url() => {
+                // A single server names no owner.
+                let url = if self.has_tls { response.broker_url_tls() } else { response.broker_url() };
+                let owner = url.split_once("://").map(|(_, authority)| authority.to_owned());
+                let relay_to = owner.filter(|owner| *owner != format!("{}:{}", self.host, self.port));
+                Ok(Self { relay_to, ..self.clone() })
+            }
             LookupOutcome::Connect if self.has_tls => {
                 Self::parse("brokerServiceUrlTls", response.broker_url_tls(), true)
             }
@@ -273,7 +286,10 @@ mod tests {
         response.broker_url_tls = Some("pulsar://b:1".to_owned());
         assert!(asked.follow(&response).is_err());
         response.broker_url_tls = Some("pulsar+ssl://b:2".to_owned());
-        assert_eq!(asked.follow(&response), Ok(Address { host: "b".to_owned(), port: 2, has_tls: true }));
+        assert_eq!(
+            asked.follow(&response),
+            Ok(Address { host: "b".to_owned(), port: 2, has_tls: true, relay_to: None })
+        );
     }
 
     #[test]

@@ -22,7 +22,8 @@ use crate::limits::Total;
 use crate::security::Login;
 use crate::transport::Stream;
 
-const CLIENT_VERSION: &str = concat!("Folio replicator ", env!("CARGO_PKG_VERSION"));
+/// The start of a replicator's client version.
+pub const REPLICATOR_NAME: &str = "Folio replicator";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a frame from the destination, which sends no messages.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -117,8 +118,10 @@ impl Link {
         let mut socket = open_socket(settings, cluster, address, &login).await?;
         let mut buffer = BytesMut::new();
 
-        let connect = Command::Connect(command::Connect::new(CLIENT_VERSION, login.proof));
-        write(&mut socket, &frame(&connect)).await?;
+        let version = format!("{REPLICATOR_NAME} {}", env!("CARGO_PKG_VERSION"));
+        let mut connect = command::Connect::new(&version, login.proof);
+        connect.proxy_to_broker_url.clone_from(&address.relay_to);
+        write(&mut socket, &frame(&Command::Connect(connect))).await?;
         let connected = match read(&mut socket, &mut buffer).await? {
             Command::Connected(connected) => connected,
             Command::Error(error) => return Err(error.message),

@@ -31,6 +31,7 @@ use crate::topics::Topics;
 
 pub use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
 pub use self::header::{ENTRY_OVERHEAD_BYTES, StreamHeader};
+pub use self::link::REPLICATOR_NAME;
 pub use self::remotes::{MANAGED, MANAGED_FOR_TOPIC};
 pub(crate) use self::supervisor::Supervisor;
 

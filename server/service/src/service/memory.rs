@@ -78,6 +78,12 @@ impl Service {
         self.admit(Holder::Connection { has_tls }, self.connections.try_add_one(max), max)
     }
 
+    /// Admits the second connection of a client that is relayed to another broker.
+    pub fn admit_relay(&self, has_tls: bool) -> Result<Admitted, Refusal> {
+        let max = self.limits.max_connections;
+        self.admit(Holder::Relay { has_tls }, self.connections.try_add_one(max), max)
+    }
+
     /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for everything else.
     ///
     /// It has not authenticated, so it must not bring the broker to the level at which subscriptions pause.

@@ -3,9 +3,11 @@
 //! The broker that receives a client's request authorizes it. Its calls to other brokers carry a
 //! [signature] instead of the client's token, so no client can make them.
 
+mod departures;
 mod http;
 mod links;
 mod receive;
+pub mod relay;
 mod signature;
 
 use std::collections::BTreeMap;
@@ -23,7 +25,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::departures::Departures;
 use self::links::Links;
+use self::relay::Relaying;
 use self::signature::Signatures;
 use super::Service;
 use super::exclusion::Scope;
@@ -132,6 +136,8 @@ pub struct Peers {
     context: watch::Sender<Option<(Handle, Weak<Service>)>>,
     signatures: Signatures,
     links: Links,
+    departures: Departures,
+    relaying: Relaying,
     /// Held while this broker waits to remove a marker that may have been abandoned.
     pub(super) removing_marker: tokio::sync::Mutex<()>,
 }
@@ -142,8 +148,8 @@ fn stopping() -> Refusal {
 
 impl Peers {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
-        let (context, signatures, links, removing_marker) = Default::default();
-        Self { topics, context, signatures, links, removing_marker }
+        let (context, signatures, links, departures, relaying, removing_marker) = Default::default();
+        Self { topics, context, signatures, links, departures, relaying, removing_marker }
     }
 
     /// Makes the current runtime run the calls that `service` makes to other brokers.

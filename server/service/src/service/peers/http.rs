@@ -8,7 +8,7 @@ use folio_wire::protocol::command::ErrorCode;
 use http::request::Builder;
 use http::{Method, Request, StatusCode, Uri, header};
 use serde_json::Value;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::links::Reservation;
 use super::{Call, Outcome, Peers};
@@ -22,8 +22,6 @@ pub const PEER_ROUTE: &str = "/folio/v1/peer";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval at which a caller checks that a silent broker is still a member.
-const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REPLY_BYTES: usize = 256 << 20;
 
 /// Returns the HTTPS URL if TLS is preferred or is the only choice, and otherwise the HTTP URL.
@@ -54,19 +52,11 @@ fn failure(status: StatusCode, body: &[u8]) -> Outcome {
 impl Peers {
     /// Sends `call` once, and returns exactly `count` outcomes.
     pub(super) async fn call(&self, urls: &Urls, call: &Call, count: usize) -> Vec<Outcome> {
-        let has_left = async {
-            loop {
-                sleep(MEMBERSHIP_INTERVAL).await;
-                if self.topics.member.other_brokers().await.is_ok_and(|brokers| !brokers.contains(urls)) {
-                    break;
-                }
-            }
-        };
         let response = tokio::select! {
             response = timeout(CALL_TIMEOUT, self.exchange(urls, call)) => {
                 response.unwrap_or_else(|elapsed| Err(elapsed.into()))
             }
-            () = has_left => Err("it has left the cluster".into()),
+            () = self.departure(urls) => Err("it has left the cluster".into()),
         };
         let outcome = match response {
             Ok((StatusCode::OK, body)) => {
