@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
-use super::{Admin, Failure, Placement, TopicPath, origin, placement, produce, unread, websocket};
+use super::{Admin, Failure, Placement, TopicPath, forward, origin, placement, produce, unread, websocket};
 
 pub(super) const MAX_HEAD_BYTES: usize = 64 << 10;
 const MAX_BODY_BYTES: usize = 64 << 10;
@@ -227,7 +227,7 @@ async fn take_turn(turns: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Failu
     })
 }
 
-/// Guards a route that needs `access`, and redirects the requests that another broker must serve.
+/// Guards a route that needs `access`, and passes on the requests that another broker must serve.
 pub(super) async fn guard(
     State((admin, access, placement)): State<(Admin, Access, Placement)>,
     parameters: RawPathParams,
@@ -280,6 +280,7 @@ async fn run(
     next: Next,
 ) -> Result<Response, Failure> {
     let (mut head, body) = request.into_parts();
+    forward::restore(service, &mut head).await?;
     if websocket::is_endpoint(&head) {
         websocket::move_token_to_header(&mut head);
         origin::check_websocket(service, &head.headers)?;
@@ -344,8 +345,8 @@ async fn run(
         }
         None => {}
     }
-    if let Some(redirect) = placement::redirect(service, placement, &head).await? {
-        return Ok(redirect);
+    if let Some(response) = placement::pass_to_owner(service, placement, &head, &body).await? {
+        return Ok(response);
     }
 
     // Calls between brokers are not limited, so one propagation cannot cause another.

@@ -5,6 +5,7 @@ mod bundles;
 mod clusters;
 mod console;
 mod failure;
+mod forward;
 mod guard;
 mod messages;
 mod monitoring;

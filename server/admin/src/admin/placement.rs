@@ -1,8 +1,10 @@
-//! Redirects a request about a topic to the broker that owns the topic.
+//! Redirects or forwards a request about a topic to the broker that owns the topic.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
+use axum::body::Bytes;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -10,9 +12,16 @@ use folio_service::cluster::{Owner, Urls};
 use folio_service::names::TopicName;
 use folio_service::service::Service;
 use folio_service::transport::Client;
+use folio_wire::protocol::command::ErrorCode;
 use percent_encoding::percent_decode_str;
+use tokio::time::{Instant, sleep};
 
 use super::Failure;
+use super::forward::{Forwarded, Forwarder};
+
+/// How long forwarding is repeated while the topic moves or its owner is unreachable.
+const RETRY_TIME: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Which broker of a cluster serves a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,11 +71,12 @@ pub(super) fn location(owner: &Urls, has_tls: bool, host: Option<&str>, uri: &Ur
     })
 }
 
-/// Returns a redirect if another broker must serve `request`.
-pub(super) async fn redirect(
-    service: &Service,
+/// Returns a redirect, or the owner's response, if another broker must serve `request`.
+pub(super) async fn pass_to_owner(
+    service: &Arc<Service>,
     placement: Placement,
     request: &Parts,
+    body: &Bytes,
 ) -> Result<Option<Response>, Failure> {
     if service.member.is_single() || !matches!(placement, Placement::Owner | Placement::Creator) {
         return Ok(None);
@@ -79,7 +89,17 @@ pub(super) async fn redirect(
     if placement == Placement::Owner && service.existing_partitions(&name).await?.is_none() {
         return Ok(None);
     }
+
+    let is_forwarded = request.extensions.get::<Forwarded>().is_some();
+    if service.settings.storage.relays && !is_forwarded {
+        return Box::pin(forward(service, &name, request, body)).await;
+    }
     let Owner::Other(owner) = service.member.owner(&name).await? else { return Ok(None) };
+    if is_forwarded {
+        // The first broker asks for the owner again, so a request cannot travel in a circle.
+        return Err(Failure::new(StatusCode::MISDIRECTED_REQUEST, format!("another broker owns {name}")));
+    }
+
     let client = request.extensions.get::<Arc<Client>>();
     let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let location = location(&owner, client.is_none_or(|client| client.has_tls), host, &request.uri).map_err(
@@ -87,6 +107,39 @@ pub(super) async fn redirect(
     )?;
     let reason = Json(serde_json::json!({ "reason": format!("another broker owns {name}; see {location}") }));
     Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)], reason).into_response()))
+}
+
+/// Returns the response of the owner of `name`, or `None` if that turns out to be this broker.
+async fn forward(
+    service: &Arc<Service>,
+    name: &TopicName,
+    request: &Parts,
+    body: &Bytes,
+) -> Result<Option<Response>, Failure> {
+    let deadline = Instant::now() + RETRY_TIME;
+    loop {
+        let Owner::Other(owner) = service.member.owner(name).await? else { return Ok(None) };
+        let (cause, can_retry) = match Forwarder::open(service, &owner, request).await {
+            Err(refusal) => (refusal.message, refusal.code == ErrorCode::ServiceNotReady),
+            Ok(forwarder) => match forwarder.send(body.clone()).await {
+                Ok(response) if response.status() != StatusCode::MISDIRECTED_REQUEST => {
+                    return Ok(Some(response));
+                }
+                Ok(_) => ("the topic has moved".to_owned(), true),
+                // A change such as skipping messages must not be applied twice.
+                Err(error) => {
+                    (format!("{error}; it may have performed the request"), request.method.is_safe())
+                }
+            },
+        };
+
+        if !can_retry || Instant::now() >= deadline {
+            let broker = owner.id().unwrap_or_default();
+            let reason = format!("cannot forward the request to {broker}, which owns {name}: {cause}");
+            return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason));
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 #[cfg(test)]
