@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use folio_wire::message;
-use folio_wire::protocol::command::LookupOutcome;
+use folio_wire::protocol::command::{ErrorCode, LookupOutcome};
 use folio_wire::protocol::{Command, command};
 use tokio::time::{Instant, sleep};
 
@@ -133,19 +133,22 @@ impl Client {
         let deadline = Instant::now() + self.options.timeouts.request.min(MAX_FAILOVER_TIME);
         loop {
             let service = Connection::open(&self.address, None, &self.options).await?;
-            match self.look_up(service, topic).await {
-                Err(Error::Connect { cause, .. })
-                    if cause.kind() == ErrorKind::ConnectionRefused && Instant::now() < deadline =>
-                {
-                    sleep(LOOKUP_PAUSE).await;
-                }
-                result => return result,
+            if let Some(connection) = self.look_up(service, topic, deadline).await? {
+                return Ok(connection);
             }
+            sleep(LOOKUP_PAUSE).await;
         }
     }
 
     /// Looks `topic` up through `connection`, follows redirects, and connects to the resulting broker.
-    async fn look_up(&self, mut connection: Connection, topic: &str) -> Result<Connection, Error> {
+    ///
+    /// Returns `None` if that broker is down, and `deadline` has not passed.
+    async fn look_up(
+        &self,
+        mut connection: Connection,
+        topic: &str,
+        deadline: Instant,
+    ) -> Result<Option<Connection>, Error> {
         // The address to connect to, and the broker that it should forward to.
         let mut route = (self.address.clone(), None);
         let mut authoritative = Some(false);
@@ -182,11 +185,16 @@ impl Client {
                 (broker, None)
             };
             if next != route {
-                connection = Connection::open(&next.0, next.1.as_ref(), &self.options).await?;
+                connection = match Connection::open(&next.0, next.1.as_ref(), &self.options).await {
+                    Err(error) if is_down(&error, next.1.is_some()) && Instant::now() < deadline => {
+                        return Ok(None);
+                    }
+                    opened => opened?,
+                };
                 route = next;
             }
             if reply.outcome() == LookupOutcome::Connect {
-                return Ok(connection);
+                return Ok(Some(connection));
             }
             authoritative = Some(reply.authoritative());
         }
@@ -195,6 +203,15 @@ impl Client {
 
     fn violation(&self, problem: String) -> Error {
         Error::Protocol { address: self.address.to_string(), problem }
+    }
+}
+
+/// Returns `true` if a broker has refused the connection, or if the proxy in front of it cannot reach it.
+fn is_down(error: &Error, is_proxied: bool) -> bool {
+    match error {
+        Error::Connect { cause, .. } => cause.kind() == ErrorKind::ConnectionRefused,
+        Error::Server { code, .. } => is_proxied && *code == ErrorCode::ServiceNotReady,
+        _ => false,
     }
 }
 

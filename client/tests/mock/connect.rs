@@ -59,6 +59,20 @@ async fn proxied_lookup_connects_to_the_service_url_again() {
 }
 
 #[tokio::test]
+async fn lookup_is_repeated_while_the_proxy_cannot_reach_the_broker() {
+    let (proxy, broker) = (Mock::bind().await, Mock::bind().await);
+    let (producer, ()) = join!(proxy.client().producer("orders").create(), async {
+        proxy.accept().await.0.answer_lookup(LookupOutcome::Connect, &broker.url(), true).await;
+        let error = message!(command::Error { error: ErrorCode::ServiceNotReady.into() });
+        proxy.accept_silently().await.0.write(Command::Error(error)).await;
+
+        proxy.accept().await.0.answer_lookup(LookupOutcome::Connect, &broker.url(), true).await;
+        proxy.accept().await.0.accept_producer().await;
+    });
+    producer.unwrap();
+}
+
+#[tokio::test]
 async fn endless_redirects_are_an_error() {
     let mock = Mock::bind().await;
     let (producer, _peer) = join!(mock.client().producer("orders").create(), async {
