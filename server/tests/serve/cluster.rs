@@ -3,6 +3,7 @@
 mod admin;
 mod flow;
 mod ownership;
+pub(crate) mod relay;
 mod replication;
 mod settings;
 mod shared;

@@ -41,6 +41,7 @@ mod process;
 mod properties;
 mod proxies;
 mod publishing;
+mod relay;
 mod replication;
 mod settings;
 mod shedding;
@@ -137,6 +138,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
 /// On a cluster, these replace the operations on a data directory.
 const CLUSTER_OPERATIONS: &[(&str, usize, Operation)] = &[
     ("move bundle", 8, cluster::move_bundle),
+    ("publish and read through a relay", 8, relay::publish_and_read),
     ("fail over", 3, cluster::fail_over),
     ("fail over at a full budget", 2, memory::fail_over_while_exhausted),
     ("repair cluster", 2, disasters::repair),

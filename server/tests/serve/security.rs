@@ -12,6 +12,7 @@ mod passwords;
 mod proxies;
 pub(crate) mod ranges;
 mod refusals;
+mod relay;
 mod resources;
 mod shared_state;
 mod tls;

@@ -56,14 +56,14 @@ fn get(server: &Server, path: &str) -> Value {
 }
 
 /// Returns the value of the first sample that starts with `start`.
-fn metric(server: &Server, start: &str) -> Option<String> {
+pub(super) fn metric(server: &Server, start: &str) -> Option<String> {
     let metrics = send(server.http_address(), "GET", "/metrics", "", "");
     assert_eq!(metrics.status, 200);
     Some(metrics.body.lines().find(|line| line.starts_with(start))?.rsplit_once(' ')?.1.to_owned())
 }
 
 /// Waits until all brokers know each other, so that no topic moves after it has been assigned.
-fn settled(brokers: Brokers) -> Brokers {
+pub(super) fn settled(brokers: Brokers) -> Brokers {
     let count = brokers.running().count().to_string();
     for (_, server) in brokers.running() {
         wait_until("the broker knows the others", || {

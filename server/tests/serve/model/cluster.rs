@@ -22,24 +22,27 @@ pub(super) fn variable(name: &str) -> String {
 
 pub(super) struct Cluster {
     pub(super) prefix: String,
+    /// Whether the brokers relay connections, and forward admin requests instead of redirecting them.
+    pub(super) relays: bool,
     /// `None` from a failover until all brokers are restarted.
     pub(super) peer: Option<Process>,
 }
 
 impl Cluster {
     pub(super) fn new(seed: u64) -> Self {
-        Self { prefix: format!("model-{}-{seed}", std::process::id()), peer: None }
+        Self { prefix: format!("model-{}-{seed}", std::process::id()), relays: seed % 3 != 2, peer: None }
     }
 
     pub(super) fn url(&self) -> String {
         format!("s3://{}/{}", variable("FOLIO_BUCKET"), self.prefix)
     }
 
-    pub(super) fn settings(&self) -> [String; 7] {
+    pub(super) fn settings(&self) -> [String; 8] {
         [
             format!("storageUrl={}", self.url()),
             format!("etcdEndpoints={}", variable("FOLIO_ETCD")),
             format!("etcdPrefix=/{}", self.prefix),
+            format!("clusterRelayEnabled={}", self.relays),
             "brokerLeaseSeconds=3".to_owned(),
             "storageFlushIntervalMillis=2".to_owned(),
             "storageCollectIntervalSeconds=1".to_owned(),

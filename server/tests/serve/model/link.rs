@@ -98,7 +98,11 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn connect(address: SocketAddr) -> Self {
-        Self { client: Client::connect(address), events: VecDeque::new() }
+        Self::new(Client::connect(address))
+    }
+
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, events: VecDeque::new() }
     }
 
     pub(super) fn send(&mut self, command: &Command) {

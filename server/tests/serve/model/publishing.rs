@@ -223,7 +223,7 @@ pub(super) fn publish_over_quota(world: &mut World) -> Option<()> {
     Some(())
 }
 
-fn close_producer(world: &mut World, log: &str) -> Option<()> {
+pub(super) fn close_producer(world: &mut World, log: &str) -> Option<()> {
     let mut producer = world.producers.remove(log)?;
     world.note(format_args!("close the producer of {log}"));
     producer

@@ -83,7 +83,11 @@ impl Authority {
     }
 
     /// Connects with the certificate of a name from an authority, or without one.
-    fn open(&self, address: SocketAddr, identity: Identity<'_>) -> StreamOwned<ClientConnection, TcpStream> {
+    pub(super) fn open(
+        &self,
+        address: SocketAddr,
+        identity: Identity<'_>,
+    ) -> StreamOwned<ClientConnection, TcpStream> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -126,7 +130,7 @@ impl Authority {
     }
 }
 
-type Identity<'a> = Option<(&'a Authority, &'a str)>;
+pub(super) type Identity<'a> = Option<(&'a Authority, &'a str)>;
 
 #[test]
 fn a_trusted_certificate_gives_the_role_in_its_common_name() {

@@ -63,7 +63,7 @@ fn read(stream: &mut TlsStream) -> (Command, Vec<u8>) {
     (frame.decode().unwrap(), frame.payload.to_vec())
 }
 
-fn request(stream: &mut TlsStream, bytes: &[u8]) -> Command {
+pub(super) fn request(stream: &mut TlsStream, bytes: &[u8]) -> Command {
     stream.write_all(bytes).unwrap();
     stream.flush().unwrap();
     read(stream).0

@@ -1,6 +1,6 @@
 """Gives each broker a network namespace, and drops or throttles its packets.
 
-The tests run in a namespace that `ci/cluster network` has created. It has the servers and the clients, and routes
+The tests run in a namespace that `ci/cluster` has created. It has the servers and the clients, and routes
 between the brokers.
 """
 
@@ -50,7 +50,7 @@ def _host(number: int) -> Iterator[Host]:
 @contextmanager
 def separate_hosts(count: int) -> Iterator[list[Host]]:
     """Creates namespaces for the duration of a `with` block."""
-    assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this with `ci/cluster network`"
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this with `ci/cluster`"
     assert os.environ["FOLIO_SERVERS_HOST"].startswith("10.77.")
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1", encoding="ascii")
     with ExitStack() as stack:
@@ -70,6 +70,22 @@ def dropping(hosts: list[Host], ports: str = "1-65535") -> Iterator[None]:
         yield
     finally:
         _run("nft delete table ip faults")
+
+
+@contextmanager
+def hiding(hosts: list[Host]) -> Iterator[None]:
+    """Keeps the clients from connecting to hosts, for the duration of a `with` block. Other hosts still can."""
+    addresses = ", ".join(host.address for host in hosts)
+    rules = f"""table ip hidden {{
+        chain sent {{
+            type filter hook output priority 0; ip daddr {{ {addresses} }} tcp flags & (syn | ack) == syn drop;
+        }}
+    }}"""
+    subprocess.run(["nft", "--file", "-"], input=rules, text=True, check=True)
+    try:
+        yield
+    finally:
+        _run("nft delete table ip hidden")
 
 
 def throttle(host: Host, megabits: int, *, upload: bool) -> None:
