@@ -61,10 +61,15 @@ impl World {
         if self.peer().is_none() {
             return Some(self.server.address());
         }
+        Self::look_up(self.server.address(), topic)
+    }
+
+    /// Asks `broker` for the owner of `topic`.
+    fn look_up(broker: SocketAddr, topic: &str) -> Option<SocketAddr> {
         let (lookup, mut url) =
             (Command::Lookup(message!(command::Lookup { topic: topic.to_owned() })), None);
         wait_until("the lookup is answered", || {
-            let response = Link::connect(self.server.address()).request(&lookup);
+            let response = Link::connect(broker).request(&lookup);
             let Command::LookupResponse(found) = response else { panic!("{response:?}") };
             url.clone_from(&found.broker_url);
             found.error != Some(ErrorCode::ServiceNotReady.into())
@@ -121,12 +126,19 @@ pub(super) fn move_bundle(world: &mut World) -> Option<()> {
 /// Stops or kills one broker. The other takes its topics over, and keeps its own clients.
 pub(super) fn fail_over(world: &mut World) -> Option<()> {
     let peer = world.cluster.as_mut()?.peer.as_mut()?;
+    // The other broker refuses connections while its memory budget is exhausted.
+    let asked = peer.address();
     if world.random.one_in(2) {
         std::mem::swap(peer, &mut world.server);
     }
     let (address, is_clean) = (peer.address(), world.random.one_in(3));
-    let logs: BTreeSet<_> =
-        world.model.logs.keys().filter(|log| world.owner(log) == address).cloned().collect();
+    let logs: BTreeSet<_> = world
+        .model
+        .logs
+        .keys()
+        .filter(|log| World::look_up(asked, log).unwrap() == address)
+        .cloned()
+        .collect();
     world.note(format_args!("{} the broker of {logs:?}", if is_clean { "stop" } else { "kill" }));
     let mut peer = world.cluster.as_mut()?.peer.take()?;
     let consumers: Vec<_> = world.consumers.extract_if(.., |consumer| logs.contains(&consumer.log)).collect();
