@@ -106,6 +106,7 @@ mod error;
 mod memory;
 mod options;
 mod publish;
+mod publish_time;
 mod replicate;
 mod snapshot;
 mod stall;
@@ -135,9 +136,10 @@ pub use error::{
 };
 pub use memory::{MemoryReservation, MemoryUsage};
 pub use options::{
-    BacklogQuota, BacklogQuotaPolicy, BrokerOptions, CompactionOptions, ConsumerOptions, Deduplication,
-    DelayedDelivery, DispatchRate, InitialPosition, KeyOf, KeyShared, PayloadFormat, PublishRate,
-    RemoteOptions, SubscriptionOptions, SubscriptionType, TopicOptions, TopicPolicies, TransactionOptions,
+    BacklogAgeQuota, BacklogQuota, BacklogQuotaPolicy, BrokerOptions, CompactionOptions, ConsumerOptions,
+    Deduplication, DelayedDelivery, DispatchRate, InitialPosition, KeyOf, KeyShared, PayloadFormat,
+    PublishRate, RemoteOptions, SubscriptionOptions, SubscriptionType, TopicOptions, TopicPolicies,
+    TransactionOptions,
 };
 pub use publish::{
     AccessMode, Backpressure, PendingPublish, Producer, ProducerListener, ProducerOptions, Publish,

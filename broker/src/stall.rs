@@ -5,7 +5,7 @@ use std::time::Duration;
 use folio_ledger::{AppendError, Position, ReadError};
 use folio_sync::time::Instant;
 
-use crate::options::{BacklogQuota, DispatchRate, PublishRate};
+use crate::options::{BacklogAgeQuota, BacklogQuota, DispatchRate, PublishRate};
 
 /// How long a wait that also occurs in healthy traffic must last to count as a stall.
 pub(crate) const STALL_AFTER: Duration = Duration::from_secs(2);
@@ -122,4 +122,7 @@ pub enum StallCause {
     /// The remote has acknowledged none of the entries in flight for `elapsed`.
     #[non_exhaustive]
     RemoteUnresponsive { elapsed: Duration },
+    /// The `subscription` with the oldest backlog exceeds the `quota`.
+    #[non_exhaustive]
+    BacklogAgeQuota { quota: BacklogAgeQuota, subscription: String },
 }

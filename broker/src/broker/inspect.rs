@@ -7,9 +7,11 @@ use super::Broker;
 use super::catalog::is_topic;
 use crate::backlog::{self, CursorKind};
 use crate::error::Error;
-use crate::options::BacklogQuota;
+use crate::options::{BacklogAgeQuota, BacklogQuota};
+use crate::publish_time;
 use crate::replicate::{Progress, RemoteState, RemoteStatus};
 use crate::stall::StallCause;
+use crate::subscription::Subscription;
 use crate::topic::Topic;
 use crate::util::StdArc;
 
@@ -41,6 +43,39 @@ impl Topic {
     /// Returns the backlog quota in effect, whether it is the topic's own, inherited or the default.
     pub fn backlog_quota(&self) -> Option<BacklogQuota> {
         self.0.publisher.backlog_quota()
+    }
+
+    /// Returns the quota on the age of backlogs that is in effect.
+    pub fn backlog_age_quota(&self) -> Option<BacklogAgeQuota> {
+        self.0.publisher.age_limit().map(|limit| limit.quota)
+    }
+
+    /// Reads the publish time of the first message from `position` on, in milliseconds since the Unix epoch.
+    ///
+    /// Returns `None` if there is no such message, or if it cannot be read.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn publish_time_at(&self, position: Position) -> Option<u64> {
+        publish_time::read(self.ledger(), position).await
+    }
+
+    /// Counts the runs of entries that one of this topic's subscriptions has acknowledged out of order.
+    ///
+    /// This tests up to `max_entries` entries one by one, from the first unacknowledged one on.
+    pub fn acknowledged_ranges(&self, subscription: &Subscription, max_entries: u64) -> u64 {
+        let ledger = self.ledger();
+        let mut position = subscription.first_unacked();
+        let mut ranges = 0;
+        let mut was_acked = false;
+
+        for _ in 0..ledger.entries_between(position, Position::LATEST).min(max_entries) {
+            let is_acked = subscription.is_acked_out_of_order(position);
+            ranges += u64::from(is_acked && !was_acked);
+            was_acked = is_acked;
+            position = ledger.valid_from(position.next());
+        }
+        ranges
     }
 
     /// Returns why the topic pauses, holds or refuses its producers. The list is empty if it does not.
@@ -95,5 +130,13 @@ impl Broker {
             return Ok(None);
         }
         Ok(self.0.context.factory.summary(name).await?.map(StoredTopic::new))
+    }
+
+    /// Like [`Topic::publish_time_at`], for the position of a cursor of a [`StoredTopic`]. Opens no topic.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn stored_publish_time(&self, position: Position) -> Option<u64> {
+        publish_time::read_stored(&*self.0.context.factory.parts().log, position).await
     }
 }

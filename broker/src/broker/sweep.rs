@@ -1,5 +1,7 @@
 //! Opens the stored topics whose messages have passed their TTL or retention time, so that those are deleted.
 //!
+//! A quota that evicts by age counts as a TTL here.
+//!
 //! Space is freed one ledger at a time, so a topic is due when the close time of one of its ledgers, plus the
 //! TTL or the retention time, has passed since the previous sweep. After a start, after a change of policies and
 //! once a day, all past deadlines count, so nearly every topic can be due at once. A due topic is therefore skipped
@@ -249,7 +251,7 @@ impl Broker {
     }
 
     fn limits_of(&self, stored: &StoredLedger) -> Limits {
-        Limits::of(stored, &self.topic_defaults(&stored.name).topic)
+        Limits::of(stored, &self.topic_defaults(&stored.name))
     }
 
     /// Opens and maintains the next due topics, one at a time, and then ends the run.

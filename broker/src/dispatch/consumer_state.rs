@@ -13,7 +13,7 @@ use super::shared::ConsumerIndex;
 use crate::consumer::{Batch, BatchAcks, Consumer, WriteStatus};
 use crate::options::{ConsumerOptions, SubscriptionType};
 
-/// The value of `progress_at` after an acknowledgement whose time is not known.
+/// The value of `progress_at` and `acked_at_ms` after an acknowledgement whose time is not known.
 const UNTIMED: u64 = u64::MAX;
 
 /// The callbacks, permits and status of a consumer that has joined a subscription.
@@ -47,6 +47,8 @@ pub(crate) struct ConsumerState {
     progress_at: Counter,
     /// The time of the first delivery since the last acknowledgement, or 0 if there has been none.
     holding_since: Counter,
+    /// When the consumer last acknowledged anything, in milliseconds since the Unix epoch, or 0.
+    acked_at_ms: Counter,
     /// Whether the subscription is Shared or `Key_Shared`.
     pub(crate) is_shared: bool,
     /// Whether the consumer reads the compacted snapshot.
@@ -90,6 +92,7 @@ impl ConsumerState {
             blocked: Counter::default(),
             progress_at: Counter::default(),
             holding_since: Counter::default(),
+            acked_at_ms: Counter::default(),
             is_shared: kind.is_shared(),
             is_compacted,
             key_filter: OnceLock::new(),
@@ -176,7 +179,19 @@ impl ConsumerState {
     #[inline]
     pub(crate) fn note_ack(&self) {
         self.progress_at.set(UNTIMED);
+        self.acked_at_ms.set(UNTIMED);
         self.holding_since.set(0);
+    }
+
+    /// Returns the time of the last acknowledgement. One that has not been dated yet gets the time `now_ms`.
+    pub(crate) fn date_ack(&self, now_ms: u64) -> u64 {
+        match self.acked_at_ms.get() {
+            UNTIMED => {
+                self.acked_at_ms.set(now_ms);
+                now_ms
+            }
+            acked_at_ms => acked_at_ms,
+        }
     }
 
     /// Returns a lower bound on the time since the consumer last made progress.

@@ -9,6 +9,7 @@ use folio_sync::unwind::drop_all;
 use super::{DispatchState, subscription_event};
 use crate::consumer::Message;
 use crate::delivery_limits::Expiry;
+use crate::util::time::unix_millis;
 
 /// The minimum time between two log events about entries that a dispatcher expired.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -75,6 +76,9 @@ impl DispatchState {
         let before_due = before_due.min(entries);
         self.counters.expired.add(entries);
         self.counters.expired_before_due.add(before_due);
+        if entries > 0 {
+            self.counters.expired_at_ms.set(unix_millis(&*self.clock));
+        }
         let mut log = self.expiry_log.lock();
         log.entries += entries;
         log.before_due += before_due;

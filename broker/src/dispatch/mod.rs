@@ -49,6 +49,7 @@
 //!   closed, the consumers get a read error instead.
 
 mod ack_gate;
+mod advance;
 mod batches;
 mod consumer_state;
 mod expiry;

@@ -8,6 +8,7 @@ use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Counter, Executor, Mutex, OnceLock};
 
 use super::ConsumerState;
+use super::advance::CursorSample;
 use super::expiry::ExpiryLog;
 use super::holds::{HoldEvents, Holds, Returned};
 use super::membership::Membership;
@@ -48,6 +49,8 @@ pub(crate) struct DispatchCounters {
     pub(crate) expired: Counter,
     /// Those of `expired` whose delivery delay was longer than the TTL.
     pub(crate) expired_before_due: Counter,
+    /// When entries last expired, in milliseconds since the Unix epoch, or 0.
+    pub(crate) expired_at_ms: Counter,
     /// Entries dropped by the backlog quota.
     pub(crate) dropped: Counter,
     /// Entries currently waiting for their delivery time.
@@ -126,6 +129,8 @@ pub(crate) struct DispatchState {
     /// Locked only to add events or to take them all.
     pub(super) events: Mutex<ConsumerEvents>,
     pub(super) expiry_log: Mutex<ExpiryLog>,
+    /// Lock order: this, then the locks of the cursor.
+    pub(super) cursor_sample: Mutex<CursorSample>,
     pub(super) compacted: OnceLock<Box<Mutex<Tracking>>>,
     pub(super) holds: OnceLock<Box<Mutex<Holds>>>,
     pub(super) stall_notes: OnceLock<Box<Mutex<StallNotes>>>,
@@ -168,6 +173,7 @@ impl DispatchState {
         Self {
             topic,
             subscription,
+            cursor_sample: Mutex::new(CursorSample::of(&cursor)),
             cursor,
             format,
             delivery_limits,

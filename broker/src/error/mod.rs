@@ -396,8 +396,8 @@ pub enum OptionsError {
     Nothing,
     /// A setting needs message metadata, but the topic has [raw](crate::PayloadFormat::Raw) payloads.
     #[error(
-        "`deduplication`, `message_ttl`, `max_delay` and `compaction_threshold` need message metadata, which raw \
-         payloads lack; set `contents` to `PayloadFormat::Entries`"
+        "`deduplication`, `message_ttl`, `backlog_age_quota`, `max_delay` and `compaction_threshold` need message \
+         metadata, which raw payloads lack; set `contents` to `PayloadFormat::Entries`"
     )]
     RawContents,
     /// The named setting cannot be changed on a running broker.

@@ -14,6 +14,7 @@ use folio_ledger::storage::Capabilities;
 use folio_ledger::{LedgerOptions, Policy};
 
 use crate::error::OptionsError;
+use crate::util::time::millis;
 
 pub use self::compaction::CompactionOptions;
 pub use self::delivery::DelayedDelivery;
@@ -106,6 +107,31 @@ pub struct BacklogQuota {
     pub bytes: u64,
     /// The policy to apply when the quota is exceeded.
     pub then: BacklogQuotaPolicy,
+}
+
+/// A limit on the age of each durable subscription's first unacknowledged message.
+///
+/// The age runs from the publish time that the producer has set. It is checked at intervals of a tenth of the
+/// limit, but of at least a second and at most a minute. Messages that open transactions withhold do not count.
+/// Set the quota with [`TopicPolicies::backlog_age_quota()`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BacklogAgeQuota {
+    age_ms: u64,
+    /// The policy to apply when the quota is exceeded.
+    pub then: BacklogQuotaPolicy,
+}
+
+impl BacklogAgeQuota {
+    /// Creates a quota that applies `then` to a backlog that is older than `age`. `Duration::MAX` means no limit.
+    pub fn new(age: Duration, then: BacklogQuotaPolicy) -> Self {
+        Self { age_ms: millis(age), then }
+    }
+
+    /// Returns the maximum age, in whole milliseconds.
+    pub fn age(&self) -> Duration {
+        if self.age_ms == u64::MAX { Duration::MAX } else { Duration::from_millis(self.age_ms) }
+    }
 }
 
 /// Settings of a topic. [`TopicPolicies`] override some of them for one topic, even while it is open.

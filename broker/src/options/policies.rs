@@ -5,8 +5,8 @@ use std::time::Duration;
 use folio_ledger::Properties;
 
 use super::{
-    BacklogQuota, BacklogQuotaPolicy, DelayedDelivery, DispatchRate, DispatchRates, PayloadFormat,
-    PublishRate, TopicOptions,
+    BacklogAgeQuota, BacklogQuota, BacklogQuotaPolicy, DelayedDelivery, DispatchRate, DispatchRates,
+    PayloadFormat, PublishRate, TopicOptions,
 };
 use crate::error::OptionsError;
 use crate::util::time::millis;
@@ -17,10 +17,11 @@ use crate::util::time::millis;
 pub(crate) const POLICIES_PROPERTY: &str = "folio.policies";
 
 /// The name of each policy that this release knows, and how many of its fields it knows.
-const KNOWN_FIELDS: [(&str, usize); 7] = [
+const KNOWN_FIELDS: [(&str, usize); 8] = [
     ("retention", 2),
     ("ttl", 1),
     ("quota", 2),
+    ("age_quota", 2),
     ("deduplication", 1),
     ("rate", 2),
     ("dispatch", 3),
@@ -62,6 +63,8 @@ pub struct TopicPolicies {
     pub message_ttl: Option<Duration>,
     /// Overrides [`TopicOptions::backlog_quota`].
     pub backlog_quota: Option<BacklogQuota>,
+    /// The limit on the age of each backlog, which applies beside that on its size. There is none by default.
+    pub backlog_age_quota: Option<BacklogAgeQuota>,
     /// Whether [`TopicOptions::deduplication`] is enabled.
     pub deduplication: Option<bool>,
     /// Overrides [`TopicOptions::publish_rate`].
@@ -110,6 +113,11 @@ impl TopicPolicies {
     /// Limits the backlog of each durable subscription to `bytes`.
     pub fn backlog_quota(self, bytes: u64, policy: BacklogQuotaPolicy) -> Self {
         Self { backlog_quota: Some(BacklogQuota { bytes, then: policy }), ..self }
+    }
+
+    /// Limits the [age](BacklogAgeQuota) of each durable subscription's backlog.
+    pub fn backlog_age_quota(self, age: Duration, policy: BacklogQuotaPolicy) -> Self {
+        Self { backlog_age_quota: Some(BacklogAgeQuota::new(age, policy)), ..self }
     }
 
     /// Enables or disables deduplication. It uses the broker's deduplication settings, or else the defaults.
@@ -161,6 +169,7 @@ impl TopicPolicies {
             retention: self.retention.or(fallback.retention),
             message_ttl: self.message_ttl.or(fallback.message_ttl),
             backlog_quota: self.backlog_quota.or(fallback.backlog_quota),
+            backlog_age_quota: self.backlog_age_quota.or(fallback.backlog_age_quota),
             deduplication: self.deduplication.or(fallback.deduplication),
             publish_rate: self.publish_rate.or(fallback.publish_rate),
             dispatch_rate: self.dispatch_rate.or(fallback.dispatch_rate),
@@ -183,9 +192,16 @@ impl TopicPolicies {
         }
     }
 
+    /// Returns the age quota, unless it is unlimited or payloads of `format` have no publish time.
+    pub(crate) fn age_quota(&self, format: PayloadFormat) -> Option<BacklogAgeQuota> {
+        self.backlog_age_quota
+            .filter(|quota| format == PayloadFormat::Entries && finite(quota.age()).is_some())
+    }
+
     /// Fails if a policy cannot be enforced on payloads of `format`.
     pub(crate) fn validate(&self, format: PayloadFormat) -> Result<(), OptionsError> {
         let needs_metadata = self.message_ttl.and_then(finite).is_some()
+            || self.age_quota(PayloadFormat::Entries).is_some()
             || self.deduplication == Some(true)
             || self.compaction_threshold > Some(0)
             || self.delayed_delivery.is_some_and(|delayed| delayed.max_delay.is_some());
@@ -216,13 +232,15 @@ impl TopicPolicies {
     ///
     /// The unknown fields of a policy are removed only together with the policy.
     pub(crate) fn encode(&self, properties: &Properties) -> String {
-        let quota_name = |quota: BacklogQuota| {
-            QUOTA_POLICIES.iter().find(|(policy, _)| *policy == quota.then).map_or("", |(_, name)| name)
+        let quota_name = |then: BacklogQuotaPolicy| {
+            QUOTA_POLICIES.iter().find(|(policy, _)| *policy == then).map_or("", |(_, name)| name)
         };
         let known = [
             self.retention.map(|(time, bytes)| format!("retention={},{bytes}", millis(time))),
             self.message_ttl.map(|ttl| format!("ttl={}", millis(ttl))),
-            self.backlog_quota.map(|quota| format!("quota={},{}", quota.bytes, quota_name(quota))),
+            self.backlog_quota.map(|quota| format!("quota={},{}", quota.bytes, quota_name(quota.then))),
+            self.backlog_age_quota
+                .map(|quota| format!("age_quota={},{}", millis(quota.age()), quota_name(quota.then))),
             self.deduplication.map(|is_enabled| format!("deduplication={is_enabled}")),
             self.publish_rate.map(|rate| format!("rate={},{}", rate.messages, rate.bytes)),
             self.dispatch_rate.map(|rate| format!("dispatch={}", rate.encode())),
@@ -269,7 +287,9 @@ impl TopicPolicies {
         }
         tracing::warn!(topic, policies = text, "cannot decode the topic's policies; retaining everything");
         let unlimited = policies.retain_all().message_ttl(Duration::MAX);
-        unlimited.backlog_quota(u64::MAX, BacklogQuotaPolicy::HoldProducers)
+        unlimited
+            .backlog_quota(u64::MAX, BacklogQuotaPolicy::HoldProducers)
+            .backlog_age_quota(Duration::MAX, BacklogQuotaPolicy::HoldProducers)
     }
 
     fn with_decoded(self, pair: &str) -> Option<Self> {
@@ -289,6 +309,10 @@ impl TopicPolicies {
             ("quota", Some((bytes, action))) => {
                 let (policy, _) = QUOTA_POLICIES.iter().find(|(_, name)| *name == action)?;
                 self.backlog_quota(bytes.parse().ok()?, *policy)
+            }
+            ("age_quota", Some((age, action))) => {
+                let (policy, _) = QUOTA_POLICIES.iter().find(|(_, name)| *name == action)?;
+                self.backlog_age_quota(duration(age)?, *policy)
             }
             ("deduplication", None) => self.deduplication(value.parse().ok()?),
             ("rate", Some((messages, bytes))) => {
@@ -348,6 +372,8 @@ mod tests {
         assert_eq!(decode(&TopicPolicies::new().encode(&properties(text))), TopicPolicies::new());
         for (policy, name) in QUOTA_POLICIES {
             assert_eq!(decode(&format!("quota=1,{name}")), TopicPolicies::new().backlog_quota(1, policy));
+            let by_age = TopicPolicies::new().backlog_age_quota(Duration::from_secs(2), policy);
+            assert_eq!(decode(&format!("age_quota=2000,{name}")), by_age);
         }
     }
 

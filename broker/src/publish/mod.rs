@@ -1,5 +1,6 @@
 //! Admits producers to a topic and appends their messages to its ledger.
 
+mod age_limit;
 mod chunk;
 mod dedup;
 mod limits;
@@ -14,6 +15,7 @@ mod stalls;
 mod table;
 mod unfinished;
 
+pub(crate) use self::age_limit::{AgeCheck, AgeLimit};
 pub(crate) use self::dedup::Dedup;
 pub(crate) use self::limits::{PublishBufferLimiter, PublishLimiters, RateLimiter};
 pub use self::listener::{Backpressure, ProducerListener, Published};

@@ -187,7 +187,7 @@ impl Publisher {
         let (mut deferred, mut next_epoch) = (DeferredCallbacks::default(), None);
         let mut registry = this.registry.lock();
         // Measured under the lock, so that no request is refused for a backlog that was consumed before it came.
-        let quota_policy = this.exceeded_quota().map(|quota| quota.then);
+        let quota_policy = this.blocking_policy();
         for request in std::mem::take(&mut registry.waiting) {
             let is_exempt =
                 || request.options.name.as_ref().is_some_and(|name| this.has_unfinished_message(name));

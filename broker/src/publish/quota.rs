@@ -12,12 +12,12 @@ use folio_ledger::Position;
 use folio_sync::timers::Timers;
 use folio_sync::{Arc, Mutex, step};
 
-use super::Publisher;
-use super::registry::DeferredCallbacks;
+use super::registry::{DeferredCallbacks, ProducerRegistry};
 use super::unfinished::Unfinished;
+use super::{AgeLimit, Publisher};
 use crate::backlog::{largest_backlog, log_over_quota};
 use crate::error::CloseReason;
-use crate::options::{BacklogQuota, BacklogQuotaPolicy};
+use crate::options::{BacklogAgeQuota, BacklogQuota, BacklogQuotaPolicy};
 use crate::util::retry::schedule;
 
 /// How often blocked producers check whether the backlog has fallen below the quota.
@@ -31,7 +31,7 @@ const MAX_WITHHELD_BYTES: u64 = 256 << 20;
 /// Starts dropping the oldest entries of the subscriptions that exceed the quota.
 pub(crate) type Evict = dyn Fn(EvictionGuard) + Send + Sync;
 
-/// The backlog quota of a topic that has or has had one.
+/// The backlog quotas of a topic that has or has had one.
 pub(crate) struct QuotaEnforcer {
     state: Mutex<State>,
     /// Held briefly, and never while another lock is taken.
@@ -43,6 +43,7 @@ pub(crate) struct QuotaEnforcer {
 #[derive(Default)]
 struct State {
     quota: Option<BacklogQuota>,
+    age_limit: Option<Arc<AgeLimit>>,
     headroom: u64,
     /// The number of bytes stored since the last measurement began.
     stored: u64,
@@ -69,6 +70,16 @@ impl QuotaEnforcer {
     pub(crate) fn set(&self, quota: Option<BacklogQuota>) {
         let mut state = self.state.lock();
         (state.quota, state.headroom) = (quota, 0);
+    }
+
+    /// Replaces the age quota. Returns `false` if it is unchanged.
+    pub(crate) fn set_age_quota(&self, quota: Option<BacklogAgeQuota>) -> bool {
+        let mut state = self.state.lock();
+        let has_changed = state.age_limit.as_ref().map(|limit| limit.quota) != quota;
+        if has_changed {
+            state.age_limit = quota.map(|quota| Arc::new(AgeLimit::new(quota)));
+        }
+        has_changed
     }
 
     /// Makes eviction leave a backlog of `bytes` until the second maintenance run from now.
@@ -117,8 +128,13 @@ impl Publisher {
         self.quota.get()?.state.lock().quota
     }
 
+    /// Returns the current quota on the age of backlogs.
+    pub(crate) fn age_limit(&self) -> Option<Arc<AgeLimit>> {
+        self.quota.get()?.state.lock().age_limit.clone()
+    }
+
     /// Returns the position of the first entry that open transactions withhold, if any transaction publishes.
-    fn first_withheld(&self) -> Option<Position> {
+    pub(super) fn first_withheld(&self) -> Option<Position> {
         let stable = self.delivery_limits.participants()?.stable();
         (stable != Position::LATEST).then(|| stable.next())
     }
@@ -166,14 +182,23 @@ impl Publisher {
         }
     }
 
+    /// Returns how the exceeded quotas treat new producers. If one holds and the other refuses, they are refused.
+    pub(super) fn blocking_policy(&self) -> Option<BacklogQuotaPolicy> {
+        let by_size = self.exceeded_quota().map(|quota| quota.then);
+        let by_age = self.exceeded_age_quota().map(|(quota, _)| quota.then);
+        [BacklogQuotaPolicy::RefuseProducers, BacklogQuotaPolicy::HoldProducers]
+            .into_iter()
+            .find(|policy| [by_size, by_age].contains(&Some(*policy)))
+    }
+
     /// Returns `true` if new producers must wait because a subscription exceeds the quota.
     pub(crate) fn is_blocking_producers(&self) -> bool {
-        self.exceeded_quota().is_some_and(|quota| quota.then == BacklogQuotaPolicy::HoldProducers)
+        self.blocking_policy() == Some(BacklogQuotaPolicy::HoldProducers)
     }
 
     /// Returns `true` if new producers must wait or are rejected because a subscription exceeds the quota.
     pub(crate) fn is_blocked_by_quota(&self) -> bool {
-        self.exceeded_quota().is_some_and(|quota| quota.then != BacklogQuotaPolicy::DropOldest)
+        self.blocking_policy().is_some()
     }
 
     /// Counts newly stored bytes, and applies the quota's policy if a subscription now exceeds it.
@@ -212,8 +237,7 @@ impl Publisher {
             return;
         }
 
-        let mut deferred = DeferredCallbacks::default();
-        registry.close_if(|name| !self.has_unfinished_message(name), CloseReason::Quota, &mut deferred);
+        let deferred = self.close_producers(&mut registry);
         let is_finishing = deferred.closed.is_empty() && registry.live() > 0;
         drop(registry);
         if !is_finishing {
@@ -222,13 +246,36 @@ impl Publisher {
         deferred.run(self.ledger.name());
     }
 
-    /// Closes the producers if the backlog quota requires it, then reconsiders waiting requests.
+    fn close_for_age(&self) {
+        // Under the lock, so that no producer is closed that was admitted after the backlog had been consumed.
+        let mut registry = self.registry.lock();
+        let Some((quota, subscription)) = self.exceeded_age_quota() else { return };
+        let deferred = self.close_producers(&mut registry);
+        drop(registry);
+
+        let topic = self.ledger.name();
+        if !deferred.closed.is_empty() {
+            let quota_age = quota.age();
+            tracing::warn!(topic, subscription, ?quota_age, policy = ?quota.then, "backlog quota exceeded");
+        }
+        deferred.run(topic);
+    }
+
+    /// Closes all producers, except those that must finish a chunked message.
+    fn close_producers(&self, registry: &mut ProducerRegistry) -> DeferredCallbacks {
+        let mut deferred = DeferredCallbacks::default();
+        registry.close_if(|name| !self.has_unfinished_message(name), CloseReason::Quota, &mut deferred);
+        deferred
+    }
+
+    /// Closes the producers if a backlog quota requires it, then reconsiders waiting requests.
     pub(crate) fn enforce_quota(this: &Arc<Self>) {
         if let Some(quota) =
             this.exceeded_quota().filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest)
         {
             this.close_for_quota(quota);
         }
+        this.close_for_age();
         Self::admit_waiting(this);
     }
 

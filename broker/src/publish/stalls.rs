@@ -156,6 +156,9 @@ impl Publisher {
 
         // The quota also keeps producers from connecting. The remaining causes need a connected producer.
         causes.extend(self.quota_stall());
+        if let Some((quota, subscription)) = self.exceeded_age_quota() {
+            causes.push(StallCause::BacklogAgeQuota { quota, subscription });
+        }
         let Some(holder) = live.first() else { return causes };
 
         waiting.retain(|(_, listener)| {

@@ -41,6 +41,10 @@ impl Subscription {
         cursor.ack_set(position).is_some_and(is_clear) || cursor.is_deleted(position)
     }
 
+    pub(crate) fn is_acked_out_of_order(&self, position: Position) -> bool {
+        self.0.state.cursor.is_deleted_out_of_order(position)
+    }
+
     /// Acknowledges the entries before `end` and counts them as expired. Returns their number.
     ///
     /// # Errors

@@ -24,6 +24,17 @@ const fn next_ledger(position: Position) -> Position {
     Position { ledger: position.ledger + 1, entry: 0 }
 }
 
+/// The expired entries at the start of a backlog.
+#[derive(Clone, Copy)]
+struct Expired {
+    /// The first unacknowledged position when the scan began.
+    start: Position,
+    /// The position after the last expired entry, if there is one.
+    end: Option<Position>,
+    /// The number of entries that expired before they were due.
+    before_due: u64,
+}
+
 impl Subscription {
     /// Acknowledges all entries before `end`, and returns how many that discarded.
     ///
@@ -36,6 +47,7 @@ impl Subscription {
         }
         // After a failure, the next maintenance run tries again.
         let entries = cursor.mark_delete(end).unwrap_or(0);
+        self.0.state.date_advance();
         self.0.demand(ENTRIES | SKIPPED);
         entries
     }
@@ -54,38 +66,75 @@ impl Subscription {
         }
     }
 
-    /// Discards expired entries, stopping at the first entry that is not expired.
+    /// Scans the backlog up to `limit`, or up to its first entry that has not expired, and passes the result to `done`.
     ///
-    /// An entry that cannot be parsed has no publish time, and is discarded when a later entry expires.
-    pub(crate) fn expire(&self, expiry: Expiry) {
-        let (start, protected_from) = (self.0.state.cursor.first_unacked(), self.0.state.protected_from());
-        // The position after the last expired entry, and the number that expired before they were due.
-        let found = Arc::new(Mutex::new((None, 0)));
-        let (scan_found, subscription) = (Arc::clone(&found), self.clone());
+    /// An entry that cannot be parsed has no publish time, and is included if a later entry has expired.
+    fn find_expired(
+        &self,
+        expiry: Expiry,
+        limit: Position,
+        done: impl FnOnce(&Self, Expired) + Send + 'static,
+    ) {
+        let start = self.0.state.cursor.first_unacked();
+        let limit = limit.min(self.0.state.protected_from());
+        let found = Arc::new(Mutex::new(Expired { start, end: None, before_due: 0 }));
+
+        let scan_found = Arc::clone(&found);
         let visit = move |entry: &Entry| {
-            let is_protected = entry.position >= protected_from;
+            let is_protected = entry.position >= limit;
             let age = if is_protected { EntryAge::Live } else { EntryAge::of(&entry.payload, expiry) };
             if let EntryAge::Expired | EntryAge::ExpiredBeforeDue = age {
-                let (end, before_due) = &mut *scan_found.lock();
-                *end = Some(entry.position.next());
-                *before_due += u64::from(age == EntryAge::ExpiredBeforeDue);
+                let mut found = scan_found.lock();
+                found.end = Some(entry.position.next());
+                found.before_due += u64::from(age == EntryAge::ExpiredBeforeDue);
             }
             age != EntryAge::Live
         };
+
+        let subscription = self.clone();
         self.0.state.cursor.scan(bounded_scan(), visit, move |result| {
             subscription.log_scan_failure(&result);
             // Even if the scan failed, the entries that it found are expired.
-            let (end, before_due) = std::mem::take(&mut *found.lock());
-            let state = &subscription.0.state;
+            let found = *found.lock();
+            done(&subscription, found);
+        });
+    }
 
-            // The TTL may have been lifted or raised during the scan. Such a change starts its own scan.
-            let current = state.delivery_limits.expiry(&*state.clock);
-            if current.is_none_or(|current| current.ttl_ms > expiry.ttl_ms) {
-                return;
+    /// Discards expired entries, stopping at the first entry that is not expired.
+    pub(crate) fn expire(&self, expiry: Expiry) {
+        self.find_expired(
+            expiry,
+            Position::LATEST,
+            move |subscription, Expired { start, end, before_due }| {
+                let state = &subscription.0.state;
+
+                // The TTL may have been lifted or raised during the scan. Such a change starts its own scan.
+                let current = state.delivery_limits.expiry(&*state.clock);
+                if current.is_none_or(|current| current.ttl_ms > expiry.ttl_ms) {
+                    return;
+                }
+
+                state.count_expired(end.map_or(0, |end| subscription.discard_before(start, end)), before_due);
+                state.log_expired();
+            },
+        );
+    }
+
+    /// Evicts the entries before `limit` that are older than `cutoff`, stopping at the first one that is not.
+    ///
+    /// Evicts nothing if `is_current` returns `false`, because the quota can change during the scan.
+    pub(crate) fn drop_older(
+        &self,
+        cutoff: Expiry,
+        limit: Position,
+        is_current: impl FnOnce() -> bool + Send + 'static,
+    ) {
+        self.find_expired(cutoff, limit, move |subscription, found| {
+            if let Some(end) = found.end
+                && is_current()
+            {
+                subscription.evict_before(found.start, end);
             }
-
-            state.count_expired(end.map_or(0, |end| subscription.discard_before(start, end)), before_due);
-            state.log_expired();
         });
     }
 

@@ -224,7 +224,7 @@ impl ConsumerHandle {
 
     /// Returns a snapshot of this consumer's statistics.
     pub fn statistics(&self) -> ConsumerStatistics {
-        ConsumerStatistics::of(&self.consumer)
+        ConsumerStatistics::of(&self.consumer, &*self.state().clock)
     }
 
     /// Makes the dispatcher apply the subscription's buffered acknowledgements to its statistics.
@@ -240,6 +240,7 @@ impl ConsumerHandle {
 
         // Dates the consumers' last acknowledgements.
         state.membership.lock().consumers.iter().for_each(|consumer| _ = consumer.idle_time(now));
+        state.date_advance();
         if !state.has_buffered_acks() && !state.has_waiting_keys() {
             return done();
         }

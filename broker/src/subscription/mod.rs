@@ -276,7 +276,8 @@ impl Subscription {
     pub fn statistics(&self) -> SubscriptionStatistics {
         let DispatchState { counters, cursor, membership, .. } = &*self.0.state;
         let attached = membership.lock().consumers.clone();
-        let consumers = attached.iter().map(|consumer| ConsumerStatistics::of(consumer));
+        let consumers =
+            attached.iter().map(|consumer| ConsumerStatistics::of(consumer, &*self.0.state.clock));
         SubscriptionStatistics {
             backlog: cursor.backlog(),
             left_out: cursor.unpersisted_acks(),
@@ -300,6 +301,9 @@ impl Subscription {
             is_rereading: counters.replaying.get() > 0,
             is_blocked: self.0.state.is_blocked(),
             draining_hashes: counters.draining.get(),
+            read_position: cursor.position(),
+            last_expired_ms: counters.expired_at_ms.get(),
+            last_advanced_ms: self.0.state.date_advance(),
             consumers: consumers.collect(),
         }
     }

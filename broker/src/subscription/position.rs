@@ -58,6 +58,7 @@ pub(crate) async fn find_time(
 pub(super) fn reset(state: &Arc<DispatchState>, position: Position, done: Done<(), CursorError>) {
     let moved = Arc::clone(state);
     let on_reset = Done::new(move |result: Result<(), _>| {
+        moved.date_advance();
         if result.is_ok() && moved.restart_progress(position) {
             moved.cursor.flush(Done::new(|flushed: Result<_, _>| done.complete(flushed.map(drop))));
         } else {

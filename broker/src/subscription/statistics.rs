@@ -1,6 +1,10 @@
 //! Statistics of subscriptions and consumers.
 
+use folio_ledger::Position;
+use folio_sync::time::Clock;
+
 use crate::dispatch::ConsumerState;
+use crate::util::time::unix_millis;
 
 /// A snapshot of a subscription's statistics. Counters start at 0 when the subscription is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +57,14 @@ pub struct SubscriptionStatistics {
     pub is_blocked: bool,
     /// Number of reassigned key hashes whose previous consumer has unacknowledged messages (`Key_Shared` only).
     pub draining_hashes: u64,
+    /// The position of the next entry to read.
+    pub read_position: Position,
+    /// When entries last expired, in milliseconds since the Unix epoch, or 0.
+    pub last_expired_ms: u64,
+    /// When the first unacknowledged position last advanced, in milliseconds since the Unix epoch, or 0.
+    ///
+    /// An advance by a consumer is dated when the statistics are next read or refreshed.
+    pub last_advanced_ms: u64,
     /// The statistics of each attached consumer.
     pub consumers: Vec<ConsumerStatistics>,
 }
@@ -79,10 +91,14 @@ pub struct ConsumerStatistics {
     pub unacked: u64,
     /// Whether the limit on the consumer's unacknowledged messages blocks delivery to it.
     pub is_blocked: bool,
+    /// When the consumer last acknowledged anything, in milliseconds since the Unix epoch, or 0.
+    ///
+    /// An acknowledgement is dated when the statistics are next read.
+    pub last_acked_ms: u64,
 }
 
 impl ConsumerStatistics {
-    pub(super) fn of(consumer: &ConsumerState) -> Self {
+    pub(super) fn of(consumer: &ConsumerState, clock: &dyn Clock) -> Self {
         Self {
             name: consumer.options.name.clone(),
             is_active: consumer.is_active(),
@@ -92,6 +108,7 @@ impl ConsumerStatistics {
             panics: consumer.panics.get(),
             unacked: consumer.unacked.get(),
             is_blocked: consumer.is_blocked(),
+            last_acked_ms: consumer.date_ack(unix_millis(clock)),
         }
     }
 }

@@ -16,8 +16,9 @@ use crate::util::StdArc;
 impl TopicState {
     /// Returns `true` if the topic needs periodic calls to [`run_maintenance`](Self::run_maintenance).
     pub(crate) fn needs_maintenance(&self) -> bool {
-        let limits_backlog =
-            self.publisher.delivery_limits.has_ttl() || self.publisher.backlog_quota().is_some();
+        let limits_backlog = self.publisher.delivery_limits.has_ttl()
+            || self.publisher.backlog_quota().is_some()
+            || self.publisher.age_limit().is_some();
         self.publisher.dedup().is_some()
             || self.has_sources()
             || limits_backlog
@@ -38,6 +39,7 @@ impl TopicState {
         if this.publisher.backlog_quota().is_some() {
             Publisher::enforce_quota(&this.publisher);
         }
+        Self::check_backlog_age(this, || ());
         Self::maintain_sources(this);
         Self::maintain_transactions(this);
         let subscriptions = this.subscriptions.lock().all_open();

@@ -1,5 +1,6 @@
 //! The lifecycle of a topic: opening, maintenance, termination, closing and deletion.
 
+mod age_quota;
 mod compaction;
 mod context;
 mod features;
@@ -109,11 +110,15 @@ impl Topic {
             Ok(recovered) => {
                 let topic = Self::new(context, ledger, producers, options, recovered);
                 topic.0.publisher.set_delivery_policies(&policies.or(defaults.policies));
+                TopicState::set_age_quota(&topic.0, &policies.or(defaults.policies));
+                topic.0.recover_backlog_age().await;
                 Publisher::recover_unfinished(Arc::clone(&topic.0.publisher)).await;
                 TopicState::resume_transactions(&topic.0).await;
                 if uses_compaction && topic.0.resume_compaction(threshold).await {
                     topic.0.ledger.set_retention(time, bytes);
                 }
+                // Last, because eviction must spare what transactions and compaction need.
+                TopicState::schedule_age_checks(&topic.0);
                 done.complete(Ok(topic));
             }
             // Close the ledger first, so that the caller can open the topic again.

@@ -50,7 +50,8 @@ impl Topic {
 
     /// Applies the stored policies on top of `defaults`. Calls must not overlap.
     ///
-    /// `done` completes once deduplication and compaction are enabled. It fails if the former cannot be.
+    /// `done` completes once deduplication and compaction are enabled, and a new age quota has been checked. It fails
+    /// if deduplication cannot be enabled.
     pub(crate) fn apply_policies(&self, defaults: &SharedOptions, done: Done<(), TopicError>) {
         let policies = self.policies();
         let options = defaults.with_policies(&policies);
@@ -58,24 +59,39 @@ impl Topic {
         let (promise, stored) = Promise::<(), TopicError>::new();
         let threshold = compaction::threshold(&policies.or(defaults.policies), options.contents);
         self.0.set_compaction_threshold(threshold, || promise.complete(Ok(())));
-        let done = Done::new(move |result| detach(async move { done.complete(stored.await.and(result)) }));
+        let (age_promise, age_checked) = Promise::<(), TopicError>::new();
+        let done = Done::new(move |result| {
+            detach(async move { done.complete(stored.await.and(age_checked.await).and(result)) });
+        });
         self.0.ledger.set_retention(options.ledger.retention_time, options.ledger.retention_bytes);
         let tracked_chunks = self.0.publisher.quota.get().is_some();
         TopicState::apply_limits(&self.0, &options);
+        let has_new_age_quota = TopicState::set_age_quota(&self.0, &policies.or(defaults.policies));
         if self.0.publisher.set_delivery_policies(&policies.or(defaults.policies)) {
             let open = self.0.subscriptions.lock().all_open();
             open.iter().for_each(Subscription::apply_policies);
         }
         TopicState::expire_and_evict(&self.0, None);
-        Publisher::enforce_quota(&self.0.publisher);
-        if !tracked_chunks && self.0.publisher.quota.get().is_some() {
-            // The topic's first quota may have closed a producer in the middle of a chunked message.
-            let publisher = Arc::clone(&self.0.publisher);
-            detach(async move {
-                Publisher::recover_unfinished(Arc::clone(&publisher)).await;
-                Publisher::enforce_quota(&publisher);
-            });
+
+        let publisher = Arc::clone(&self.0.publisher);
+        let enforce = move || {
+            Publisher::enforce_quota(&publisher);
+            if !tracked_chunks && publisher.quota.get().is_some() {
+                // The topic's first quota may have closed a producer in the middle of a chunked message.
+                detach(async move {
+                    Publisher::recover_unfinished(Arc::clone(&publisher)).await;
+                    Publisher::enforce_quota(&publisher);
+                });
+            }
+            age_promise.complete(Ok(()));
+        };
+        if has_new_age_quota {
+            TopicState::schedule_age_checks(&self.0);
+            TopicState::check_backlog_age(&self.0, enforce);
+        } else {
+            enforce();
         }
+
         Publisher::set_dedup(&self.0.publisher, options.deduplication, done);
     }
 }
@@ -98,10 +114,26 @@ impl TopicState {
             &this.context.clock,
             &this.context.timers,
         );
-        if quota.is_none() && this.publisher.quota.get().is_none() {
-            return;
+        if quota.is_some() || this.publisher.quota.get().is_some() {
+            Self::quota_enforcer(this).set(quota);
         }
-        let enforcer = this.publisher.quota.get_or_init(|| {
+    }
+
+    /// Sets the age quota of `policies`, without checking it. Returns `false` if it is unchanged.
+    pub(super) fn set_age_quota(this: &StdArc<Self>, policies: &TopicPolicies) -> bool {
+        let awaits_release = || this.ledger.properties().contains_key(HELD_PROPERTY);
+        let quota = policies
+            .age_quota(this.publisher.options.contents)
+            .filter(|quota| quota.then != BacklogQuotaPolicy::DropOldest || !awaits_release());
+        if quota.is_none() && this.publisher.quota.get().is_none() {
+            return false;
+        }
+        Self::quota_enforcer(this).set_age_quota(quota)
+    }
+
+    /// Returns the enforcer of the backlog quotas, and creates it if necessary.
+    fn quota_enforcer(this: &StdArc<Self>) -> &QuotaEnforcer {
+        this.publisher.quota.get_or_init(|| {
             let (topic, executor) = (StdArc::downgrade(this), Arc::clone(&this.executor));
             // The request comes from the ledger's worker, which should not run the scans.
             let evict = move |guard: EvictionGuard| {
@@ -113,7 +145,6 @@ impl TopicState {
                 }));
             };
             Box::new(QuotaEnforcer::new(Arc::clone(&this.context.timers), Box::new(evict)))
-        });
-        enforcer.set(quota);
+        })
     }
 }

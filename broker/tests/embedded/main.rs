@@ -7,6 +7,7 @@
     reason = "tests run on the standard library only, and a failed unwrap fails the test"
 )]
 
+mod age_quotas;
 mod catalog;
 mod chunks;
 mod compaction;

@@ -5,21 +5,27 @@ use std::time::Duration;
 use folio_ledger::StoredLedger;
 
 use crate::broker::StoredTopic;
-use crate::options::{TopicOptions, TopicPolicies};
+use crate::options::{BacklogQuotaPolicy, TopicPolicies};
+use crate::topic::SharedOptions;
 use crate::util::time::millis;
 
 /// The TTL and the retention of one topic. `None` means no limit.
 pub(super) struct Limits {
+    /// The TTL, or the age at which the backlog quota evicts if that is less.
     message_ttl: Option<Duration>,
     retention_time: Option<Duration>,
     retention_bytes: Option<u64>,
 }
 
 impl Limits {
-    pub(super) fn of(stored: &StoredLedger, defaults: &TopicOptions) -> Self {
-        let options = TopicPolicies::stored(&stored.name, &stored.properties).apply_to(defaults);
+    pub(super) fn of(stored: &StoredLedger, defaults: &SharedOptions) -> Self {
+        let policies = TopicPolicies::stored(&stored.name, &stored.properties);
+        let options = policies.apply_to(&defaults.topic);
+        let age_quota = policies.or(defaults.policies).age_quota(options.contents);
+        let evicting = age_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
+
         Self {
-            message_ttl: options.message_ttl,
+            message_ttl: options.message_ttl.into_iter().chain(evicting.map(|quota| quota.age())).min(),
             retention_time: options.ledger.retention_time,
             retention_bytes: options.ledger.retention_bytes,
         }

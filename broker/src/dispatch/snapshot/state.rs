@@ -153,6 +153,7 @@ impl DispatchState {
     pub(crate) fn skip_with<R>(&self, skips_all: bool, skip: impl FnOnce() -> R) -> R {
         let before = self.cursor.first_unacked();
         let result = skip();
+        self.date_advance();
 
         if self.is_tracked() {
             let horizon = self.delivery_limits.snapshots().and_then(|snapshots| snapshots.peek().0);
