@@ -24,6 +24,7 @@
 //! separated by commas.
 
 mod admission;
+mod ages;
 mod browse;
 mod catalog;
 mod cluster;
@@ -72,6 +73,8 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("interrupted publish", 5, publishing::publish_interrupted),
     ("resend", 4, publishing::resend),
     ("publish over quota", 2, publishing::publish_over_quota),
+    ("evict by age", 5, ages::evict),
+    ("refuse by age", 4, ages::refuse),
     ("close producer", 2, publishing::close),
     ("subscribe", 14, consuming::subscribe),
     ("open reader", 4, consuming::open_reader),

@@ -1,5 +1,6 @@
 //! Tests the statistics of topics, and the metrics.
 
+pub(crate) mod ages;
 mod reports;
 mod stalls;
 

@@ -1,5 +1,6 @@
 //! Tenants, namespaces and policies.
 
+mod age;
 mod delivery;
 mod enforcement;
 mod expiry;
@@ -17,6 +18,7 @@ use crate::client::{change, http};
 
 const NAMESPACE: &str = "namespaces/public/default";
 const TOPIC: &str = "persistent/public/default/orders";
+const AGE_QUOTA: &str = "backlogQuota?backlogQuotaType=message_age";
 
 /// Returns the JSON at `path`, or `null` if the response is empty.
 #[track_caller]
@@ -53,6 +55,10 @@ fn retention(minutes: i64, megabytes: i64) -> Value {
 
 fn quota(bytes: i64, policy: &str) -> Value {
     json!({ "limit": bytes, "limitSize": bytes, "limitTime": -1, "policy": policy })
+}
+
+fn age_quota(seconds: i64, policy: &str) -> Value {
+    json!({ "limit": -1, "limitSize": -1, "limitTime": seconds, "policy": policy })
 }
 
 fn publish_rate(messages: i64, bytes: i64) -> Value {

@@ -75,7 +75,8 @@ def test_newer_messages_return_to_their_topics(servers: Servers, tmp_path: Path,
         released = cluster.run_tool("release", "--all")
         assert released.returncode == 0 and '"old"' in released.stdout, released
         owner = cluster.owner(old.name)
-        wait_for(lambda: 'public/default/old"' not in request("GET", f"{owner.http_url}/metrics")[1], "the unload")
+        open_topics = f"{owner.http_url}/admin/v2/broker-stats/topics"
+        wait_for(lambda: 'public/default/old"' not in request("GET", open_topics)[1], "the unload")
         for name in (old.name, consumed.name, deleted.name, new.name, "new-partitioned/partitions"):
             cluster.admin("DELETE", f"{name}?force=true")
         wait_until_smaller(cluster, 50_000)

@@ -38,7 +38,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .at(&format!("{TOPIC}/partitioned-internalStats"))
         .on(Placement::AnyBroker)
         .get(Access::Lookup, partitioned_internal_stats);
-    let reports = Reports::default();
+    let reports = Reports::with_backlog_ages();
     for path in ["/metrics", "/metrics/"] {
         let reports = reports.clone();
         routes
@@ -47,7 +47,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
             .get(Access::Metrics, move |State(admin)| metrics(admin, reports));
     }
     // These have their own queues, so that clients of a public `/metrics` cannot lock them out.
-    let reports = Reports::default();
+    let reports = Reports::with_backlog_ages();
     load::add_routes(routes, &reports);
     routes
         .at("/admin/v2/broker-stats/topics")

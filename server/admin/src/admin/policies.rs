@@ -3,6 +3,7 @@
 mod unsupported;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
@@ -21,8 +22,9 @@ use super::{
     parse_body, topics,
 };
 
-/// The only type of backlog quota that is enforced.
+/// The types of backlog quota.
 pub(super) const SIZE_QUOTA: &str = "destination_storage";
+pub(super) const AGE_QUOTA: &str = "message_age";
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -137,6 +139,25 @@ impl Target {
         Ok(policies.or(service.topics.default_policies()))
     }
 
+    /// Returns policies that have its own backlog quotas, or those in effect.
+    async fn quotas(&self, service: &Service, is_applied: bool) -> Result<TopicPolicies, Failure> {
+        // The quota on the age is in the record, even if the broker stores that on the size.
+        let own = self.own(service).await?.or(service.policies.of_record(&self.key()));
+        if !is_applied {
+            return Ok(if matches!(self, Self::Global(_)) { TopicPolicies::new() } else { own });
+        }
+
+        // As in Pulsar, a quota that is set has no unlimited default beside it. Terraform would show that as a change.
+        let set = own.or(self.inherited(service));
+        let mut applied = self.applied(service).await?;
+        match (set.backlog_quota, set.backlog_age_quota) {
+            (Some(_), None) => _ = applied.backlog_age_quota.take_if(|quota| quota.age() == Duration::MAX),
+            (None, Some(_)) => _ = applied.backlog_quota.take_if(|quota| quota.bytes == u64::MAX),
+            _ => {}
+        }
+        Ok(applied)
+    }
+
     fn non_persistent(&self) -> Option<&TopicName> {
         self.topic().filter(|name| !name.is_persistent)
     }
@@ -170,7 +191,7 @@ impl TargetPath for TopicPath {
         let is_stored_with_topic = row.is_stored_with_topic && name.is_persistent;
 
         // Any topic that is named like a partition reads the record of the partitioned topic.
-        let is_partition = if is_stored_with_topic {
+        let is_partition = if is_stored_with_topic && endpoint.selected(flags).row().is_stored_with_topic {
             admin.service.topics.is_partition(&name)
         } else {
             name.parent().is_some()
@@ -195,6 +216,15 @@ pub(super) fn keyed(key: &str, value: Option<Value>) -> Value {
     value.map_or_else(|| json!({}), |value| json!({ key: value }))
 }
 
+/// Returns the backlog quotas among `policies`, by their types.
+pub(super) fn quota_map(policies: &TopicPolicies) -> Value {
+    let mut quotas = keyed(SIZE_QUOTA, table::BACKLOG_QUOTA.read(*policies));
+    if let Some(quota) = table::BACKLOG_AGE_QUOTA.read(*policies) {
+        quotas[AGE_QUOTA] = quota;
+    }
+    quotas
+}
+
 /// Returns the value that `route` shows for a policy of `namespace` or `topic` that is not set.
 pub(super) fn placeholder(
     service: &Service,
@@ -217,6 +247,14 @@ struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns the policy that a request changes. Both types of backlog quota have the same routes.
+    fn selected(self, flags: &Flags) -> &'static dyn AnyPolicy {
+        match (self.policy.row().shape, flags.backlog_quota_type) {
+            (Shape::ByQuotaType, Some(QuotaType::MessageAge)) => &table::BACKLOG_AGE_QUOTA,
+            _ => self.policy,
+        }
+    }
+
     fn add<P: TargetPath>(self, routes: &mut Routes, owner: &str, placement: Placement) {
         let get = async move |State(admin): State<Admin>, Path(path): Path<P>, Query(flags): Query<Flags>| {
             self.get(&admin.service, &path.resolve(&admin, self, &flags).await?, &flags).await
@@ -256,6 +294,10 @@ impl Endpoint {
     async fn get(self, service: &Service, target: &Target, flags: &Flags) -> Result<Response, Failure> {
         let (Self { policy, route }, namespace, topic) = (self, target.namespace(), target.topic());
         let is_applied = flags.applied && (route.has_applied || !matches!(target, Target::Namespace(_)));
+        if policy.row().shape == Shape::ByQuotaType {
+            return Ok(Json(quota_map(&target.quotas(service, is_applied).await?)).into_response());
+        }
+
         let value = match (policy.is_for_broker(), is_applied) {
             (_, false) if matches!(target, Target::Global(_)) => None,
             (true, true) => policy.read(target.applied(service).await?),
@@ -270,9 +312,6 @@ impl Endpoint {
             }
         };
         Ok(match value.or_else(|| placeholder(service, (policy, route), namespace, topic)) {
-            quota if policy.row().shape == Shape::ByQuotaType => {
-                Json(keyed(SIZE_QUOTA, quota)).into_response()
-            }
             Some(value) => Json(value).into_response(),
             None if matches!(route.unset, Unset::NoContent) => StatusCode::NO_CONTENT.into_response(),
             None => StatusCode::OK.into_response(),
@@ -307,11 +346,8 @@ impl Endpoint {
         flags: &Flags,
         value: &Value,
     ) -> Result<StatusCode, Failure> {
-        let (policy, row) = (self.policy, self.policy.row());
-        if row.shape == Shape::ByQuotaType && flags.backlog_quota_type == Some(QuotaType::MessageAge) {
-            let refused = || not_enforced("time-based backlog quotas");
-            return value.is_null().then_some(StatusCode::NO_CONTENT).ok_or_else(refused);
-        }
+        let policy = self.selected(flags);
+        let row = policy.row();
         let stored = policy.parse(value).map_err(|rejection| rejected(row.name, rejection))?;
         if matches!(target, Target::Global(_)) {
             return match stored {
@@ -341,7 +377,9 @@ impl Endpoint {
         }
         let (key, is_set) = (target.key(), stored.is_some());
         match (target, row.part) {
-            (Target::Ledger(name), _) => service.topics.broker.set_policies(&name.stored(), own).await?,
+            (Target::Ledger(name), _) if row.is_stored_with_topic => {
+                service.topics.broker.set_policies(&name.stored(), own).await?;
+            }
             (_, Some(part)) => {
                 let field = part.whole.row().name;
                 let mut whole: Map<_, _> = service.catalog.get(&key, field).unwrap_or_default();

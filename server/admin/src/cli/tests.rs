@@ -16,7 +16,7 @@ fn request(line: &str) -> Result<(String, Value), String> {
 
 #[test]
 fn every_route_of_every_policy_has_commands() {
-    for row in table::all().map(AnyPolicy::row) {
+    for row in table::all().map(AnyPolicy::row).filter(|row| row.namespace.or(row.topic).is_some()) {
         let command = row.command.unwrap_or_else(|| panic!("add `.command(..)` to the row {}", row.name));
         assert!(row.namespace.is_none() || command.namespaces.is_some(), "{}", row.name);
         assert!(row.topic.is_none() || command.topic_policies.or(command.topics).is_some(), "{}", row.name);

@@ -17,6 +17,7 @@ mod values;
 
 pub(crate) use self::advertised::ListenerUrl;
 pub use self::budget::default_memory_budget;
+pub(crate) use self::settings::MetricsSettings;
 pub use self::settings::{Listeners, Settings};
 pub use self::sources::{Config, Store};
 

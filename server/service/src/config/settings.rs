@@ -46,16 +46,31 @@ impl Listeners {
     }
 }
 
-/// The three settings that make up the default backlog quota.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MetricsSettings {
+    /// Whether a partition has its topic's name and the label `partition`.
+    pub(crate) splits_partitions: bool,
+    pub(crate) lists_consumers: bool,
+}
+
+/// The settings that make up the default backlog quotas.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QuotaSettings {
     /// Overrides `bytes` if it is greater than 0.
     pub(super) gibibytes: f64,
     pub(super) bytes: u64,
+    /// 0 means no limit.
+    pub(super) seconds: u64,
     pub(super) policy: BacklogQuotaPolicy,
 }
 
 impl QuotaSettings {
+    pub(super) fn age_quota(self) -> Option<folio_broker::BacklogAgeQuota> {
+        // Pulsar's clients read the limit as a 32-bit integer.
+        let age = Duration::from_secs(self.seconds.min(i32::MAX as u64));
+        (self.seconds > 0).then(|| folio_broker::BacklogAgeQuota::new(age, self.policy))
+    }
+
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "positive, and saturates")]
     pub(super) fn quota(self) -> Option<BacklogQuota> {
         let bytes =
@@ -98,6 +113,7 @@ pub struct Settings {
     /// The policies of topics that neither have nor inherit their own.
     pub(crate) policies: TopicPolicies,
     pub(crate) quota: QuotaSettings,
+    pub(crate) metrics: MetricsSettings,
     pub(crate) expiry: ExpirySettings,
     /// The settings of the topics that have deduplication.
     pub(crate) deduplication: Deduplication,
@@ -176,8 +192,10 @@ impl Default for Settings {
             quota: QuotaSettings {
                 gibibytes: -1.0,
                 bytes: u64::MAX,
+                seconds: 0,
                 policy: BacklogQuotaPolicy::HoldProducers,
             },
+            metrics: MetricsSettings::default(),
             expiry: ExpirySettings::default(),
             deduplication: Deduplication::default(),
             compaction: CompactionOptions::default(),

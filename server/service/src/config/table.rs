@@ -69,6 +69,7 @@ macro_rules! quota {
         setting!($name, $form, |settings| settings.quota.$field, |value| {
             settings.quota.$field = value;
             settings.policies.backlog_quota = settings.quota.quota();
+            settings.policies.backlog_age_quota = settings.quota.age_quota();
         })
     };
 }
@@ -130,6 +131,8 @@ const GENERAL: &[Setting] = &[
     field!("advertisedListeners", ListenerUrls, advertised_listeners),
     field!("internalListenerName", Name(64, "-_."), internal_listener).default_if(""),
     field!("statusFilePath", Optional(Text), status_file),
+    field!("splitTopicAndPartitionLabelInPrometheus", Flag, metrics.splits_partitions),
+    field!("exposeConsumerLevelMetricsInPrometheus", Flag, metrics.lists_consumers),
     field!("maxMessageSize", COUNT.min(1).max(32 << 20), limits.max_message_bytes),
     field!("brokerMaxConnections", COUNT.max(MAX_INT).min(1), limits.max_connections).default_if("0"),
     field!("brokerMaxProducers", COUNT.max(MAX_INT).min(1), limits.max_producers),
@@ -197,6 +200,7 @@ const GENERAL: &[Setting] = &[
     field!("ttlDurationDefaultInSeconds", ZeroIsNone(SECONDS), policies.message_ttl),
     quota!("backlogQuotaDefaultLimitBytes", COUNT.unlimited_at(-1).min(1), bytes),
     quota!("backlogQuotaDefaultLimitGB", Decimal, gibibytes),
+    quota!("backlogQuotaDefaultLimitSecond", OffUnlessPositive, seconds),
     quota!("backlogQuotaDefaultRetentionPolicy", QUOTA_POLICIES, policy),
     setting!(
         "brokerDeduplicationEnabled",

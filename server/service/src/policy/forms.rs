@@ -3,7 +3,9 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use folio_broker::{BacklogQuota, BacklogQuotaPolicy, DispatchRate, PublishRate, TopicPolicies};
+use folio_broker::{
+    BacklogAgeQuota, BacklogQuota, BacklogQuotaPolicy, DispatchRate, PublishRate, TopicPolicies,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -82,6 +84,7 @@ impl<T> Form<T> {
     }
 }
 
+const QUOTA_KEYS: &[&str] = &["limit", "limitSize", "limitTime", "policy"];
 const DISPATCH_RATE_KEYS: &[&str] = &[
     "dispatchThrottlingRateInMsg",
     "dispatchThrottlingRateInByte",
@@ -119,12 +122,10 @@ pub(super) const RETENTION: Form<(Duration, u64)> =
     Form::new(|value| parse_retention(typed(value)?).map(Some), |retention| retention_json(*retention))
         .object(&["retentionTimeInMinutes", "retentionSizeInMB"]);
 pub(super) const QUOTA: Form<BacklogQuota> =
-    Form::new(|value| parse_quota(typed(value)?).map(Some), |quota| quota_json(*quota)).object(&[
-        "limit",
-        "limitSize",
-        "limitTime",
-        "policy",
-    ]);
+    Form::new(|value| parse_quota(typed(value)?).map(Some), |quota| quota_json(*quota)).object(QUOTA_KEYS);
+pub(super) const AGE_QUOTA: Form<BacklogAgeQuota> =
+    Form::new(|value| parse_age_quota(typed(value)?).map(Some), |quota| age_quota_json(*quota))
+        .object(QUOTA_KEYS);
 pub(super) const PUBLISH_RATE: Form<PublishRate> =
     Form::new(|value| Ok(Some(parse_publish_rate(typed(value)?))), |rate| publish_rate_json(*rate))
         .object(&["publishThrottlingRateInMsg", "publishThrottlingRateInByte"]);
@@ -182,6 +183,22 @@ pub(super) fn check_quota_fits_retention(policies: &TopicPolicies) -> Result<(),
         (Some(quota), Some((_, retained @ 1..))) if quota != u64::MAX && quota >= retained => {
             Err(Rejection::Invalid(format!(
                 "the backlog quota ({quota} bytes) must be less than the retention size ({retained} bytes)"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails, as Pulsar does, unless the age that the backlog quota allows is less than the retention time.
+pub(super) fn check_age_fits_retention(policies: &TopicPolicies) -> Result<(), Rejection> {
+    match (policies.backlog_age_quota.map(|quota| quota.age()), policies.retention) {
+        (Some(age), Some((retained, _)))
+            if age != Duration::MAX && !retained.is_zero() && age >= retained =>
+        {
+            Err(Rejection::Invalid(format!(
+                "the backlog quota ({} seconds) must be less than the retention time ({} seconds)",
+                age.as_secs(),
+                retained.as_secs()
             )))
         }
         _ => Ok(()),
@@ -252,15 +269,12 @@ fn parse_quota(quota: QuotaJson) -> Result<BacklogQuota, Rejection> {
     // As in Pulsar, a quota on the size may also carry a time. Without a size, nothing would be limited.
     if limit_time.is_some_and(|seconds| seconds > 0) {
         if size.is_none_or(|bytes| bytes <= 0) {
-            return Err(Rejection::NotEnforced("time-based backlog quotas".to_owned()));
+            return Err(malformed("a `limitTime` without a size needs the quota type `message_age`"));
         }
         tracing::warn!("`limitTime` has no effect in a backlog quota of the type `destination_storage`");
     }
 
-    let Some(&(then, _)) = QUOTA_POLICIES.iter().find(|(_, name)| *name == policy) else {
-        let names = QUOTA_POLICIES.map(|(_, name)| name).join(", ");
-        return Err(malformed(format!("`policy` must be one of {names}")));
-    };
+    let then = parse_quota_policy(&policy)?;
     let Some(bytes) = size else {
         return Err(malformed("missing field `limitSize`"));
     };
@@ -269,8 +283,43 @@ fn parse_quota(quota: QuotaJson) -> Result<BacklogQuota, Rejection> {
 
 fn quota_json(quota: BacklogQuota) -> Value {
     let bytes = i64::try_from(quota.bytes).unwrap_or(-1);
-    let policy = QUOTA_POLICIES.iter().find(|(policy, _)| *policy == quota.then).map(|(_, name)| name);
-    json!({ "limit": bytes, "limitSize": bytes, "limitTime": -1, "policy": policy })
+    json!({ "limit": bytes, "limitSize": bytes, "limitTime": -1, "policy": quota_policy_name(quota.then) })
+}
+
+fn parse_age_quota(quota: QuotaJson) -> Result<BacklogAgeQuota, Rejection> {
+    let QuotaJson { limit, limit_size, limit_time, policy } = quota;
+    let then = parse_quota_policy(&policy)?;
+    let age = match limit_time.map(i32::try_from) {
+        None => return Err(malformed("missing field `limitTime`")),
+        Some(Err(_)) => return Err(malformed("`limitTime` must be a 32-bit number of seconds")),
+        // As in Pulsar, 0 does not limit the age either.
+        Some(Ok(..=0)) => Duration::MAX,
+        Some(Ok(seconds)) => Duration::from_secs(seconds.unsigned_abs().into()),
+    };
+
+    if limit_size.or(limit).is_some_and(|bytes| bytes > 0) {
+        if age == Duration::MAX {
+            return Err(malformed("a `limitSize` without a time needs the quota type `destination_storage`"));
+        }
+        tracing::warn!("`limitSize` has no effect in a backlog quota of the type `message_age`");
+    }
+    Ok(BacklogAgeQuota::new(age, then))
+}
+
+fn age_quota_json(quota: BacklogAgeQuota) -> Value {
+    json!({ "limit": -1, "limitSize": -1, "limitTime": whole(quota.age(), 1), "policy": quota_policy_name(quota.then) })
+}
+
+fn parse_quota_policy(text: &str) -> Result<BacklogQuotaPolicy, Rejection> {
+    let Some(&(policy, _)) = QUOTA_POLICIES.iter().find(|(_, name)| *name == text) else {
+        let names = QUOTA_POLICIES.map(|(_, name)| name).join(", ");
+        return Err(malformed(format!("`policy` must be one of {names}")));
+    };
+    Ok(policy)
+}
+
+fn quota_policy_name(policy: BacklogQuotaPolicy) -> Option<&'static str> {
+    QUOTA_POLICIES.iter().find(|(known, _)| *known == policy).map(|(_, name)| *name)
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]

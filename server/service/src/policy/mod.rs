@@ -89,7 +89,11 @@ pub fn for_broker(owner: &str, stored: impl Fn(&dyn AnyPolicy) -> Option<Value>)
 }
 
 fn deleting_nothing(policies: TopicPolicies) -> TopicPolicies {
-    policies.retain_all().message_ttl(Duration::MAX).backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
+    policies
+        .retain_all()
+        .message_ttl(Duration::MAX)
+        .backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
+        .backlog_age_quota(Duration::MAX, NO_QUOTA.then)
 }
 
 /// Returns the values in effect on a non-persistent topic that has `policies`.
@@ -100,6 +104,7 @@ pub fn effect_on_non_persistent(policies: TopicPolicies) -> TopicPolicies {
         .retention(Duration::ZERO, 0)
         .message_ttl(Duration::MAX)
         .backlog_quota(NO_QUOTA.bytes, NO_QUOTA.then)
+        .backlog_age_quota(Duration::MAX, NO_QUOTA.then)
         .deduplication(false)
         .compaction_threshold(0)
         .publish_rate(0, 0)

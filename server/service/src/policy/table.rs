@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use folio_broker::{BacklogQuota, DispatchRate, PublishRate};
+use folio_broker::{BacklogAgeQuota, BacklogQuota, DispatchRate, PublishRate};
 use serde_json::json;
 
-use super::forms::{self, check_quota_fits_retention};
+use super::forms::{self, check_age_fits_retention, check_quota_fits_retention};
 use super::row::{POST, PUT};
 use super::strategy::UNDEFINED;
 use super::{AnyPolicy, Policy, Route, Shape, Strategy, Unset, commands};
@@ -44,7 +44,7 @@ policies! {
         .command(commands::RETENTION)
         .namespace(POST, &["retention_policies"])
         .topic(POST)
-        .check(check_quota_fits_retention)
+        .check(|policies| check_quota_fits_retention(policies).and(check_age_fits_retention(policies)))
         .stored_with_topic(|policies| &mut policies.retention);
 
     MESSAGE_TTL: Duration = Policy::new("messageTTL", forms::TTL)
@@ -60,6 +60,11 @@ policies! {
         .topic(POST)
         .check(check_quota_fits_retention)
         .stored_with_topic(|policies| &mut policies.backlog_quota);
+
+    /// The quota of the type `message_age`. It shares the routes, the field and the commands of [`BACKLOG_QUOTA`].
+    BACKLOG_AGE_QUOTA: BacklogAgeQuota = Policy::new("backlogAgeQuota", forms::AGE_QUOTA)
+        .check(check_age_fits_retention)
+        .enforced_by_broker(|policies| &mut policies.backlog_age_quota);
 
     /// It can be enabled before a client first uses the namespace.
     DEDUPLICATION: bool = Policy::new("deduplication", forms::FLAG)

@@ -33,6 +33,7 @@ fn stored_examples() -> Value {
         "retention": { "retentionTimeInMinutes": 2, "retentionSizeInMB": 3 },
         "messageTTL": 4,
         "backlogQuota": { "limit": 5, "limitSize": 5, "limitTime": -1, "policy": "producer_exception" },
+        "backlogAgeQuota": { "limit": -1, "limitSize": -1, "limitTime": 18, "policy": "producer_request_hold" },
         "deduplication": true,
         "compactionThreshold": 17,
         "publishRate": { "publishThrottlingRateInMsg": 6, "publishThrottlingRateInByte": -1 },
@@ -75,6 +76,7 @@ fn stored_form_is_stable() {
         .retention(Duration::from_secs(120), 3 << 20)
         .message_ttl(Duration::from_secs(4))
         .backlog_quota(5, BacklogQuotaPolicy::RefuseProducers)
+        .backlog_age_quota(Duration::from_secs(18), BacklogQuotaPolicy::HoldProducers)
         .deduplication(true)
         .compaction_threshold(17)
         .publish_rate(6, 0)
@@ -155,6 +157,7 @@ fn nothing_expires_before_the_catalogue_is_loaded() {
     let ((policies, broker), name) = (unloaded(Defaults::default()), TopicName::parse("orders").unwrap());
     assert_eq!(policies.inherited(&name).retention, Some((Duration::MAX, u64::MAX)));
     assert_eq!(policies.inherited(&name).message_ttl, Some(Duration::MAX));
+    assert_eq!(policies.inherited(&name).backlog_age_quota.map(|quota| quota.age()), Some(Duration::MAX));
     wait(policies.catalog.load(&broker)).unwrap();
     assert_eq!(policies.inherited(&name), TopicPolicies::new());
 }
@@ -195,4 +198,11 @@ fn the_manual_names_every_policy() {
     });
     let missing: Vec<_> = routes.filter(|name| !manual.contains(&format!("`{name}`"))).collect();
     assert_eq!(missing, [""; 0]);
+}
+
+#[test]
+fn a_stored_size_quota_with_a_time_is_no_quota_on_the_age() {
+    let quota = json!({ "limitSize": 5, "limitTime": 60, "policy": "consumer_backlog_eviction" });
+    let expected = TopicPolicies::new().backlog_quota(5, BacklogQuotaPolicy::DropOldest);
+    assert_eq!(decode(&json!({ "backlogQuota": quota })), expected);
 }

@@ -7,8 +7,10 @@ use folio_broker::ledger::LedgerState;
 use folio_broker::{CompactionStatus, RemoteState, Topic};
 use serde_json::{Map, Value, json};
 
+use super::ages::age_seconds;
 use super::clients::{Peer, type_name};
 use super::compaction::{compacted_ledger, last_run};
+use super::now_ms;
 use super::snapshot::{
     ConsumerSnapshot, ProducerSnapshot, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot,
 };
@@ -20,9 +22,11 @@ const BUNDLE: &str = "0x00000000_0xffffffff";
 /// The query parameters of the routes for statistics.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent parameter")]
 pub struct JsonOptions {
     exclude_publishers: bool,
     exclude_consumers: bool,
+    pub(super) get_earliest_time_in_backlog: bool,
     pub per_partition: Option<bool>,
     /// Whether stall reasons quote the keys of messages. The client's permissions decide this, not its query.
     pub shows_keys: bool,
@@ -33,6 +37,11 @@ fn union<const N: usize>(objects: [Value; N]) -> Value {
     let fields =
         objects.into_iter().flat_map(|object| if let Value::Object(map) = object { map } else { Map::new() });
     Value::Object(fields.filter(|(_, value)| !value.is_null()).collect())
+}
+
+/// Converts a number for Pulsar's clients, which read signed integers. A producer can set any publish time.
+fn signed(number: u64) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }
 
 fn rates_in(traffic: Traffic) -> Value {
@@ -51,7 +60,12 @@ fn traffic_out(traffic: Traffic) -> Value {
 
 /// Returns the fields that a subscription and its consumers have in common.
 fn consumption(traffic: Traffic) -> Value {
-    let own = json!({ "msgRateRedeliver": traffic.redelivery_rate, "lastConsumedFlowTimestamp": traffic.last_flow_ms });
+    let own = json!({
+        "msgRateRedeliver": traffic.redelivery_rate,
+        "lastConsumedFlowTimestamp": traffic.last_flow_ms,
+        "lastConsumedTimestamp": traffic.last_delivery_ms,
+        "lastAckedTimestamp": traffic.last_ack_ms,
+    });
     union([own, traffic_out(traffic)])
 }
 
@@ -74,6 +88,15 @@ fn producer(producer: &ProducerSnapshot) -> Value {
     union([own, rates_in(producer.traffic), peer(&producer.peer)])
 }
 
+/// Returns the publish time of a backlog's first entry, -1 if there is none, or 0 if it is unknown or not requested.
+fn earliest_publish_time(subscription: &SubscriptionSnapshot, options: JsonOptions) -> i64 {
+    match (options.get_earliest_time_in_backlog, subscription.backlog) {
+        (false, _) => 0,
+        (true, 0) => -1,
+        (true, _) => subscription.earliest_publish_ms.map_or(0, signed),
+    }
+}
+
 fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Value {
     let is_shared = subscription.is_shared();
     let consumer = |consumer: &ConsumerSnapshot| {
@@ -87,6 +110,7 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
     };
     let active = subscription.consumers.iter().find(|consumer| consumer.is_active && !is_shared);
     let consumers = subscription.consumers.iter().filter(|_| !options.exclude_consumers);
+    let age = subscription.earliest_publish_ms.map(|time| age_seconds(time, now_ms()));
     let own = json!({
         "type": subscription.kind.map_or("None", type_name),
         "isDurable": subscription.is_durable,
@@ -100,6 +124,11 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
         "drainingHashesCount": subscription.draining_hashes,
         "stallReasons": subscription.stalls,
         "totalMsgExpired": subscription.expired,
+        "lastExpireTimestamp": subscription.last_expired_ms,
+        "lastMarkDeleteAdvancedTimestamp": subscription.last_advanced_ms,
+        "earliestMsgPublishTimeInBacklog": earliest_publish_time(subscription, options),
+        "oldestBacklogMessageAgeSeconds": age.map_or(-1, signed),
+        "nonContiguousDeletedMessagesRanges": subscription.acked_ranges,
         "subscriptionProperties": subscription.properties,
         "activeConsumerName": active.map(|consumer| &consumer.name),
         "consumers": consumers.map(consumer).collect::<Value>(),
@@ -133,16 +162,22 @@ pub(super) fn topic_stats(topic: &TopicSnapshot, options: JsonOptions) -> Value 
         "subscriptions": subscriptions.collect::<Map<_, _>>(),
         "replication": replication.collect::<Map<_, _>>(),
     });
+
+    let oldest = topic.oldest_backlog().map(|(name, _)| name);
+    let earliest = oldest.map_or(0, |name| earliest_publish_time(&topic.subscriptions[name], options));
+    let ranges: Option<u64> =
+        topic.subscriptions.values().map(|subscription| subscription.acked_ranges).sum();
     let storage = json!({
         "storageSize": topic.storage_bytes,
         "backlogSize": topic.backlog_bytes,
-        "backlogQuotaLimitSize": topic.quota.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
-        // Pulsar's values for "no limit" and "unknown". Its client would show 0 for a missing field.
-        "backlogQuotaLimitTime": -1,
-        "oldestBacklogMessageAgeSeconds": -1,
+        "backlogQuotaLimitSize": topic.quota.map_or(-1, signed),
+        "backlogQuotaLimitTime": topic.age_quota.map_or(-1, signed),
+        "oldestBacklogMessageAgeSeconds": topic.backlog_age.map_or(-1, signed),
+        "oldestBacklogMessageSubscriptionName": oldest,
+        "earliestMsgPublishTimeInBacklogs": earliest,
+        "nonContiguousDeletedMessagesRanges": ranges,
         "topicCreationTimeStamp": topic.created_ms.unwrap_or(0),
-        // A producer can set any time, and Pulsar's clients read a signed integer.
-        "lastPublishTimeStamp": topic.last_publish_ms.unwrap_or(0).min(i64::MAX.cast_unsigned()),
+        "lastPublishTimeStamp": topic.last_publish_ms.map_or(0, signed),
         "deduplicationStatus": if topic.is_deduplicated { "Enabled" } else { "Disabled" },
         "ongoingTxnCount": topic.transactions[0],
         "committedTxnCount": topic.transactions[1],
@@ -199,8 +234,14 @@ pub(super) fn internal_stats(topic: &Topic, snapshot: &TopicSnapshot) -> Value {
     let (ledger, statistics) = (topic.ledger(), topic.ledger().statistics());
     let cursors = snapshot.subscriptions.iter().map(|(name, subscription)| {
         let mark_delete = subscription.first_unacked.map(|first| ledger.before(first).to_string());
-        let fields =
-            json!({ "markDeletePosition": mark_delete, "active": !subscription.consumers.is_empty() });
+        let read = subscription.read_position.or(subscription.first_unacked);
+        let fields = union([json!({
+            "markDeletePosition": mark_delete,
+            "readPosition": read.map(|position| position.to_string()),
+            "state": if subscription.has_failed { "Closed" } else { "Open" },
+            "active": !subscription.consumers.is_empty(),
+            "totalNonContiguousDeletedMessagesRange": subscription.acked_ranges,
+        })]);
         (name.clone(), if snapshot.name.is_persistent { fields } else { json!({}) })
     });
     let common = json!({

@@ -2,12 +2,16 @@
 //!
 //! A metric has Pulsar's name and labels if it has the same meaning, and otherwise starts with `folio_`.
 
+mod clients;
+mod labels;
+
 use std::collections::BTreeMap;
 use std::io::{Result, Write};
 
 use folio_broker::ledger::{LedgerState, LedgerStatistics};
 use folio_broker::{RemoteState, RemoteStatus};
 
+use self::labels::{labelled, topic_labels};
 use super::snapshot::{Membership, ServerSnapshot, SubscriptionSnapshot, TopicSnapshot};
 use super::stalls::Stall;
 use super::storage::StorageActivity;
@@ -25,6 +29,11 @@ fn sum(server: &ServerSnapshot, value: impl Fn(&TopicSnapshot) -> f64) -> f64 {
     // `Iterator::sum` returns -0 for no items.
     server.topics.iter().fold(0.0, |sum, topic| sum + value(topic))
 }
+
+const VERSION: &[Definition<()>] = &[
+    ("folio_version_info", "The server's version, as a label.", |()| 1.0),
+    ("pulsar_version_info", "Folio's version, as a label. Dashboards list the clusters from this.", |()| 1.0),
+];
 
 #[rustfmt::skip]
 const SERVER: &[Definition<ServerSnapshot>] = &[
@@ -45,6 +54,13 @@ const SERVER: &[Definition<ServerSnapshot>] = &[
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.read_rate))),
     ("pulsar_broker_msg_backlog", "Backlog of all subscriptions and remotes.",
         |s| sum(s, backlog) + float(s.omitted.backlog + s.omitted.remote_backlog)),
+    ("pulsar_ml_cache_used_size", "Bytes in the entry cache.", |s| float(s.resources.cache_bytes)),
+    ("pulsar_ml_cache_evictions", "Entries evicted from a full cache in the last minute.",
+        |s| float(s.resources.cache_evictions)),
+    ("pulsar_ml_cache_hits_rate", "Entries read from the cache per second.",
+        |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.cache_hit_rate))),
+    ("pulsar_ml_cache_misses_rate", "Entries read from the store per second.",
+        |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.read_rate))),
     ("folio_stored_topics_omitted", "Closed topics that count only in the sums.", |s| float(s.omitted.topics)),
     ("folio_stored_topics_read_errors", "Errors from reading closed topics.",
         |s| count(s.errors.len()) + float(s.omitted.unreadable)),
@@ -70,6 +86,12 @@ const MEMORY_PART: &[Definition<u64>] =
 const RESIDENT: &[Definition<u64>] =
     &[("process_resident_memory_bytes", "The resident memory of the process.", |bytes| float(*bytes))];
 
+const CPU_USAGE: &[Definition<f64>] =
+    &[("pulsar_lb_cpu_usage", "Percent of the available processors in use.", |percent| *percent)];
+
+const MEMORY_USAGE: &[Definition<f64>] =
+    &[("pulsar_lb_memory_usage", "Percent of the available memory in use.", |percent| *percent)];
+
 const NAMESPACE: &[Definition<usize>] = &[("pulsar_topics_count", "Open topics.", |open| count(*open))];
 
 #[rustfmt::skip]
@@ -81,6 +103,8 @@ const TOPIC: &[Definition<TopicSnapshot>] = &[
     ("pulsar_consumers_count", "Connected consumers.", |t| count(t.consumers())),
     ("pulsar_storage_size", "Stored bytes.", storage_bytes),
     ("pulsar_storage_backlog_size", "Bytes of the largest backlog.", |t| float(t.backlog_bytes)),
+    ("pulsar_storage_backlog_age_seconds", "Age of the oldest unacknowledged entry, or -1.",
+        |t| t.backlog_age.map_or(-1.0, float)),
     ("pulsar_msg_backlog", "Backlog of the subscriptions and remotes, in entries.", backlog),
 ];
 
@@ -93,6 +117,9 @@ const OPEN_TOPIC: &[Definition<TopicSnapshot>] = &[
     ("pulsar_in_messages_total", "Messages stored.", |t| float(t.inbound.messages)),
     ("pulsar_in_bytes_total", "Bytes stored.", |t| float(t.inbound.bytes)),
     ("pulsar_storage_backlog_quota_limit", "Backlog quota in bytes, or -1.", |t| t.quota.map_or(-1.0, float)),
+    ("pulsar_storage_backlog_quota_limit_time", "Backlog quota in seconds, or -1.",
+        |t| t.age_quota.map_or(-1.0, float)),
+    ("pulsar_storage_offloaded_size", "Always 0, because Folio has no second tier of storage.", |_| 0.0),
     ("folio_duplicates_total", "Entries that deduplication has discarded.", |t| float(t.duplicates)),
 ];
 
@@ -193,24 +220,6 @@ fn backlog(topic: &TopicSnapshot) -> f64 {
     float(topic.backlog() + topic.remotes.iter().map(|remote| remote.backlog).sum::<u64>())
 }
 
-/// Renders a set of labels, with its braces and the space before the value.
-fn labelled(labels: &[(&str, &str)]) -> String {
-    let mut text =
-        String::with_capacity(labels.iter().map(|(name, value)| name.len() + value.len() + 6).sum());
-    for (name, value) in labels {
-        text.extend([if text.is_empty() { "{" } else { "," }, name, "=\""]);
-        for character in value.chars() {
-            match character {
-                '\\' | '"' => text.extend(['\\', character]),
-                '\n' => text.push_str("\\n"),
-                _ => text.push(character),
-            }
-        }
-        text.push('"');
-    }
-    text + "} "
-}
-
 /// Writes each of `definitions` for all `subjects`. Their labels are rendered once, and reused for each metric.
 fn write_all<'a, T: 'a>(
     out: &mut impl Write,
@@ -242,11 +251,7 @@ fn write_all<'a, T: 'a>(
 pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()> {
     let cluster = ("cluster", server.cluster.as_str());
     let version = labelled(&[cluster, ("version", env!("CARGO_PKG_VERSION"))]);
-    write_all(
-        out,
-        &[("folio_version_info", "The server's version, as a label.", |()| 1.0)],
-        [(&(), version)],
-    )?;
+    write_all(out, VERSION, [(&(), version)])?;
     write_all(out, SERVER, [(server, labelled(&[cluster]))])?;
     write_all(out, CLUSTER, server.membership.iter().map(|membership| (membership, labelled(&[cluster]))))?;
 
@@ -258,6 +263,11 @@ pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()
         write_all(out, RESIDENT, memory.resident.iter().map(|bytes| (bytes, labelled(&[cluster]))))?;
     }
 
+    let host = server.broker_id.as_deref().and_then(|id| id.rsplit_once(':')).map_or("", |(host, _)| host);
+    let load = |percent| (percent, labelled(&[cluster, ("broker", host), ("metric", "loadBalancing")]));
+    write_all(out, CPU_USAGE, server.resources.cpu_percent.as_ref().map(load))?;
+    write_all(out, MEMORY_USAGE, server.resources.memory_percent.as_ref().map(load))?;
+
     let mut namespaces = BTreeMap::new();
     for topic in &server.topics {
         *namespaces.entry(topic.name.namespace.as_str()).or_default() += usize::from(topic.ledger.is_some());
@@ -268,13 +278,8 @@ pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()
         namespaces.iter().map(|(name, open)| (open, labelled(&[cluster, ("namespace", name)]))),
     )?;
 
-    let labels = |topic: &TopicSnapshot, extra: Option<(&str, &str)>| {
-        let (namespace, name) = (("namespace", topic.name.namespace.as_str()), topic.name.to_string());
-        match extra {
-            Some(extra) => labelled(&[cluster, namespace, ("topic", &name), extra]),
-            None => labelled(&[cluster, namespace, ("topic", &name)]),
-        }
-    };
+    let labels =
+        |topic: &TopicSnapshot, extra: Option<(&str, &str)>| topic_labels(server, topic, extra.as_slice());
     let topics =
         |only_open: bool| server.topics.iter().filter(move |topic| !only_open || topic.ledger.is_some());
     for (only_open, of_topics, of_subscriptions) in
@@ -309,16 +314,18 @@ pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()
             .map(move |remote| (remote, labels(topic, Some(("remote_cluster", &remote.name)))))
     });
     write_all(out, REMOTE, remotes)?;
+    clients::write_sources(server, out)?;
+    if server.settings.lists_consumers {
+        clients::write_consumers(server, out)?;
+    }
     write_stalls(server, out)
 }
 
 /// Writes a sample for each current reason of a stall, so that healthy topics add nothing to the response.
 fn write_stalls(server: &ServerSnapshot, out: &mut impl Write) -> Result<()> {
     let sample = |topic: &TopicSnapshot, owner: Option<(&str, &str)>, stall: &Stall| {
-        let name = topic.name.to_string();
-        let common = [("cluster", &*server.cluster), ("namespace", &topic.name.namespace), ("topic", &name)];
-        let labels: Vec<_> = common.into_iter().chain(owner).chain([("reason", stall.code)]).collect();
-        (&(), labelled(&labels))
+        let extra: Vec<_> = owner.into_iter().chain([("reason", stall.code)]).collect();
+        (&(), topic_labels(server, topic, &extra))
     };
     let (mut subscriptions, mut producers, mut remotes) = (Vec::new(), Vec::new(), Vec::new());
     for topic in &server.topics {
@@ -404,6 +411,12 @@ b_total{x="\\\"\n"} 3
         assert_eq!([timed, second["storage_write_latency_count"], second["entry_size_count"]], [4; 3]);
         assert_eq!(second["entry_size_sum"], second["in_bytes_total"] - first["in_bytes_total"]);
         assert!(!period(&[]).contains_key("entry_size_count"));
+
+        let cursor = topic.ledger().cursor(folio_broker::Position::LATEST, || ());
+        period(&[1; 8]);
+        assert_eq!(wait(cursor.next_entries(8)).unwrap().len(), 8);
+        let read = period(&[]);
+        assert_eq!(read["ml_cache_hits_rate"] + read["ml_cache_misses_rate"], 2);
     }
 
     #[test]

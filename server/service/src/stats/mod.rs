@@ -4,23 +4,27 @@
 //! and topic when they are read, and when it leaves. A background task derives the rates.
 
 mod activity;
+mod ages;
 mod clients;
 mod closed;
 mod compaction;
+mod cursors;
 pub mod history;
 mod json;
 mod metrics;
 mod oversized;
 mod registry;
 mod report;
+mod resources;
 mod snapshot;
 mod stalls;
 mod storage;
 mod sum;
 mod traffic;
 
+use std::net::Ipv6Addr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
@@ -46,12 +50,34 @@ pub const RATE_PERIOD: Duration = Duration::from_secs(5);
 ///
 /// Pulsar's dashboards divide the histograms by 60 seconds.
 const PERIODS_PER_MINUTE: u64 = 12;
+/// How long statistics wait for the stores, so that they are available while the stores are not.
+const MAX_READ_TIME: Duration = Duration::from_secs(1);
+
+/// Returns the time in milliseconds since the Unix epoch.
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// Returns this broker's ID, which is its host and HTTP port.
+fn broker_id(topics: &Topics) -> Option<String> {
+    if let Some(urls) = topics.member.own_urls() {
+        return urls.id().map(str::to_owned);
+    }
+
+    let address = topics.settings.http.plain.or(topics.settings.http.tls)?;
+    Some(match &topics.settings.advertised_host {
+        Some(host) if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{}", address.port()),
+        Some(host) => format!("{host}:{}", address.port()),
+        None => address.to_string(),
+    })
+}
 
 impl Stats {
     /// Updates the rates and their history, and removes obsolete counters, until the server stops.
     pub fn run(self: Arc<Self>, topics: Arc<Topics>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (mut started, mut minute_started) = (Instant::now(), Instant::now());
+            self.resources.end_period(Duration::ZERO);
             for period in 1_u64.. {
                 sleep(RATE_PERIOD).await;
                 let (stats, topics, elapsed) = (Arc::clone(&self), Arc::clone(&topics), started.elapsed());
@@ -60,9 +86,11 @@ impl Stats {
                     .then(|| started - std::mem::replace(&mut minute_started, started));
                 let updated = tokio::task::spawn_blocking(move || {
                     let rates = stats.update_rates(elapsed);
+                    stats.resources.end_period(elapsed);
                     stats.history.sample(&topics, &stats.closed, rates);
                     if let Some(elapsed) = minute {
                         stats.update_storage(&topics.broker, elapsed);
+                        stats.resources.end_minute(&topics.broker);
                         stats.prune(topics.brokers());
                     }
                 });

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use folio_broker::{Broker, ConsumerHandle, Position, Topic};
 use folio_sync::Mutex;
@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use super::activity::Activity;
 use super::clients::{ConsumerDetails, Peer};
+use super::now_ms;
 use super::oversized::Oversized;
 use super::snapshot::{ConsumerSnapshot, ProducerSnapshot};
 use super::storage::{StorageCounts, StorageTally};
@@ -29,6 +30,8 @@ pub struct Stats {
     pub activity: Activity,
     pub history: super::history::History,
     pub(super) closed: super::closed::ClosedTopics,
+    pub(super) ages: super::ages::BacklogAges,
+    pub(super) resources: super::resources::Resources,
 }
 
 /// The values of its maps are boxed, because a map allocates space for eleven with the first.
@@ -43,6 +46,8 @@ pub(super) struct TopicEntry {
     pub(super) subscriptions: BTreeMap<String, Box<SubscriptionEntry>>,
     /// The publish time of the entry that was the last when the topic was opened, once it has been read.
     pub(super) earlier_publish_ms: Option<u64>,
+    /// The publish times of the entries that the last request for statistics needed.
+    pub(super) publish_times: BTreeMap<Position, u64>,
     /// `None` until the topic has used the store.
     pub(super) storage: Option<Box<StorageTally>>,
 }
@@ -52,6 +57,7 @@ pub(super) struct ProducerEntry {
     /// The ID that the client has chosen.
     id: u64,
     access: AccessMode,
+    source_cluster: Option<Arc<str>>,
     peer: Arc<Peer>,
     meter: Arc<Meter>,
     tally: Tally,
@@ -80,19 +86,30 @@ pub(super) struct ConsumerEntry {
 impl ProducerEntry {
     pub(super) fn snapshot(&self) -> ProducerSnapshot {
         let (name, peer) = (self.name.clone(), Arc::clone(&self.peer));
-        ProducerSnapshot { name, id: self.id, access: self.access, peer, traffic: self.tally.traffic }
+        ProducerSnapshot {
+            name,
+            id: self.id,
+            access: self.access,
+            source_cluster: self.source_cluster.clone(),
+            peer,
+            traffic: self.tally.traffic,
+        }
     }
 }
 
 impl ConsumerEntry {
     /// Brings the consumer's totals up to date, and adds the increase to each of `sums`.
     fn collect(&mut self, sums: [&mut Tally; 2]) {
-        self.meter.redelivered.set(self.handle.statistics().redelivered);
+        // First, so that a delivery is not dated after its acknowledgement.
+        self.meter.collected_ms.set(now_ms());
+        let statistics = self.handle.statistics();
+        self.meter.redelivered.set(statistics.redelivered);
+        self.meter.last_ack_ms.set(statistics.last_acked_ms);
         self.tally.collect(&self.meter, sums);
     }
 
-    pub(super) fn snapshot(&self) -> ConsumerSnapshot {
-        ConsumerSnapshot::new(self.handle.statistics(), &self.peer, self.tally.traffic)
+    pub(super) fn snapshot(&self, id: u64) -> ConsumerSnapshot {
+        ConsumerSnapshot::new(id, self.handle.statistics(), &self.peer, self.tally.traffic)
     }
 }
 
@@ -169,6 +186,7 @@ impl Stats {
             name: name.to_owned(),
             id: request.producer_id,
             access: request.access_mode(),
+            source_cluster: None,
             peer: Peer::new(client, &request.metadata),
             meter: Arc::clone(&meter),
             tally: Tally::default(),
@@ -317,6 +335,13 @@ pub struct ProducerStats {
 }
 
 impl ProducerStats {
+    /// Marks the producer as the replicator of `cluster`.
+    pub fn set_source_cluster(&self, cluster: &str) {
+        if let Some(producer) = self.topic.lock().producers.get_mut(&self.id) {
+            producer.source_cluster = Some(cluster.into());
+        }
+    }
+
     /// Counts the messages of one publish call.
     #[inline]
     pub fn record(&self, messages: u64, bytes: u64) {
@@ -376,8 +401,7 @@ impl ConsumerStats {
 
     /// Records that the consumer has granted permits.
     pub fn record_flow(&self) {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        self.meter.last_flow_ms.set(now.as_millis().try_into().unwrap_or(u64::MAX));
+        self.meter.last_flow_ms.set(now_ms());
     }
 
     /// Returns the consumer's state and rates. Its totals may be one period old.
@@ -385,7 +409,7 @@ impl ConsumerStats {
         let topic = self.topic.lock();
         let own = topic.subscriptions.get(&self.subscription).and_then(|entry| entry.consumers.get(&self.id));
         let traffic = own.map(|own| own.tally.traffic).unwrap_or_default();
-        ConsumerSnapshot::new(self.handle.statistics(), &self.peer, traffic)
+        ConsumerSnapshot::new(self.id, self.handle.statistics(), &self.peer, traffic)
     }
 }
 
@@ -395,6 +419,10 @@ impl Drop for ConsumerStats {
         let Some(subscription) = topic.subscriptions.get_mut(&self.subscription) else { return };
         let Some(mut consumer) = subscription.consumers.remove(&self.id) else { return };
         consumer.collect([&mut subscription.tally, &mut topic.outbound]);
+        if subscription.consumers.is_empty() {
+            // Dates the cursor's last advance, because the periodic refresh needs a consumer.
+            self.handle.refresh_statistics(|| ());
+        }
 
         let mut oversized = self.oversized.take().into_iter().chain(subscription.oversized.take());
         subscription.oversized = oversized.find(|entry| !entry.is_acknowledged(&self.handle));

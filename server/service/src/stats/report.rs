@@ -1,26 +1,20 @@
 //! Reads the statistics of one topic or partition on its owner.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use folio_broker::Topic;
-use folio_broker::ledger::ask;
-use folio_wire::Entry;
 use folio_wire::protocol::command::ErrorCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Stats;
 use super::compaction::add_subscription;
 use super::json::{JsonOptions, internal_stats, topic_stats};
 use super::snapshot::TopicSnapshot;
 use super::stalls::{Keys, read_keys};
+use super::{MAX_READ_TIME, Stats, broker_id, cursors};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::topics::Topics;
-
-/// How long the statistics wait for entries, so that they are available while the log store is not.
-const MAX_READ_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -35,9 +29,7 @@ async fn last_publish_time(topic: &Topic) -> Option<u64> {
     if !topic.ledger().contains(last) {
         return None;
     }
-    let cursor = topic.ledger().cursor(last, || ());
-    let entries = ask(|done| cursor.read(1, Vec::new(), |read| done.complete(read))).await.ok()?;
-    Some(Entry::parse_trusted(&entries.first()?.payload).ok()?.metadata.publish_time_ms)
+    topic.publish_time_at(last).await
 }
 
 /// Reads the last publish time of a topic that has had no append since it was opened, unless it is known.
@@ -60,36 +52,63 @@ pub(crate) async fn report(
     name: &TopicName,
     report: Report,
 ) -> Result<Value, Refusal> {
-    let topic = topics.stored(name).await?;
-    match &topic {
-        Some(topic) => stats.refresh(topic).await,
-        None if topics.is_partition(name) => {}
-        None => return Err(Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist"))),
-    }
-    let mut keys = Keys::new();
-    if let (Some(topic), Report::Stats(options)) = (&topic, report) {
-        recover_publish_time(&stats, topic).await;
-        if options.shows_keys {
-            let _read = tokio::time::timeout(MAX_READ_TIME, read_keys(&stats, topic, &mut keys)).await;
+    let mut fields = match (topics.stored(name).await?, report) {
+        (Some(topic), _) => report_open(stats, name.clone(), topic, report).await?,
+        (None, _) if !topics.is_partition(name) => {
+            return Err(Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist")));
         }
-    } else if let Some(topic) = &topic {
-        // The size of the snapshot is known once it is open.
-        let _opened = tokio::time::timeout(MAX_READ_TIME, topic.open_compacted()).await;
-    }
-    let name = name.clone();
-    let render = move || match (topic, report) {
-        (Some(topic), Report::Stats(options)) => {
-            let snapshot = TopicSnapshot::read(&stats, name, &topic, true, &keys);
-            topic_stats(&add_subscription(snapshot, &topic), options)
-        }
-        (Some(topic), Report::InternalStats) => {
-            internal_stats(&topic, &add_subscription(TopicSnapshot::open(&stats, name, &topic), &topic))
-        }
-        (None, Report::Stats(options)) => topic_stats(&TopicSnapshot::empty(name), options),
+        (None, Report::Stats(options)) => topic_stats(&TopicSnapshot::empty(name.clone()), options),
         (None, Report::InternalStats) => {
             json!({ "entriesAddedCounter": 0, "numberOfEntries": 0, "totalSize": 0, "ledgers": [], "cursors": {} })
         }
     };
-    // Off the network threads, because a topic may have many clients.
-    tokio::task::spawn_blocking(render).await.map_err(|error| Refusal::new(ErrorCode::Unknown, error))
+
+    if let (Report::Stats(_), Some(id)) = (report, broker_id(topics)) {
+        fields["ownerBroker"] = id.into();
+    }
+    Ok(fields)
+}
+
+async fn report_open(
+    stats: Arc<Stats>,
+    name: TopicName,
+    topic: Topic,
+    report: Report,
+) -> Result<Value, Refusal> {
+    stats.refresh(&topic).await;
+    let mut keys = Keys::new();
+    if let Report::Stats(options) = report {
+        recover_publish_time(&stats, &topic).await;
+        if options.shows_keys {
+            let _read = tokio::time::timeout(MAX_READ_TIME, read_keys(&stats, &topic, &mut keys)).await;
+        }
+    } else {
+        // The size of the snapshot is known once it is open.
+        let _opened = tokio::time::timeout(MAX_READ_TIME, topic.open_compacted()).await;
+    }
+
+    let read = {
+        let (stats, topic) = (Arc::clone(&stats), topic.clone());
+        let with_properties = matches!(report, Report::Stats(_));
+        move || add_subscription(TopicSnapshot::read(&stats, name, &topic, with_properties, &keys), &topic)
+    };
+    let mut snapshot = run_blocking(read).await?;
+    if let Report::Stats(options) = report {
+        cursors::add_publish_times(&stats, &topic, &mut snapshot, options.get_earliest_time_in_backlog).await;
+    }
+    let with_gaps = cursors::with_gaps(&stats, &topic, &snapshot).await;
+
+    let render = move || {
+        cursors::add_ranges(&topic, &mut snapshot, &with_gaps);
+        match report {
+            Report::Stats(options) => topic_stats(&snapshot, options),
+            Report::InternalStats => internal_stats(&topic, &snapshot),
+        }
+    };
+    run_blocking(render).await
+}
+
+/// Runs `work` off the network threads, because a topic may have many clients.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Refusal::new(ErrorCode::Unknown, error))
 }

@@ -9,22 +9,24 @@ use folio_broker::{
 };
 use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 
-use super::Stats;
 use super::clients::Peer;
 use super::closed::{ReportLimit, Totals};
 use super::registry::TopicEntry;
+use super::resources::ResourceUsage;
 use super::stalls::{self, Keys, Stall};
 use super::storage::StorageActivity;
 use super::traffic::Traffic;
+use super::{Stats, broker_id};
+use crate::config::MetricsSettings;
 use crate::memory::MemoryReport;
-use crate::names::TopicName;
+use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use crate::topics::Topics;
 
 /// The memory that a report needs for each closed topic that it lists.
 const CLOSED_TOPIC_BYTES: u64 = 2 << 10;
 
 /// Returns how many closed topics a report may list. It may use an eighth of the memory budget for them.
-fn closed_topics_limit(budget: Option<u64>) -> ReportLimit {
+pub(super) fn closed_topics_limit(budget: Option<u64>) -> ReportLimit {
     let affordable = budget.map_or(u64::MAX, |bytes| bytes / 8 / CLOSED_TOPIC_BYTES);
     ReportLimit { all_up_to: affordable.min(250_000), otherwise: affordable.min(10_000) }
 }
@@ -34,12 +36,16 @@ pub struct ProducerSnapshot {
     pub(crate) name: String,
     pub(crate) id: u64,
     pub(crate) access: AccessMode,
+    /// Set if the producer is the replicator of another cluster.
+    pub(crate) source_cluster: Option<Arc<str>>,
     pub(crate) peer: Arc<Peer>,
     pub(crate) traffic: Traffic,
 }
 
 #[derive(Clone)]
 pub struct ConsumerSnapshot {
+    /// Unique within the topic, unlike the name and the ID that the client has chosen.
+    pub(super) id: u64,
     pub name: String,
     pub peer: Arc<Peer>,
     pub traffic: Traffic,
@@ -51,13 +57,14 @@ pub struct ConsumerSnapshot {
 }
 
 impl ConsumerSnapshot {
-    pub(crate) fn new(statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
+    pub(crate) fn new(id: u64, statistics: ConsumerStatistics, peer: &Arc<Peer>, traffic: Traffic) -> Self {
         let ConsumerStatistics { name, permits, unacked, is_active, is_blocked, .. } = statistics;
-        Self { name, peer: Arc::clone(peer), traffic, permits, unacked, is_active, is_blocked }
+        Self { id, name, peer: Arc::clone(peer), traffic, permits, unacked, is_active, is_blocked }
     }
 }
 
 #[derive(Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent statistic")]
 pub struct SubscriptionSnapshot {
     /// `None` if no client has consumed from the subscription since the topic was opened.
     pub kind: Option<SubscriptionType>,
@@ -65,8 +72,20 @@ pub struct SubscriptionSnapshot {
     /// The number of unacknowledged entries.
     pub backlog: u64,
     pub backlog_bytes: u64,
-    /// `None` for a topic that is not open.
     pub(crate) first_unacked: Option<Position>,
+    /// `None` if the subscription is not open.
+    pub(super) read_position: Option<Position>,
+    /// Whether an error makes the cursor unusable.
+    pub(super) has_failed: bool,
+    /// Whether entries after the first unacknowledged one may have been acknowledged.
+    pub(super) has_gaps: bool,
+    /// The number of runs of such entries. Only in the statistics of a single topic, like the next field.
+    pub(super) acked_ranges: Option<u64>,
+    /// The publish time of the first unacknowledged entry.
+    pub(super) earliest_publish_ms: Option<u64>,
+    /// When entries last expired, and when the first unacknowledged position last advanced, or 0.
+    pub(super) last_expired_ms: u64,
+    pub(super) last_advanced_ms: u64,
     pub(crate) delayed: u64,
     pub(crate) unacked: u64,
     pub(crate) expired: u64,
@@ -93,10 +112,24 @@ impl SubscriptionSnapshot {
             dropped,
             is_blocked,
             draining_hashes,
+            read_position,
+            last_expired_ms,
+            last_advanced_ms,
             ..
         } = statistics;
         let unopened = Self::unopened(topic, first_unacked, backlog);
-        Self { delayed, unacked, expired, dropped, is_blocked, draining_hashes, ..unopened }
+        Self {
+            delayed,
+            unacked,
+            expired,
+            dropped,
+            is_blocked,
+            draining_hashes,
+            read_position: Some(read_position),
+            last_expired_ms,
+            last_advanced_ms,
+            ..unopened
+        }
     }
 
     pub(crate) fn unopened(topic: &Topic, first_unacked: Position, backlog: u64) -> Self {
@@ -106,8 +139,14 @@ impl SubscriptionSnapshot {
             backlog,
             backlog_bytes,
             first_unacked: Some(first_unacked),
+            has_gaps: topic.ledger().entries_between(first_unacked, Position::LATEST) > backlog,
             ..Self::default()
         }
+    }
+
+    /// Returns the position of the first unacknowledged entry, if there is one.
+    pub(super) fn backlog_start(&self) -> Option<Position> {
+        self.first_unacked.filter(|_| self.backlog > 0)
     }
 
     /// Returns `true` if several consumers receive messages at once.
@@ -133,6 +172,10 @@ pub struct TopicSnapshot {
     pub backlog_bytes: u64,
     /// The backlog quota in bytes.
     pub(crate) quota: Option<u64>,
+    /// The age that the backlog quota allows, in seconds.
+    pub(super) age_quota: Option<u64>,
+    /// The age of the [oldest backlog](Self::oldest_backlog) in seconds, once it has been read.
+    pub(super) backlog_age: Option<u64>,
     /// The totals count what was stored, and the rates what producers have sent.
     pub inbound: Traffic,
     pub outbound: Traffic,
@@ -164,6 +207,8 @@ impl TopicSnapshot {
             storage_bytes: 0,
             backlog_bytes: 0,
             quota: None,
+            age_quota: None,
+            backlog_age: None,
             inbound: Traffic::default(),
             outbound: Traffic::default(),
             duplicates: 0,
@@ -177,11 +222,14 @@ impl TopicSnapshot {
         }
     }
 
-    fn stored(name: TopicName, stored: StoredTopic) -> Self {
+    pub(super) fn stored(name: TopicName, stored: StoredTopic) -> Self {
         let subscriptions = stored.subscriptions.into_iter().map(|(cursor, backlog_bytes)| {
             let backlog = cursor.backlog;
             let stalls = stalls::of_unused(&cursor);
-            let empty = SubscriptionSnapshot::default();
+            let empty = SubscriptionSnapshot {
+                first_unacked: Some(cursor.mark_deleted),
+                ..SubscriptionSnapshot::default()
+            };
             (
                 cursor.name,
                 Box::new(SubscriptionSnapshot { is_durable: true, backlog, backlog_bytes, stalls, ..empty }),
@@ -217,6 +265,7 @@ impl TopicSnapshot {
             is_deduplicated: topic.options().deduplication.is_some(),
             storage_bytes: ledger.bytes,
             quota: topic.backlog_quota().map(|quota| quota.bytes),
+            age_quota: topic.backlog_age_quota().map(|quota| quota.age().as_secs()),
             duplicates: statistics.duplicates,
             publish_stalls: stalls::of_producers(topic),
             replication_stalls: stalls::of_remotes(&remotes, true),
@@ -248,7 +297,8 @@ impl TopicSnapshot {
                     unused.insert(info.name.clone());
                 }
                 let properties = with_properties.then_some(info.properties);
-                let subscription = SubscriptionSnapshot { properties, stalls, ..subscription };
+                let has_failed = cursors[index].error.is_some();
+                let subscription = SubscriptionSnapshot { has_failed, properties, stalls, ..subscription };
                 snapshot.subscriptions.insert(info.name, Box::new(subscription));
             }
         }
@@ -287,7 +337,8 @@ impl TopicSnapshot {
             }
             let Some(subscription) = self.subscriptions.get_mut(name) else { continue };
             subscription.kind = listed.kind;
-            subscription.consumers = listed.consumers.values().map(|consumer| consumer.snapshot()).collect();
+            subscription.consumers =
+                listed.consumers.iter().map(|(id, consumer)| consumer.snapshot(*id)).collect();
             if let Some(consumer) = listed.consumers.values().next_back() {
                 let backlog = subscription.backlog;
                 let is_shared = subscription.is_shared();
@@ -302,8 +353,9 @@ impl TopicSnapshot {
             if !listed.consumers.is_empty() || !unused.contains(name) {
                 subscription.traffic = listed.tally.traffic;
             }
-            // Permits can be granted without any delivery.
+            // Permits can be granted, and entries acknowledged, without any delivery.
             subscription.traffic.last_flow_ms = listed.tally.traffic.last_flow_ms;
+            subscription.traffic.last_ack_ms = listed.tally.traffic.last_ack_ms;
         }
     }
 
@@ -312,6 +364,15 @@ impl TopicSnapshot {
         let remotes = self.remotes.iter().map(|remote| remote.backlog_bytes);
         let largest = durable.map(|subscription| subscription.backlog_bytes).chain(remotes).max();
         Self { backlog_bytes: largest.unwrap_or(0), ..self }
+    }
+
+    /// Returns the durable subscription whose backlog starts first, and the position at which it does.
+    pub(super) fn oldest_backlog(&self) -> Option<(&str, Position)> {
+        self.subscriptions
+            .iter()
+            .filter(|(name, subscription)| subscription.is_durable && *name != COMPACTION_SUBSCRIPTION)
+            .filter_map(|(name, subscription)| Some((name.as_str(), subscription.backlog_start()?)))
+            .min_by_key(|(_, position)| *position)
     }
 
     /// Returns the sum of the subscriptions' backlogs, in entries.
@@ -333,7 +394,7 @@ pub struct Membership {
 
 /// The topics that clients can name: the open ones, and the closed ones up to a limit.
 ///
-/// In a cluster, only those that are open on this broker.
+/// In a cluster, only those that are open on this broker, until [`add_backlog_ages`](Self::add_backlog_ages).
 #[derive(Default)]
 pub struct ServerSnapshot {
     pub cluster: String,
@@ -349,6 +410,9 @@ pub struct ServerSnapshot {
     pub write_refusal: Option<String>,
     /// `None` if the server has no memory budget.
     pub memory: Option<MemoryReport>,
+    pub(super) broker_id: Option<String>,
+    pub(super) resources: ResourceUsage,
+    pub(super) settings: MetricsSettings,
 }
 
 impl ServerSnapshot {
@@ -394,6 +458,18 @@ impl ServerSnapshot {
             Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
             None => source.write_refusal().map(|error| error.to_string()),
         };
-        Self { cluster, membership, connections, topics, omitted, errors, write_refusal, memory }
+        Self {
+            cluster,
+            membership,
+            connections,
+            topics,
+            omitted,
+            errors,
+            write_refusal,
+            memory,
+            broker_id: broker_id(source),
+            resources: stats.resources.usage(&source.broker),
+            settings: source.settings.metrics,
+        }
     }
 }

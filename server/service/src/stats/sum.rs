@@ -9,7 +9,10 @@ use super::stalls::MergedReasons;
 const INBOUND: [&str; 2] = ["msgRateIn", "msgThroughputIn"];
 const OUTBOUND: [&str; 5] =
     ["msgRateOut", "msgThroughputOut", "msgOutCounter", "bytesOutCounter", "msgRateRedeliver"];
-const LAST_FLOW: &str = "lastConsumedFlowTimestamp";
+const CONSUMER_TIMES: [&str; 3] =
+    ["lastConsumedFlowTimestamp", "lastConsumedTimestamp", "lastAckedTimestamp"];
+const BACKLOG_AGE: &str = "oldestBacklogMessageAgeSeconds";
+const ACKED_RANGES: &str = "nonContiguousDeletedMessagesRanges";
 
 /// The fields of a topic whose entries have reasons for stalls.
 const STALLING: [&str; 2] = ["subscriptions", "replication"];
@@ -59,6 +62,10 @@ impl PartitionSum {
 
     pub fn into_json(self) -> Value {
         let mut sum = self.sum;
+        if let Some(fields) = sum.as_object_mut() {
+            // Each partition has its own owner.
+            fields.remove("ownerBroker");
+        }
         if let Some(reasons) = sum.get_mut("publishStallReasons") {
             *reasons = self.publish_stalls.into_json();
         }
@@ -133,6 +140,18 @@ fn select_time(sum: &mut Value, other: &Value, field: &str, select: fn(u64, u64)
     }
 }
 
+/// Takes the age of the backlog from `other`, with the name of its subscription, if that backlog is older.
+fn select_oldest(sum: &mut Value, other: &Value) {
+    if other[BACKLOG_AGE].as_i64() <= sum[BACKLOG_AGE].as_i64() {
+        return;
+    }
+    for field in [BACKLOG_AGE, "oldestBacklogMessageSubscriptionName"] {
+        if let (Some(sum), Some(value)) = (sum.as_object_mut(), other.get(field)) {
+            sum.insert(field.to_owned(), value.clone());
+        }
+    }
+}
+
 /// Copies `field` from `other` if it is missing from `sum`, or has the value `unset` there.
 fn fill(sum: &mut Value, other: &Value, field: &str, unset: impl Into<Value>) {
     if let (Some(sum), Some(value)) = (sum.as_object_mut(), other.get(field))
@@ -163,11 +182,14 @@ fn add_inbound(sum: &mut Value, other: &Value) {
 fn add_topic(sum: &mut Value, other: &Value) {
     add_inbound(sum, other);
     add_numbers(sum, other, &OUTBOUND);
-    add_numbers(sum, other, &["msgInCounter", "bytesInCounter", "storageSize", "backlogSize"]);
+    add_numbers(sum, other, &["msgInCounter", "bytesInCounter", "storageSize", "backlogSize", ACKED_RANGES]);
     add_numbers(sum, other, &["ongoingTxnCount", "committedTxnCount", "abortedTxnCount"]);
     select_time(sum, other, "topicCreationTimeStamp", u64::min);
     select_time(sum, other, "lastPublishTimeStamp", u64::max);
+    select_time(sum, other, "earliestMsgPublishTimeInBacklogs", u64::min);
+    select_oldest(sum, other);
     fill(sum, other, "backlogQuotaLimitSize", -1);
+    fill(sum, other, "backlogQuotaLimitTime", -1);
     fill(sum, other, "deduplicationStatus", "Disabled");
     if let Some(sum) = sum.get_mut("compaction") {
         add_numbers(sum, &other["compaction"], &["lastCompactionRemovedEventCount"]);
@@ -187,9 +209,15 @@ fn add_subscription(sum: &mut Value, other: &Value) {
         "unackedMessages",
         "totalMsgExpired",
         "drainingHashesCount",
+        ACKED_RANGES,
     ];
     add_numbers(sum, other, &counts);
-    select_time(sum, other, LAST_FLOW, u64::max);
+    for field in CONSUMER_TIMES.into_iter().chain(["lastExpireTimestamp", "lastMarkDeleteAdvancedTimestamp"])
+    {
+        select_time(sum, other, field, u64::max);
+    }
+    select_time(sum, other, "earliestMsgPublishTimeInBacklog", u64::min);
+    select_oldest(sum, other);
     add_entries(sum, other, "subscriptionProperties", |_, sum, other| sum.clone_from(other));
     fill(sum, other, "type", "None");
     fill(sum, other, "isDurable", false);
@@ -201,7 +229,9 @@ fn add_subscription(sum: &mut Value, other: &Value) {
 fn add_consumer(sum: &mut Value, other: &Value) {
     add_numbers(sum, other, &OUTBOUND);
     add_numbers(sum, other, &["availablePermits", "unackedMessages"]);
-    select_time(sum, other, LAST_FLOW, u64::max);
+    for field in CONSUMER_TIMES {
+        select_time(sum, other, field, u64::max);
+    }
     fill(sum, other, "blockedConsumerOnUnackedMsgs", false);
     // Pulsar's clients read this field as a 32-bit integer.
     if let Some(permits) = sum.get_mut("availablePermits") {

@@ -13,6 +13,10 @@ pub(super) struct Meter {
     /// Copied from the broker's statistics of a consumer.
     pub(super) redelivered: Counter,
     pub(super) last_flow_ms: Counter,
+    /// When a consumer's meter was last collected. This dates its deliveries, so that they need not read the clock.
+    pub(super) collected_ms: Counter,
+    /// Copied like `redelivered`.
+    pub(super) last_ack_ms: Counter,
 }
 
 impl Meter {
@@ -35,6 +39,9 @@ pub struct Traffic {
     pub redelivery_rate: f64,
     /// When a consumer last granted permits, in milliseconds since the Unix epoch, or 0.
     pub(crate) last_flow_ms: u64,
+    /// The same for deliveries and acknowledgements. They can be up to one period late.
+    pub(crate) last_delivery_ms: u64,
+    pub(crate) last_ack_ms: u64,
 }
 
 impl AddAssign for Traffic {
@@ -46,6 +53,8 @@ impl AddAssign for Traffic {
         self.redelivered += other.redelivered;
         self.redelivery_rate += other.redelivery_rate;
         self.last_flow_ms = self.last_flow_ms.max(other.last_flow_ms);
+        self.last_delivery_ms = self.last_delivery_ms.max(other.last_delivery_ms);
+        self.last_ack_ms = self.last_ack_ms.max(other.last_ack_ms);
     }
 }
 
@@ -60,11 +69,14 @@ pub(super) struct Tally {
 impl Tally {
     /// Sets the totals to those of `meter`, and adds the increase to each of `sums`.
     pub(super) fn collect<const N: usize>(&mut self, meter: &Meter, sums: [&mut Self; N]) {
+        let messages = meter.messages.get() - self.traffic.messages;
         let increase = Traffic {
-            messages: meter.messages.get() - self.traffic.messages,
+            messages,
             bytes: meter.bytes.get() - self.traffic.bytes,
             redelivered: meter.redelivered.get() - self.traffic.redelivered,
             last_flow_ms: meter.last_flow_ms.get(),
+            last_delivery_ms: if messages > 0 { meter.collected_ms.get() } else { 0 },
+            last_ack_ms: meter.last_ack_ms.get(),
             ..Traffic::default()
         };
         self.traffic += increase;

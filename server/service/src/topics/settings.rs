@@ -58,6 +58,7 @@ impl Topics {
             .max_unacked_per_consumer(unacked_limit(self.settings.subscription.max_unacked_per_consumer))
             .max_unacked_per_subscription(unacked_limit(self.settings.subscription.max_unacked))
             .delayed_delivery(delayed_delivery(&self.settings))
+            .backlog_age_quota(Duration::MAX, NO_QUOTA.then)
             .compaction_threshold(0);
         let quota = options.backlog_quota.unwrap_or(NO_QUOTA);
         TopicPolicies::new()

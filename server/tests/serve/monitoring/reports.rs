@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use folio::Server;
 use folio_broker::{Broker, wait};
+use folio_wire::protocol::command::SubscriptionType;
 use serde_json::json;
 
-use super::{acknowledge, assert_has, bytes, eventually, leave, publish, receive, stats};
+use super::{acknowledge, assert_has, bytes, eventually, join, leave, publish, receive, stats, subscription};
 use crate::client::{Client, change, http, server};
 use crate::http::Request;
 
 /// Returns the head and the body of the response.
-fn fetch(server: &Server, path: &str) -> (String, String) {
+pub(super) fn fetch(server: &Server, path: &str) -> (String, String) {
     let response = Request::get(path).send(server.http_address());
     (response.head.clone(), response.text())
 }
@@ -41,6 +42,7 @@ fn metrics_have_pulsars_names_and_escaped_labels() {
     let of_topic = r#"{cluster="standalone",namespace="shop/eu",topic="persistent://shop/eu/a\"b\\é""#;
     let of_subscription = format!(r#"{of_topic},subscription="two\nlines"}}"#);
     for (name, labels, expected) in [
+        ("pulsar_version_info", env!("CARGO_PKG_VERSION"), 1),
         ("pulsar_active_connections", "", 2),
         ("pulsar_broker_msg_backlog", "", 4),
         ("pulsar_topics_count", "shop/eu", 1),
@@ -55,6 +57,28 @@ fn metrics_have_pulsars_names_and_escaped_labels() {
         ("pulsar_out_bytes_total", &of_subscription, bytes(3)),
     ] {
         assert_eq!(sample(&metrics, name, labels), Some(expected), "{name}");
+    }
+    assert!(!metrics.contains("pulsar_consumer_"));
+}
+
+#[test]
+fn settings_add_the_partition_label_and_the_metrics_of_consumers() {
+    let builder = Server::builder().set("splitTopicAndPartitionLabelInPrometheus", "true").unwrap();
+    let server = builder.set("exposeConsumerLevelMetricsInPrometheus", "true").unwrap().in_memory().unwrap();
+    change(&server, "PUT", "persistent/public/default/p/partitions", "2");
+    leave(Client::consumer(&server, "p-partition-1", "s"));
+    let mut twins = [(); 2].map(|()| join(&server, subscription("t", "s", SubscriptionType::Shared, "twin")));
+    let _published = [publish(&server, "p-partition-1", 2), publish(&server, "t", 3)];
+    receive(&mut twins[1], 3);
+
+    for (name, labels, expected) in [
+        ("pulsar_in_messages_total", r#"default/p",partition="1"}"#, 2),
+        ("pulsar_in_messages_total", r#"default/t",partition="-1"}"#, 3),
+        ("folio_subscription_stalled", r#"default/p",partition="1",subscription="s",reason="#, 1),
+        ("pulsar_consumer_unacked_messages", r#"consumer_name="twin",consumer_id="1"}"#, 0),
+        ("pulsar_consumer_unacked_messages", r#"consumer_name="twin",consumer_id="2"}"#, 3),
+    ] {
+        eventually(|| sample(&fetch(&server, "/metrics").1, name, labels) == Some(expected));
     }
 }
 
@@ -130,6 +154,14 @@ fn replication_backlog_and_state_are_reported() {
     };
     assert_eq!(state(), [1, 0]);
     assert!(fetch(&east, "/").1.contains(">1 of 1<"));
+
+    let has_inbound_rate = |server| {
+        let (_, metrics) = fetch(server, "/metrics");
+        metrics.lines().any(|line| {
+            line.starts_with("pulsar_replication_rate_in{") && line.contains("remote_cluster=\"east\"")
+        })
+    };
+    assert_eq!([&east, &west].map(has_inbound_rate), [false, true]);
 
     drop(west);
     producer.publish(2, b"late");

@@ -11,7 +11,7 @@ use super::{NAMESPACE, TOPIC, daily, publish_rate, quota, remove, retention, set
 use crate::client::{Client, ID, change, producer, send, send_entry, server};
 
 /// Runs `test` with the route of each owner of policies, and a topic that its policies apply to.
-fn for_each_owner(test: impl Fn(&Server, &str, &str)) {
+pub(super) fn for_each_owner(test: impl Fn(&Server, &str, &str)) {
     for (owner, topic) in [(NAMESPACE, "orders"), (TOPIC, "orders"), (TOPIC, "orders-partition-1")] {
         let server =
             Server::builder().set("retentionCheckIntervalInSeconds", "0").unwrap().in_memory().unwrap();
@@ -24,7 +24,7 @@ fn for_each_owner(test: impl Fn(&Server, &str, &str)) {
 
 /// Receives exactly the messages with these sequence IDs.
 #[track_caller]
-fn assert_receives(consumer: &mut Client, sequence_ids: std::ops::Range<u64>) {
+pub(super) fn assert_receives(consumer: &mut Client, sequence_ids: std::ops::Range<u64>) {
     for sequence_id in sequence_ids {
         assert_eq!(consumer.message().1, sequence_id);
     }

@@ -7,7 +7,7 @@ use folio_wire::message;
 use folio_wire::protocol::{Command, PROTOCOL_VERSION, command};
 use serde_json::json;
 
-use super::{NAMESPACE, get, quota, retention, set};
+use super::{AGE_QUOTA, NAMESPACE, age_quota, get, quota, retention, set};
 use crate::client::{Client, ID, change, http};
 use crate::cluster::Brokers;
 use crate::compaction::{compact, compacted, put, values};
@@ -185,4 +185,23 @@ fn a_websocket_pattern_consumer_gets_the_first_message_after_a_deletion() {
     change(&server, "DELETE", POLICY, "");
     Client::producer(&server, "orders").publish(0, b"after");
     assert_eq!(consumer.take(), "after");
+}
+
+#[test]
+fn an_empty_topic_stays_if_it_evicts_by_age_later_than_its_namespace() {
+    let server = configure(Server::builder()).in_memory().unwrap();
+    set(&server, NAMESPACE, AGE_QUOTA, &age_quota(600, "consumer_backlog_eviction"));
+    for (name, seconds) in [("earlier", 60), ("later", 6_000)] {
+        change(&server, "PUT", &format!("{TOPICS}/{name}"), "");
+        set(
+            &server,
+            &format!("{TOPICS}/{name}"),
+            AGE_QUOTA,
+            &age_quota(seconds, "consumer_backlog_eviction"),
+        );
+    }
+
+    change(&server, "POST", POLICY, AT_ONCE);
+    await_sweep(&server);
+    assert_eq!(stored(&server), ["later"]);
 }

@@ -97,8 +97,13 @@ fn invalid_and_unenforced_policies_are_refused_and_not_stored() {
             ("messageTTL", json!(1_u64 << 40), 400, "invalid messageTTL"),
             ("backlogQuota", quota(5, "evict"), 400, "consumer_backlog_eviction"),
             ("backlogQuota", json!({ "policy": "producer_exception" }), 400, "limitSize"),
-            ("backlogQuota", timed.clone(), 501, "time-based"),
-            ("backlogQuota?backlogQuotaType=message_age", quota(5, "producer_exception"), 501, "time-based"),
+            ("backlogQuota", timed.clone(), 400, "`message_age`"),
+            (
+                "backlogQuota?backlogQuotaType=message_age",
+                quota(5, "producer_exception"),
+                400,
+                "without a time",
+            ),
             ("publishRate", json!({ "publishThrottlingRateInMsgs": 5 }), 400, "unknown field"),
             (
                 "subscriptionDispatchRate",

@@ -87,7 +87,7 @@ fn invalid_requests_are_refused_and_change_nothing() {
         (json!({ "topicDispatchRate": { "mars": daily(1) } }), 501, "mars"),
         (
             json!({ "backlog_quota_map": { "message_age": quota(1, "producer_exception") } }),
-            501,
+            400,
             "message_age",
         ),
         (json!({ "auth_policies": { "destination_auth": { "t": {} } } }), 400, "destination_auth"),

@@ -29,6 +29,7 @@ pub(super) const CASES: &[Case] = &[
     ("defaultNumPartitions", partitions),
     ("delayedDeliveryMaxDelayInMillis", max_delay),
     ("backlogQuotaDefaultLimitBytes", backlog_quota),
+    ("backlogQuotaDefaultLimitSecond", backlog_age_quota),
     ("brokerDeduplicationMaxNumberOfProducers", tracked_producers),
     ("brokerDeduplicationProducerInactivityTimeoutMinutes", tracking_time),
     ("maxActiveTransactionsPerCoordinator", open_transactions),
@@ -162,6 +163,15 @@ fn backlog_quota(end: &End) {
     let _consumer = Client::consumer(&server, TOPIC, "s");
     publish(&server, 1, 1_000);
     assert_after(end.only_if_low(), || {
+        is_refused(&mut Client::connect(server.address()), &producer(TOPIC, ID))
+    });
+}
+
+fn backlog_age_quota(end: &End) {
+    let server = end.server(&[("backlogQuotaDefaultRetentionPolicy", "producer_exception")]);
+    let _consumer = Client::consumer(&server, TOPIC, "s");
+    crate::monitoring::ages::publish_aged(&server, TOPIC, &[0]);
+    assert_after(end.time(SECOND), || {
         is_refused(&mut Client::connect(server.address()), &producer(TOPIC, ID))
     });
 }

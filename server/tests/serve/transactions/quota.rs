@@ -78,3 +78,24 @@ fn an_open_transaction_exempts_at_most_256_mib() {
     let stored = (0..70).take_while(is_stored).count();
     assert!((63..=66).contains(&stored), "{stored}");
 }
+
+#[test]
+fn withheld_messages_do_not_count_towards_the_age_quota() {
+    let route = format!("{TOPIC}/backlogQuota?backlogQuotaType=message_age");
+    for policy in ["producer_exception", "consumer_backlog_eviction"] {
+        let server = server_with_quota(policy);
+        let mut client = Client::producer(&server, "orders");
+        let id = client.begin();
+
+        // The messages have a publish time in 1970.
+        publish(&mut client, id, 0..1);
+        change(&server, "POST", &route, &json!({ "limitTime": 3_600, "policy": policy }).to_string());
+        publish(&mut client, id, 1..2);
+        change(&server, "DELETE", &route, "");
+        assert_eq!(client.end(id, true), Ok(()));
+
+        let mut consumer = Client::consumer(&server, "orders", "sub");
+        consumer.flow(2);
+        assert_eq!([(); 2].map(|()| consumer.message().1), [0, 1], "{policy}");
+    }
+}

@@ -38,6 +38,7 @@ const QUEUED_CHUNKS: usize = 4;
 pub(in crate::admin) struct Reports {
     admitted: Arc<Semaphore>,
     running: Arc<Semaphore>,
+    has_backlog_ages: bool,
 }
 
 impl Default for Reports {
@@ -45,11 +46,17 @@ impl Default for Reports {
         Self {
             admitted: Arc::new(Semaphore::new(MAX_ADMITTED)),
             running: Arc::new(Semaphore::new(MAX_RUNNING)),
+            has_backlog_ages: false,
         }
     }
 }
 
 impl Reports {
+    /// Returns a queue of reports that also have the ages of backlogs, which can cost reads.
+    pub(super) fn with_backlog_ages() -> Self {
+        Self { has_backlog_ages: true, ..Self::default() }
+    }
+
     /// Waits for a turn, and returns a body with what `render` writes about a new snapshot.
     pub(in crate::admin) async fn start(
         self,
@@ -64,7 +71,10 @@ impl Reports {
         let ((sender, receiver), runtime) = (mpsc::channel(QUEUED_CHUNKS), Handle::current());
         let run = move || {
             lower_priority();
-            let snapshot = ServerSnapshot::take(&service.stats, &service.topics, service.memory_report());
+            let mut snapshot = ServerSnapshot::take(&service.stats, &service.topics, service.memory_report());
+            if self.has_backlog_ages {
+                snapshot.add_backlog_ages(&service.stats, &service.topics);
+            }
             drop(service);
             let deadline = Instant::now() + MAX_TRANSFER;
             let mut writer =

@@ -11,9 +11,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use crate::admin::Failure;
-use crate::admin::policies::{SIZE_QUOTA, keyed, not_enforced, placeholder, rejected, warn_if_inert};
+use crate::admin::policies::{
+    AGE_QUOTA, SIZE_QUOTA, keyed, not_enforced, placeholder, quota_map, rejected, warn_if_inert,
+};
 
-/// Returns the only key that applies to this server, or `None` if a field of this shape is not a map.
+/// The field that has both types of backlog quota.
+const QUOTAS: &str = "backlog_quota_map";
+
+/// Returns the key of a row's value, or `None` if a field of this shape is not a map.
 fn key_of(service: &Service, shape: Shape) -> Option<&str> {
     match shape {
         Shape::Plain | Shape::Name => None,
@@ -57,6 +62,7 @@ pub(super) fn of_namespace(service: &Service, namespace: &str) -> Value {
             row.fields.iter().for_each(|field| document[field] = value.clone());
         }
     }
+    document[QUOTAS] = quota_map(&for_broker);
     document
 }
 
@@ -120,6 +126,13 @@ fn is_unset_number(field: &str, value: &Value) -> bool {
 
 fn take_policies(service: &Service, fields: &mut Map<String, Value>) -> Result<Record, Failure> {
     let mut record = Record::default();
+    if let Some(quota) = fields.get_mut(QUOTAS).and_then(|quotas| quotas.as_object_mut()?.remove(AGE_QUOTA))
+        && let Some(stored) =
+            table::BACKLOG_AGE_QUOTA.parse(&quota).map_err(|rejection| rejected(AGE_QUOTA, rejection))?
+    {
+        record.set(table::BACKLOG_AGE_QUOTA.name(), stored);
+    }
+
     for policy in table::all() {
         let row = policy.row();
         for field in row.fields {

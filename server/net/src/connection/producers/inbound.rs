@@ -160,6 +160,7 @@ pub(super) async fn open(
     let pulsar = matches!(source, Source::Pulsar { .. })
         .then(|| pulsar::Numbering::new(last, deduplicates, topic.clone()));
     let stats = service.stats.add_producer(topic.name(), &producer_name, client, request);
+    stats.set_source_cluster(&stream.source_cluster);
     let success = message!(command::ProducerSuccess {
         producer_name,
         last_sequence_id: Some(-1),

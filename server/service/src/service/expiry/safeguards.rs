@@ -3,6 +3,8 @@
 //! The next producer of a deleted topic creates it again, with only what it inherits. If that would delete or
 //! withhold messages that the topic's own settings preserve, the topic must stay, even while it is empty.
 
+use std::time::Duration;
+
 use folio_broker::{BacklogQuotaPolicy, Topic, TopicPolicies};
 use serde_json::Value;
 
@@ -24,6 +26,12 @@ fn eviction_bytes(policies: &TopicPolicies) -> u64 {
     evicting.map_or(u64::MAX, |quota| quota.bytes)
 }
 
+/// Returns the age above which the backlog quota drops messages.
+fn eviction_age(policies: &TopicPolicies) -> Duration {
+    let evicting = policies.backlog_age_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
+    evicting.map_or(Duration::MAX, |quota| quota.age())
+}
+
 /// Returns `true` if `applied` preserves any message that `inherited` does not. Both have every policy set.
 fn preserves_more(applied: &TopicPolicies, inherited: &TopicPolicies) -> bool {
     let (time, bytes) = applied.retention.unwrap_or_default();
@@ -33,6 +41,7 @@ fn preserves_more(applied: &TopicPolicies, inherited: &TopicPolicies) -> bool {
         || bytes > inherited_bytes
         || applied.message_ttl > inherited.message_ttl
         || eviction_bytes(applied) > eviction_bytes(inherited)
+        || eviction_age(applied) > eviction_age(inherited)
         || is_compacted(applied) && !is_compacted(inherited)
         // Gaining it drops the messages that reuse a sequence ID, and losing it stores duplicates.
         || applied.deduplication != inherited.deduplication

@@ -255,6 +255,17 @@ fn of_producers(cause: &StallCause) -> Option<Stall> {
             );
             Stall { code: "backlogQuota", message }
         }
+        StallCause::BacklogAgeQuota { quota, subscription, .. } => {
+            let effect = if quota.then == BacklogQuotaPolicy::HoldProducers { "held" } else { "refused" };
+            let subscription = quoted(subscription);
+            let age = time(quota.age());
+
+            let message = format!(
+                "Subscription {subscription} has messages older than the {age} of the policy backlogQuota, type \
+                 message_age. Producers are {effect} until those are consumed or skipped."
+            );
+            Stall { code: "backlogAgeQuota", message }
+        }
         StallCause::PublishRate { rate, is_broker_wide, .. } => {
             let source = if *is_broker_wide {
                 "the settings brokerPublisherThrottlingMaxMessageRate and brokerPublisherThrottlingMaxByteRate, \
