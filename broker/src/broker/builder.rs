@@ -8,6 +8,7 @@ use folio_ledger::{CacheOptions, Done, FactoryBuilder, LedgerError, LedgerFactor
 use folio_sync::{Arc, Mutex};
 
 use super::{Assignment, Broker, BrokerParts, Budget, Housekeeping, InheritedPolicies, OwnershipCheck};
+use crate::dispatch::ConsumerSelection;
 use crate::error::Error;
 use crate::options::{
     BrokerOptions, CompactionOptions, Deduplication, TopicOptions, TopicPolicies, TransactionOptions,
@@ -43,7 +44,7 @@ pub struct BrokerBuilder {
     unload_idle_after: Option<Duration>,
     delete_on_unload: bool,
     memory_budget: Option<u64>,
-    splits_ranges: bool,
+    selection: ConsumerSelection,
 }
 
 impl BrokerBuilder {
@@ -95,8 +96,17 @@ impl BrokerBuilder {
     ///
     /// Each consumer then has one range. A new consumer takes the lower half of the largest, and the range of
     /// one that leaves passes to a neighbour. Sticky subscriptions are not affected. Defaults to `false`.
-    pub fn split_hash_ranges(self, splits_ranges: bool) -> Self {
-        Self { splits_ranges, ..self }
+    pub fn split_hash_ranges(mut self, splits_ranges: bool) -> Self {
+        self.selection.splits_ranges = splits_ranges;
+        self
+    }
+
+    /// Sets whether Failover subscriptions select the active consumer of a partition by consistent hashing.
+    ///
+    /// By default the partition's index selects it, so one consumer gets the first partition of every topic.
+    pub fn hash_failover_partitions(mut self, hashes_partitions: bool) -> Self {
+        self.selection.hashes_partitions = hashes_partitions;
+        self
     }
 
     /// Sets a function that returns the policies that a topic inherits, for example from its namespace.
@@ -301,13 +311,13 @@ impl BrokerBuilder {
             CompactionOptions { max_key_bytes: defaults.max_key_bytes.min(share), ..defaults }
         });
 
-        let configured_cache = parts.factory.parts().cache.options();
+        let configured_cache = Mutex::new(parts.factory.parts().cache.options());
         let housekeeping = Housekeeping {
             budget: self.memory_budget.map(|bytes| Budget { bytes, configured_cache }),
             producer_executors,
             unload_idle_after: self.unload_idle_after,
             delete_on_unload: self.delete_on_unload,
-            splits_ranges: self.splits_ranges,
+            selection: self.selection,
             inherited: self.inherited,
             ownership: self.ownership,
             assignment: self.assignment,
@@ -363,7 +373,7 @@ impl Broker {
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
             delete_on_unload: false,
             memory_budget: None,
-            splits_ranges: false,
+            selection: ConsumerSelection::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Keeps a broker within its memory budget, by resizing the cache and unloading idle topics.
 
 use folio_ledger::CacheOptions;
-use folio_sync::Arc;
+use folio_sync::{Arc, Mutex};
 
 use super::Broker;
 use crate::memory::{BALANCE_DELAY, Charge, Memory, MemoryReservation, MemoryUsage, Purpose, TOPIC_BYTES};
@@ -10,7 +10,7 @@ use crate::util::StdArc;
 /// A broker's budget, and the sizes that the cache had before the budget reduced them.
 pub(super) struct Budget {
     pub(super) bytes: u64,
-    pub(super) configured_cache: CacheOptions,
+    pub(super) configured_cache: Mutex<CacheOptions>,
 }
 
 impl Broker {
@@ -23,7 +23,7 @@ impl Broker {
             budget: memory.budget(),
             cache: cache.charged_weight,
             reads: cache.reads.in_use,
-            publishing: context.buffer_limiter.as_ref().map_or(0, |limiter| limiter.reserved()),
+            publishing: context.publish_buffers.reserved(),
             queued: memory.charged(Purpose::Queued),
             indexes: memory.charged(Purpose::Indexes),
             topics: memory.charged(Purpose::Topics),
@@ -77,12 +77,12 @@ impl Broker {
         }
     }
 
-    fn resize_cache(&self, memory: &Memory) {
+    pub(super) fn resize_cache(&self, memory: &Memory) {
         let Some(budget) = self.0.housekeeping.as_ref().and_then(|housekeeping| housekeeping.budget.as_ref())
         else {
             return;
         };
-        let configured = &budget.configured_cache;
+        let configured = *budget.configured_cache.lock();
         let limits = memory.elastic_limits();
         let cache = &self.0.context.factory.parts().cache;
 

@@ -17,6 +17,7 @@ mod salvage;
 mod senders;
 mod sweep;
 mod transactions;
+mod tuning;
 
 use std::fmt;
 use std::time::Duration;
@@ -34,11 +35,11 @@ use self::registry::TopicRegistry;
 use self::sweep::Sweep;
 use self::transactions::Resolver;
 use crate::compact;
-use crate::dispatch::UnackedLimiter;
+use crate::dispatch::{ConsumerSelection, DispatchSettings, UnackedLimiter};
 use crate::error::OptionsError;
 use crate::memory::Memory;
 use crate::options::{BrokerOptions, CompactionOptions, Deduplication, TopicPolicies, TransactionOptions};
-use crate::publish::{PublishBufferLimiter, RateLimiter};
+use crate::publish::{PublishBuffers, RateLimiter};
 use crate::topic::{Dispatchers, SharedOptions, TopicContext};
 use crate::transaction::Records;
 use crate::util::StdArc;
@@ -60,7 +61,7 @@ struct Housekeeping {
     unload_idle_after: Option<Duration>,
     delete_on_unload: bool,
     budget: Option<Budget>,
-    splits_ranges: bool,
+    selection: ConsumerSelection,
     inherited: Option<InheritedPolicies>,
     ownership: Option<OwnershipCheck>,
     assignment: Option<Assignment>,
@@ -122,8 +123,6 @@ impl Broker {
     ) -> Result<Self, OptionsError> {
         options.topic.validate()?;
         let BrokerParts { factory, dispatchers, timers, clock } = parts;
-        let buffer_limiter =
-            options.max_publish_bytes.map(|limit| Arc::new(PublishBufferLimiter::new(limit)));
         let rate_limiter = RateLimiter::new(options.publish_rate, &clock, &timers);
         let unacked_limiter = options.max_unacked.map(|limit| Arc::new(UnackedLimiter::new(limit)));
         let compaction = Arc::new(compact::Shared {
@@ -142,6 +141,7 @@ impl Broker {
         ));
         let budget = housekeeping.as_ref().and_then(|housekeeping| housekeeping.budget.as_ref());
         let memory = budget.map(|budget| Arc::new(Memory::new(budget.bytes, Arc::clone(&timers))));
+        let selection = housekeeping.as_ref().map(|housekeeping| housekeeping.selection).unwrap_or_default();
         let context = TopicContext {
             memory,
             records,
@@ -150,11 +150,11 @@ impl Broker {
             dispatchers,
             timers,
             clock,
-            buffer_limiter,
+            publish_buffers: PublishBuffers::new(options.max_publish_bytes),
             rate_limiter,
             unacked_limiter,
             clusters: Arc::default(),
-            splits_ranges: housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.splits_ranges),
+            dispatch: Arc::new(DispatchSettings::new(selection)),
             policy_changes: SerialQueue::default(),
         };
         Ok(Self(StdArc::new(Inner {
@@ -216,7 +216,8 @@ impl Broker {
     ///
     /// # Errors
     /// Returns an [`OptionsError`] and changes nothing if `options` is invalid, or if it changes
-    /// `max_publish_bytes`, `max_unacked` or the broker-wide `publish_rate`.
+    /// `max_publish_bytes`, `max_unacked` or the broker-wide `publish_rate`. For the first and the last, use
+    /// [`set_max_publish_bytes`](Self::set_max_publish_bytes) and [`set_publish_rate`](Self::set_publish_rate).
     pub fn set_options(&self, options: BrokerOptions) -> Result<(), OptionsError> {
         options.topic.validate()?;
         let mut current = self.0.options.lock();

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use folio_sync::Arc;
 
-use super::ConsumerState;
+use super::{ConsumerSelection, ConsumerState};
 use super::shared::MAX_SHARED_CONSUMERS;
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
@@ -119,19 +119,19 @@ impl Membership {
     }
 
     /// Returns the consumer that should be active, or `None` if there is none or the type is shared.
-    pub(crate) fn active_consumer(&self, topic: &str) -> Option<Arc<ConsumerState>> {
+    pub(crate) fn active_consumer(&self, topic: &str, selection: ConsumerSelection) -> Option<Arc<ConsumerState>> {
         match self.options.kind {
             SubscriptionType::Exclusive => self.consumers.first().map(Arc::clone),
-            SubscriptionType::Failover => self.failover_consumer(topic),
+            SubscriptionType::Failover => self.failover_consumer(topic, selection),
             SubscriptionType::Shared | SubscriptionType::KeyShared(_) => None,
         }
     }
 
-    fn failover_consumer(&self, topic: &str) -> Option<Arc<ConsumerState>> {
+    fn failover_consumer(&self, topic: &str, selection: ConsumerSelection) -> Option<Arc<ConsumerState>> {
         let priority = self.consumers.iter().map(|consumer| consumer.options.priority).min()?;
         let candidates = self.consumers.iter().filter(|consumer| consumer.options.priority == priority);
         let partition = topic.rsplit_once("-partition-").and_then(|(_, number)| number.parse::<usize>().ok());
-        if let Some(partition) = partition {
+        if let Some(partition) = partition && !selection.hashes_partitions {
             // Consumers with the same name stay in join order.
             let mut candidates: Vec<_> = candidates.enumerate().collect();
             let index = partition % candidates.len();

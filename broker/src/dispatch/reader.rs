@@ -140,7 +140,7 @@ impl Reader {
 
     /// Returns the maximum number of entries for the next read.
     pub(super) fn batch_size(&self) -> usize {
-        self.options.read_batch.max(1).min(self.batch_size)
+        self.state.settings.read_batch(self.options.read_batch).min(self.batch_size)
     }
 
     pub(super) fn is_reading(&self) -> bool {

@@ -33,7 +33,7 @@ impl SingleActiveDispatcher {
         let (options, consumers, selected) = (
             membership.options,
             membership.consumers.clone(),
-            membership.active_consumer(&reader.state.topic),
+            membership.active_consumer(&reader.state.topic, reader.state.settings.selection),
         );
         drop(membership);
         let is_selected = |consumer: &Arc<ConsumerState>| {

@@ -14,6 +14,7 @@ use super::holds::{HoldEvents, Holds, Returned};
 use super::membership::Membership;
 use super::notifier::Notifier;
 use super::reader::ReadResult;
+use super::settings::DispatchSettings;
 use super::snapshot::Tracking;
 use super::stalls::StallNotes;
 use super::unacked_limiter::UnackedLimiter;
@@ -117,8 +118,7 @@ pub(crate) struct DispatchState {
     pub(super) unacked_limiter: Option<Arc<UnackedLimiter>>,
     /// Counts the subscription against the memory budget, if the broker has one.
     pub(super) charge: Option<Charge>,
-    /// Whether `Key_Shared` splits ranges, instead of using consistent hashing.
-    pub(super) splits_ranges: bool,
+    pub(super) settings: Arc<DispatchSettings>,
     pub(super) notifier: Arc<Notifier>,
     /// Set when the subscription is closed.
     closed: AtomicBool,
@@ -148,7 +148,7 @@ pub(crate) struct DispatchContext {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(crate) charge: Option<Charge>,
-    pub(crate) splits_ranges: bool,
+    pub(crate) settings: Arc<DispatchSettings>,
 }
 
 impl DispatchState {
@@ -168,7 +168,7 @@ impl DispatchState {
             clock,
             unacked_limiter,
             charge,
-            splits_ranges,
+            settings,
         } = context;
         Self {
             topic,
@@ -183,7 +183,7 @@ impl DispatchState {
             clock,
             unacked_limiter,
             charge,
-            splits_ranges,
+            settings,
             notifier,
             closed: AtomicBool::new(false),
             has_reached_end: AtomicBool::new(false),

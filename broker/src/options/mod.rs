@@ -233,12 +233,12 @@ pub struct BrokerOptions {
     /// Number of in-flight payload bytes, across all topics, above which producers are paused.
     ///
     /// They resume at half of the limit. The count includes what threads have reserved in advance: up to
-    /// 1/512 of the limit each, and 1/8 in total. Cannot be changed on a running broker. Defaults to `None`,
-    /// which is 1/32 of the builder's memory budget, or no limit without one.
+    /// 1/512 of the limit each, and 1/8 in total. Defaults to `None`, which is 1/32 of the builder's memory
+    /// budget, or no limit without one. See also [`set_max_publish_bytes`](crate::Broker::set_max_publish_bytes).
     pub max_publish_bytes: Option<u64>,
     /// The publish rate, across all topics, above which producers are paused.
     ///
-    /// Cannot be changed on a running broker. Defaults to no limit.
+    /// Defaults to no limit. See also [`set_publish_rate`](crate::Broker::set_publish_rate).
     pub publish_rate: PublishRate,
     /// The limit on unacknowledged messages across all Shared and `Key_Shared` subscriptions.
     ///

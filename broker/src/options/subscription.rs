@@ -21,7 +21,8 @@ pub enum SubscriptionType {
     ///
     /// The candidates are the consumers with the lowest [`priority`](ConsumerOptions::priority) value, sorted
     /// by name. If the topic's name ends in `-partition-N`, the active one has index `N` modulo the number of
-    /// candidates. Otherwise it is selected by consistent hashing of the topic and consumer names.
+    /// candidates. Otherwise it is selected by consistent hashing of the topic and consumer names, which a broker
+    /// can also [use for partitions](crate::BrokerBuilder::hash_failover_partitions).
     Failover,
     /// Messages are distributed round-robin among the consumers that have permits.
     ///

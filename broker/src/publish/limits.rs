@@ -89,6 +89,40 @@ impl fmt::Debug for PublishBufferLimiter {
     }
 }
 
+/// The buffer limiters of a broker. The last is for the topics that are opened next.
+///
+/// A limiter cannot be resized: the credit that threads hold under a larger limit could keep producers paused under a
+/// smaller one. A new limit therefore gets a new limiter, and each topic uses the same one until it is closed.
+pub(crate) struct PublishBuffers(Mutex<Vec<Arc<PublishBufferLimiter>>>);
+
+impl PublishBuffers {
+    pub(crate) fn new(max_bytes: Option<u64>) -> Self {
+        let limiter = max_bytes.map(|max_bytes| Arc::new(PublishBufferLimiter::new(max_bytes)));
+        Self(Mutex::new(Vec::from_iter(limiter)))
+    }
+
+    pub(crate) fn current(&self) -> Option<Arc<PublishBufferLimiter>> {
+        self.0.lock().last().cloned()
+    }
+
+    /// Makes a limiter of `max_bytes` the current one, and drops those that no topic uses.
+    pub(crate) fn set_limit(&self, max_bytes: u64) {
+        let mut limiters = self.0.lock();
+        let next = match limiters.iter().position(|limiter| limiter.max_bytes == max_bytes) {
+            Some(index) => limiters.remove(index),
+            None => Arc::new(PublishBufferLimiter::new(max_bytes)),
+        };
+
+        limiters.retain(|limiter| Arc::strong_count(limiter) > 1);
+        limiters.push(next);
+    }
+
+    /// Returns the [reserved](PublishBufferLimiter::reserved) bytes of all limiters.
+    pub(crate) fn reserved(&self) -> u64 {
+        self.0.lock().iter().map(|limiter| limiter.reserved()).sum()
+    }
+}
+
 /// The burst allowance after an idle period, expressed as time at the configured rate.
 const BURST: Duration = Duration::from_secs(1);
 
@@ -105,24 +139,23 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Creates a limiter, or returns `None` if `rate` is unlimited.
-    pub(crate) fn new(
-        rate: PublishRate,
-        clock: &Arc<dyn Clock>,
-        timers: &Arc<dyn Timers>,
-    ) -> Option<Arc<Self>> {
-        (rate != PublishRate::default()).then(|| {
-            Arc::new(Self {
-                messages_per_second: AtomicU64::new(rate.messages),
-                bytes_per_second: AtomicU64::new(rate.bytes),
-                due_nanos: AtomicU64::new(0),
-                paused: Mutex::default(),
-                clock: Arc::clone(clock),
-                timers: Arc::clone(timers),
-            })
+    pub(crate) fn new(rate: PublishRate, clock: &Arc<dyn Clock>, timers: &Arc<dyn Timers>) -> Arc<Self> {
+        Arc::new(Self {
+            messages_per_second: AtomicU64::new(rate.messages),
+            bytes_per_second: AtomicU64::new(rate.bytes),
+            due_nanos: AtomicU64::new(0),
+            paused: Mutex::default(),
+            clock: Arc::clone(clock),
+            timers: Arc::clone(timers),
         })
     }
 
+    #[inline]
+    fn is_limited(&self) -> bool {
+        self.rate() != PublishRate::default()
+    }
+
+    #[inline]
     fn rate(&self) -> PublishRate {
         // Relaxed: the limits publish no other data.
         let [messages, bytes] =
@@ -138,7 +171,7 @@ impl RateLimiter {
     }
 
     /// Changes the rate, forgets what was charged at the previous one, and resumes the paused producers.
-    fn set_rate(&self, rate: PublishRate) {
+    pub(crate) fn set_rate(&self, rate: PublishRate) {
         if rate == self.rate() {
             return;
         }
@@ -201,17 +234,18 @@ pub(crate) struct PublishLimiters {
     pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
     /// Set once the topic has had a rate limit of its own.
     pub(crate) topic_rate: OnceLock<Arc<RateLimiter>>,
-    pub(crate) broker_rate: Option<Arc<RateLimiter>>,
+    /// Only read while it has no limit, so that topics do not contend for it.
+    pub(crate) broker_rate: Arc<RateLimiter>,
 }
 
 impl PublishLimiters {
     #[inline]
     pub(super) fn has_rates(&self) -> bool {
-        self.broker_rate.is_some() || self.topic_rate.get().is_some()
+        self.broker_rate.is_limited() || self.topic_rate.get().is_some()
     }
 
     pub(super) fn rates(&self) -> impl Iterator<Item = &Arc<RateLimiter>> {
-        self.topic_rate.get().into_iter().chain(&self.broker_rate)
+        self.topic_rate.get().into_iter().chain(self.broker_rate.is_limited().then_some(&self.broker_rate))
     }
 
     /// Removes the topic's rate limit and the broker's.
@@ -224,8 +258,8 @@ impl PublishLimiters {
     pub(crate) fn set_topic_rate(&self, rate: PublishRate, clock: &Arc<dyn Clock>, timers: &Arc<dyn Timers>) {
         if let Some(limiter) = self.topic_rate.get() {
             limiter.set_rate(rate);
-        } else if let Some(limiter) = RateLimiter::new(rate, clock, timers) {
-            self.topic_rate.get_or_init(|| limiter);
+        } else if rate != PublishRate::default() {
+            self.topic_rate.get_or_init(|| RateLimiter::new(rate, clock, timers));
         }
     }
 }

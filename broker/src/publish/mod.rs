@@ -17,7 +17,7 @@ mod unfinished;
 
 pub(crate) use self::age_limit::{AgeCheck, AgeLimit};
 pub(crate) use self::dedup::Dedup;
-pub(crate) use self::limits::{PublishBufferLimiter, PublishLimiters, RateLimiter};
+pub(crate) use self::limits::{PublishBuffers, PublishLimiters, RateLimiter};
 pub use self::listener::{Backpressure, ProducerListener, Published};
 pub(crate) use self::producer::ProducerRequest;
 use self::producer::ProducerState;

@@ -95,7 +95,7 @@ impl Publisher {
     /// Records that `limiter` pauses a producer for `wait`.
     pub(super) fn note_throttled(&self, limiter: &Arc<RateLimiter>, wait: Duration) {
         let is_broker_wide =
-            self.limiters.broker_rate.as_ref().is_some_and(|other| Arc::ptr_eq(other, limiter));
+            Arc::ptr_eq(&self.limiters.broker_rate, limiter);
         let until = throttled_until(self.clock.now(), wait);
 
         self.note(|notes| {
@@ -202,7 +202,7 @@ impl Publisher {
             return Some(StallCause::PublishRate { rate, is_broker_wide: false });
         }
 
-        let rate = exceeded(self.limiters.broker_rate.as_ref(), until.broker)?;
+        let rate = exceeded(Some(&self.limiters.broker_rate), until.broker)?;
         Some(StallCause::PublishRate { rate, is_broker_wide: true })
     }
 

@@ -9,10 +9,10 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, arc_dyn};
 
 use crate::compact;
-use crate::dispatch::UnackedLimiter;
+use crate::dispatch::{DispatchSettings, UnackedLimiter};
 use crate::memory::Memory;
 use crate::options::{Deduplication, TopicOptions, TopicPolicies};
-use crate::publish::{PublishBufferLimiter, RateLimiter};
+use crate::publish::{PublishBuffers, RateLimiter};
 use crate::replicate::Clusters;
 use crate::transaction::Records;
 use crate::util::serial::SerialQueue;
@@ -73,12 +73,11 @@ pub(crate) struct TopicContext {
     pub(crate) clock: Arc<dyn Clock>,
     /// `None` if the broker has no budget.
     pub(crate) memory: Option<Arc<Memory>>,
-    pub(crate) buffer_limiter: Option<Arc<PublishBufferLimiter>>,
-    pub(crate) rate_limiter: Option<Arc<RateLimiter>>,
+    pub(crate) publish_buffers: PublishBuffers,
+    pub(crate) rate_limiter: Arc<RateLimiter>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(crate) clusters: Arc<Clusters>,
-    /// Whether `Key_Shared` subscriptions split ranges, instead of using consistent hashing.
-    pub(crate) splits_ranges: bool,
+    pub(crate) dispatch: Arc<DispatchSettings>,
     /// Applies policy changes one at a time, so that the last of several concurrent changes takes effect.
     pub(crate) policy_changes: SerialQueue,
     pub(crate) compaction: Arc<compact::Shared>,

@@ -134,9 +134,9 @@ impl Topic {
         (dedup, transactions): (Option<Dedup>, Option<Transactions>),
     ) -> Self {
         let limiters = PublishLimiters {
-            buffer: context.buffer_limiter.clone(),
+            buffer: context.publish_buffers.current(),
             topic_rate: OnceLock::new(),
-            broker_rate: context.rate_limiter.clone(),
+            broker_rate: Arc::clone(&context.rate_limiter),
         };
         let publisher = Publisher::new(
             Arc::clone(&ledger),

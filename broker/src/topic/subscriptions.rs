@@ -428,7 +428,7 @@ impl TopicState {
             timers: Arc::clone(&self.context.timers),
             clock: Arc::clone(&self.context.clock),
             unacked_limiter: self.context.unacked_limiter.clone(),
-            splits_ranges: self.context.splits_ranges,
+            settings: Arc::clone(&self.context.dispatch),
         }
     }
 

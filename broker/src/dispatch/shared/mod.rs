@@ -106,7 +106,7 @@ impl SharedDispatcher {
             has_logged_max_delayed: false,
             limits: UnackedLimits::default(),
             charges: Charges::new(state),
-            parser: RoutingParser::new(state.format, policy, state.splits_ranges),
+            parser: RoutingParser::new(state.format, policy, state.settings.selection.splits_ranges),
             generation: None,
             replaying: Vec::new(),
             awaits_final_acks: false,

@@ -61,7 +61,7 @@ impl SharedDispatcher {
         }
         let is_automatic =
             matches!(reader.options.kind, SubscriptionType::KeyShared(policy) if !policy.is_sticky);
-        let uses_ring = is_automatic && !reader.state.splits_ranges;
+        let uses_ring = is_automatic && !reader.state.settings.selection.splits_ranges;
         let departed = self.consumers.remove_all(closed);
         // Pending acks refer to consumer indexes, so they are taken before any index is reused.
         // Held entries are pending too, although they do not count as unacknowledged.
