@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use folio_sync::Arc;
 
-use super::{ConsumerSelection, ConsumerState};
 use super::shared::MAX_SHARED_CONSUMERS;
+use super::{ConsumerSelection, ConsumerState};
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{KeyShared, SubscriptionOptions, SubscriptionType};
 use crate::util::hash::murmur3_32;
@@ -119,7 +119,11 @@ impl Membership {
     }
 
     /// Returns the consumer that should be active, or `None` if there is none or the type is shared.
-    pub(crate) fn active_consumer(&self, topic: &str, selection: ConsumerSelection) -> Option<Arc<ConsumerState>> {
+    pub(crate) fn active_consumer(
+        &self,
+        topic: &str,
+        selection: ConsumerSelection,
+    ) -> Option<Arc<ConsumerState>> {
         match self.options.kind {
             SubscriptionType::Exclusive => self.consumers.first().map(Arc::clone),
             SubscriptionType::Failover => self.failover_consumer(topic, selection),
@@ -131,7 +135,9 @@ impl Membership {
         let priority = self.consumers.iter().map(|consumer| consumer.options.priority).min()?;
         let candidates = self.consumers.iter().filter(|consumer| consumer.options.priority == priority);
         let partition = topic.rsplit_once("-partition-").and_then(|(_, number)| number.parse::<usize>().ok());
-        if let Some(partition) = partition && !selection.hashes_partitions {
+        if let Some(partition) = partition
+            && !selection.hashes_partitions
+        {
             // Consumers with the same name stay in join order.
             let mut candidates: Vec<_> = candidates.enumerate().collect();
             let index = partition % candidates.len();

@@ -94,8 +94,7 @@ impl Publisher {
 
     /// Records that `limiter` pauses a producer for `wait`.
     pub(super) fn note_throttled(&self, limiter: &Arc<RateLimiter>, wait: Duration) {
-        let is_broker_wide =
-            Arc::ptr_eq(&self.limiters.broker_rate, limiter);
+        let is_broker_wide = Arc::ptr_eq(&self.limiters.broker_rate, limiter);
         let until = throttled_until(self.clock.now(), wait);
 
         self.note(|notes| {

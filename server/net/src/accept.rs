@@ -176,7 +176,8 @@ async fn accept_and_drain(
                 }
             }
             (stream, tls) = ports.next() => {
-                let admitted = service.admit_connection(tls.is_some());
+                let Ok(address) = stream.peer_addr() else { continue };
+                let admitted = service.admit_connection_from(address.ip(), tls.is_some());
                 let was_full = std::mem::replace(&mut is_full, admitted.is_err());
                 let admitted = match admitted {
                     Ok(admitted) => admitted,
@@ -185,7 +186,7 @@ async fn accept_and_drain(
                         continue;
                     }
                 };
-                if let (Ok(address), Ok(server_address)) = (stream.peer_addr(), stream.local_addr()) {
+                if let Ok(server_address) = stream.local_addr() {
                     let client = Client::new(address, server_address, tls.is_some());
                     let mut connection = Connection::new(Arc::clone(&service), client);
                     let mailbox = Arc::clone(connection.mailbox());

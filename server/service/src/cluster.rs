@@ -102,7 +102,7 @@ impl Member {
         let options = JoinOptions::new(urls.encode())
             .cluster_name(&settings.cluster)
             .lease(settings.storage.lease)
-            .shed_load(settings.storage.balances_load && settings.storage.sheds_load);
+            .shed_load(settings.storage.balances_load);
         match folio_broker::wait(ownership.join(options, host)) {
             Err(folio_cluster::Error::Config(cause)) => Err(Error::Config(format!(
                 "{cause}; the brokers of a cluster need the same `clusterName`, and each its own \

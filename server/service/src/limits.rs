@@ -1,9 +1,13 @@
 //! The server's limits, and the counters that enforce them.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use folio_sync::Mutex;
 use folio_wire::protocol::{FRAME_PADDING, MAX_MESSAGE_BYTES};
 
 /// The maximum size of a frame before the handshake. Larger frames count as buffered while they arrive.
@@ -127,5 +131,40 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.total.fetch_sub(self.amount, Ordering::Relaxed);
+    }
+}
+
+/// The number of connections from each address that has any.
+#[derive(Clone, Default)]
+pub(crate) struct AddressCounts(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
+
+/// Counts one connection in [`AddressCounts`] until it is dropped.
+pub(crate) struct AddressShare {
+    counts: AddressCounts,
+    address: IpAddr,
+}
+
+impl AddressCounts {
+    /// Adds a connection from `address`, unless that has `max`, which must be greater than 0.
+    pub(crate) fn try_add_one(&self, address: IpAddr, max: usize) -> Option<AddressShare> {
+        let mut counts = self.0.lock();
+        let count = counts.entry(address).or_default();
+        if *count >= max {
+            return None;
+        }
+
+        *count += 1;
+        Some(AddressShare { counts: self.clone(), address })
+    }
+}
+
+impl Drop for AddressShare {
+    fn drop(&mut self) {
+        if let Entry::Occupied(mut count) = self.counts.0.lock().entry(self.address) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
     }
 }

@@ -11,7 +11,7 @@ use folio_broker::{Broker, MemoryReservation};
 
 pub use self::buffers::{Buffers, Pool};
 pub use self::slow::{Claim, Claimant, Retained, SharedPayload, SlowOutput};
-use crate::limits::Share;
+use crate::limits::{AddressShare, Share};
 
 /// What the process needs for its code, its threads, its store, and the freed memory that its allocator retains.
 const PROCESS_BYTES: u64 = 48 << 20;
@@ -83,6 +83,7 @@ impl Holder {
 pub struct Admitted {
     pub(crate) _counted: Share,
     pub(crate) _counted_as_extra: Option<Share>,
+    pub(crate) _counted_by_address: Option<Box<AddressShare>>,
     pub(crate) _memory: MemoryReservation,
 }
 

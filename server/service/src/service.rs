@@ -15,6 +15,7 @@ mod listing;
 mod memory;
 pub mod partitions;
 pub mod peers;
+mod settings;
 pub mod steps;
 pub mod subscriptions;
 pub mod tenancy;
@@ -42,9 +43,9 @@ use self::peers::Peers;
 use self::watchers::Watchers;
 use crate::catalog::Catalog;
 use crate::cluster::Member;
-use crate::config::Settings;
+use crate::config::{LiveSettings, Settings};
 use crate::error::Error;
-use crate::limits::{Limits, Total};
+use crate::limits::{AddressCounts, Limits, Total};
 use crate::memory::{Buffers, reserve_for_process};
 use crate::names::TopicName;
 use crate::policy::Policies;
@@ -58,7 +59,9 @@ use crate::transient::TransientSubscriptions;
 
 /// The state that all connections and admin requests share.
 pub struct Service {
+    /// The settings that the server has started with. Read the dynamic ones from `live`.
     pub settings: Arc<Settings>,
+    pub live: Arc<LiveSettings>,
     pub limits: Limits,
     pub security: Security,
     pub catalog: Arc<Catalog>,
@@ -81,6 +84,7 @@ pub struct Service {
     /// The connections of the binary protocol, and the HTTP connections beyond those that are always allowed.
     pub(crate) connections: Total,
     pub(crate) extra_http_connections: Total,
+    connections_by_address: AddressCounts,
     pub producers: Total,
     pub consumers: Total,
     /// Starts at the wall-clock time in microseconds, so that a restart does not repeat an ID.
@@ -100,7 +104,7 @@ impl Service {
     /// Starts the broker on the stores that `open` selects, and loads the catalogue.
     pub fn start(
         settings: Settings,
-        security: Security,
+        mut security: Security,
         cluster: Option<Cluster>,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Arc<Self>, Error> {
@@ -128,7 +132,15 @@ impl Service {
         ));
         let replication =
             Replication::new(Arc::clone(&topics), Arc::clone(&schemas)).map_err(Error::Config)?;
+
         topics.apply_settings()?;
+        let live = Arc::clone(&topics.live);
+        let overridden = Vec::from_iter(live.overrides().into_keys()).join(", ");
+        if !overridden.is_empty() {
+            tracing::info!("stored values override these settings: {overridden}");
+        }
+        security.set_superusers(move |role| live.current().security.superusers.contains(role));
+
         let now_us = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_micros());
         let service = Arc::new(Self {
             limits: settings.limits,
@@ -136,6 +148,7 @@ impl Service {
             buffers: Buffers::new(settings.limits.max_buffered_bytes, settings.max_slow_bytes()),
             measured_memory: Measured::default(),
             settings,
+            live: Arc::clone(&topics.live),
             security,
             catalog,
             policies,
@@ -153,6 +166,7 @@ impl Service {
             watchers: Watchers::default(),
             connections: Total::default(),
             extra_http_connections: Total::default(),
+            connections_by_address: AddressCounts::default(),
             producers: Total::default(),
             consumers: Total::default(),
             next_id: AtomicU64::new(now_us.try_into().unwrap_or(0)),

@@ -121,7 +121,7 @@ pub(super) fn replace_lost(records: &mut SalvagedRecords<'_>, evidence: &Evidenc
             (Kind::Cluster, name) => {
                 format!("the address and token of the cluster {name:?}; create it again")
             }
-            (Kind::Server, "configuration") => "the dynamic settings; set them again".to_owned(),
+            (Kind::Server, "configuration") => replace_settings(&key, records),
             (Kind::Server, "deleted") => {
                 "the deletion of the tenant \"public\" or the namespace \"public/default\"; delete it again"
                     .to_owned()
@@ -132,6 +132,19 @@ pub(super) fn replace_lost(records: &mut SalvagedRecords<'_>, evidence: &Evidenc
         losses.push(loss);
     }
     losses
+}
+
+/// Replaces the record of the dynamic settings, and describes the loss.
+fn replace_settings(key: &Key, records: &mut SalvagedRecords<'_>) -> String {
+    const DELETES_TOPICS: &str = "brokerDeleteInactiveTopicsEnabled";
+
+    // The lost values may have protected topics and subscriptions that the configured ones delete. No other dynamic
+    // setting deletes anything.
+    let mut record = Record::default();
+    record.set(DELETES_TOPICS, "false");
+    records.set(key, &record);
+
+    format!("the dynamic settings; set them again. `{DELETES_TOPICS}` is false until you change or delete it")
 }
 
 /// Replaces the record of a namespace, and describes the loss.

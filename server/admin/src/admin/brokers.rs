@@ -11,6 +11,7 @@ use axum::{Extension, Json};
 use folio_broker::ledger::ask;
 use folio_broker::ledger::storage::StoreError;
 use folio_service::config::dynamic;
+use folio_service::security::Principal;
 use folio_service::transport::Client;
 use serde_json::{Value, json};
 
@@ -110,7 +111,7 @@ async fn metadata_stores(State(Admin { service, .. }): State<Admin>) -> Json<BTr
         "configurationStoreServers",
     ];
 
-    let settings = dynamic::runtime(&service.settings, &service.catalog);
+    let settings = service.live.runtime();
     Json(match settings.get("etcdEndpoints").filter(|endpoints| !endpoints.is_empty()) {
         Some(endpoints) => FIELDS.map(|field| (field, format!("etcd:{endpoints}"))).into(),
         None => BTreeMap::new(),
@@ -168,25 +169,31 @@ async fn leader(
 }
 
 async fn overrides(State(admin): State<Admin>) -> impl IntoResponse {
-    Json(dynamic::overrides(&admin.service.catalog))
+    Json(admin.service.live.overrides())
 }
 
 async fn runtime(State(admin): State<Admin>) -> impl IntoResponse {
-    Json(dynamic::runtime(&admin.service.settings, &admin.service.catalog))
+    Json(admin.service.live.runtime())
 }
 
 async fn update(
     State(admin): State<Admin>,
+    Extension(caller): Extension<Principal>,
     Path((name, value)): Path<(String, String)>,
 ) -> Result<(), Failure> {
-    change(&admin, &name, Some(&value)).await
+    Ok(admin.service.change_setting(&caller, &name, Some(&value)).await?)
 }
 
-async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<(), Failure> {
-    change(&admin, &name, None).await
+async fn delete(
+    State(admin): State<Admin>,
+    Extension(caller): Extension<Principal>,
+    Path(name): Path<String>,
+) -> Result<(), Failure> {
+    Ok(admin.service.change_setting(&caller, &name, None).await?)
 }
 
-async fn change(Admin { service, .. }: &Admin, name: &str, value: Option<&str>) -> Result<(), Failure> {
-    let _changing = service.catalog.lock_changes().await?;
-    Ok(service.change(&dynamic::record(), name, dynamic::parse(&service.settings, name, value)?).await?)
+/// Returns a request's path for the log, without the name and value of a setting, which may be a secret.
+pub(super) fn loggable_path(path: &str) -> &str {
+    const CONFIGURATION: &str = "/admin/v2/brokers/configuration";
+    if path.starts_with(CONFIGURATION) { CONFIGURATION } else { path }
 }

@@ -163,7 +163,7 @@ async fn update(State(admin): State<Admin>, Path(name): Path<String>, body: Byte
         return changing.finish(store(&admin.service, &name, Some(cluster))).await;
     }
     stored(&admin.service, &name)?;
-    if let Err(cause) = cluster.addresses(&admin.service.settings.security)
+    if let Err(cause) = cluster.addresses(&admin.service.live.current().security)
         && let Some(user) = user_of(&admin.service, &name)
     {
         return Err(precondition(format!("{user} replicates to the cluster {name:?}, and {cause}")));

@@ -202,7 +202,8 @@ pub(super) fn ask_for_credentials(principal: &Principal, refusal: Refusal) -> Re
 }
 
 fn deny(service: &Service, refusal: Refusal, request: &Parts) -> Response {
-    tracing::info!(method = %request.method, path = request.uri.path(), error = refusal.message, "request denied");
+    let path = super::brokers::loggable_path(request.uri.path());
+    tracing::info!(method = %request.method, path, error = refusal.message, "request denied");
     let mut response = Failure::from(refusal).into_response();
     if response.status() == StatusCode::UNAUTHORIZED {
         let wants_password = origin::is_console(request) || service.security.accepts("basic");

@@ -98,6 +98,9 @@ async fn create(
         (parse_body(&body, "a number")?, None)
     };
     let (service, partitions) = (&admin.service, validate(&name, count)?);
+    service
+        .check_partition_limit(partitions.into())
+        .map_err(|reason| Failure::new(StatusCode::NOT_ACCEPTABLE, reason))?;
     // As in Pulsar, this route is stricter than the creation on first use.
     if name.local.contains(PARTITION_INFIX) {
         let reason = format!("the name of a partitioned topic must not contain `{PARTITION_INFIX}`");
@@ -142,6 +145,12 @@ async fn grow(
         return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, reason));
     }
     let partitions = validate(&name, count)?;
+    admin.service.check_partition_limit(partitions.into()).map_err(|cause| {
+        let reason = format!(
+            "Desired partitions {count} can't be greater than the maximum partitions per topic: {cause}"
+        );
+        Failure::new(StatusCode::UNPROCESSABLE_ENTITY, reason)
+    })?;
     admin.service.add_partitions(&name, partitions).await?;
     Ok(StatusCode::NO_CONTENT)
 }

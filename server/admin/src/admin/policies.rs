@@ -362,6 +362,13 @@ impl Endpoint {
             let reason = format!("a topic's `maxMessageSize` must be at most the server's, which is {max}");
             return Err(rejected(row.name, Rejection::Invalid(reason)));
         }
+        if row.name == table::admission::TOPIC_CREATION.name()
+            && let Some(count) = stored.as_ref().and_then(|policy| policy["defaultNumPartitions"].as_u64())
+        {
+            service
+                .check_partition_limit(count)
+                .map_err(|reason| Failure::new(StatusCode::NOT_ACCEPTABLE, reason))?;
+        }
         let mut own = target.own(service).await?;
         policy.write(&mut own, stored.as_ref());
         // A value that disables the policy is stored, because Terraform sets one and waits until it is returned.

@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the URL at which `caller`'s session reaches `owner`.
 pub(super) fn choose_url(caller: &Caller, owner: Urls) -> Result<String, Refusal> {
-    let security = &caller.service().settings.security;
+    let security = &caller.service().live.current().security;
     if security.requires_peer_tls {
         let reason = "`brokerClientTlsEnabled` is set, but the topic's owner has no `brokerServicePortTls`";
         return owner.binary_tls.ok_or_else(|| Refusal::permanent(reason));
@@ -52,7 +52,7 @@ pub(super) async fn remote(caller: &Caller, url: &str) -> Result<Link, Refusal> 
         }
 
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-        let tls = login.tls(&caller.service().settings.security, None).map_err(Refusal::permanent)?;
+        let tls = login.tls(&caller.service().live.current().security, None).map_err(Refusal::permanent)?;
         let stream = tls.connect(host, socket).await.map_err(connection_lost)?;
         handshake(stream, connect).await
     };
@@ -64,7 +64,7 @@ pub(super) async fn remote(caller: &Caller, url: &str) -> Result<Link, Refusal> 
 
 /// Returns the login for the TLS handshake, and the request that identifies `caller` to another broker.
 fn identify(caller: &Caller) -> Result<(Login, Connect), String> {
-    let security = &caller.service().settings.security;
+    let security = &caller.service().live.current().security;
     let proxy_role = caller.principal.proxy().and_then(|proxy| proxy.role.as_deref());
     let has_certificate = caller.principal.is_verified() && caller.credentials.is_none();
 

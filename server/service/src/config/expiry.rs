@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use super::dynamic;
 use super::setting::Setting;
 use super::values::{Choice, Flag, Form, MINUTES, Optional, Range, SECONDS, ZeroIsNone};
+use crate::catalog::{Key, Record};
 use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics};
 
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +36,12 @@ impl Default for ExpirySettings {
 }
 
 impl ExpirySettings {
+    /// Returns `true` if a change of the record `key` changes one of these settings.
+    pub(crate) fn is_changed_by(key: &Key, previous: &Record, current: &Record) -> bool {
+        dynamic::is_record(key)
+            && SETTINGS.iter().any(|setting| previous.json(setting.name) != current.json(setting.name))
+    }
+
     /// Returns the policy of the topics that neither have nor inherit one.
     fn policy(&self) -> InactiveTopics {
         let interval = self.topic_interval.unwrap_or_default().as_secs().try_into().unwrap_or(i32::MAX);
@@ -59,14 +67,15 @@ macro_rules! field {
 }
 
 pub(super) const SETTINGS: &[Setting] = &[
-    field!("brokerDeleteInactiveTopicsEnabled", Flag, deletes_topics),
-    field!("brokerDeleteInactiveTopicsMode", Choice(&DeleteMode::NAMES), mode),
-    field!("brokerDeleteInactiveTopicsFrequencySeconds", ZeroIsNone(SECONDS), topic_interval),
+    field!("brokerDeleteInactiveTopicsEnabled", Flag, deletes_topics).dynamic(),
+    field!("brokerDeleteInactiveTopicsMode", Choice(&DeleteMode::NAMES), mode).dynamic(),
+    field!("brokerDeleteInactiveTopicsFrequencySeconds", ZeroIsNone(SECONDS), topic_interval).dynamic(),
     field!(
         "brokerDeleteInactiveTopicsMaxInactiveDurationSeconds",
         Optional(Range(-1, i32::MAX)),
         max_inactive_seconds
-    ),
-    field!("brokerDeleteInactivePartitionedTopicMetadataEnabled", Flag, deletes_partitioned),
+    )
+    .dynamic(),
+    field!("brokerDeleteInactivePartitionedTopicMetadataEnabled", Flag, deletes_partitioned).dynamic(),
     field!("subscriptionExpiryCheckIntervalInMinutes", ZeroIsNone(MINUTES), subscription_interval),
 ];

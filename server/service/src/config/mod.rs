@@ -17,6 +17,8 @@ mod values;
 
 pub(crate) use self::advertised::ListenerUrl;
 pub use self::budget::default_memory_budget;
+pub use self::dynamic::LiveSettings;
+pub(crate) use self::expiry::ExpirySettings;
 pub(crate) use self::settings::MetricsSettings;
 pub use self::settings::{Listeners, Settings};
 pub use self::sources::{Config, Store};

@@ -13,7 +13,11 @@ pub(super) struct Setting {
     reset: Option<&'static str>,
     /// Whether the admin API can change it.
     pub(super) is_dynamic: bool,
+    pub(super) check_change: CheckChange,
 }
+
+/// Checks a change at run time, from the configured settings and the changed ones.
+type CheckChange = fn(&Settings, &Settings) -> Result<(), String>;
 
 /// Stores a value, or returns the expected form.
 type Store = fn(&mut Settings, &str) -> Result<(), String>;
@@ -26,13 +30,25 @@ enum Place {
 
 impl Setting {
     pub(super) const fn new(name: &'static str, store: Store, show: fn(&Settings) -> String) -> Self {
-        Self { name, place: Place::Field { store, show }, reset: None, is_dynamic: false }
+        Self {
+            name,
+            place: Place::Field { store, show },
+            reset: None,
+            is_dynamic: false,
+            check_change: |_, _| Ok(()),
+        }
     }
 
     /// Returns the setting that the row of `policy` declares.
     pub(super) fn of_policy(policy: &'static dyn AnyPolicy) -> Option<Self> {
         let reset = policy.built_in_default()?.is_string().then_some("");
-        Some(Self { name: policy.row().setting?, place: Place::DefaultOf(policy), reset, is_dynamic: false })
+        Some(Self {
+            name: policy.row().setting?,
+            place: Place::DefaultOf(policy),
+            reset,
+            is_dynamic: policy.row().is_setting_dynamic,
+            check_change: |_, _| Ok(()),
+        })
     }
 
     /// Makes `text` and the empty value select the default, because Pulsar's stock files have them.
@@ -42,6 +58,11 @@ impl Setting {
 
     pub(super) const fn dynamic(self) -> Self {
         Self { is_dynamic: true, ..self }
+    }
+
+    /// Makes the setting dynamic, for the values that pass `check_change`.
+    pub(super) const fn dynamic_if(self, check_change: CheckChange) -> Self {
+        Self { is_dynamic: true, check_change, ..self }
     }
 
     /// Returns the value as text, with secrets masked.

@@ -93,11 +93,19 @@ pub struct Settings {
     /// `internalListenerName`: the listener of the lookups that name none, and of the other brokers.
     pub(crate) internal_listener: String,
     pub allow_unauthenticated: bool,
+    /// `tlsEnabled`. As in Pulsar, only the ports enable TLS.
+    pub(crate) requires_tls_port: bool,
     /// `webSocketAllowedOrigins`, in lower case.
     pub websocket_origins: BTreeSet<String>,
     /// `clusterName`
     pub cluster: String,
+    /// Whether the server is a broker of a cluster.
+    pub(crate) is_cluster: bool,
     pub limits: Limits,
+    /// `brokerMaxConnectionsPerIp`
+    pub(crate) max_connections_per_address: Option<usize>,
+    /// `maxNumPartitionsPerPartitionedTopic`. 0 means no limit.
+    pub(crate) max_partitions: u64,
     /// `memoryBudgetMB`, in bytes. A server that starts without one chooses it.
     pub memory_budget: Option<u64>,
     /// The maximum size of a message for a WebSocket consumer, after joining and decompression.
@@ -127,6 +135,10 @@ pub struct Settings {
     pub(crate) is_delay_enabled: bool,
     /// Whether `Key_Shared` subscriptions use consistent hashing, instead of splitting ranges.
     pub(crate) uses_consistent_hashing: bool,
+    /// `activeConsumerFailoverConsistentHashing`
+    pub(crate) hashes_failover_partitions: bool,
+    /// `acknowledgmentAtBatchIndexLevelEnabled`
+    pub stores_ack_sets: bool,
     /// How long a topic that has been opened retains its newest messages for the readers that are reconnecting.
     pub(crate) reopen_grace: Duration,
     pub(crate) cache_bytes: u64,
@@ -178,9 +190,13 @@ impl Default for Settings {
             advertised_listeners: Vec::new(),
             internal_listener: "internal".to_owned(),
             allow_unauthenticated: false,
+            requires_tls_port: false,
             websocket_origins: BTreeSet::new(),
             cluster: "standalone".to_owned(),
+            is_cluster: false,
             limits: Limits::default(),
+            max_connections_per_address: None,
+            max_partitions: 0,
             memory_budget: None,
             max_unpacked_bytes: Limits::default().max_buffered_bytes,
             max_stalled_bytes: Limits::default().max_buffered_bytes,
@@ -204,6 +220,8 @@ impl Default for Settings {
             subscription,
             is_delay_enabled: true,
             uses_consistent_hashing: true,
+            hashes_failover_partitions: false,
+            stores_ack_sets: true,
             reopen_grace: Duration::from_secs(120),
             cache_bytes: 64 << 20,
             completion_depth: None,

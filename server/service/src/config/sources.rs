@@ -235,6 +235,7 @@ impl Config {
             self;
         check_cluster_settings(&settings, store)?;
         let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
+        settings.is_cluster = is_cluster;
         settings.apply_memory_budget(has_buffer_limit, is_cluster);
         if !has_key_memory {
             settings.fit_compaction_to_budget();
@@ -265,6 +266,9 @@ impl Config {
             if listeners.plain.or(listeners.tls).is_none() {
                 return Err(format!("`{name}` and `{name}Tls` must not both be empty"));
             }
+        }
+        if settings.requires_tls_port && settings.binary.tls.or(settings.http.tls).is_none() {
+            return Err("`tlsEnabled` needs `brokerServicePortTls` or `webServicePortTls`".to_owned());
         }
         if let Some(depth) = settings.completion_depth {
             folio_completer::set_depth_limit(depth).map_err(|current| {

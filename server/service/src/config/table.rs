@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::Settings;
 use super::advertised::ListenerUrls;
+use super::dynamic::checks;
 use super::setting::Setting;
 use super::values::{
     Amount, COUNT, Choice, Decimal, Flag, Form, Host, List, MEBIBYTES, MILLISECONDS, MINUTES, Name,
@@ -135,6 +136,7 @@ const GENERAL: &[Setting] = &[
     field!("exposeConsumerLevelMetricsInPrometheus", Flag, metrics.lists_consumers),
     field!("maxMessageSize", COUNT.min(1).max(32 << 20), limits.max_message_bytes),
     field!("brokerMaxConnections", COUNT.max(MAX_INT).min(1), limits.max_connections).default_if("0"),
+    field!("brokerMaxConnectionsPerIp", ZeroIsNone(COUNT.max(MAX_INT)), max_connections_per_address).default_if(""),
     field!("brokerMaxProducers", COUNT.max(MAX_INT).min(1), limits.max_producers),
     field!("brokerMaxConsumers", COUNT.max(MAX_INT).min(1), limits.max_consumers),
     field!(
@@ -143,13 +145,13 @@ const GENERAL: &[Setting] = &[
         memory_budget
     ),
     field!("maxMessagePublishBufferSizeInMB", MEBIBYTES.min(1).max(1 << 20), limits.max_buffered_bytes)
-        .default_if(""),
+        .default_if("").dynamic_if(checks::publish_buffer),
     field!("keepAliveIntervalSeconds", SECONDS.min(1).max(DAY), limits.keep_alive),
     field!("autoNamespaceCreationEnabled", Flag, creates_namespaces),
-    field!("allowAutoTopicCreation", Flag, topic_creation.is_allowed).default_if(""),
+    field!("allowAutoTopicCreation", Flag, topic_creation.is_allowed).default_if("").dynamic(),
     // Pulsar also reads the name of its constant.
     field!("allowAutoTopicCreationType", Choice(&TopicCreation::TYPES), topic_creation.is_partitioned)
-        .default_if("NON_PARTITIONED"),
+        .default_if("NON_PARTITIONED").dynamic(),
     // Pulsar accepts 0 and -1 while it creates no partitions.
     setting!(
         "defaultNumPartitions",
@@ -157,15 +159,16 @@ const GENERAL: &[Setting] = &[
         |settings| i64::from(settings.topic_creation.partitions),
         |count| settings.topic_creation.partitions = u32::try_from(count).unwrap_or(1).max(1)
     )
-    .default_if(""),
+    .default_if("").dynamic(),
+    field!("maxNumPartitionsPerPartitionedTopic", OffUnlessPositive, max_partitions).default_if("").dynamic(),
     row!(
         "allowAutoSubscriptionCreation",
         Flag,
         admission::SUBSCRIPTION_CREATION,
         "/allowAutoSubscriptionCreation"
-    ),
+    ).dynamic(),
     row!("subscriptionExpirationTimeMinutes", Rate, policy::table::expiry::SUBSCRIPTION_EXPIRY),
-    row!("maxTopicsPerNamespace", Rate, admission::MAX_TOPICS),
+    row!("maxTopicsPerNamespace", Rate, admission::MAX_TOPICS).dynamic(),
     row!("maxProducersPerTopic", Rate, admission::MAX_PRODUCERS),
     row!("maxConsumersPerTopic", Rate, admission::MAX_CONSUMERS),
     row!("maxConsumersPerSubscription", Rate, admission::MAX_SUBSCRIPTION_CONSUMERS),
@@ -175,21 +178,23 @@ const GENERAL: &[Setting] = &[
         Rate,
         admission::SUBSCRIBE_RATE,
         "/subscribeThrottlingRatePerConsumer"
-    ),
-    row!("subscribeRatePeriodPerConsumerInSecond", Rate, admission::SUBSCRIBE_RATE, "/ratePeriodInSecond"),
+    ).dynamic(),
+    row!("subscribeRatePeriodPerConsumerInSecond", Rate, admission::SUBSCRIBE_RATE, "/ratePeriodInSecond").dynamic(),
     row!(
         "subscriptionTypesEnabled",
         List(Choice(&SUBSCRIPTION_TYPE_NAMES.map(|(name, _)| (name, name.to_owned())))),
         admission::SUBSCRIPTION_TYPES
-    ),
-    field!("brokerPublisherThrottlingMaxMessageRate", Rate, broker.publish_rate.messages),
-    field!("brokerPublisherThrottlingMaxByteRate", Rate, broker.publish_rate.bytes),
+    ).dynamic(),
+    field!("brokerPublisherThrottlingMaxMessageRate", Rate, broker.publish_rate.messages).dynamic(),
+    field!("brokerPublisherThrottlingMaxByteRate", Rate, broker.publish_rate.bytes).dynamic(),
     field!("maxUnackedMessagesPerBroker", ZeroIsNone(COUNT), broker.max_unacked),
     field!("delayedDeliveryMaxDelayInMillis", ZeroIsNone(MILLISECONDS), broker.topic.max_delay),
     field!("maxUnackedMessagesPerConsumer", COUNT.unlimited_at(0), subscription.max_unacked_per_consumer),
     field!("maxUnackedMessagesPerSubscription", COUNT.unlimited_at(0), subscription.max_unacked),
-    field!("dispatcherMaxReadBatchSize", COUNT.min(1).max(1_000_000), subscription.read_batch),
+    field!("dispatcherMaxReadBatchSize", COUNT.min(1).max(1_000_000), subscription.read_batch).dynamic(),
     field!("subscriptionKeySharedUseConsistentHashing", Flag, uses_consistent_hashing).default_if(""),
+    field!("acknowledgmentAtBatchIndexLevelEnabled", Flag, stores_ack_sets).default_if(""),
+    field!("activeConsumerFailoverConsistentHashing", Flag, hashes_failover_partitions).default_if(""),
     field!("activeConsumerFailoverDelayTimeMillis", MILLISECONDS.max(MAX_INT), subscription.takeover_delay),
     field!("delayedDeliveryTickTimeMillis", MILLISECONDS.min(1).max(MAX_INT), subscription.delay_tick),
     field!("isDelayedDeliveryDeliverAtTimeStrict", Flag, subscription.is_delay_strict),
@@ -236,24 +241,30 @@ const GENERAL: &[Setting] = &[
     )
     .default_if(""),
     field!("transactionMaxTimeoutSeconds", SECONDS.min(1), transactions.max_timeout),
-    policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages),
-    policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes),
-    policy!("dispatchThrottlingRatePerTopicInMsg", Rate, dispatch_rate or NO_RATE, messages),
-    policy!("dispatchThrottlingRatePerTopicInByte", Rate, dispatch_rate or NO_RATE, bytes),
-    policy!("dispatchThrottlingRatePerSubscriptionInMsg", Rate, subscription_dispatch_rate or NO_RATE, messages),
-    policy!("dispatchThrottlingRatePerSubscriptionInByte", Rate, subscription_dispatch_rate or NO_RATE, bytes),
+    policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages)
+        .dynamic(),
+    policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes)
+        .dynamic(),
+    policy!("dispatchThrottlingRatePerTopicInMsg", Rate, dispatch_rate or NO_RATE, messages)
+        .dynamic(),
+    policy!("dispatchThrottlingRatePerTopicInByte", Rate, dispatch_rate or NO_RATE, bytes)
+        .dynamic(),
+    policy!("dispatchThrottlingRatePerSubscriptionInMsg", Rate, subscription_dispatch_rate or NO_RATE, messages)
+        .dynamic(),
+    policy!("dispatchThrottlingRatePerSubscriptionInByte", Rate, subscription_dispatch_rate or NO_RATE, bytes)
+        .dynamic(),
     setting!(
         "dispatchThrottlingRatePerReplicatorInMsg",
         Rate,
         |settings| settings.policy_defaults.replicator_rate().messages,
         |messages| settings.policy_defaults.update_replicator_rate(|rate| rate.messages = messages)
-    ),
+    ).dynamic(),
     setting!(
         "dispatchThrottlingRatePerReplicatorInByte",
         Rate,
         |settings| settings.policy_defaults.replicator_rate().bytes,
         |bytes| settings.policy_defaults.update_replicator_rate(|rate| rate.bytes = bytes)
-    ),
+    ).dynamic(),
     setting!(
         "dispatchThrottlingRateRelativeToPublishRate",
         Flag,
@@ -266,8 +277,8 @@ const GENERAL: &[Setting] = &[
                 rate.get_or_insert(NO_RATE).is_relative = is_relative;
             }
         }
-    ),
-    field!("managedLedgerCacheSizeMB", MEBIBYTES.max(1 << 20), cache_bytes).default_if(""),
+    ).dynamic(),
+    field!("managedLedgerCacheSizeMB", MEBIBYTES.max(1 << 20), cache_bytes).default_if("").dynamic(),
     field!("managedLedgerMaxEntriesPerLedger", COUNT.min(1), broker.topic.ledger.max_entries_per_ledger),
     field!("managedLedgerMaxSizePerLedgerMbytes", MEBIBYTES.min(1), broker.topic.ledger.max_bytes_per_ledger),
     field!("managedLedgerMinLedgerRolloverTimeMinutes", MINUTES, broker.topic.ledger.min_roll_age),
@@ -301,7 +312,7 @@ const GENERAL: &[Setting] = &[
     ),
     // Pulsar's files for a single server have these too.
     field!("loadBalancerEnabled", Flag, storage.balances_load).default_if(""),
-    field!("loadBalancerSheddingEnabled", Flag, storage.sheds_load).default_if(""),
+    field!("loadBalancerSheddingEnabled", Flag, storage.sheds_load).default_if("").dynamic(),
     field!("replicationMaxReadProcessingStepsPerTurn", Range(1, i32::MAX as u32), replication_steps),
 ];
 
@@ -316,6 +327,7 @@ pub(super) const SECURITY: &[Setting] = &[
     port!("brokerServicePortTls", binary.tls),
     port!("webServicePort", http.plain),
     port!("webServicePortTls", http.tls),
+    field!("tlsEnabled", Flag, requires_tls_port).default_if(""),
     field!("tlsCertificateFilePath", Optional(Text), security.tls_certificate),
     field!("tlsKeyFilePath", Optional(Text), security.tls_key),
     // In Pulsar, 0 checks on every connection.
@@ -356,17 +368,21 @@ pub(super) const SECURITY: &[Setting] = &[
     field!("authenticateMetricsEndpoint", Flag, security.is_protecting_metrics),
     field!("authorizationEnabled", Flag, security.is_authorizing),
     row!("encryptionRequireOnProducer", Flag, admission::ENCRYPTION_REQUIRED),
-    field!("superUserRoles", Roles, security.superusers),
+    field!("superUserRoles", Roles, security.superusers).dynamic_if(checks::superusers),
     field!("proxyRoles", Roles, security.proxy_roles),
     field!("authenticateOriginalAuthData", Flag, security.verifies_forwarded_credentials).default_if(""),
     field!("webSocketAllowedOrigins", List(Origin), websocket_origins),
     field!("allowAclChangesOnNonExistentTopics", Flag, security.allows_missing_topics).default_if(""),
-    field!("brokerClientAuthenticationPlugin", Choice(&Plugin::NAMES), security.peer_plugin).default_if(""),
-    field!("brokerClientAuthenticationParameters", Optional(Text), security.peer_parameters),
+    field!("brokerClientAuthenticationPlugin", Choice(&Plugin::NAMES), security.peer_plugin)
+        .default_if("")
+        .dynamic(),
+    field!("brokerClientAuthenticationParameters", Optional(Text), security.peer_parameters).dynamic(),
     field!("brokerClientCertificateFilePath", Optional(Text), security.peer_certificate),
     field!("brokerClientKeyFilePath", Optional(Text), security.peer_key),
     field!("brokerClientTrustCertsFilePath", Optional(Text), security.peer_trust),
-    field!("brokerClientTlsEnabled", Flag, security.requires_peer_tls).default_if(""),
+    field!("brokerClientTlsEnabled", Flag, security.requires_peer_tls)
+        .default_if("")
+        .dynamic_if(checks::peer_tls),
 ];
 
 /// The settings that only a cluster has.

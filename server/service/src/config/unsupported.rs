@@ -44,7 +44,6 @@ const PROVIDERS: &str = "Folio authenticates only with tokens, passwords and cli
 const PERMISSIONS: &str = "Folio has only its built-in permissions, for exact role names";
 const KEY_STORES: &str = "Folio reads certificates and keys only from PEM files";
 const TLS_LIBRARY: &str = "Folio's TLS implementation and ciphers cannot be changed";
-const TLS_PORTS: &str = "set `brokerServicePortTls` and `webServicePortTls` to enable TLS";
 const PROXIES: &str = "Folio does not accept the addresses that a proxy forwards";
 const PLUGINS: &str = "Folio does not run plugins";
 const BOOKKEEPER: &str = "Folio does not use BookKeeper";
@@ -63,6 +62,7 @@ macro_rules! fixed {
 pub(super) const FIXED: &[Fixed] = fixed! {
     "authenticationRefreshCheckSeconds", &[ANY_SECONDS], "Folio checks each token when it expires";
     "authenticationRoleLoggingAnonymizer", &["NONE"], "Folio logs roles as they are";
+    "strictAuthMethod", FALSE, "Folio selects the provider of an HTTP request by its credentials";
     "openIDFallbackDiscoveryMode", &["DISABLED"], "Folio contacts only `openIDAllowedTokenIssuers`";
     "openIDCacheSize", &["5"], "Folio caches the keys of every allowed issuer";
     "athenzDomainNames", &[], PROVIDERS;
@@ -80,7 +80,6 @@ pub(super) const FIXED: &[Fixed] = fixed! {
     "bindAddresses", &[], "Folio listens only on `bindAddress`";
     "brokerInterceptors", &[], PLUGINS;
     "entryFilterNames", &[], PLUGINS;
-    "tlsEnabled", FALSE, TLS_PORTS;
     "replicationTlsEnabled", FALSE, "set `brokerClientTlsEnabled` instead";
     "tlsHostnameVerificationEnabled", &["false", "true"], "Folio always verifies host names";
     "tlsAllowInsecureConnection", FALSE, "Folio always verifies certificates";

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::security::{Provider, Secret, validate_role};
 
 /// What is shown instead of a secret.
-const HIDDEN: &str = "********";
+pub(super) const HIDDEN: &str = "********";
 
 /// The text form of values of type `T`.
 pub(super) trait Form<T> {

@@ -131,15 +131,18 @@ pub(crate) struct Levels<'a, T> {
     namespace_key: Key,
 }
 
+/// Returns the value that the server's current settings give to a policy.
+type ServerValue = dyn Fn(&dyn AnyPolicy) -> Option<Value> + Send + Sync;
+
 /// Reads the policies that apply to topics.
 pub struct Policies {
     catalog: Arc<Catalog>,
-    defaults: Defaults,
+    server_value: Box<ServerValue>,
 }
 
 impl Policies {
-    pub(crate) fn new(catalog: Arc<Catalog>, defaults: Defaults) -> Self {
-        Self { catalog, defaults }
+    pub(crate) fn new(catalog: Arc<Catalog>, server_value: Box<ServerValue>) -> Self {
+        Self { catalog, server_value }
     }
 
     /// Returns the value of `policy` for `topic`: its own, else its namespace's, else the server's.
@@ -164,7 +167,7 @@ impl Policies {
         policy.resolve(Levels {
             topic: topic.and_then(|topic| self.own(policy, &topic_key(topic))),
             namespace: self.own(policy, &namespace_key),
-            server: self.defaults.get(policy).and_then(|value| policy.decode(&value)),
+            server: (self.server_value)(policy).and_then(|value| policy.decode(&value)),
             policies: self,
             namespace_key,
         })

@@ -105,6 +105,7 @@ pub struct Row {
     pub shape: Shape,
     pub command: Option<Command>,
     pub(crate) setting: Option<&'static str>,
+    pub(crate) is_setting_dynamic: bool,
     pub check: Option<Check>,
     pub is_stored_with_topic: bool,
     pub(crate) affects_remotes: bool,
@@ -132,6 +133,7 @@ impl<T> Policy<T> {
             shape: Shape::Plain,
             command: None,
             setting: None,
+            is_setting_dynamic: false,
             check: None,
             is_stored_with_topic: false,
             affects_remotes: false,
@@ -169,6 +171,12 @@ impl<T> Policy<T> {
     pub(super) const fn setting(mut self, name: &'static str, default: fn() -> T) -> Self {
         (self.row.setting, self.default) = (Some(name), Some(default));
         self
+    }
+
+    /// Like [`setting`](Self::setting), for one that the admin API can change.
+    pub(super) const fn dynamic_setting(mut self, name: &'static str, default: fn() -> T) -> Self {
+        self.row.is_setting_dynamic = true;
+        self.setting(name, default)
     }
 
     /// Declares the server's value of a policy whose settings `config` declares.

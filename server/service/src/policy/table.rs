@@ -129,7 +129,7 @@ policies! {
     SCHEMA_AUTO_UPDATE: bool = Policy::new("isAllowAutoUpdateSchema", forms::FLAG)
         .command(commands::SCHEMA_AUTO_UPDATE)
         .namespace(Route { unset: Unset::Applied, ..SWITCH }, &["is_allow_auto_update_schema"])
-        .setting("isAllowAutoUpdateSchemaEnabled", || true);
+        .dynamic_setting("isAllowAutoUpdateSchemaEnabled", || true);
 
     /// Whether producers without a schema are refused if the topic has one. As in Pulsar, no policy can
     /// switch off the server's setting.

@@ -67,7 +67,8 @@ fn decode(record: &Value) -> TopicPolicies {
 
 /// Returns policies whose catalogue is not loaded yet, and the broker to load it from.
 fn unloaded(defaults: Defaults) -> (Policies, Broker) {
-    (Policies::new(Arc::new(Catalog::new(None, |_, _, _| true)), defaults), Broker::in_memory().unwrap())
+    let catalog = Arc::new(Catalog::new(None, |_, _, _| true));
+    (Policies::new(catalog, Box::new(move |policy| defaults.get(policy))), Broker::in_memory().unwrap())
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl Replication {
                 let cluster = Cluster::stored(&self.catalog, name);
                 let cluster = cluster.ok_or_else(|| format!("the cluster {name:?} does not exist"))?;
                 cluster
-                    .addresses(&self.settings.security)
+                    .addresses(&self.topics.live.current().security)
                     .map_err(|cause| format!("cannot use the cluster {name:?}: {cause}"))?;
             }
             if allowed.as_ref().is_some_and(|allowed| !allowed.is_empty() && !allowed.contains(name)) {

@@ -27,6 +27,7 @@ use crate::limits::Total;
 use crate::names::{TopicName, is_stream};
 use crate::refusal::Refusal;
 use crate::schema::Registry;
+use crate::security::{Plugin, Secret};
 use crate::topics::Topics;
 
 pub use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
@@ -133,7 +134,16 @@ impl Replication {
 
 /// The settings of the clusters whose connectors are registered with the broker.
 #[derive(Default)]
-struct Registered(BTreeMap<String, Cluster>);
+struct Registered(BTreeMap<String, Registration>);
+
+/// All that can change about the connections to a cluster.
+#[derive(PartialEq)]
+struct Registration {
+    cluster: Cluster,
+    plugin: Plugin,
+    parameters: Option<Secret>,
+    requires_tls: bool,
+}
 
 impl Registered {
     fn update(&mut self, replication: &Replication, name: &str) {
@@ -143,10 +153,18 @@ impl Registered {
             }
             return;
         };
-        if self.0.get(name) != Some(&cluster) {
-            let connector = Connector::new(name, cluster.clone(), replication.requests.clone());
+
+        let security = &replication.topics.live.current().security;
+        let registration = Registration {
+            cluster,
+            plugin: security.peer_plugin,
+            parameters: security.peer_parameters.clone(),
+            requires_tls: security.requires_peer_tls,
+        };
+        if self.0.get(name) != Some(&registration) {
+            let connector = Connector::new(name, registration.cluster.clone(), replication.requests.clone());
             replication.topics.broker.register_cluster(name, connector);
-            self.0.insert(name.to_owned(), cluster);
+            self.0.insert(name.to_owned(), registration);
         }
     }
 }

@@ -46,7 +46,7 @@ impl Replication {
             }
 
             let stored = Cluster::stored(&self.catalog, cluster).ok_or("the cluster does not exist")?;
-            let link = Peer::new(cluster, stored).link(&self.settings).await?;
+            let link = Peer::new(cluster, stored).link(&self.topics.live.current()).await?;
 
             let mut counts = Vec::with_capacity(topics.len());
             for group in topics.chunks(CONCURRENCY) {

@@ -186,10 +186,11 @@ impl<'a> Sender<'a> {
                 }
             }
         };
-        let entry = peer.link(&replication.settings).await?;
+        let settings = replication.topics.live.current();
+        let entry = peer.link(&settings).await?;
         let mut opened = open_on(Arc::clone(&entry)).await;
         if opened.as_ref().is_err_and(|refusal| refusal.code == command::ErrorCode::ServiceNotReady) {
-            let owner = peer.link_to_owner(&replication.settings, &entry, &destination).await?;
+            let owner = peer.link_to_owner(&settings, &entry, &destination).await?;
             if !Arc::ptr_eq(&owner, &entry) {
                 opened = open_on(owner).await;
             }

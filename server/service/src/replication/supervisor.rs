@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::Replication;
 use super::remotes::managed;
 use crate::catalog::Kind;
+use crate::config::Settings;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::util::run_blocking;
@@ -25,6 +26,8 @@ pub(crate) struct Supervisor {
     /// The namespaces that may have replicated topics, as of the last change of the catalogue.
     namespaces: BTreeSet<String>,
     changes: Option<watch::Receiver<()>>,
+    /// The server's settings at the last check.
+    settings: Option<Arc<Settings>>,
 }
 
 impl Supervisor {
@@ -51,6 +54,15 @@ impl Supervisor {
             self.changes = Some(replication.catalog.changes());
             self.namespaces = replication.replicated_namespaces();
         }
+
+        // The dynamic settings include the default rate of remotes, and the credentials for other clusters.
+        let settings = replication.topics.live.current();
+        if self.settings.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &settings)) {
+            self.settings = Some(settings);
+            replication.register_all().await;
+            topics.extend(replication.replicated.lock().iter().cloned());
+        }
+
         topics.extend(replication.unattended_topics(&self.namespaces));
         for topic in topics {
             if let Err(refusal) = replication.update_topic(&topic).await {

@@ -95,7 +95,7 @@ impl Login {
 }
 
 /// Checks the credentials in the settings. A token's file may appear later, so it is not read.
-pub(super) fn check(settings: &SecuritySettings) -> Result<(), String> {
+pub(crate) fn check(settings: &SecuritySettings) -> Result<(), String> {
     if settings.peer_certificate.is_some() != settings.peer_key.is_some() {
         return Err("`brokerClientCertificateFilePath` and `brokerClientKeyFilePath` need each other".into());
     }

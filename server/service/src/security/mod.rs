@@ -25,6 +25,7 @@ use self::tls::ServerTls;
 use self::warnings::WarningLimit;
 use crate::refusal::Refusal;
 
+pub(crate) use self::login::check as check_login;
 pub use self::login::{Login, Plugin};
 pub use self::permissions::{
     ADMIN_ROLES, Access, Action, Grant, PERMISSIONS, Permissions, Resource, SUBSCRIPTION_ROLES,
@@ -119,6 +120,8 @@ pub struct Security {
     providers: Option<Providers>,
     pub tls: Option<Arc<ServerTls>>,
     scrape_warnings: WarningLimit,
+    /// Returns `true` for the roles that `superUserRoles` lists now.
+    lists_superuser: Box<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 impl Security {
@@ -157,7 +160,20 @@ impl Security {
         login::check(settings)?;
         let providers = Providers::new(settings)?;
         let tls = has_tls_port.then(|| ServerTls::new(settings).map(Arc::new)).transpose()?;
-        Ok(Self { settings: settings.clone(), providers, tls, scrape_warnings: WarningLimit::new() })
+        let superusers = settings.superusers.clone();
+        let lists_superuser = Box::new(move |role: &str| superusers.contains(role));
+        Ok(Self {
+            settings: settings.clone(),
+            providers,
+            tls,
+            scrape_warnings: WarningLimit::new(),
+            lists_superuser,
+        })
+    }
+
+    /// Replaces the configured superusers with a list that can change. `lists_superuser` may read the catalogue.
+    pub(crate) fn set_superusers(&mut self, lists_superuser: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        self.lists_superuser = Box::new(lists_superuser);
     }
 
     /// Fails if the brokers of a cluster would refuse each other's calls over HTTPS.
@@ -232,6 +248,6 @@ impl Security {
     }
 
     fn is_superuser_role(&self, role: &str) -> bool {
-        !self.settings.is_authorizing || !role.is_empty() && self.settings.superusers.contains(role)
+        !self.settings.is_authorizing || !role.is_empty() && (self.lists_superuser)(role)
     }
 }

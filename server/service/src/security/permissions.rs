@@ -131,6 +131,7 @@ pub fn may_revoke(_: &Key, previous: &Record, current: &Record) -> bool {
 
     previous.json(PERMISSIONS).as_object().into_iter().flatten().any(has_lost_action)
         || has_lost_item(previous.json(ADMIN_ROLES), current.json(ADMIN_ROLES))
+        || previous.json("superUserRoles") != current.json("superUserRoles")
         // Reserving a subscription for one role takes it from all others.
         || previous.json(SUBSCRIPTION_ROLES) != current.json(SUBSCRIPTION_ROLES)
 }
@@ -167,8 +168,11 @@ impl Security {
         access: Access,
         resource: &Resource,
     ) -> Result<Option<Grant>, Refusal> {
-        if access <= Access::Authenticated || self.is_superuser_role(role) {
+        if access <= Access::Authenticated || !self.settings.is_authorizing {
             return Ok(None);
+        }
+        if self.is_superuser_role(role) {
+            return Ok(Some(Grant { access: Access::Superuser, resource: Resource::Scope(String::new()) }));
         }
         let scope = resource.scope();
         let tenant = scope.split('/').next().unwrap_or(scope);

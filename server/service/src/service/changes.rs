@@ -63,7 +63,10 @@ impl Effect {
     fn apply<'a>(&'a self, service: &'a Service) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(async move {
             match self {
-                Self::Settings => service.topics.apply_settings()?,
+                Self::Settings => {
+                    service.topics.apply_settings()?;
+                    service.topics.broker.refresh_policies(|_| true).await?;
+                }
                 Self::Policies(key) if key.kind() == Kind::Topic => {
                     let name = TopicName::parse(key.name())?;
                     service.topics.refresh_policies_of(&name).await?;

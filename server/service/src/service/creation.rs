@@ -43,7 +43,7 @@ impl Service {
     fn topic_creation(&self, name: &TopicName) -> TopicCreation {
         self.policies
             .get(&TOPIC_CREATION, name)
-            .map_or(self.settings.topic_creation, |policy| policy.effect())
+            .map_or_else(|| self.live.current().topic_creation, |policy| policy.effect())
     }
 
     /// Returns the limit that the creation of `name` is subject to. Non-persistent topics have none.
@@ -114,6 +114,7 @@ impl Service {
                 return Err(not_allowed(name));
             }
             super::partitions::validate(name, count)?;
+            self.check_partition_limit(count.into()).map_err(Refusal::permanent)?;
             let _changing = self.lock_changes_for_client().await?;
             match self.topics.partitions(name) {
                 0 => Ok(if self.create_partitioned(name, count).await? { count } else { 0 }),

@@ -6,7 +6,8 @@
 //! knows which topics change, so its sweeps [skip](dormant) the others.
 //!
 //! The times are only in memory, so they start again after a restart, when topics may have moved between
-//! brokers, and after an error. What a sweep finds due is checked again as it is [deleted](delete).
+//! brokers, after a change of the settings, and after an error. What a sweep finds due is checked again as it is
+//! [deleted](delete).
 
 mod delete;
 mod dormant;
@@ -22,12 +23,13 @@ use std::time::Duration;
 
 use folio_broker::StoredTopic;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use self::dormant::Dormant;
 use self::watch::{Observed, Watch};
 use super::Service;
 use crate::catalog::{Key, Kind};
+use crate::config::ExpirySettings;
 use crate::names::{Prefix, TopicName};
 use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics, SUBSCRIPTION_EXPIRY};
 use crate::refusal::Refusal;
@@ -95,7 +97,7 @@ impl Service {
         };
         let any_record_has_policy =
             |kind| self.catalog.names(kind, "").iter().any(|name| has_policy(Key::new(kind, name)));
-        self.settings.expiry.deletes_topics
+        self.live.current().expiry.deletes_topics
             || default_minutes.is_some_and(|minutes| minutes != 0)
             || [Kind::Namespace, Kind::Topic].into_iter().any(any_record_has_policy)
     }
@@ -104,40 +106,55 @@ impl Service {
 /// Sweeps at the configured intervals, until the server stops. Without a policy, it does not use the store.
 pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let settings = service.settings.expiry;
-        if settings.deletes_topics {
-            tracing::warn!(
-                "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
-                 policies and permissions, unless that would lose messages"
-            );
-        }
-        let intervals = [settings.topic_interval, settings.subscription_interval];
-        let mut due = intervals.map(|interval| interval.map(|_| Instant::now()));
-        let (mut sweeper, mut changes) = (Sweeper::new(Arc::clone(&service)), service.catalog.changes());
-        while let Some(next) = due.into_iter().flatten().min() {
-            sleep_until(next).await;
-            let is_due = due.map(|time| time.is_some_and(|time| time <= Instant::now()));
-            changes.mark_unchanged();
-            if service.has_expiry_policy() {
-                let checks = Checks { topics: is_due[0], subscriptions: is_due[1] };
-                if let Err(refusal) = sweeper.sweep(checks).await {
-                    tracing::warn!(
-                        error = refusal.message,
-                        "cannot check for inactive topics and subscriptions"
-                    );
-                }
-            } else {
-                sweeper = Sweeper::new(Arc::clone(&service));
-                service.stats.activity.stop();
-                // This fails only if the catalogue is dropped.
-                drop(changes.changed().await);
-            }
-            let pause = SWEEP_TIME_PER_NAME * sweeper.listed_names;
-            for index in (0..due.len()).filter(|index| is_due[*index]) {
-                due[index] = intervals[index].map(|interval| Instant::now() + interval.max(pause));
-            }
+        loop {
+            sweep_until_settings_change(&service).await;
+            service.stats.activity.stop();
         }
     })
+}
+
+/// Sweeps under the current settings. A change takes effect between two sweeps, so that no deletion is interrupted.
+async fn sweep_until_settings_change(service: &Arc<Service>) {
+    let mut new_settings = service.catalog.changes_where(ExpirySettings::is_changed_by);
+    let settings = service.live.current().expiry;
+    if settings.deletes_topics {
+        tracing::warn!(
+            "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
+             policies and permissions, unless that would lose messages"
+        );
+    }
+
+    let intervals = [settings.topic_interval, settings.subscription_interval];
+    let mut due = intervals.map(|interval| interval.map(|_| Instant::now()));
+    let mut sweeper = Sweeper::new(Arc::clone(service));
+    let mut changes = service.catalog.changes();
+    while let Some(next) = due.into_iter().flatten().min() {
+        if timeout_at(next, new_settings.changed()).await.is_ok() {
+            return;
+        }
+
+        let is_due = due.map(|time| time.is_some_and(|time| time <= Instant::now()));
+        changes.mark_unchanged();
+        if service.has_expiry_policy() {
+            let checks = Checks { topics: is_due[0], subscriptions: is_due[1] };
+            if let Err(refusal) = sweeper.sweep(checks).await {
+                tracing::warn!(error = refusal.message, "cannot check for inactive topics and subscriptions");
+            }
+        } else {
+            sweeper = Sweeper::new(Arc::clone(service));
+            service.stats.activity.stop();
+            // This fails only if the catalogue is dropped.
+            drop(changes.changed().await);
+        }
+
+        let pause = SWEEP_TIME_PER_NAME * sweeper.listed_names;
+        for index in (0..due.len()).filter(|index| is_due[*index]) {
+            due[index] = intervals[index].map(|interval| Instant::now() + interval.max(pause));
+        }
+    }
+
+    // Both checks are disabled.
+    drop(new_settings.changed().await);
 }
 
 type Watches = BTreeMap<TopicName, Watch>;
@@ -249,7 +266,7 @@ impl Sweeper {
         let closed = listing.watched.into_iter().map(|(name, stored)| (name, stored.map(Observed::closed)));
         let mut found: BTreeMap<_, _> = closed.collect();
         found.extend(open.into_iter().map(|(name, observed)| (name, Some(observed))));
-        if service.settings.expiry.deletes_partitioned {
+        if service.live.current().expiry.deletes_partitioned {
             let names = service.catalog.names(Kind::Topic, "persistent://");
             let empty = names.iter().filter_map(|name| TopicName::parse(name).ok()).filter(|name| {
                 service.topics.partitions(name) > 0

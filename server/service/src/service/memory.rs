@@ -1,5 +1,6 @@
 //! Admits clients within the server's limits and its memory budget, and reports where the memory is.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,12 @@ impl Service {
         let counted = counted.ok_or_else(|| {
             Refusal::permanent(format!("the server has reached its limit of {max} {}s", holder.noun()))
         })?;
-        Ok(Admitted { _counted: counted, _counted_as_extra: None, _memory: self.reserve_memory(holder)? })
+        Ok(Admitted {
+            _counted: counted,
+            _counted_as_extra: None,
+            _counted_by_address: None,
+            _memory: self.reserve_memory(holder)?,
+        })
     }
 
     pub fn admit_producer(&self) -> Result<Admitted, Refusal> {
@@ -82,6 +88,21 @@ impl Service {
     pub fn admit_relay(&self, has_tls: bool) -> Result<Admitted, Refusal> {
         let max = self.limits.max_connections;
         self.admit(Holder::Relay { has_tls }, self.connections.try_add_one(max), max)
+    }
+
+    /// Admits a connection to a port of the binary protocol, which also counts against the limit of its `address`.
+    pub fn admit_connection_from(&self, address: IpAddr, has_tls: bool) -> Result<Admitted, Refusal> {
+        let admitted = self.admit_connection(has_tls)?;
+        let Some(max) = self.settings.max_connections_per_address else { return Ok(admitted) };
+
+        let address = address.to_canonical();
+        let counted = self.connections_by_address.try_add_one(address, max).ok_or_else(|| {
+            Refusal::permanent(format!(
+                "Reached the maximum number of connections on address {address}: `brokerMaxConnectionsPerIp` sets \
+                 a limit of {max} connections"
+            ))
+        })?;
+        Ok(Admitted { _counted_by_address: Some(Box::new(counted)), ..admitted })
     }
 
     /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for everything else.

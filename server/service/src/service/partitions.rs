@@ -33,6 +33,19 @@ pub fn validate(name: &TopicName, count: u32) -> Result<(), Refusal> {
 }
 
 impl Service {
+    /// Checks the number of partitions that a client or an administrator asks for against the server's limit.
+    ///
+    /// Replication is exempt, because a topic must have the partitions of its source to receive their messages.
+    pub fn check_partition_limit(&self, count: u64) -> Result<(), String> {
+        match self.live.current().max_partitions {
+            max @ 1.. if count > max => Err(format!(
+                "Number of partitions should be less than or equal to {max}, which is \
+                 `maxNumPartitionsPerPartitionedTopic`"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Performs `step` on each of the [parts](crate::topics::Topics::parts) of `name`, including those added in the meantime.
     ///
     /// The caller must not hold the lock on administrative changes. Other changes can run while the steps do.

@@ -12,13 +12,13 @@ use folio_broker::ledger::storage::{MemoryStorage, MetadataStore};
 use folio_broker::{Broker, BrokerBuilder, BrokerOptions, CacheOptions, ErrorKind, Topic, TopicPolicies};
 use folio_sync::Mutex;
 
-use self::settings::delay_policy;
+use self::settings::{changed_rates, delay_policy};
 use crate::catalog::Catalog;
 use crate::cluster::Member;
-use crate::config::Settings;
+use crate::config::{LiveSettings, Settings};
 use crate::limits::{self, Limits};
 use crate::names::TopicName;
-use crate::policy::Policies;
+use crate::policy::{AnyPolicy, Policies};
 use crate::refusal::Refusal;
 
 pub struct Topics {
@@ -28,6 +28,7 @@ pub struct Topics {
     non_persistent: Mutex<Option<Broker>>,
     non_persistent_store: Arc<MemoryStorage>,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) live: Arc<LiveSettings>,
     pub catalog: Arc<Catalog>,
     pub(crate) policies: Arc<Policies>,
     pub(crate) member: Arc<Member>,
@@ -57,7 +58,19 @@ impl Topics {
         member: Arc<Member>,
         open: impl FnOnce(BrokerBuilder) -> Result<Broker, folio_broker::Error>,
     ) -> Result<Self, folio_broker::Error> {
-        let policies = Arc::new(Policies::new(Arc::clone(&catalog), settings.policy_defaults.clone()));
+        let live = Arc::new(LiveSettings::new(Arc::clone(&settings), Arc::clone(&catalog)));
+        let policies = {
+            let live = Arc::clone(&live);
+            let server_value = move |policy: &dyn AnyPolicy| live.current().policy_defaults.get(policy);
+            Arc::new(Policies::new(Arc::clone(&catalog), Box::new(server_value)))
+        };
+        let inherited = {
+            let live = Arc::clone(&live);
+            let configured = Arc::clone(&settings);
+            let of_records = inherit(&policies, Policies::inherited);
+            move |stored: &str| of_records(stored).or(changed_rates(&configured, &live.current()))
+        };
+
         let mut cache = CacheOptions { budget: settings.cache_bytes, ..CacheOptions::default() };
         let mut builder = Broker::builder();
         if let Some(bytes) = settings.memory_budget {
@@ -71,6 +84,7 @@ impl Topics {
             .allow_inline(true)
             .allow_entry_bytes(limits::max_entry_bytes(&settings.limits))
             .split_hash_ranges(!settings.uses_consistent_hashing)
+            .hash_failover_partitions(settings.hashes_failover_partitions)
             .options(broker_options(settings.broker.clone(), &settings.limits))
             .cache(cache)
             .default_policies(
@@ -79,12 +93,13 @@ impl Topics {
             .deduplication_settings(settings.deduplication)
             .compaction(settings.compaction)
             .transactions(settings.transactions)
-            .inherited_policies(inherit(&policies, Policies::inherited));
+            .inherited_policies(inherited);
         Ok(Self {
             broker: open(builder)?,
             non_persistent: Mutex::new(None),
             non_persistent_store: non_persistent::new_store(&settings),
             settings,
+            live,
             catalog,
             policies,
             member,
@@ -115,6 +130,7 @@ impl Topics {
             return Ok(broker.clone());
         }
         let broker = self.start_non_persistent()?;
+        self.tune(&broker, &self.live.current());
         Ok(slot.insert(broker).clone())
     }
 

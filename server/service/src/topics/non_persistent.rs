@@ -73,6 +73,7 @@ impl Topics {
             .cache(cache)
             .delete_on_unload(true)
             .split_hash_ranges(!settings.uses_consistent_hashing)
+            .hash_failover_partitions(settings.hashes_failover_partitions)
             .options(options)
             .default_policies(policies)
             .inherited_policies(inherit(&self.policies, Policies::of_non_persistent))

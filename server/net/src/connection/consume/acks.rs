@@ -6,6 +6,7 @@ use folio_service::refusal::Refusal;
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
 
+use super::dialect::needs_ack_sets;
 use crate::connection::position::{check_ack_set, position};
 use crate::connection::subscribe::OpenConsumer;
 use crate::connection::{Connection, NO_REQUEST};
@@ -42,8 +43,19 @@ fn acknowledge_indexes(handle: &ConsumerHandle, position: Position, ack_set: &[u
     ignore_missing(handle.acknowledge_batch_indexes(position, ack_set))
 }
 
+/// Returns `true` if an ack set can be ignored, because its client acknowledges the entry with its last message.
+///
+/// A client may never do that if messages were omitted from its copy, or if it acknowledges some in transactions.
+fn can_await_whole_batch(consumer: &OpenConsumer, position: Position, ack_set: &[u64]) -> bool {
+    ack_set.iter().any(|word| *word != 0)
+        && consumer.deliveries.is_none()
+        && consumer.handle.ack_set(position).is_none()
+        && consumer.handle.compacted_batch_size(position).is_none()
+}
+
 /// Applies as much of `ack` as possible, and returns the first error.
-fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusal> {
+fn acknowledge(consumer: &OpenConsumer, ack: &command::Ack, stores_ack_sets: bool) -> Result<(), Refusal> {
+    let handle = &*consumer.handle;
     let mut whole = Vec::with_capacity(ack.message_ids.len());
     let mut result = Ok(());
 
@@ -57,7 +69,9 @@ fn acknowledge(handle: &ConsumerHandle, ack: &command::Ack) -> Result<(), Refusa
             if ack.is_cumulative {
                 ignore_missing(handle.acknowledge_before(position))?;
             }
-            result = result.and(acknowledge_indexes(handle, position, &id.ack_set));
+            if stores_ack_sets || !can_await_whole_batch(consumer, position, &id.ack_set) {
+                result = result.and(acknowledge_indexes(handle, position, &id.ack_set));
+            }
         }
     }
 
@@ -130,11 +144,12 @@ fn log_discarded(consumer: &OpenConsumer, ack: &command::Ack) {
 
 impl Connection {
     pub(in crate::connection) fn on_ack(&mut self, ack: &command::Ack) {
+        let stores_ack_sets = self.service.settings.stores_ack_sets || needs_ack_sets(&self.client);
         let applied = self.consumer(ack.consumer_id).and_then(|consumer| {
             if ack.validation_error.is_some() {
                 log_discarded(consumer, ack);
             }
-            let result = acknowledge(&consumer.handle, ack);
+            let result = acknowledge(consumer, ack, stores_ack_sets);
             if let Err(refusal) = &result
                 && ack.request_id.is_none()
             {

@@ -14,6 +14,11 @@ pub(in crate::connection) fn is_native(client: &Client) -> bool {
     NATIVE_CLIENTS.iter().any(|name| client.version.starts_with(name))
 }
 
+/// Returns `true` for Folio's own clients, which rely on the broker to combine the ack sets of a batch.
+pub(super) fn needs_ack_sets(client: &Client) -> bool {
+    client.version.get(..5).is_some_and(|name| name.eq_ignore_ascii_case("Folio"))
+}
+
 fn java_version(client: &Client) -> Option<(u32, u32)> {
     let mut numbers = client.version.strip_prefix("Pulsar-Java-v")?.split('.');
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))

@@ -67,6 +67,8 @@ impl Sweeper {
         let service = &*self.service;
         let retention = || service.inherited_retention(name);
         service.topic_limit(name).is_some_and(|limit| watch.is_due(limit, retention, time))
+            // Disabling the checks during a sweep also makes the default limit 0.
+            && service.live.current().expiry.topic_interval.is_some()
             && self.is_current()
             && !service.stats.activity.contains(&name.stored(), None)
     }
@@ -143,7 +145,7 @@ impl Sweeper {
     /// Returns `true` if the partitioned topic `name` is to be deleted with its last partition.
     pub(super) fn may_delete_partitioned(&self, name: &TopicName) -> bool {
         let service = &*self.service;
-        service.settings.expiry.deletes_partitioned
+        service.live.current().expiry.deletes_partitioned
             && service.topics.partitions(name) > 0
             && !service.record_has_safeguards(name)
             && !service.stats.activity.contains(&name.stored(), None)

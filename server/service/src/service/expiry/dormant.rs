@@ -62,7 +62,7 @@ impl Dormant {
         self.awake.remove(&name);
 
         // A limit whose check is disabled would leave the watch overdue, and wake it for every sweep.
-        let checks = service.settings.expiry;
+        let checks = service.live.current().expiry;
         let topic_limit = checks.topic_interval.and(service.topic_limit(&name)).map(|(_, limit)| limit);
         let subscription_limit = checks.subscription_interval.and(service.subscription_limit(&name));
 
@@ -154,7 +154,7 @@ impl Dormant {
 
     /// Updates `with_partitions` for the partitions among `changed`, which may have been created or deleted.
     async fn follow_partitions(&mut self, service: &Service, changed: &[TopicName]) -> Result<(), Refusal> {
-        if !service.settings.expiry.deletes_partitioned {
+        if !service.live.current().expiry.deletes_partitioned {
             return Ok(());
         }
 
@@ -191,7 +191,7 @@ impl Dormant {
             }
 
             let mut names: Vec<_> = page.iter().filter_map(|name| TopicName::from_stored(name)).collect();
-            if service.settings.expiry.deletes_partitioned {
+            if service.live.current().expiry.deletes_partitioned {
                 self.with_partitions.extend(names.iter().filter_map(TopicName::parent).map(|(name, _)| name));
             }
             names.retain(|name| {

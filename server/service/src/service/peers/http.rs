@@ -76,7 +76,7 @@ impl Peers {
     }
 
     async fn exchange(&self, urls: &Urls, call: &Call) -> Result<(StatusCode, Bytes), Cause> {
-        let security = &self.topics.settings.security;
+        let security = &self.topics.live.current().security;
         if security.requires_peer_tls && urls.https.is_none() {
             return Err("`brokerClientTlsEnabled` is set, but it has no `webServicePortTls`".into());
         }
@@ -120,7 +120,7 @@ impl Peers {
     }
 
     async fn connect(&self, url: &Uri) -> Result<Connection, Cause> {
-        let security = &self.topics.settings.security;
+        let security = &self.topics.live.current().security;
         let tls = if is_https(url) { Some(Login::for_peers(security)?.tls(security, None)?) } else { None };
         Ok(Connection::open(url, tls.as_ref(), Some(CONNECT_TIMEOUT)).await?)
     }

@@ -90,7 +90,7 @@ impl Peers {
             Protocol::Binary => (&broker.binary, &broker.binary_tls, "brokerServicePortTls"),
             Protocol::Http => (&broker.http, &broker.https, "webServicePortTls"),
         };
-        let security = &self.topics.settings.security;
+        let security = &self.topics.live.current().security;
         let prefers_tls = security.peer_trust.is_some() && tls.is_some();
         let has_tls = origin.has_tls || security.requires_peer_tls || prefers_tls || plain.is_none();
 
@@ -125,7 +125,7 @@ impl Peers {
 
     /// Returns this broker's side of TLS. Its files are read again as often as those of the ports.
     fn client_tls(&self) -> Result<Arc<ClientTls>, String> {
-        let security = &self.topics.settings.security;
+        let security = &self.topics.live.current().security;
         if let Some((tls, read_at)) = &*self.relaying.tls.lock()
             && read_at.elapsed() < security.tls_refresh
         {
