@@ -14,7 +14,7 @@ impl Broker {
     pub fn set_publish_rate(&self, mut rate: PublishRate) {
         self.0.options.lock().configured.publish_rate = rate;
 
-        // Resuming calls the producers' listeners, so the lock is not held, and a concurrent call can overtake this one.
+        // Resuming calls the producers' listeners, so the lock is not held. Another call can overtake this one.
         loop {
             self.0.context.rate_limiter.set_rate(rate);
             let latest = self.0.options.lock().configured.publish_rate;

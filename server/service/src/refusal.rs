@@ -2,11 +2,14 @@
 //!
 //! All clients retry `ServiceNotReady`, and none retries `NotAllowed`. They disagree about the storage codes,
 //! so those are not used.
+//!
+//! The codes are coarse, so applications also match on Pulsar's text. Such an error starts with Pulsar's phrase, and
+//! continues with the cause and the remedy. `server/tests/serve/phrases.rs` lists them.
 
 use std::fmt::Display;
 
 use folio_broker::ledger::{CursorError, LedgerOpenError};
-use folio_broker::{CloseReason, ErrorKind, ProducerError, SubscribeError};
+use folio_broker::{CloseReason, ErrorKind, ProducerError, PublishError, SubscribeError};
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
@@ -47,6 +50,11 @@ impl Refusal {
         Self::new(ErrorCode::ServiceNotReady, message)
     }
 
+    /// Starts the message with the `phrase` by which applications recognize this error from Pulsar.
+    pub fn with_phrase(self, phrase: impl Display) -> Self {
+        Self { message: format!("{phrase}: {}", self.message), ..self }
+    }
+
     fn retry_if(is_retryable: bool, message: impl Display) -> Self {
         if is_retryable { Self::temporary(message) } else { Self::permanent(message) }
     }
@@ -83,8 +91,11 @@ impl From<LedgerOpenError> for Refusal {
 impl From<CloseReason> for Refusal {
     fn from(reason: CloseReason) -> Self {
         match reason {
-            CloseReason::Terminated => Self::new(ErrorCode::TopicTerminated, reason),
-            CloseReason::Quota => Self::new(ErrorCode::ProducerRejectedByQuota, reason),
+            CloseReason::Terminated => {
+                Self::new(ErrorCode::TopicTerminated, reason).with_phrase("Topic was already terminated")
+            }
+            CloseReason::Quota => Self::new(ErrorCode::ProducerRejectedByQuota, reason)
+                .with_phrase("Cannot create producer on topic with backlog quota exceeded"),
             _ => Self::temporary(reason),
         }
     }
@@ -103,10 +114,26 @@ impl From<ProducerError> for Refusal {
     }
 }
 
+/// Converts the rejection of one message, after which its producer stays open.
+pub fn of_message(error: &PublishError) -> Refusal {
+    let refusal = Refusal::permanent(error);
+    match error {
+        PublishError::TooLarge { .. } => refusal.with_phrase("Exceed maximum message size"),
+        PublishError::DelayedTooLong { most, .. } => refusal.with_phrase(format_args!(
+            "Exceeds max allowed delivery delay of {} milliseconds",
+            most.as_millis()
+        )),
+        _ => refusal,
+    }
+}
+
 impl From<SubscribeError> for Refusal {
     fn from(error: SubscribeError) -> Self {
         match error {
-            SubscribeError::Busy | SubscribeError::OtherKind => Self::new(ErrorCode::ConsumerBusy, error),
+            SubscribeError::Busy => Self::new(ErrorCode::ConsumerBusy, error),
+            SubscribeError::OtherKind => {
+                Self::new(ErrorCode::ConsumerBusy, error).with_phrase("Subscription is of different type")
+            }
             SubscribeError::Hashes => Self::new(ErrorCode::ConsumerAssign, error),
             SubscribeError::Closed(reason) => reason.into(),
             SubscribeError::Cursor(CursorError::Deleted) => Self::temporary(error),

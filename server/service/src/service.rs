@@ -135,7 +135,7 @@ impl Service {
 
         topics.apply_settings()?;
         let live = Arc::clone(&topics.live);
-        let overridden = Vec::from_iter(live.overrides().into_keys()).join(", ");
+        let overridden = live.overrides().into_keys().collect::<Vec<_>>().join(", ");
         if !overridden.is_empty() {
             tracing::info!("stored values override these settings: {overridden}");
         }

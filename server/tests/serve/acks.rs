@@ -4,6 +4,7 @@ mod compacted;
 mod held;
 pub(crate) mod peer;
 mod receipts;
+mod whole_batches;
 
 use folio::Server;
 use folio_wire::protocol::command::SubscriptionType;

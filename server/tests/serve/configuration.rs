@@ -1,5 +1,9 @@
 //! The effect of settings, and the admin routes for the server and its settings.
 
+mod dynamic;
+mod enforced;
+mod facts;
+
 use std::time::Duration;
 
 use folio::{Server, ServerBuilder};
@@ -43,7 +47,6 @@ fn handover(server: &Server, topic: &str) -> (usize, u64) {
 fn dynamic_settings_apply_to_later_ledgers_and_survive_a_restart() {
     let (directory, builder) = (TempDir::new("serve-dynamic"), builder(&[(ITEMS, "100")]));
     let server = builder.clone().open(directory.path()).unwrap();
-    assert_eq!(get(&server, "/configuration"), json!([ITEMS, BYTES]));
     assert_eq!(handover(&server, "early"), (100, 5 << 20));
     assert_eq!(configure(&server, "POST", &format!("{ITEMS}/1")), (200, String::new()));
     assert_eq!(configure(&server, "POST", &format!("{BYTES}/0")), (200, String::new()));
@@ -71,6 +74,10 @@ fn static_settings_and_invalid_values_are_refused() {
         ("POST", "pulsar.managedLedger.maxReadCompletionDepth/1", "non-dynamic"),
         ("POST", "replicationMaxReadProcessingStepsPerTurn/1", "non-dynamic"),
         ("POST", "unknown/1", "non-dynamic"),
+        ("POST", "superUserRoles/me", "needs `authorizationEnabled`"),
+        ("POST", "maxMessagePublishBufferSizeInMB/1", "must exceed `maxMessageSize`"),
+        ("POST", "brokerClientAuthenticationParameters/file:token", "may name a file"),
+        ("POST", "brokerClientAuthenticationParameters/tlsCertFile:a,tlsKeyFile:b", "may name a file"),
         ("DELETE", "clusterName", "non-dynamic"),
         ("POST", &format!("{ITEMS}/-1"), "must be an integer from 0"),
         ("POST", &format!("{BYTES}/many"), "must be an integer from 0"),

@@ -27,6 +27,7 @@ mod listeners;
 #[cfg(unix)]
 mod model;
 mod monitoring;
+mod phrases;
 mod policies;
 mod process;
 mod protocol;

@@ -33,6 +33,7 @@ mod consumer;
 mod consuming;
 mod delivery;
 mod disasters;
+mod dynamic;
 mod expiry;
 mod key_ranges;
 mod lifecycle;
@@ -117,6 +118,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("read over WebSocket", 3, websocket::read),
     ("publish over HTTP", 2, websocket::publish),
     ("change setting", 12, settings::change),
+    ("change dynamic setting", 4, dynamic::change),
     ("change admission", 4, admission::change),
     ("reach limits", 4, admission::reach_limits),
     ("exhaust memory", 2, memory::exhaust),

@@ -60,6 +60,7 @@ fn stored(service: &Service, name: &str) -> Result<Cluster, Failure> {
 
 fn missing(name: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("the cluster {name:?} does not exist"))
+        .with_phrase("Cluster does not exist")
 }
 
 /// Fails with status 404 unless the cluster `name` exists.
@@ -151,7 +152,8 @@ async fn create(State(admin): State<Admin>, Path(name): Path<String>, body: Byte
     let cluster = parse_cluster(&admin.service, &body)?;
     let changing = admin.service.catalog.lock_changes().await?;
     if admin.service.replication.cluster_exists(&name) {
-        return Err(Failure::new(StatusCode::CONFLICT, format!("the cluster {name:?} already exists")));
+        return Err(Failure::new(StatusCode::CONFLICT, format!("the cluster {name:?} already exists"))
+            .with_phrase("Cluster already exists"));
     }
     changing.finish(store(&admin.service, &name, Some(cluster))).await
 }
@@ -175,7 +177,8 @@ async fn delete(State(admin): State<Admin>, Path(name): Path<String>) -> Result<
     let changing = admin.service.catalog.lock_changes().await?;
     stored(&admin.service, &name)?;
     if let Some(user) = user_of(&admin.service, &name) {
-        return Err(precondition(format!("{user} replicates to the cluster {name:?}")));
+        return Err(precondition(format!("{user} replicates to the cluster {name:?}"))
+            .with_phrase("Cluster not empty"));
     }
     changing.finish(store(&admin.service, &name, None)).await?;
     Ok(StatusCode::NO_CONTENT)

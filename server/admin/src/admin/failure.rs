@@ -19,12 +19,18 @@ impl Failure {
         Self(status, reason.to_string())
     }
 
+    /// Starts the reason with the `phrase` by which applications recognize this error from Pulsar.
+    pub(super) fn with_phrase(self, phrase: impl Display) -> Self {
+        Self(self.0, format!("{phrase}: {}", self.1))
+    }
+
     pub(super) fn into_parts(self) -> (StatusCode, String) {
         (self.0, self.1)
     }
 
     pub(super) fn not_found(name: &TopicName) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("{name} does not exist"))
+            .with_phrase(format_args!("Topic {name} not found"))
     }
 }
 
@@ -35,7 +41,9 @@ impl From<Refusal> for Failure {
                 StatusCode::PRECONDITION_FAILED
             }
             ErrorCode::Authentication => StatusCode::UNAUTHORIZED,
-            ErrorCode::Authorization => StatusCode::FORBIDDEN,
+            ErrorCode::Authorization => {
+                return Self(StatusCode::FORBIDDEN, refusal.message).with_phrase("Unauthorized");
+            }
             ErrorCode::IncompatibleSchema => StatusCode::CONFLICT,
             ErrorCode::TopicNotFound | ErrorCode::SubscriptionNotFound => StatusCode::NOT_FOUND,
             ErrorCode::ServiceNotReady => StatusCode::SERVICE_UNAVAILABLE,

@@ -69,6 +69,7 @@ fn partition(name: &TopicName) -> Option<u32> {
 
 fn no_message(name: &TopicName) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("{name} does not have this message"))
+        .with_phrase("Message not found")
 }
 
 /// Opens a persistent topic or partition. Returns `None` for a partition that has not been used yet.
@@ -125,7 +126,10 @@ async fn examine(
             ));
         }
     };
-    let empty = || Failure::new(StatusCode::PRECONDITION_FAILED, format!("{name} has no messages"));
+    let empty = || {
+        Failure::new(StatusCode::PRECONDITION_FAILED, format!("{name} has no messages"))
+            .with_phrase("Could not examine messages due to the total message is zero")
+    };
     let topic = open(&admin, &name).await?.ok_or_else(empty)?;
     // The cursor keeps the entries from being trimmed.
     let cursor = topic.ledger().cursor(Position::EARLIEST, || ());

@@ -160,7 +160,8 @@ async fn partitioned(
         (0..admin.service.topics.partitions(name)).map(|index| name.partition(index)).collect();
     if names.is_empty() {
         let reason = format!("the partitioned topic {name} does not exist");
-        return Err(Failure::new(StatusCode::NOT_FOUND, reason));
+        return Err(Failure::new(StatusCode::NOT_FOUND, reason)
+            .with_phrase(format_args!("Partitioned Topic {name} not found")));
     }
 
     let mut metadata = json!({ "partitions": names.len(), "deleted": false });

@@ -55,7 +55,8 @@ pub(super) async fn existing(admin: &Admin, path: &NamespacePath) -> Result<Stri
     if admin.service.namespace_exists(&name).await? {
         return Ok(name);
     }
-    Err(Failure::new(StatusCode::NOT_FOUND, format!("the namespace {name} does not exist")))
+    Err(Failure::new(StatusCode::NOT_FOUND, format!("the namespace {name} does not exist"))
+        .with_phrase("Namespace does not exist"))
 }
 
 async fn list(State(admin): State<Admin>, Path(tenant): Path<String>) -> Result<Json<Vec<String>>, Failure> {
@@ -93,7 +94,8 @@ async fn create(
     let _changing = admin.service.catalog.lock_changes().await?;
     tenants::check_exists(&admin, &path.tenant).await?;
     if service.namespace_exists(&name).await? {
-        return Err(Failure::new(StatusCode::CONFLICT, format!("the namespace {name} already exists")));
+        return Err(Failure::new(StatusCode::CONFLICT, format!("the namespace {name} already exists"))
+            .with_phrase("Namespace already exists"));
     }
     let permissions = Initial::parse(&name, fields.remove("auth_policies"))?;
     let mut record = document::to_record(service, &path.tenant, fields)?;
@@ -114,7 +116,9 @@ async fn delete(
     let name = existing(&admin, &path).await?;
     if let Some(topic) = admin.service.delete_namespace(&name, flags.force, &mut changing).await? {
         let reason = format!("the namespace still has the topic {topic}; delete it, or pass `force=true`");
-        return Err(Failure::new(StatusCode::CONFLICT, reason));
+        return Err(
+            Failure::new(StatusCode::CONFLICT, reason).with_phrase("Cannot delete non empty namespace")
+        );
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -149,7 +153,8 @@ async fn unsubscribe(
         match state.listed().get(&subscription) {
             Some(true) => {
                 let reason = format!("the subscription {subscription:?} of {} has consumers", name.stored());
-                return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+                return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason)
+                    .with_phrase("Subscription has active connected consumers"));
             }
             Some(false) => selected.push(name),
             None => {}

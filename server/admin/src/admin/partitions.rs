@@ -48,7 +48,13 @@ pub(super) fn add_routes(routes: &mut Routes) {
 fn validate(name: &TopicName, count: i64) -> Result<u32, Failure> {
     let Some(count) = u32::try_from(count).ok().filter(|count| (1..=MAX_PARTITIONS).contains(count)) else {
         let reason = format!("the number of partitions must be between 1 and {MAX_PARTITIONS}");
-        return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, reason));
+        let bound = if count < 1 {
+            "more than 0".to_owned()
+        } else {
+            format!("less than or equal to {MAX_PARTITIONS}")
+        };
+        return Err(Failure::new(StatusCode::NOT_ACCEPTABLE, reason)
+            .with_phrase(format_args!("Number of partitions should be {bound}")));
     };
     partitions::validate(name, count)?;
     Ok(count)
@@ -56,6 +62,7 @@ fn validate(name: &TopicName, count: i64) -> Result<u32, Failure> {
 
 fn not_partitioned(name: &TopicName) -> Failure {
     Failure::new(StatusCode::CONFLICT, format!("{name} is not a partitioned topic"))
+        .with_phrase(format_args!("Topic {name} is not the partitioned topic"))
 }
 
 async fn get(
@@ -104,13 +111,15 @@ async fn create(
     // As in Pulsar, this route is stricter than the creation on first use.
     if name.local.contains(PARTITION_INFIX) {
         let reason = format!("the name of a partitioned topic must not contain `{PARTITION_INFIX}`");
-        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason)
+            .with_phrase("Partitioned Topic Name should not contain '-partition-'"));
     }
 
     let _changing = admin.service.catalog.lock_changes().await?;
     let creation = async {
         if service.existing_partitions(&name).await?.is_some() {
-            return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
+            return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists"))
+                .with_phrase("This topic already exists"));
         }
         if let Some(conflict) = service.partition_conflict(&name, partitions).await? {
             return Err(Failure::new(StatusCode::CONFLICT, conflict));
@@ -142,7 +151,9 @@ async fn grow(
     }
     if count < current.into() {
         let reason = format!("{name} has {current} partitions, and their number cannot decrease");
-        return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, reason));
+        return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, reason).with_phrase(format_args!(
+            "Desired partitions {count} can't be less than the current partitions"
+        )));
     }
     let partitions = validate(&name, count)?;
     admin.service.check_partition_limit(partitions.into()).map_err(|cause| {

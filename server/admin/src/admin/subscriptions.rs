@@ -136,6 +136,7 @@ impl From<SubscribeError> for Failure {
 
 pub(super) fn missing(name: &TopicName, subscription: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, format!("{name} has no subscription {subscription:?}"))
+        .with_phrase(format_args!("Subscription {} not found for topic {name}", subscription.escape_debug()))
 }
 
 /// Moves a subscription on each partition of a persistent topic that has it. Fails if none has.
@@ -212,7 +213,9 @@ async fn create(
     .with_properties(properties);
     if !admin.service.for_each_part(&name, step).await.map_err(conflict_at_limit)?.contains(&true) {
         let reason = format!("{name} already has the subscription {subscription:?}");
-        return Err(Failure::new(StatusCode::CONFLICT, reason));
+        return Err(
+            Failure::new(StatusCode::CONFLICT, reason).with_phrase("Subscription already exists for topic")
+        );
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -246,7 +249,8 @@ async fn delete(
     if is_in_use && !force {
         let reason =
             format!("the subscription {subscription:?} has consumers; close them, or pass `force=true`");
-        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason)
+            .with_phrase("Subscription has active connected consumers"));
     }
     service.for_each_part::<()>(&name, Step::Unsubscribe { subscription, force: true }).await?;
     Ok(StatusCode::NO_CONTENT)

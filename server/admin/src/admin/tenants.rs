@@ -47,7 +47,8 @@ pub(super) async fn check_exists(admin: &Admin, tenant: &str) -> Result<(), Fail
     if admin.service.tenant_exists(tenant).await? {
         return Ok(());
     }
-    Err(Failure::new(StatusCode::NOT_FOUND, format!("the tenant {tenant} does not exist")))
+    Err(Failure::new(StatusCode::NOT_FOUND, format!("the tenant {tenant} does not exist"))
+        .with_phrase("Tenant does not exist"))
 }
 
 async fn list(State(admin): State<Admin>) -> Result<Json<BTreeSet<String>>, Failure> {
@@ -77,7 +78,8 @@ async fn create(
     validate_name(&tenant)?;
     let _changing = admin.service.catalog.lock_changes().await?;
     if admin.service.tenant_exists(&tenant).await? {
-        return Err(Failure::new(StatusCode::CONFLICT, format!("the tenant {tenant} already exists")));
+        return Err(Failure::new(StatusCode::CONFLICT, format!("the tenant {tenant} already exists"))
+            .with_phrase("Tenant already exists"));
     }
     store(&admin, &tenant, &body).await
 }
@@ -108,7 +110,9 @@ async fn store(admin: &Admin, tenant: &str, body: &[u8]) -> Result<StatusCode, F
         return Err(invalid("`allowedClusters` must name at least one cluster"));
     }
     if let Some(cluster) = clusters.iter().find(|cluster| !service.replication.cluster_exists(cluster)) {
-        return Err(invalid(format!("the cluster {cluster:?} does not exist")));
+        return Err(
+            invalid(format!("the cluster {cluster:?} does not exist")).with_phrase("Clusters do not exist")
+        );
     }
     for (user, used) in service.replication.cluster_lists(Some(tenant)) {
         if let Some(cluster) = used.iter().find(|cluster| !clusters.contains(*cluster)) {
@@ -141,7 +145,8 @@ async fn delete(
         if !flags.force {
             let reason =
                 format!("the tenant still has the namespace {first}; delete it, or pass `force=true`");
-            return Err(Failure::new(StatusCode::CONFLICT, reason));
+            return Err(Failure::new(StatusCode::CONFLICT, reason)
+                .with_phrase("The tenant still has active namespaces"));
         }
         for namespace in namespaces {
             admin.service.delete_namespace(&namespace, true, &mut changing).await?;

@@ -184,7 +184,8 @@ async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Res
     let _changing = if needs_lock { Some(service.catalog.lock_changes().await?) } else { None };
 
     if service.existing_partitions(&name).await?.is_some() {
-        return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists")));
+        return Err(Failure::new(StatusCode::CONFLICT, format!("{name} already exists"))
+            .with_phrase("This topic already exists"));
     }
     if let Some((parent, index)) = name.parent() {
         let reason = format!("{name} is the name of a partition, but {parent} has no partition {index}");
@@ -283,7 +284,8 @@ async fn terminate_partitions(
     let partitions = existing(&admin, &name).await?;
     if partitions == 0 {
         let reason = format!("{name} is not partitioned; use `terminate`");
-        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason));
+        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason)
+            .with_phrase("Termination of a non-partitioned topic is not allowed"));
     }
     require_terminable(&name)?;
     Ok(Json((0..).zip(terminate_parts(&admin, &name, changing).await?).collect()))

@@ -29,8 +29,24 @@ pub(super) enum Request {
 }
 
 impl Request {
+    /// Returns what the request does, as Pulsar's denial names it.
+    fn operation(&self) -> &'static str {
+        match self {
+            Self::Command(Command::Producer(_)) => "Produce",
+            Self::Command(Command::Subscribe(_)) => "subscribe",
+            Self::Command(Command::Lookup(_)) => "Lookup",
+            Self::Command(Command::PartitionedMetadata(_)) => "Get Partition Metadata",
+            Self::Command(Command::GetTopics(_)) => "GetTopicsOfNamespace",
+            _ => "make this request",
+        }
+    }
+
     /// Returns the response that refuses the request.
-    fn refuse(&self, refusal: Refusal) -> Command {
+    fn refuse(&self, mut refusal: Refusal) -> Command {
+        if refusal.code == ErrorCode::Authorization {
+            refusal = refusal.with_phrase(format_args!("Client is not authorized to {}", self.operation()));
+        }
+
         let (error, message) = (Some(refusal.code.into()), Some(refusal.message.clone()));
         match self {
             Self::Command(Command::Producer(request)) => refusal.into_command(request.request_id),

@@ -90,7 +90,7 @@ impl Connection {
                     if refusal.is_limit() { Refusal::temporary(refusal.message) } else { refusal }
                 });
             }
-            let missing = || Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist"));
+            let missing = || Refusal::new(ErrorCode::TopicNotFound, format!("Topic {name} does not exist"));
             service.existing_partitions(&name).await?.ok_or_else(missing)
         };
         self.respond_later(request_id, async move {

@@ -249,6 +249,27 @@ fn ready(request_id: u64, created: &Created, slot: &ProducerSlot) -> Command {
     }))
 }
 
+/// Returns the refusal of a producer whose name or access mode conflicts with another producer of `topic`.
+fn busy(topic: &Topic, request: &command::Producer) -> Refusal {
+    let is_exclusive = request.access_mode() == command::AccessMode::Exclusive;
+    let code = if is_exclusive { ErrorCode::ProducerFenced } else { ErrorCode::ProducerBusy };
+    let refusal = Refusal::new(code, ProducerError::Busy);
+
+    let name = request.producer_name();
+    if topic.statistics().producers.iter().any(|(other, _)| other == name) {
+        refusal.with_phrase(format_args!(
+            "Producer with name '{}' is already connected to topic",
+            name.escape_debug()
+        ))
+    } else if is_exclusive {
+        // The broker does not report which kind is in the way.
+        refusal
+            .with_phrase("Topic has an existing exclusive producer, or Topic has existing shared producers")
+    } else {
+        refusal.with_phrase("Topic has an existing exclusive producer")
+    }
+}
+
 async fn create(
     service: &Service,
     client: &Arc<Client>,
@@ -269,7 +290,9 @@ async fn create(
         if !topic.ledger().cursors().iter().any(|cursor| cursor.name == name) {
             let _reserved = service.reserve_subscription((&topic_name, &topic), name).await?;
             let allowed = service.check_subscription_creation((&topic_name, &topic), name);
-            allowed.map_err(|refusal| Refusal::permanent(refusal.message))?;
+            let phrase = "Could not create the initial subscription due to the auto subscription creation is \
+                          not allowed";
+            allowed.map_err(|refusal| Refusal::permanent(refusal.message).with_phrase(phrase))?;
             ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
         }
     }
@@ -290,9 +313,7 @@ async fn create(
     let options = ProducerOptions { name, access, epoch, topic_epoch };
     let admitted = ask(|done| topic.producer(options, SharedListener(Arc::clone(&listener)), done)).await;
     let producer = admitted.map_err(|error| match error {
-        ProducerError::Busy if access == AccessMode::Exclusive => {
-            Refusal::new(ErrorCode::ProducerFenced, error)
-        }
+        ProducerError::Busy => busy(&topic, &request),
         error => error.into(),
     })?;
     let stats = service.stats.add_producer(topic.name(), producer.name(), client, &request);

@@ -16,7 +16,7 @@ use folio_broker::{
     TransactionGuard,
 };
 use folio_service::limits::BYTES_PER_UNANSWERED;
-use folio_service::refusal::Refusal;
+use folio_service::refusal::{self, Refusal};
 use folio_service::service::admission::Seat;
 use folio_service::service::transactions::transaction_id;
 use folio_sync::Mutex;
@@ -356,7 +356,7 @@ impl ProducerListener for SharedListener {
             // `Unknown` means that the original is in flight. Its receipt comes first, and if it fails,
             // neither message gets one.
             Ok(Published::Duplicate) | Err(PublishError::Unknown) => Unstored::Duplicate,
-            Err(error) => Unstored::Rejected(Refusal::permanent(error)),
+            Err(error) => Unstored::Rejected(refusal::of_message(&error)),
         };
         self.0.unstored.lock().push((sequence, unstored));
     }

@@ -81,7 +81,7 @@ async fn get_or_create(
     let name = TopicName::parse(&request.topic)?;
     service.catalog.refresh().await?;
     if service.existing_partitions(&name).await?.is_none() {
-        return Err(Refusal::new(ErrorCode::TopicNotFound, format!("{name} does not exist")));
+        return Err(Refusal::new(ErrorCode::TopicNotFound, format!("Topic {name} does not exist")));
     }
     service.schemas.get_or_create(&name, &request.schema, origin).await
 }

@@ -126,7 +126,10 @@ impl Connection {
     pub(super) fn consumer(&mut self, id: u64) -> Result<&mut OpenConsumer, Refusal> {
         match self.consumers.get_mut(&id).map(|slot| &mut slot.state) {
             Some(ConsumerState::Open(consumer)) => Ok(consumer),
-            _ => Err(Refusal::new(ErrorCode::ConsumerNotFound, "the consumer is not connected")),
+            _ => Err(Refusal::new(
+                ErrorCode::ConsumerNotFound,
+                "Consumer not found: the consumer is not connected",
+            )),
         }
     }
 
@@ -250,7 +253,8 @@ impl Connection {
         };
         if !force && !consumer.handle.close_if_alone() {
             // Pulsar reports this with the code for metadata errors.
-            let refusal = Refusal::new(ErrorCode::Metadata, "the subscription has other consumers");
+            let refusal = Refusal::new(ErrorCode::Metadata, "the subscription has other consumers")
+                .with_phrase("Unconnected or shared consumer attempting to unsubscribe");
             return self.refuse(request_id, refusal);
         }
         let Source { topic, name, transient, .. } = &consumer.source;
@@ -277,12 +281,31 @@ fn closed_notice(consumer_id: u64) -> Command {
     Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id, request_id: NO_REQUEST }))
 }
 
+/// Returns the refusal of a consumer of the type `kind` that has asked for the ranges `hashes`.
+fn refusal_to_join(
+    error: SubscribeError,
+    kind: command::SubscriptionType,
+    hashes: &[RangeInclusive<u16>],
+) -> Refusal {
+    let phrase = match error {
+        SubscribeError::Busy if kind == command::SubscriptionType::Exclusive => {
+            "Exclusive consumer is already connected"
+        }
+        SubscribeError::Busy => "Subscription reached max consumers limit",
+        SubscribeError::Hashes if hashes.is_empty() => "Ranges for KeyShared policy must not be empty",
+        SubscribeError::Hashes => "Range conflict with consumer",
+        _ => return error.into(),
+    };
+    Refusal::from(error).with_phrase(phrase)
+}
+
 impl Joinable {
     fn join(self, stats: &Stats, epoch: Option<u64>, callbacks: Callbacks) -> Result<OpenConsumer, Refusal> {
         let attach =
             if self.is_compacted { Subscription::compacted_consumer } else { Subscription::consumer };
         let hashes = self.options.hashes.clone();
-        let handle = Arc::new(attach(&self.subscription, self.options, callbacks)?);
+        let attached = attach(&self.subscription, self.options, callbacks);
+        let handle = Arc::new(attached.map_err(|error| refusal_to_join(error, self.source.kind, &hashes))?);
         handle.set_batch_acks(self.batch_acks);
         if self.source.kind == command::SubscriptionType::Exclusive && !hashes.is_empty() {
             handle.restrict_keys(&hashes)?;
@@ -447,7 +470,8 @@ async fn open(
     } else if request.durable() {
         None
     } else if topic.ledger().cursors().iter().any(|cursor| cursor.name == *name) {
-        return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}")));
+        return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}"))
+            .with_phrase("Durable subscription with the same name already exists"));
     } else {
         let start = start_position(&topic, &request).await?;
         Some(service.transient.subscribe(&topic, name, (options, start, &properties), None, visitor).await?)
@@ -455,7 +479,8 @@ async fn open(
     let subscription = match &transient {
         Some(transient) => transient.subscription.clone(),
         None if service.transient.contains(&topic, name) => {
-            return Err(Refusal::permanent(format!("a non-durable subscription is already named {name:?}")));
+            return Err(Refusal::permanent(format!("a non-durable subscription is already named {name:?}"))
+                .with_phrase("NonDurable subscription with the same name already exists"));
         }
         None => {
             let start = start_position(&topic, &request).await?;

@@ -81,9 +81,9 @@ impl LiveSettings {
         Self { configured, catalog, cache }
     }
 
-    /// Returns the settings as of this broker's copy of the catalogue. Takes a lock, so do not call it for each message.
+    /// Returns the settings as of this broker's copy of the catalogue.
     ///
-    /// The result is the same allocation until the record changes.
+    /// The result is the same allocation until the record changes. This takes a lock, so do not call it per message.
     pub fn current(&self) -> Arc<Settings> {
         let mut cache = self.cache.lock();
         if cache.changes.has_changed().unwrap_or(false) {

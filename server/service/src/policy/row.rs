@@ -95,6 +95,7 @@ pub struct Part {
 
 /// The part of a [`Policy`] that does not depend on the type of its values.
 #[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub struct Row {
     /// The name of the field in a record, and of the routes.
     pub name: &'static str,

@@ -240,7 +240,11 @@ impl Parsed {
         budget: &mut Budget,
     ) -> Result<(), String> {
         if self.kind != old.kind {
-            return Err(format!("the type is {}, but was {}", self.kind, old.kind));
+            let (old, new) = (&old.kind, &self.kind);
+            return Err(format!(
+                "the type is {new}, but was {old} (Incompatible schema: exists schema type {old}, new schema type \
+                 {new})"
+            ));
         }
         match (&self.structure, &old.structure) {
             (Structure::Avro(new), Structure::Avro(old)) => {

@@ -86,7 +86,12 @@ fn register(
     if rules.allows_updates {
         return history.register(store, definition, rules.strategy, origin);
     }
-    let unknown = || Error::incompatible("it is not registered, and schema auto-update is disabled");
+    let unknown = || {
+        Error::incompatible(
+            "Schema not found and schema auto updating is disabled: it is not registered, and schema auto-update is \
+             disabled",
+        )
+    };
     history.find_equivalent(&definition).ok_or_else(unknown)
 }
 
@@ -177,7 +182,9 @@ impl Registry {
             if rules.requires_schema && !self.of(name).is_empty().await? {
                 let cause =
                     "the topic has a schema and schemaValidationEnforced is set, but the producer has none";
-                return Err(Error::incompatible(cause).into());
+                let phrase =
+                    "Producers cannot connect or send message without a schema to topics with a schema";
+                return Err(Refusal::from(Error::incompatible(cause)).with_phrase(phrase));
             }
             return Ok(Vec::new());
         };

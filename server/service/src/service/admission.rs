@@ -37,6 +37,7 @@ pub(super) fn limit_reached(subject: impl Display, max: u32, items: &str) -> Ref
 /// Pulsar reports this with the code for metadata errors.
 pub fn unencrypted(name: &TopicName) -> Refusal {
     Refusal::new(ErrorCode::Metadata, format!("the messages of {name} must be encrypted"))
+        .with_phrase("Encryption is required")
 }
 
 /// The state that the policies are checked against.
@@ -82,8 +83,10 @@ impl Service {
             // The broker either refuses such a producer, or closes another for it.
             let takes_over = request.access_mode() == command::AccessMode::ExclusiveWithFencing
                 || !own.is_empty() && others.values().any(|other| other.name == own);
-            let refusal =
-                || Refusal::new(ErrorCode::ProducerBusy, limit_reached(name, max, "producers").message);
+            let refusal = || {
+                Refusal::new(ErrorCode::ProducerBusy, limit_reached(name, max, "producers").message)
+                    .with_phrase(format_args!("Topic '{name}' reached max producers limit"))
+            };
             if takes_over { Ok(()) } else { Err(refusal()) }
         })?;
         // After the seat is taken, so that `close_unencrypted_producers` sees any later change.
@@ -135,7 +138,9 @@ impl Service {
         });
         taken.map_err(|refusal| {
             seats.notify(name, |other| is_topic_full || other.name == *own);
+            let subject = if is_topic_full { "Topic" } else { "Subscription" };
             Refusal::new(ErrorCode::ConsumerBusy, refusal.message)
+                .with_phrase(format_args!("{subject} reached max consumers limit"))
         })
     }
 
@@ -150,7 +155,10 @@ impl Service {
         };
         let names = SUBSCRIPTION_TYPE_NAMES.iter().filter(|(_, kind)| enabled.contains(kind));
         let names = names.map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
-        Err(Refusal::permanent(format!("{name} allows only these subscription types: {names}")))
+        let refused =
+            SUBSCRIPTION_TYPE_NAMES.iter().find(|(_, other)| *other == kind).map_or("this", |(name, _)| name);
+        Err(Refusal::permanent(format!("{name} allows only these subscription types: {names}"))
+            .with_phrase(format_args!("Topic doesn't support {refused} sub type")))
     }
 
     fn check_subscribe_rate(
@@ -169,7 +177,8 @@ impl Service {
         }
         Err(Refusal::permanent(format!(
             "a consumer may subscribe to {name} at most {max} times in {seconds} seconds"
-        )))
+        ))
+        .with_phrase("Subscribe limited by subscribe rate limit per consumer"))
     }
 
     /// Fails if a client may not create the durable `subscription` of the persistent topic `name`.
@@ -186,7 +195,7 @@ impl Service {
         let message = format!(
             "{name} has no subscription {subscription:?}, and automatic creation of subscriptions is disabled"
         );
-        Err(Refusal::new(ErrorCode::SubscriptionNotFound, message))
+        Err(Refusal::new(ErrorCode::SubscriptionNotFound, message).with_phrase("Subscription does not exist"))
     }
 
     /// Fails if `subscription` is new, and the topic has as many as it may have.
@@ -211,7 +220,8 @@ impl Service {
         let mut names = self.transient.names(topic);
         names.extend(topic.subscriptions().into_iter().map(|info| info.name));
         if names.len() >= max as usize && !names.iter().any(|name| name == subscription) {
-            return Err(limit_reached(name, max, "subscriptions"));
+            return Err(limit_reached(name, max, "subscriptions")
+                .with_phrase("Exceed the maximum number of subscriptions of the topic"));
         }
         Ok(Some(guard))
     }

@@ -18,7 +18,7 @@ use crate::policy::table::admission::{MAX_TOPICS, TOPIC_CREATION, TopicCreation}
 use crate::refusal::Refusal;
 
 fn not_allowed(name: &TopicName) -> Refusal {
-    let message = format!("{name} does not exist, and automatic creation of topics is disabled");
+    let message = format!("Topic {name} does not exist, and automatic creation of topics is disabled");
     Refusal::new(ErrorCode::TopicNotFound, message)
 }
 
@@ -71,7 +71,8 @@ impl Service {
             // Those named like its partitions become part of the new topic.
             topics.retain(|topic| topic.parent().is_none_or(|(parent, _)| parent != *name));
             if !topics.contains(name) && topics.len() + count as usize > max as usize {
-                return Err(limit_reached(format_args!("the namespace {}", name.namespace), max, "topics"));
+                return Err(limit_reached(format_args!("the namespace {}", name.namespace), max, "topics")
+                    .with_phrase("Exceed maximum number of topics in namespace"));
             }
             Ok(())
         })

@@ -27,7 +27,9 @@ impl Service {
                 self.inspect(&self.topics.parts(name)).await?.into_iter().unzip();
             if !force && states.iter().any(|state| state.is_in_use) {
                 let message = format!("{name} has producers or consumers; close them, or pass `force=true`");
-                return Err(Refusal::permanent(message));
+                return Err(
+                    Refusal::permanent(message).with_phrase("Topic has active producers/subscriptions")
+                );
             }
             if !force && states.iter().any(|state| state.is_replicated) {
                 let message =

@@ -58,7 +58,9 @@ impl Service {
 
     fn admit(&self, holder: Holder, counted: Option<Share>, max: usize) -> Result<Admitted, Refusal> {
         let counted = counted.ok_or_else(|| {
-            Refusal::permanent(format!("the server has reached its limit of {max} {}s", holder.noun()))
+            let noun = holder.noun();
+            Refusal::permanent(format!("the server has reached its limit of {max} {noun}s"))
+                .with_phrase(format_args!("Reached the maximum number of {noun}s"))
         })?;
         Ok(Admitted {
             _counted: counted,

@@ -91,7 +91,8 @@ impl Service {
         if self.settings.creates_namespaces || self.namespace_exists(namespace).await? {
             return Ok(());
         }
-        Err(Refusal::new(ErrorCode::TopicNotFound, format!("the namespace {namespace} does not exist")))
+        Err(Refusal::new(ErrorCode::TopicNotFound, format!("the namespace {namespace} does not exist"))
+            .with_phrase("Namespace not found"))
     }
 
     /// Like [`check_namespace`](Self::check_namespace), without listing the namespace of an existing topic.

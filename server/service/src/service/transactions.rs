@@ -43,7 +43,7 @@ impl Service {
     pub fn coordinator(&self) -> Result<TransactionCoordinator, Refusal> {
         if !self.settings.has_transactions {
             return Err(Refusal::permanent(
-                "transactions are disabled; set `transactionCoordinatorEnabled` to true",
+                "Transactions are not enabled: transactions are disabled; set `transactionCoordinatorEnabled` to true",
             ));
         }
         Ok(self.topics.broker.coordinator())

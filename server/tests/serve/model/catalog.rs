@@ -136,6 +136,7 @@ pub(super) fn check(world: &mut World) -> Option<()> {
     }
     super::admission::check(world);
     settings::check(world);
+    super::dynamic::check(world);
     super::delivery::check(world);
     super::expiry::check(world);
     super::properties::check(world);

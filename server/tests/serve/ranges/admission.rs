@@ -17,6 +17,7 @@ pub(super) const CASES: &[Case] = &[
     ("memoryBudgetMB", memory_budget),
     ("keepAliveIntervalSeconds", keep_alive),
     ("brokerMaxConnections", connections),
+    ("brokerMaxConnectionsPerIp", connections),
     ("brokerMaxProducers", |end| second_client(end, |id| producer(&format!("t{id}"), id))),
     ("brokerMaxConsumers", |end| second_client(end, |id| subscribe(&format!("t{id}"), "s", id))),
     ("maxTopicsPerNamespace", |end| second_client(end, |id| producer(&format!("t{id}"), id))),
@@ -27,6 +28,7 @@ pub(super) const CASES: &[Case] = &[
     ("subscribeThrottlingRatePerConsumer", subscribe_rate),
     ("subscribeRatePeriodPerConsumerInSecond", subscribe_period),
     ("defaultNumPartitions", partitions),
+    ("maxNumPartitionsPerPartitionedTopic", max_partitions),
     ("delayedDeliveryMaxDelayInMillis", max_delay),
     ("backlogQuotaDefaultLimitBytes", backlog_quota),
     ("backlogQuotaDefaultLimitSecond", backlog_age_quota),
@@ -143,6 +145,11 @@ fn partitions(end: &End) {
     let (_, body) = http(&server, "GET", &format!("{ROUTE}/partitions?checkAllowAutoCreation=true"), "");
     assert_eq!(serde_json::from_str::<Value>(&body).unwrap()["partitions"], count);
     Client::producer(&server, &format!("{TOPIC}-partition-{}", count - 1)).publish(0, b"message");
+}
+
+fn max_partitions(end: &End) {
+    let (status, _) = http(&end.server(&[]), "PUT", &format!("{ROUTE}/partitions"), "2");
+    assert_eq!(status, if end.is_low { 406 } else { 204 });
 }
 
 fn max_delay(end: &End) {

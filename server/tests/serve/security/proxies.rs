@@ -50,7 +50,7 @@ fn changed(mut connect: command::Connect, change: impl FnOnce(&mut command::Conn
 fn assert_denied(client: &mut Client, request: &Command, role: &str) {
     let Command::Error(error) = client.request(request) else { panic!("{request:?} was allowed") };
     assert_eq!(error.error(), ErrorCode::Authorization);
-    assert!(error.message.starts_with(&format!("the role {role:?} may not")), "{error:?}");
+    assert!(error.message.contains(&format!("the role {role:?} may not")), "{error:?}");
 }
 
 /// Returns the status of a `request` such as `GET /metrics`, with one header for each of the `forwarded` roles.

@@ -28,15 +28,20 @@ fn a_refused_configuration_names_every_key_of_every_source() {
     let output = Command::new(env!("CARGO_BIN_EXE_folio"))
         .args(["serve", "--set", "tlsCiphers=hunter2", "--set", "colour=red", "--config"])
         .arg(&file)
-        .envs([("PULSAR_PREFIX_tlsEnabled", "true"), ("PULSAR_PREFIX_kinitCommand", "hunter2")])
+        .envs([("PULSAR_PREFIX_strictAuthMethod", "true"), ("PULSAR_PREFIX_kinitCommand", "hunter2")])
         .current_dir(folder.path())
         .output()
         .unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2));
-    for key in
-        ["entryFilterNames", "tlsKeyStorePassword", "tlsEnabled", "kinitCommand", "tlsCiphers", "colour"]
-    {
+    for key in [
+        "entryFilterNames",
+        "tlsKeyStorePassword",
+        "strictAuthMethod",
+        "kinitCommand",
+        "tlsCiphers",
+        "colour",
+    ] {
         assert!(error.contains(&format!("`{key}`")) && !error.contains("hunter2"), "{key}: {error}");
     }
 }

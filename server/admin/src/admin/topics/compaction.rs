@@ -24,7 +24,8 @@ async fn start(State(admin): State<Admin>, Path(path): Path<TopicPath>) -> Resul
 
     let started: Vec<bool> = service.on_owners(&service.topics.parts(&name), Step::Compact).await?;
     if started.contains(&false) {
-        return Err(Failure::new(StatusCode::CONFLICT, format!("a compaction of {name} is already running")));
+        return Err(Failure::new(StatusCode::CONFLICT, format!("a compaction of {name} is already running"))
+            .with_phrase("Compaction already in progress"));
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -56,7 +56,8 @@ impl MessageRules {
             return Err(Refusal::permanent(format!(
                 "the message has {bytes} bytes with its metadata, but the `maxMessageSize` of {} is {max}",
                 self.topic
-            )));
+            ))
+            .with_phrase("Exceed maximum message size"));
         }
         Ok(())
     }
