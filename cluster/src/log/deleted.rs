@@ -30,10 +30,8 @@ impl DeletedTags {
     }
 
     pub(super) async fn store(&mut self, log: &Log, writer: WriterId) -> Result<(), ObjectError> {
-        if !self.is_empty() {
-            add_to_set(log, &writer.deleted_object(), &self.0).await?;
-            self.0.clear();
-        }
+        add_to_set(log, &writer.deleted_object(), &self.0).await?;
+        self.0.clear();
         Ok(())
     }
 }
@@ -67,6 +65,9 @@ async fn load_set(reader: &Reader, object: &str) -> Result<RoaringTreemap, Objec
 }
 
 async fn add_to_set(log: &Log, object: &str, numbers: &RoaringTreemap) -> Result<(), ObjectError> {
+    if numbers.is_empty() {
+        return Ok(());
+    }
     let stored = load_set(&log.reader, object).await?;
     if numbers.is_subset(&stored) {
         return Ok(());

@@ -6,12 +6,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::collect::{Failure, unknown_writers};
 use super::deleted::CollectedSpans;
-use super::names::{HEADS, ObjectName, WriterId, first_object_of, span_of};
+use super::names::{HEADS, ObjectName, WriterId, encode_head, first_object_of, span_of};
 use super::reader::Reader;
 use super::row::head_of;
 use super::seal::list_objects;
@@ -19,10 +18,12 @@ use super::uncommitted::if_intact;
 use super::upload::MAX_UPLOADS;
 use super::{backup, registration};
 use crate::error::Error;
-use crate::kv::{KeyValue, Kv, Op};
+use crate::kv::{Compare, KeyValue, Kv, Op, Txn};
 use crate::objects::Objects;
 
 /// The key that exists from the first start on an outdated etcd until the next repair.
+///
+/// Its value is the highest registration before that start, encoded like a head.
 pub(crate) const ACCEPTED: &str = "outdated";
 
 const PARALLEL_WRITERS: usize = 16;
@@ -48,7 +49,13 @@ pub(crate) async fn check_current(
 
     // Running brokers replace the copies that show the finding.
     tracing::warn!("{FINDING}");
-    Ok(kv.apply([Op::Put(ACCEPTED.to_owned(), Bytes::new(), None)]).await?)
+    let accept = Txn {
+        when: vec![Compare::Revision(ACCEPTED.to_owned(), 0)],
+        then: vec![Op::Put(ACCEPTED.to_owned(), encode_head(registration::highest(kv).await?), None)],
+        otherwise: Vec::new(),
+    };
+    kv.txn(accept).await?;
+    Ok(())
 }
 
 async fn is_outdated(kv: &dyn Kv, objects: Arc<dyn Objects>) -> Result<bool, Failure> {

@@ -161,12 +161,18 @@ impl<'a> Survey<'a> {
             .buffered(PARALLEL_SPANS);
 
         let mut ledgers = BTreeMap::<_, SurveyedLedger>::new();
+        let mut with_tables = BTreeSet::new();
         while let Some((span, table)) = tables.next().await {
-            for section in &table?.sections {
+            let table = table?;
+            if table.data_objects > 0 {
+                with_tables.insert(span);
+            }
+            for section in &table.sections {
                 ledgers.entry(section.tag).or_default().add(span, section, self.head);
             }
             progress();
         }
+        self.record_empty_spans(&with_tables).await?;
 
         if self.uncommitted.knows_first_entries() {
             for (tag, ledger) in &mut ledgers {

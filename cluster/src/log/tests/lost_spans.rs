@@ -3,6 +3,7 @@
 use super::repair::{contents, identified, interrupt_repair, repaired};
 use super::*;
 use crate::log::check_current;
+use crate::log::names::SPAN_OBJECTS;
 use crate::log::retire::GRACE_COLLECTIONS;
 use crate::objects::Objects;
 use crate::test_util::MemoryKv;
@@ -175,6 +176,34 @@ async fn an_index_that_was_in_flight_at_a_crash_is_not_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_span_of_debris_that_a_repair_has_sealed_is_not_lost_after_another_restore() {
+    let engines = identified().await;
+    let node = Node::start(&engines);
+    node.create(0).await;
+    node.fill(0..1, 0..1).await;
+    collections(1).await;
+    let snapshot = engines.kv.snapshot();
+
+    // Of two uploads in flight, only the second is stored.
+    node.link.set_etcd_reachable(false);
+    for entry in 1..3 {
+        let _uncommitted = node.append(0, entry..entry + 1);
+        sleep(Duration::from_secs(1)).await;
+    }
+    node.set_reachable(false);
+    lose(&engines, |name| name == ObjectName::Data(SPAN_OBJECTS)).await;
+    assert!(objects(&engines).iter().any(|(_, name)| name.span() == 1));
+    repaired(&engines).await;
+
+    let heir = Node::start(&engines);
+    collections(2).await;
+    heir.set_reachable(false);
+    engines.kv.restore(&snapshot);
+    let report = repaired(&engines).await;
+    assert!(!report.to_string().contains("an unknown topic"), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn collected_spans_are_not_lost() {
     // The writer is sealed, retired or forgotten.
     for (deleted, later_collections) in [(1..4, 4), (0..4, 4), (0..4, 4 + GRACE_COLLECTIONS)] {
@@ -224,4 +253,14 @@ async fn the_late_upload_of_a_forgotten_writer_shows_neither_a_restore_nor_a_los
         let report = repaired(&engines).await;
         assert!(!report.to_string().contains("missing spans"), "{report}");
     }
+
+    // Brokers are allowed to run on a snapshot from after the writer was forgotten.
+    let snapshot = start.kv.snapshot();
+    let node = Node::start(&start);
+    collections(2).await;
+    node.set_reachable(false);
+    start.kv.restore(&snapshot);
+    check_current(&*start.kv, start.objects.clone(), false).await.unwrap_err();
+    check_current(&*start.kv, start.objects.clone(), true).await.unwrap();
+    assert!(!repaired(&start).await.to_string().contains("missing spans"));
 }

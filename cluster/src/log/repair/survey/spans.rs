@@ -9,7 +9,7 @@ use super::Survey;
 use crate::log::backup::CopiedWriters;
 use crate::log::collect::Failure;
 use crate::log::deleted::CollectedSpans;
-use crate::log::names::{ObjectName, SPAN_OBJECTS, first_object_of, span_of};
+use crate::log::names::{ObjectName, SPAN_OBJECTS, decode_head, first_object_of, span_of};
 use crate::log::repair::notes;
 use crate::log::uncommitted::Uncommitted;
 use crate::log::upload::MAX_UPLOADS;
@@ -59,6 +59,18 @@ impl Survey<'_> {
         notes::add_loss(self.log, &loss).await
     }
 
+    /// Records as collected the uncommitted spans that are not among `with_tables`.
+    ///
+    /// The seal covers those spans, so a repair after another restore would take them for lost.
+    pub(super) async fn record_empty_spans(&self, with_tables: &BTreeSet<u64>) -> Result<(), Failure> {
+        let end = self.spans().last().map_or(0, |span| span + 1);
+        let mut collected = CollectedSpans::default();
+        for span in (self.committed.div_ceil(SPAN_OBJECTS)..end).filter(|span| !with_tables.contains(span)) {
+            collected.insert(span);
+        }
+        Ok(collected.store(self.log, self.writer).await?)
+    }
+
     /// Returns the highest head that the newest objects record, if etcd has not committed them.
     async fn recorded_head(&self) -> Result<u64, Failure> {
         let number = |name: &ObjectName| match *name {
@@ -95,13 +107,13 @@ impl Survey<'_> {
     /// A forgotten writer has objects if it has resumed its uploads since.
     async fn has_record_of_collections(&self, copied: &CopiedWriters) -> Result<bool, Failure> {
         let Some(registration) = self.registration else { return Ok(false) };
+        let is_in_etcd = self.is_open || self.head > 0;
 
         // Brokers that ran on an outdated etcd have raised the highest registration without knowing every writer.
-        if self.log.kv.get(ACCEPTED).await?.is_some() {
-            return Ok(true);
+        if let Some(accepted) = self.log.kv.get(ACCEPTED).await? {
+            return Ok(is_in_etcd || Some(registration) > decode_head(&accepted.value));
         }
 
-        let is_in_etcd = self.is_open || self.head > 0;
         let etcd_has_forgotten = !is_in_etcd && registration <= registration::highest(&*self.log.kv).await?;
         let copy_has_forgotten =
             !copied.heads.contains_key(&self.writer) && registration <= copied.highest_registration;
