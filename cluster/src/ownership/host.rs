@@ -27,6 +27,11 @@ pub trait TopicHost: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns `false` to suspend shedding. The broker still tells the others its load. Defaults to `true`.
+    fn may_shed(&self) -> bool {
+        true
+    }
+
     /// Called when the broker has lost or given up its lease, and with it all topics, which are being unloaded.
     ///
     /// The messages in flight may stay unanswered until the stores are back. A server should therefore close

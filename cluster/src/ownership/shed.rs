@@ -91,7 +91,7 @@ impl<H: TopicHost> Task<H> {
         is_lasting: bool,
     ) -> Result<bool, Error> {
         let (kv, own) = (&*self.shared.kv, loads.values().sum());
-        if !self.sheds_load || own < MIN_GAP {
+        if !self.sheds_load || own < MIN_GAP || !self.host.may_shed() {
             return Ok(false);
         }
         let is_unchanged = self.shared.state.lock().view.is_unchanged();

@@ -31,6 +31,7 @@ struct Topics {
     lost_leases: usize,
     /// The load of each open topic.
     load: u64,
+    suspends_shedding: bool,
 }
 
 #[derive(Clone, Default)]
@@ -55,6 +56,10 @@ impl TopicHost for Host {
     fn loads(&self) -> Vec<(String, u64)> {
         let topics = self.0.lock();
         topics.open.iter().map(|topic| (topic.clone(), topics.load)).collect()
+    }
+
+    fn may_shed(&self) -> bool {
+        !self.0.lock().suspends_shedding
     }
 
     fn lease_lost(&self) {

@@ -85,6 +85,10 @@ async fn busy_topics_spread_out_once_if_shedding_is_on() {
             }
         }
         assert_eq!(serve(&nodes, &busy, 20).await.1, 0, "a short burst moves nothing");
+
+        nodes[0].host.0.lock().suspends_shedding = true;
+        assert_eq!(serve(&nodes, &busy, 200).await.1, 0);
+        nodes[0].host.0.lock().suspends_shedding = false;
         assert_eq!(serve(&nodes, &busy, 800).await, expected);
     }
 }
