@@ -48,6 +48,22 @@ impl Broker {
         if let Some(housekeeping) = &self.0.housekeeping {
             housekeeping.sweep.lock().restart();
         }
+        self.apply_to_open_topics(prefix, is_affected).await
+    }
+
+    /// Starts checking the backlog quotas and TTLs of the open topics, ahead of their periodic check.
+    ///
+    /// # Errors
+    /// Fails like [`refresh_policies`](Self::refresh_policies), and has its cancel safety.
+    pub async fn check_backlogs(&self) -> Result<(), Error> {
+        self.apply_to_open_topics("", |_| true).await
+    }
+
+    async fn apply_to_open_topics(
+        &self,
+        prefix: &str,
+        is_affected: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
         // A topic is registered before its policies are read, so one that is missing here gets the new ones.
         let names = self.0.registry.lock().names(prefix);
         let mut result = Ok(());

@@ -93,11 +93,11 @@ async fn health(State(admin): State<Admin>) -> Result<impl IntoResponse, Failure
     Ok(bare("ok"))
 }
 
-/// Applies the policies of this broker's open topics again, which checks their backlog quotas.
+/// Checks the backlog quotas of this broker's open topics.
 ///
 /// A GET may do this, because the periodic check would have the same effect.
 async fn check_quotas(State(admin): State<Admin>) -> Result<StatusCode, Failure> {
-    admin.service.topics.broker.refresh_policies(|_| true).await?;
+    admin.service.topics.broker.check_backlogs().await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -73,4 +73,9 @@ fn a_refused_request_changes_no_topic() {
         assert_eq!(request(&server, "owner", route, &["shop/eu/a"], "produce"), 204);
     }
     assert_eq!(request(&server, "owner", GRANT, &["shop/eu/a"], "admin"), 400);
+
+    let names: Vec<_> = (0..201).map(|index| format!("shop/eu/missing-{index}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    assert_eq!(request(&server, "owner", GRANT, &names, "produce"), 400);
+    assert_eq!(request(&server, "owner", GRANT, &names[1..], "produce"), 404);
 }

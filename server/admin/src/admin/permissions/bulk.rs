@@ -15,6 +15,9 @@ use super::{check_grant, check_topic, partition_refused, set_field, warn_if_not_
 use crate::admin::guard::ask_for_credentials;
 use crate::admin::{Access, Admin, Failure, Routes, parse_body};
 
+/// Each topic takes a commit, while all other changes of the cluster wait.
+const MAX_TOPICS: usize = 200;
+
 #[derive(Deserialize)]
 struct Grant {
     topic: String,
@@ -90,6 +93,11 @@ async fn apply(admin: &Admin, principal: &Principal, changes: &Changes) -> Resul
     {
         tracing::info!(namespace, error = refusal.message, "request denied");
         return Err(ask_for_credentials(principal, refusal).into());
+    }
+
+    if changes.len() > MAX_TOPICS {
+        let reason = format!("the list may name at most {MAX_TOPICS} topics; send several requests");
+        return Err(Failure::new(StatusCode::BAD_REQUEST, reason));
     }
 
     // All topics are checked first, so that a mistake in the list changes none.
