@@ -11,7 +11,7 @@ use folio_net::accept::{self, Entrance, Ports};
 use folio_service::config::{Listeners, Settings};
 use folio_service::error::Error;
 use folio_service::limits;
-use folio_service::security::Security;
+use folio_service::security::{Security, check_peer_certificate};
 use folio_service::service::{self, Service};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
@@ -97,7 +97,7 @@ impl Server {
         let security = Security::new(&settings.security, has_tls_port).map_err(Error::Config)?;
         check_exposure(&settings, &security)?;
         if cluster.is_some() && settings.http.tls.is_some() {
-            security.check_peer_certificate().map_err(Error::Config)?;
+            check_peer_certificate(&settings.security).map_err(Error::Config)?;
         }
         let (runtime, consuming) = (Threads::start("folio-net")?, Threads::start("folio-deliver")?);
         let entered = runtime.handle.enter();

@@ -137,7 +137,7 @@ impl Service {
         let live = Arc::clone(&topics.live);
         let overridden = live.overrides().into_keys().collect::<Vec<_>>().join(", ");
         if !overridden.is_empty() {
-            tracing::info!("stored values override these settings: {overridden}");
+            tracing::warn!("stored values override these settings: {overridden}");
         }
         security.set_superusers(move |role| live.current().security.superusers.contains(role));
 

@@ -20,6 +20,7 @@ use super::values::HIDDEN;
 use super::{Settings, table};
 use crate::catalog::{Catalog, Key, Kind};
 use crate::refusal::Refusal;
+use crate::security::{self, SecuritySettings};
 
 const RECORD_NAME: &str = "configuration";
 
@@ -99,7 +100,8 @@ impl LiveSettings {
         settings().filter_map(move |setting| Some((setting, record.get(setting.name)?)))
     }
 
-    fn build(&self) -> Settings {
+    /// Returns the configured settings, with each stored value that is valid by itself.
+    fn with_stored(&self) -> Settings {
         let mut settings = Settings::clone(&self.configured);
         for (setting, value) in self.stored() {
             match self.changed(&settings, setting, &value) {
@@ -109,6 +111,36 @@ impl LiveSettings {
             }
         }
         settings
+    }
+
+    fn build(&self) -> Settings {
+        let mut settings = self.with_stored();
+
+        // The plugin and its parameters are valid only together, and their files may be missing on this broker.
+        if let Err(error) = self.check_login(&settings.security) {
+            tracing::warn!(
+                error,
+                "ignoring the stored plugin and parameters of `brokerClientAuthentication`"
+            );
+            settings.security.peer_plugin = self.configured.security.peer_plugin;
+            settings.security.peer_parameters.clone_from(&self.configured.security.peer_parameters);
+        }
+        settings
+    }
+
+    /// Checks the credentials for other clusters and brokers as a start would, unless they are the configured ones.
+    pub(crate) fn check_login(&self, changed: &SecuritySettings) -> Result<(), String> {
+        let configured = &self.configured.security;
+        if changed.peer_plugin == configured.peer_plugin
+            && changed.peer_parameters == configured.peer_parameters
+        {
+            return Ok(());
+        }
+
+        if self.configured.is_cluster && self.configured.http.tls.is_some() {
+            security::check_peer_certificate(changed)?;
+        }
+        security::check_login(changed)
     }
 
     /// Returns a copy of `settings` in which `setting` has `value`.
@@ -121,7 +153,7 @@ impl LiveSettings {
 
     /// Returns the settings that storing `value` as the setting `name` would lead to.
     pub(crate) fn preview(&self, name: &str, value: &str) -> Result<Settings, Refusal> {
-        self.changed(&self.current(), find(name, "update")?, value).map_err(|cause| invalid_value(&cause))
+        self.changed(&self.with_stored(), find(name, "update")?, value).map_err(|cause| invalid_value(&cause))
     }
 
     /// Returns the values that were set through the admin API, with secrets masked.

@@ -109,3 +109,13 @@ pub(crate) fn check(settings: &SecuritySettings) -> Result<(), String> {
     }
     Ok(())
 }
+
+/// Fails if the brokers of a cluster would refuse each other's calls over HTTPS.
+pub fn check_peer_certificate(settings: &SecuritySettings) -> Result<(), String> {
+    if settings.requires_client_certificate && Login::for_peers(settings)?.identity(settings).is_none() {
+        return Err("in a cluster, `tlsRequireTrustedClientCertOnConnect` needs \
+                    `brokerClientCertificateFilePath` and `brokerClientKeyFilePath`"
+            .to_owned());
+    }
+    Ok(())
+}

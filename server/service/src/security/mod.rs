@@ -26,7 +26,7 @@ use self::warnings::WarningLimit;
 use crate::refusal::Refusal;
 
 pub(crate) use self::login::check as check_login;
-pub use self::login::{Login, Plugin};
+pub use self::login::{Login, Plugin, check_peer_certificate};
 pub use self::permissions::{
     ADMIN_ROLES, Access, Action, Grant, PERMISSIONS, Permissions, Resource, SUBSCRIPTION_ROLES,
     SubscriptionRoles, may_revoke, validate_actions, validate_role,
@@ -174,17 +174,6 @@ impl Security {
     /// Replaces the configured superusers with a list that can change. `lists_superuser` may read the catalogue.
     pub(crate) fn set_superusers(&mut self, lists_superuser: impl Fn(&str) -> bool + Send + Sync + 'static) {
         self.lists_superuser = Box::new(lists_superuser);
-    }
-
-    /// Fails if the brokers of a cluster would refuse each other's calls over HTTPS.
-    pub fn check_peer_certificate(&self) -> Result<(), String> {
-        let settings = &self.settings;
-        if settings.requires_client_certificate && Login::for_peers(settings)?.identity(settings).is_none() {
-            return Err("in a cluster, `tlsRequireTrustedClientCertOnConnect` needs \
-                        `brokerClientCertificateFilePath` and `brokerClientKeyFilePath`"
-                .to_owned());
-        }
-        Ok(())
     }
 
     /// Warns of a refused request for `/metrics`. Scrapers that were set up for Pulsar send no credentials.

@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 enum Effect {
     /// The dynamic settings.
     Settings,
+    /// The dynamic settings that topics inherit as their rates. Only these need a visit to each open topic.
+    DefaultRates,
     /// The policies of the open topics of a namespace, or of a topic with its partitions.
     Policies(Key),
     /// The connector of a remote cluster.
@@ -46,7 +48,13 @@ impl Effect {
     fn of(key: &Key, field: &str) -> Option<Self> {
         match key.kind() {
             Kind::Server if *key == release_record() => Some(Self::Release),
-            Kind::Server => (*key == dynamic::record()).then_some(Self::Settings),
+            Kind::Server if *key != dynamic::record() => None,
+            Kind::Server
+                if field.starts_with("maxPublishRate") || field.starts_with("dispatchThrottlingRate") =>
+            {
+                Some(Self::DefaultRates)
+            }
+            Kind::Server => Some(Self::Settings),
             Kind::Cluster => Some(Self::Cluster(key.name().to_owned())),
             _ if field == replication::CLUSTERS => Some(Self::Replication(key.clone())),
             _ => match policy::find(field)? {
@@ -63,10 +71,8 @@ impl Effect {
     fn apply<'a>(&'a self, service: &'a Service) -> BoxFuture<'a, Result<(), Refusal>> {
         Box::pin(async move {
             match self {
-                Self::Settings => {
-                    service.topics.apply_settings()?;
-                    service.topics.broker.refresh_policies(|_| true).await?;
-                }
+                Self::Settings => service.topics.apply_settings()?,
+                Self::DefaultRates => service.topics.broker.refresh_policies(|_| true).await?,
                 Self::Policies(key) if key.kind() == Kind::Topic => {
                     let name = TopicName::parse(key.name())?;
                     service.topics.refresh_policies_of(&name).await?;

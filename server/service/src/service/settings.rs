@@ -34,7 +34,7 @@ impl Service {
             if let Some(value) = value {
                 let changed = self.live.preview(name, value)?.security;
                 check_remains_superuser(caller, &changed)
-                    .and_then(|()| self.check_new_login(&changed))
+                    .and_then(|()| self.check_new_login(name, &changed))
                     .map_err(|cause| dynamic::invalid_value(&cause))?;
             } else {
                 dynamic::check_deletion(name)?;
@@ -46,11 +46,10 @@ impl Service {
         })
     }
 
-    /// Checks the credentials for other clusters and brokers, if `changed` has new ones.
-    fn check_new_login(&self, changed: &SecuritySettings) -> Result<(), String> {
-        let current = &self.live.current().security;
-        let has_new_parameters = changed.peer_parameters != current.peer_parameters;
-        if !has_new_parameters && changed.peer_plugin == current.peer_plugin {
+    /// Checks the credentials for other clusters and brokers, if the setting `name` is a part of them.
+    fn check_new_login(&self, name: &str, changed: &SecuritySettings) -> Result<(), String> {
+        let has_new_parameters = name == "brokerClientAuthenticationParameters";
+        if !has_new_parameters && name != "brokerClientAuthenticationPlugin" {
             return Ok(());
         }
 
@@ -63,6 +62,6 @@ impl Service {
                     .to_owned(),
             );
         }
-        crate::security::check_login(changed)
+        self.live.check_login(changed)
     }
 }

@@ -41,6 +41,27 @@ fn delivered(server: &Server, name: &str) -> u64 {
 }
 
 #[test]
+fn a_stored_plugin_is_ignored_while_it_lacks_its_parameters() {
+    const PLUGIN: &str = "brokerClientAuthenticationPlugin";
+    const PARAMETERS: &str = "brokerClientAuthenticationParameters";
+    const BASIC: &str = "org.apache.pulsar.client.impl.auth.AuthenticationBasic";
+
+    let server = server();
+    let is_basic = || configure(&server, "GET", "runtime").1.contains(BASIC);
+    set(&server, PARAMETERS, "userId:a,password:b");
+    set(&server, PLUGIN, BASIC);
+    assert!(is_basic());
+
+    delete(&server, PARAMETERS);
+    assert!(!is_basic());
+    set(&server, "allowAutoTopicCreation", "false");
+    assert_eq!(configure(&server, "POST", &format!("{PARAMETERS}/token:abc")).0, 412);
+
+    set(&server, PARAMETERS, "userId:a,password:c");
+    assert!(is_basic());
+}
+
+#[test]
 fn admission_follows_the_settings_on_an_open_connection() {
     for (name, value, request) in [
         ("allowAutoTopicCreation", "false", producer("new", 2)),
