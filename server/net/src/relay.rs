@@ -32,7 +32,8 @@ const RELAY_VERSION: &str = concat!("Folio relay ", env!("CARGO_PKG_VERSION"));
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long output is still copied from a broker that has left, which a stopping one does before it closes.
 const DEPARTURE_GRACE: Duration = Duration::from_secs(1);
-/// The keep-alive intervals without any traffic that end a relay. The other broker pings within two.
+/// The keep-alive intervals without any traffic that end a relay. The other broker pings within two, even while
+/// it has paused reading.
 const MAX_IDLE_INTERVALS: u32 = 3;
 
 /// The connection to the other broker.
@@ -47,13 +48,25 @@ struct Upstream {
 }
 
 /// Relays `client` until either side closes. `connection` only receives the server's request to stop.
-pub(crate) async fn serve(client: &mut Stream, connection: &mut Connection, handover: Handover) {
+///
+/// Returns `handover` if this broker must serve the client itself.
+pub(crate) async fn serve(
+    client: &mut Stream,
+    connection: &mut Connection,
+    handover: Handover,
+) -> Option<Handover> {
     let service = Arc::clone(connection.service());
     let address = connection.client_address();
     let named: String = handover.connect.proxy_to_broker_url().chars().take(300).collect();
 
-    let opened = timeout(DIAL_TIMEOUT, Box::pin(open(&service, handover))).await;
-    match opened.unwrap_or_else(|_| Err(Refusal::temporary("it did not respond in time"))) {
+    let opened = match service.peers.relay_target(handover.connect.proxy_to_broker_url()).await {
+        Ok(None) => return Some(handover),
+        Ok(Some(broker)) => timeout(DIAL_TIMEOUT, Box::pin(open(&service, broker, handover)))
+            .await
+            .unwrap_or_else(|_| Err(Refusal::temporary("it did not respond in time"))),
+        Err(refusal) => Err(refusal),
+    };
+    match opened {
         Ok(upstream) => {
             let reason = copy_both(&service, client, upstream, connection).await;
             tracing::debug!(client = %address, broker = named, reason, "relayed connection closed");
@@ -66,15 +79,12 @@ pub(crate) async fn serve(client: &mut Stream, connection: &mut Connection, hand
         }
     }
     linger(client).await;
+    None
 }
 
-/// Connects to the broker that the client has named, and introduces the client.
-async fn open(service: &Service, Handover { origin, connect, input }: Handover) -> Result<Upstream, Refusal> {
-    // The client's text only selects a member. The address that is dialled comes from etcd.
-    let members = service.member.other_brokers().await?;
-    let broker = members.into_iter().find(|urls| urls.has_binary_address(connect.proxy_to_broker_url()));
-    let broker = broker.ok_or_else(|| Refusal::temporary("it is not a live member of this cluster"))?;
-
+/// Connects to `broker`, and introduces the client.
+async fn open(service: &Service, broker: Urls, handover: Handover) -> Result<Upstream, Refusal> {
+    let Handover { origin, connect, input, .. } = handover;
     let endpoint = service.peers.endpoint(&broker, Protocol::Binary, &origin)?;
     let admitted = service.admit_relay(endpoint.has_tls)?;
     let mut stream = service.peers.dial(&endpoint).await?;

@@ -86,7 +86,7 @@ struct Driver {
     progress: usize,
     /// Whether all output has reached the socket. TLS has a buffer of its own.
     is_flushed: bool,
-    _admitted: Admitted,
+    admitted: Admitted,
 }
 
 /// Serves `connection` until either side closes it.
@@ -107,12 +107,14 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admi
         stall_timer: None,
         progress: 0,
         is_flushed: true,
-        _admitted: admitted,
+        admitted,
     });
     let must_move = |connection: &Connection| connection.has_consumers() || connection.is_handed_over();
     let Some(mut driver) = run(driver, must_move).await else { return };
-    if let Some(relayed) = start_relay(&mut driver) {
-        return relayed.await;
+    if driver.connection.is_handed_over() {
+        // Boxed, so that the tasks of other connections have no space for it.
+        let Some(returned) = Box::pin(relay_or_run(driver)).await else { return };
+        driver = returned;
     }
 
     let moved = consuming.spawn(async move {
@@ -125,11 +127,18 @@ pub(crate) async fn serve(stream: Stream, connection: Connection, admitted: Admi
     let _ended = moved.await;
 }
 
-/// Returns the rest of a connection that must be relayed. It is boxed, so that other tasks have no space for it.
-fn start_relay(driver: &mut Driver) -> Option<BoxFuture<'_, ()>> {
+/// Relays a client that has named another broker. If the relay declines, serves it until it has a consumer.
+async fn relay_or_run(mut driver: Box<Driver>) -> Option<Box<Driver>> {
     let handover = driver.connection.take_handover()?;
     driver.reservation = Reservation::None;
-    Some(Box::pin(relay::serve(&mut driver.stream, &mut driver.connection, handover)))
+    let handover = relay::serve(&mut driver.stream, &mut driver.connection, handover).await?;
+
+    if let Err(violation) = driver.connection.take_back(handover) {
+        close(driver, violation.into()).await;
+        return None;
+    }
+    driver.reserve_next_frame();
+    run(driver, Connection::has_consumers).await
 }
 
 /// Polls `driver` until its connection is closed, or returns it once `should_return` is `true`.
@@ -214,6 +223,10 @@ impl Driver {
         loop {
             let bytes = self.read(context)?;
             let has_events = self.connection.handle_events(mailbox_waker);
+            if self.connection.is_relayed() {
+                // The socket's address is the relay's, which has counted the client under its own.
+                self.admitted.release_address();
+            }
             let has_written = self.write(context)?;
             if self.connection.is_drained() {
                 return Err(End::Drained);

@@ -134,6 +134,11 @@ impl Member {
         self.ownership().is_none_or(|ownership| ownership.is_assigned(stored))
     }
 
+    /// Returns `true` if this broker owns a topic or partition, or is about to. Does not ask etcd.
+    pub fn expects_to_own(&self, name: &TopicName) -> bool {
+        self.is_assigned(&name.stored())
+    }
+
     /// Fails with an error that makes clients look `name` up again, unless this broker may open it.
     pub(crate) async fn check_owner(&self, name: &TopicName) -> Result<(), Refusal> {
         match self.ownership() {

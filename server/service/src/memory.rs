@@ -83,8 +83,15 @@ impl Holder {
 pub struct Admitted {
     pub(crate) _counted: Share,
     pub(crate) _counted_as_extra: Option<Share>,
-    pub(crate) _counted_by_address: Option<Box<AddressShare>>,
+    pub(crate) counted_by_address: Option<Box<AddressShare>>,
     pub(crate) _memory: MemoryReservation,
+}
+
+impl Admitted {
+    /// Stops counting the connection against `brokerMaxConnectionsPerIp`.
+    pub fn release_address(&mut self) {
+        self.counted_by_address = None;
+    }
 }
 
 /// Where the memory of a server is, in bytes.

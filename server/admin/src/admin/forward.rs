@@ -11,6 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Request, header};
 use axum::response::Response;
 use folio_service::cluster::Urls;
+use folio_service::limits::Share;
 use folio_service::refusal::Refusal;
 use folio_service::security::http::read_body;
 use folio_service::security::tls::CommonName;
@@ -83,11 +84,12 @@ impl<'a> Forwarder<'a> {
         service: &Arc<Service>,
         owner: &Urls,
         request: &'a Parts,
+        counted: Arc<Share>,
     ) -> Result<Self, Refusal> {
         let client = request.extensions.get::<Arc<Client>>().expect("each request has its client");
         let origin = Origin::new(client, request.extensions.get());
 
-        let connected = timeout(DIAL_TIMEOUT, connect(service, owner, &origin)).await;
+        let connected = timeout(DIAL_TIMEOUT, connect(service, owner, &origin, counted)).await;
         let (sender, challenge) =
             connected.map_err(|_| Refusal::temporary("it did not respond in time"))??;
 
@@ -117,13 +119,13 @@ impl<'a> Forwarder<'a> {
     }
 }
 
-/// Connects to `owner`, and fetches its challenge.
+/// Connects to `owner`, and fetches its challenge. The connection holds `counted` until it ends.
 async fn connect(
     service: &Arc<Service>,
     owner: &Urls,
     origin: &Origin,
+    counted: Arc<Share>,
 ) -> Result<(SendRequest<Body>, Bytes), Refusal> {
-    let counted = service.peers.admit_forwarded_request()?;
     let endpoint = service.peers.endpoint(owner, Protocol::Http, origin)?;
     let stream = TokioIo::new(service.peers.dial(&endpoint).await?);
 

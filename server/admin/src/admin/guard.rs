@@ -23,6 +23,8 @@ use folio_wire::protocol::command::ErrorCode;
 use hyper::body::Body as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::forward::Forwarded;
+use super::placement::Destination;
 use super::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
 use super::{Admin, Failure, Placement, TopicPath, forward, origin, placement, produce, unread, websocket};
@@ -123,7 +125,11 @@ async fn authenticate(service: &Service, request: &Parts) -> Result<Principal, R
 
 /// Returns the client's identity. That is the default one on a public route.
 async fn identify(service: &Service, access: Access, request: &Parts) -> Result<Principal, Refusal> {
-    let is_suspect = !websocket::is_endpoint(request) && origin::may_be_rebound(service, &request.headers);
+    // `Host` names the broker that has forwarded the request, and that one has checked it.
+    let is_forwarded = request.extensions.get::<Forwarded>().is_some();
+    let is_suspect = !is_forwarded
+        && !websocket::is_endpoint(request)
+        && origin::may_be_rebound(service, &request.headers);
     if service.security.is_public(access) && !is_suspect {
         return Ok(Principal::default());
     }
@@ -273,6 +279,27 @@ pub(super) async fn guard_unknown(
     run(&admin, (Access::Authenticated, Placement::ThisProcess), &target, request, next).await
 }
 
+/// Fails if the request needs a namespace that does not exist.
+async fn check_namespace(
+    service: &Arc<Service>,
+    access: Access,
+    target: &Target,
+    request: &Parts,
+) -> Result<(), Failure> {
+    // Only a tenant's administrator creates a namespace, so that route is exempt.
+    match &target.topic {
+        Some(_) if finds_coordinator(service, target, request) => {}
+        // As in Pulsar, this route has one status for all that is not a partitioned topic.
+        Some(_) if adds_partitions(request) => {}
+        Some(name) => service.check_namespace_of(name).await?,
+        None if access != Access::TenantAdmin && validate_namespace(&target.scope).is_ok() => {
+            service.check_namespace(&target.scope).await?;
+        }
+        None => {}
+    }
+    Ok(())
+}
+
 async fn run(
     Admin { service, requests, turns, published_bytes, .. }: &Admin,
     (access, placement): (Access, Placement),
@@ -330,24 +357,28 @@ async fn run(
 
     // A handshake can wait for long, and counts as a connection instead.
     let needs_turn = !is_publish && !websocket::is_endpoint(&head) && placement != Placement::ThisProcess;
-    let turn = if needs_turn { Some(take_turn(turns).await?) } else { None };
     let is_limited = !service.member.is_single() && placement != Placement::ThisProcess;
-    let Ok(permit) = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose() else {
-        return Ok(overloaded());
+    let admit = || async move {
+        let turn = if needs_turn { Some(take_turn(turns).await?) } else { None };
+        let permit = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose();
+        Ok::<_, Failure>(permit.ok().map(|permit| (permit, turn)))
     };
-    // Only a tenant's administrator creates a namespace, so that route is exempt.
-    match &target.topic {
-        Some(_) if finds_coordinator(service, target, &head) => {}
-        // As in Pulsar, this route has one status for all that is not a partitioned topic.
-        Some(_) if adds_partitions(&head) => {}
-        Some(name) => service.check_namespace_of(name).await?,
-        None if access != Access::TenantAdmin && validate_namespace(&target.scope).is_ok() => {
-            service.check_namespace(&target.scope).await?;
+    let Some(mut permits) = admit().await? else { return Ok(overloaded()) };
+
+    check_namespace(service, access, target, &head).await?;
+    match placement::destination(service, placement, &head).await? {
+        Destination::Here => {}
+        Destination::Redirect(response) => return Ok(response),
+        Destination::Forward(name) => {
+            // Forwarding has its own limit. Otherwise a dead owner would block this broker's API, and two brokers
+            // could each hold the permits that the other's requests need.
+            drop(permits);
+            if let Some(response) = Box::pin(placement::forward(service, &name, &head, &body)).await? {
+                return Ok(response);
+            }
+            let Some(renewed) = admit().await? else { return Ok(overloaded()) };
+            permits = renewed;
         }
-        None => {}
-    }
-    if let Some(response) = placement::pass_to_owner(service, placement, &head, &body).await? {
-        return Ok(response);
     }
 
     // Calls between brokers are not limited, so one propagation cannot cause another.
@@ -358,7 +389,7 @@ async fn run(
 
     // In its own task, so that a client that disconnects does not interrupt a change.
     let response = tokio::spawn(async move {
-        let _permits = (permit, reserved, turn);
+        let _permits = (permits, reserved);
         let response = next.run(Request::from_parts(head, body.into())).await;
 
         // The handler has released the cluster's lock, so a slow broker does not delay other changes.

@@ -71,30 +71,40 @@ pub(super) fn location(owner: &Urls, has_tls: bool, host: Option<&str>, uri: &Ur
     })
 }
 
-/// Returns a redirect, or the owner's response, if another broker must serve `request`.
-pub(super) async fn pass_to_owner(
+/// How a request reaches the broker that serves it.
+pub(super) enum Destination {
+    Here,
+    Redirect(Response),
+    /// The caller must [`forward`] it to the owner of this topic.
+    Forward(TopicName),
+}
+
+/// Decides whether this broker serves `request`.
+pub(super) async fn destination(
     service: &Arc<Service>,
     placement: Placement,
     request: &Parts,
-    body: &Bytes,
-) -> Result<Option<Response>, Failure> {
+) -> Result<Destination, Failure> {
     if service.member.is_single() || !matches!(placement, Placement::Owner | Placement::Creator) {
-        return Ok(None);
+        return Ok(Destination::Here);
     }
-    let Some(name) = topic_in(request.uri.path()) else { return Ok(None) };
+    let Some(name) = topic_in(request.uri.path()) else { return Ok(Destination::Here) };
     if service.member.owns(&name) || service.topics.partitions(&name) > 0 {
-        return Ok(None);
+        return Ok(Destination::Here);
     }
     // Asking for the owner of a missing topic would assign one.
     if placement == Placement::Owner && service.existing_partitions(&name).await?.is_none() {
-        return Ok(None);
+        return Ok(Destination::Here);
     }
 
     let is_forwarded = request.extensions.get::<Forwarded>().is_some();
     if service.settings.storage.relays && !is_forwarded {
-        return Box::pin(forward(service, &name, request, body)).await;
+        // The lookup of another broker's topic can wait for that broker's lease, so it is part of forwarding.
+        let is_own =
+            service.member.expects_to_own(&name) && service.member.owner(&name).await? == Owner::This;
+        return Ok(if is_own { Destination::Here } else { Destination::Forward(name) });
     }
-    let Owner::Other(owner) = service.member.owner(&name).await? else { return Ok(None) };
+    let Owner::Other(owner) = service.member.owner(&name).await? else { return Ok(Destination::Here) };
     if is_forwarded {
         // The first broker asks for the owner again, so a request cannot travel in a circle.
         return Err(Failure::new(StatusCode::MISDIRECTED_REQUEST, format!("another broker owns {name}")));
@@ -106,20 +116,23 @@ pub(super) async fn pass_to_owner(
         |cause| Failure::new(StatusCode::SERVICE_UNAVAILABLE, format!("the owner of {name} {cause}")),
     )?;
     let reason = Json(serde_json::json!({ "reason": format!("another broker owns {name}; see {location}") }));
-    Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)], reason).into_response()))
+    Ok(Destination::Redirect(
+        (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)], reason).into_response(),
+    ))
 }
 
 /// Returns the response of the owner of `name`, or `None` if that turns out to be this broker.
-async fn forward(
+pub(super) async fn forward(
     service: &Arc<Service>,
     name: &TopicName,
     request: &Parts,
     body: &Bytes,
 ) -> Result<Option<Response>, Failure> {
+    let counted = Arc::new(service.peers.admit_forwarded_request()?);
     let deadline = Instant::now() + RETRY_TIME;
     loop {
         let Owner::Other(owner) = service.member.owner(name).await? else { return Ok(None) };
-        let (cause, can_retry) = match Forwarder::open(service, &owner, request).await {
+        let (cause, can_retry) = match Forwarder::open(service, &owner, request, Arc::clone(&counted)).await {
             Err(refusal) => (refusal.message, refusal.code == ErrorCode::ServiceNotReady),
             Ok(forwarder) => match forwarder.send(body.clone()).await {
                 Ok(response) if response.status() != StatusCode::MISDIRECTED_REQUEST => {

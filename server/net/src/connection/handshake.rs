@@ -187,10 +187,14 @@ impl Connection {
     }
 
     fn accept_client(&mut self, principal: Principal, connect: &command::Connect) {
-        if self.try_hand_over(connect) {
-            return;
+        if self.names_other_broker(connect) {
+            self.hand_over(principal, connect);
+        } else {
+            self.complete_handshake(principal, connect);
         }
+    }
 
+    pub(super) fn complete_handshake(&mut self, principal: Principal, connect: &command::Connect) {
         self.phase = Phase::Open;
         let version = connect.client_version.chars().take(MAX_VERSION_CHARS).collect();
         self.client = Arc::new(Client { version, role: principal.role.clone(), ..*self.client });

@@ -241,7 +241,12 @@ impl Connection {
     /// Handles the expiry of the timer. `is_paused` is whether the driver has paused reading by itself.
     pub(crate) fn on_timer(&mut self, is_paused: bool) -> Result<(), Violation> {
         self.expire_seeked_consumers();
-        match self.keep_alive.on_timer(is_paused || self.is_waiting_for_broker()) {
+        let is_paused = is_paused || self.is_waiting_for_broker();
+        match self.keep_alive.on_timer(is_paused) {
+            // The relay would otherwise take backpressure for a dead connection.
+            Verdict::Wait if is_paused && self.is_relayed() && self.output.len() == 0 => {
+                self.output.push(&Command::Ping(command::Empty::default()));
+            }
             Verdict::Wait => {}
             Verdict::Ping => self.output.push(&Command::Ping(command::Empty::default())),
             Verdict::Close => return Err(Violation::Silent),

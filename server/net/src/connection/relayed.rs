@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use folio_service::refusal::Refusal;
-use folio_service::security::failed;
+use folio_service::security::{Principal, failed};
 use folio_service::service::Service;
 use folio_service::service::peers::relay::Origin;
 use folio_wire::message;
@@ -31,7 +31,7 @@ pub(crate) const RELAY_METHOD: &str = "folio-relay";
 pub(super) enum Route {
     Direct,
     /// The client has asked for another broker.
-    Onward(Box<(Origin, command::Connect)>),
+    Onward(Box<(Origin, Principal, command::Connect)>),
     /// The sender claims to be a relay, and has been sent the challenge.
     Challenged,
     /// Dropping the set aborts the task that verifies the introduction.
@@ -48,6 +48,7 @@ pub(crate) struct Handover {
     pub(crate) connect: command::Connect,
     /// The bytes that have arrived after `connect`.
     pub(crate) input: Vec<u8>,
+    principal: Principal,
 }
 
 /// The result of verifying a relay's `AUTH_RESPONSE`.
@@ -124,21 +125,23 @@ impl Connection {
         }
     }
 
-    fn names_other_broker(&self, connect: &command::Connect) -> bool {
+    pub(super) fn names_other_broker(&self, connect: &command::Connect) -> bool {
         let named = connect.proxy_to_broker_url();
         !named.is_empty() && self.service.member.own_urls().is_some_and(|own| !own.has_binary_address(named))
     }
 
-    /// Stops serving an authenticated client, and returns `true`, if it must be relayed.
-    pub(super) fn try_hand_over(&mut self, connect: &command::Connect) -> bool {
-        if !self.service.settings.storage.relays || !self.names_other_broker(connect) {
-            return false;
-        }
-
+    /// Stops serving an authenticated client that has named another broker.
+    pub(super) fn hand_over(&mut self, principal: Principal, connect: &command::Connect) {
         let origin = Origin::new(&self.client, self.credentials.common_name.as_ref());
-        self.route = Route::Onward(Box::new((origin, connect.clone())));
+        self.route = Route::Onward(Box::new((origin, principal, connect.clone())));
         self.phase = Phase::HandedOver;
-        true
+    }
+
+    /// Serves a client that the relay has returned.
+    pub(crate) fn take_back(&mut self, handover: Handover) -> Result<(), Violation> {
+        self.route = Route::Direct;
+        self.complete_handshake(handover.principal, &handover.connect);
+        self.receive(&handover.input)
     }
 
     /// Returns `true` from the handover until the server asks the connection to close.
@@ -148,9 +151,14 @@ impl Connection {
 
     pub(crate) fn take_handover(&mut self) -> Option<Handover> {
         let Route::Onward(onward) = &mut self.route else { return None };
-        let (origin, connect) = &mut **onward;
+        let (origin, principal, connect) = &mut **onward;
         let input = std::mem::take(&mut self.partial);
-        Some(Handover { origin: origin.clone(), connect: std::mem::take(connect), input })
+        Some(Handover {
+            origin: origin.clone(),
+            connect: std::mem::take(connect),
+            input,
+            principal: std::mem::take(principal),
+        })
     }
 
     /// Returns `true` if another broker relays the client to this one.

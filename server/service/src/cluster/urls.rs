@@ -24,6 +24,9 @@ pub struct Urls {
     /// The URLs that `advertisedListeners` gives to each listener.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listeners: BTreeMap<String, Self>,
+    /// Whether the broker has `clusterRelayEnabled`, so that its lookups ask the other brokers to relay too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relays: bool,
 }
 
 impl Urls {
@@ -59,6 +62,7 @@ impl Urls {
             http: url("http", http.plain, named.http)?,
             https: url("https", http.tls, named.https)?,
             listeners: named.listeners,
+            relays: settings.storage.relays,
         })
     }
 

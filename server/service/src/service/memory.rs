@@ -65,7 +65,7 @@ impl Service {
         Ok(Admitted {
             _counted: counted,
             _counted_as_extra: None,
-            _counted_by_address: None,
+            counted_by_address: None,
             _memory: self.reserve_memory(holder)?,
         })
     }
@@ -104,7 +104,7 @@ impl Service {
                  a limit of {max} connections"
             ))
         })?;
-        Ok(Admitted { _counted_by_address: Some(Box::new(counted)), ..admitted })
+        Ok(Admitted { counted_by_address: Some(Box::new(counted)), ..admitted })
     }
 
     /// Admits an HTTP connection beyond those that are always allowed, if that leaves room for everything else.

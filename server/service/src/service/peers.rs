@@ -6,6 +6,7 @@
 mod departures;
 mod http;
 mod links;
+mod members;
 mod receive;
 pub mod relay;
 mod signature;

@@ -1,5 +1,6 @@
 //! Clients that reach only one broker, which relays their connections to the others.
 
+mod handshake;
 mod http;
 
 use std::io::{ErrorKind, Write};
@@ -175,6 +176,32 @@ fn a_client_that_reads_nothing_is_not_read_from_and_is_closed_in_the_end() {
 }
 
 #[test]
+fn a_producer_under_backpressure_stays_connected() {
+    const MESSAGES: u64 = 8;
+    let brokers = settled(Brokers::start_with(2, |builder| {
+        let builder = relaying(builder).set("keepAliveIntervalSeconds", "1").unwrap();
+        builder.set("maxMessageSize", "600000").unwrap().set("maxMessagePublishBufferSizeInMB", "1").unwrap()
+    }));
+    let messages: Vec<_> = (0..MESSAGES).map(|number| send(number, &vec![0; 512 << 10])).collect();
+    let mut client = attach(&brokers, &producer(&brokers.topic_on(OWNER, "topic"), ID));
+    brokers.link(OWNER).set_bucket_reachable(false);
+    let mut socket = client.0.try_clone().unwrap();
+    let writer = std::thread::spawn(move || socket.write_all(&messages.concat()));
+
+    // These take longer than the relay lets a connection be idle.
+    for _ in 0..5 {
+        assert!(matches!(client.response(), Command::Ping(_)));
+    }
+
+    brokers.link(OWNER).set_bucket_reachable(true);
+    let responses = std::iter::repeat_with(|| client.response());
+    for (number, response) in (0..MESSAGES).zip(responses.filter(|it| !matches!(it, Command::Ping(_)))) {
+        assert!(matches!(&response, Command::SendReceipt(it) if it.sequence_id == number), "{response:?}");
+    }
+    writer.join().unwrap().unwrap();
+}
+
+#[test]
 fn a_stopping_relay_passes_on_the_receipts_of_messages_in_flight() {
     let (mut brokers, topic) = pair();
     let mut client = attach(&brokers, &producer(&topic, ID));
@@ -206,7 +233,10 @@ fn a_stopping_owner_closes_its_relayed_clients_and_is_no_longer_dialled() {
     brokers.stop(OWNER).unwrap();
     assert!(matches!(client.response(), Command::CloseProducer(_)));
     client.assert_closed();
-    assert_refused(&brokers, &url, "not a live member");
+    wait_until("the entry's list of members has expired", || {
+        let response = Client::open(brokers.server(ENTRY).address()).request(&connect_to(&url));
+        matches!(response, Command::Error(error) if error.message.contains("not a live member"))
+    });
 }
 
 #[test]

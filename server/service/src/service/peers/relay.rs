@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::Peers;
+use super::members::MemberCache;
 use crate::cluster::Urls;
 use crate::limits::{Share, Total};
 use crate::refusal::Refusal;
@@ -71,6 +72,7 @@ pub(super) struct Relaying {
     /// Shared, because each connection would otherwise read and retain all trusted certificates.
     tls: Mutex<Option<(Arc<ClientTls>, Instant)>>,
     forwarded_requests: Total,
+    members: MemberCache,
 }
 
 /// Returns what an introduction signs. It is not JSON, so the signature cannot authorize a call.
@@ -79,6 +81,26 @@ fn signed_bytes(origin: &str, request: &[u8]) -> Vec<u8> {
 }
 
 impl Peers {
+    /// Returns the broker to which a client that names `address` is relayed, or `None` if this one serves it.
+    ///
+    /// A broker without `clusterRelayEnabled` relays while another has it, because that one's lookups send clients
+    /// here. It never answers in the name of another member: the client would pool the connection as that member's.
+    pub async fn relay_target(&self, address: &str) -> Result<Option<Urls>, Refusal> {
+        let is_enabled_here = self.topics.live.current().storage.relays;
+        let is_enabled = |brokers: &[Urls]| is_enabled_here || brokers.iter().any(|urls| urls.relays);
+        // The client's text only selects a member. The address that is dialled comes from etcd.
+        let find = |brokers: &[Urls]| brokers.iter().find(|urls| urls.has_binary_address(address)).cloned();
+
+        let can_relay = |brokers: &[Urls]| is_enabled(brokers) && find(brokers).is_some();
+        let brokers = self.relaying.members.get(can_relay, self.topics.member.other_brokers()).await;
+        match find(&brokers) {
+            Some(broker) if is_enabled(&brokers) => Ok(Some(broker)),
+            Some(_) => Err(Refusal::temporary("no broker of this cluster has `clusterRelayEnabled`")),
+            None if is_enabled_here => Err(Refusal::temporary("it is not a live member of this cluster")),
+            None => Ok(None),
+        }
+    }
+
     /// Chooses the port of `broker` for a client. What has arrived encrypted is passed on only encrypted.
     pub fn endpoint<'a>(
         &self,

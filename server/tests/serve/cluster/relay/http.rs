@@ -1,10 +1,13 @@
 //! HTTP requests that a broker forwards instead of redirecting them.
 
+use std::net::TcpListener;
+
 use folio_admin::admin::test_util::{Example, examples};
 use serde_json::json;
 
-use super::{ENTRY, OWNER, pair};
-use crate::client::{change, http};
+use super::{ENTRY, OWNER, pair, relaying, settled};
+use crate::client::{Client, change, http};
+use crate::cluster::{Brokers, lookup};
 use crate::http::Request;
 use crate::websocket::{Session, post};
 
@@ -56,4 +59,46 @@ fn bodies_headers_and_pages_arrive_unchanged() {
     let action = format!("/admin/v2/{path}/subscription/a%20b");
     let browser = "Host: localhost:1\r\nOrigin: http://localhost:1\r\nX-Folio-Console: 1\r\n";
     assert_eq!(Request::new("DELETE", &action).headers(browser).send(entry.http_address()).status, 204);
+}
+
+#[test]
+fn requests_for_a_silent_owner_have_their_own_limit() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = format!("internal:http://{}", silent.local_addr().unwrap());
+    let mut brokers = Brokers::start_with(1, relaying);
+    brokers.add_with(|builder| builder.set("advertisedListeners", &listener).unwrap());
+    let brokers = settled(brokers);
+    let entry = brokers.server(ENTRY);
+    let path = format!("/admin/v2/persistent/public/default/{}", brokers.topic_on(OWNER, "topic"));
+
+    let mut waiting = Vec::new();
+    for _ in 0..64 {
+        let mut client = Client::open(entry.http_address());
+        client.write(&Request::new("PUT", &path).encode());
+        waiting.push((client, silent.accept().unwrap()));
+    }
+
+    assert_eq!(http(entry, "GET", "clusters", "").0, 200);
+    let refused = Request::new("PUT", &path).send(entry.http_address());
+    assert!(refused.status == 503 && refused.body.contains("already forwarding 64"), "{refused:?}");
+}
+
+#[test]
+fn only_the_entry_checks_the_host_that_a_browser_has_named() {
+    let mut brokers = Brokers::start_with(0, relaying);
+    brokers.add_with(|builder| builder.set("advertisedAddress", "entry.localhost").unwrap());
+    brokers.add();
+    let brokers = settled(brokers);
+    let owner = brokers.server(OWNER);
+    let mut topics = (0..1_000).map(|number| format!("topic-{number}"));
+    let topic = topics.find(|topic| lookup(owner, topic).broker_url() == owner.url()).unwrap();
+    let _producer = Client::producer(owner, &topic);
+
+    let page = format!("/console/persistent/public/default/{topic}");
+    for (index, host, status) in
+        [(ENTRY, "entry.localhost", 200), (ENTRY, "other.localhost", 403), (OWNER, "entry.localhost", 403)]
+    {
+        let request = Request::get(&page).header("Host", host).header("User-Agent", "Mozilla/5.0");
+        assert_eq!(request.send(brokers.server(index).http_address()).status, status, "{host} at {index}");
+    }
 }
