@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::Peers;
 use super::members::MemberCache;
 use crate::cluster::Urls;
+use crate::config::Settings;
 use crate::limits::{Share, Total};
 use crate::refusal::Refusal;
 use crate::security::tls::{ClientTls, CommonName};
@@ -28,6 +29,13 @@ use crate::transport::{Client, Stream};
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of HTTP requests that a broker forwards at a time, including those whose response is still unread.
 const MAX_FORWARDED_REQUESTS: usize = 64;
+
+/// This broker's side of TLS, and the settings that it was read with.
+struct CachedTls {
+    tls: Arc<ClientTls>,
+    settings: Arc<Settings>,
+    read_at: Instant,
+}
 
 /// What a broker knows about a client from its socket.
 #[derive(Clone, Serialize, Deserialize)]
@@ -70,7 +78,7 @@ pub struct Endpoint<'a> {
 #[derive(Default)]
 pub(super) struct Relaying {
     /// Shared, because each connection would otherwise read and retain all trusted certificates.
-    tls: Mutex<Option<(Arc<ClientTls>, Instant)>>,
+    tls: Mutex<Option<CachedTls>>,
     forwarded_requests: Total,
     members: MemberCache,
 }
@@ -147,15 +155,18 @@ impl Peers {
 
     /// Returns this broker's side of TLS. Its files are read again as often as those of the ports.
     fn client_tls(&self) -> Result<Arc<ClientTls>, String> {
-        let security = &self.topics.live.current().security;
-        if let Some((tls, read_at)) = &*self.relaying.tls.lock()
-            && read_at.elapsed() < security.tls_refresh
+        let settings = self.topics.live.current();
+        let security = &settings.security;
+        if let Some(cached) = &*self.relaying.tls.lock()
+            && Arc::ptr_eq(&cached.settings, &settings)
+            && cached.read_at.elapsed() < security.tls_refresh
         {
-            return Ok(Arc::clone(tls));
+            return Ok(Arc::clone(&cached.tls));
         }
 
         let tls = Arc::new(Login::for_peers(security)?.tls(security, None)?);
-        *self.relaying.tls.lock() = Some((Arc::clone(&tls), Instant::now()));
+        *self.relaying.tls.lock() =
+            Some(CachedTls { tls: Arc::clone(&tls), settings, read_at: Instant::now() });
         Ok(tls)
     }
 
