@@ -11,12 +11,14 @@ mod support;
 
 use std::cell::RefCell;
 use std::io;
+use std::pin::pin;
 use std::sync::Once;
+use std::task::{Context, Waker};
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::{
     BacklogQuota, BacklogQuotaPolicy, Publish, RemoteOptions, SubscriptionOptions, SubscriptionType,
-    TopicOptions,
+    TopicOptions, TopicPolicies,
 };
 
 use crate::support::node::{TestNode, ask, entry, join, publish, retain_all, send};
@@ -169,6 +171,39 @@ fn exceeded_quota_names_the_subscription() {
         };
         assert_eq!(take_warnings(), [expected]);
     }
+}
+
+#[test]
+fn evictions_by_age_share_a_warning_that_counts_the_delayed_entries() {
+    let second = Duration::from_secs(1);
+    let node = traced_broker(retain_all());
+    node.clock.set_wall(UNIX_EPOCH + MINUTE);
+    let (topic, mut producer) = node.topic_with(0);
+    node.subscribe(&topic, SubscriptionType::Shared);
+
+    let policies = TopicPolicies::new().backlog_age_quota(second, BacklogQuotaPolicy::DropOldest);
+    let mut applied = pin!(node.broker.set_policies("orders", policies));
+    while applied.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        node.run();
+    }
+
+    for sequence in 0..13 {
+        send(&mut producer, sequence, |metadata| {
+            metadata.publish_time_ms = 1;
+            metadata.deliver_at_ms = (sequence % 2 == 1).then_some(3_600_000);
+        });
+        node.run();
+        node.advance(second);
+    }
+    let warning = |(entries, before_due)| {
+        format!(
+            "dropped entries older than the backlog quota {BOTH} entries={entries} before_due={before_due}"
+        )
+    };
+    assert_eq!(take_warnings(), [(1, 0), (10, 5)].map(warning));
+
+    node.advance(MINUTE);
+    assert_eq!(take_warnings(), [warning((2, 1))]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::Broker;
 use super::registry::Deletion;
 use crate::error::{Error, TopicError};
 use crate::options::TopicPolicies;
-use crate::topic::Topic;
+use crate::topic::{PolicyChange, Topic};
 
 /// The kinds of ledger that the broker and the Folio server name `folio://KIND/...`.
 const RECORD_KINDS: [&str; 7] = ["cluster", "compacted", "namespace", "schema", "server", "tenant", "topic"];
@@ -196,7 +196,7 @@ impl Broker {
         let (broker, stored_topic) = (self.clone(), opened.clone());
         let applied = ask(|done| {
             let on_stored = Done::new(move |stored| match stored {
-                Ok(()) => broker.apply_policies(stored_topic, done),
+                Ok(()) => broker.apply_policies(stored_topic, PolicyChange::Own, done),
                 Err(error) => done.complete(Err(TopicError::Ledger(error))),
             });
             opened.store_policies(&policies, on_stored);

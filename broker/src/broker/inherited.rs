@@ -7,7 +7,7 @@ use folio_ledger::{Done, ask};
 use super::Broker;
 use crate::error::{Error, TopicError};
 use crate::options::TopicPolicies;
-use crate::topic::{SharedOptions, Topic};
+use crate::topic::{PolicyChange, SharedOptions, Topic};
 
 /// A function that returns the policies that the named topic inherits.
 pub(super) struct InheritedPolicies(pub(super) Box<dyn Fn(&str) -> TopicPolicies + Send + Sync>);
@@ -23,8 +23,8 @@ impl Broker {
     /// whose names `is_affected` accepts, including those that are being opened.
     ///
     /// Call it after the inherited policies have changed. The change takes effect as described for
-    /// [`set_policies`](Self::set_policies). Other topics stay unloaded, until the periodic sweep finds that
-    /// their messages have expired.
+    /// [`set_policies`](Self::set_policies), except that a new age quota is checked in the background. Other topics
+    /// stay unloaded, until the periodic sweep finds that their messages have expired.
     ///
     /// # Errors
     /// Fails if a topic could not enable deduplication, and then could not be unloaded cleanly. The others are
@@ -69,7 +69,7 @@ impl Broker {
         let mut result = Ok(());
         for name in names.iter().filter(|name| is_affected(name)) {
             if let Some(topic) = self.loaded_topic(name).await {
-                let applied = ask(|done| self.apply_policies(topic, done)).await;
+                let applied = ask(|done| self.apply_policies(topic, PolicyChange::Inherited, done)).await;
                 result = result.and(applied.map_err(Error::of_topic(name)));
             }
         }
@@ -78,7 +78,7 @@ impl Broker {
 
     /// Makes the current policies of `topic` take effect. Unloads it if that fails, so that the next open
     /// applies them.
-    pub(super) fn apply_policies(&self, topic: Topic, done: Done<(), TopicError>) {
+    pub(super) fn apply_policies(&self, topic: Topic, change: PolicyChange, done: Done<(), TopicError>) {
         let broker = self.clone();
         self.0.context.policy_changes.run(move || {
             let (defaults, changed) = (broker.topic_defaults(topic.name()), topic.clone());
@@ -92,7 +92,7 @@ impl Broker {
                     _ => done.complete(Ok(())),
                 }
             });
-            topic.apply_policies(&defaults, on_applied);
+            topic.apply_policies(&defaults, change, on_applied);
         });
     }
 

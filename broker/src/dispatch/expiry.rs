@@ -1,8 +1,9 @@
-//! Keeps expired entries from being delivered, and counts and logs them.
+//! Keeps expired entries from being delivered, and counts and logs them and those that the age quota evicts.
 
 use std::time::Duration;
 
 use folio_ledger::Position;
+use folio_sync::Mutex;
 use folio_sync::time::Instant;
 use folio_sync::unwind::drop_all;
 
@@ -11,7 +12,7 @@ use crate::consumer::Message;
 use crate::delivery_limits::Expiry;
 use crate::util::time::unix_millis;
 
-/// The minimum time between two log events about entries that a dispatcher expired.
+/// The minimum time between two log events about entries that a dispatcher expired, or that the age quota evicted.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of an entry under an [`Expiry`] rule.
@@ -40,12 +41,18 @@ impl EntryAge {
     }
 }
 
-/// The expired entries that have not been logged yet.
+/// The expired or evicted entries that have not been logged yet.
 #[derive(Default)]
 pub(super) struct ExpiryLog {
     entries: u64,
     before_due: u64,
     logged_at: Option<Instant>,
+}
+
+impl ExpiryLog {
+    fn is_due(&self, now: Instant) -> bool {
+        self.logged_at.is_none_or(|logged_at| now.since(logged_at) >= LOG_INTERVAL)
+    }
 }
 
 impl DispatchState {
@@ -63,7 +70,7 @@ impl DispatchState {
             // If this fails, the entries expire again when they are next read.
             self.count_expired(self.cursor.delete(&expired).unwrap_or(0), before_due);
             let now = self.clock.now();
-            if self.expiry_log.lock().logged_at.is_none_or(|logged_at| now.since(logged_at) >= LOG_INTERVAL) {
+            if self.expiry_log.lock().is_due(now) {
                 self.log_expired();
             }
         }
@@ -86,11 +93,7 @@ impl DispatchState {
 
     /// Logs the entries that have expired since the last call.
     pub(crate) fn log_expired(&self) {
-        if self.expiry_log.lock().entries == 0 {
-            return;
-        }
-        let logged = ExpiryLog { logged_at: Some(self.clock.now()), ..ExpiryLog::default() };
-        let ExpiryLog { entries, before_due, .. } = std::mem::replace(&mut *self.expiry_log.lock(), logged);
+        let ExpiryLog { entries, before_due, .. } = self.take_unlogged(&self.expiry_log);
         if entries > 0 {
             subscription_event!(info, self, entries, "entries expired");
         }
@@ -102,5 +105,44 @@ impl DispatchState {
                 "delayed entries expired before their delivery time; raise `message_ttl` or set `max_delay`"
             );
         }
+    }
+
+    /// Counts `entries` as evicted by age, of which up to `before_due` had a delay longer than the quota.
+    pub(crate) fn count_evicted(&self, entries: u64, before_due: u64) {
+        self.counters.dropped.add(entries);
+        let mut log = self.eviction_log.lock();
+        log.entries += entries;
+        log.before_due += before_due.min(entries);
+    }
+
+    /// Calls [`log_evicted`](Self::log_evicted), unless that has logged within [`LOG_INTERVAL`].
+    pub(crate) fn log_evicted_if_due(&self) {
+        let now = self.clock.now();
+        if self.eviction_log.lock().is_due(now) {
+            self.log_evicted();
+        }
+    }
+
+    /// Logs the entries that have been evicted by age since the last call.
+    pub(crate) fn log_evicted(&self) {
+        let ExpiryLog { entries, before_due, .. } = self.take_unlogged(&self.eviction_log);
+        if entries > 0 {
+            subscription_event!(
+                warn,
+                self,
+                entries,
+                before_due,
+                "dropped entries older than the backlog quota"
+            );
+        }
+    }
+
+    /// Takes the counts of `log`, and starts its next interval if there are any.
+    fn take_unlogged(&self, log: &Mutex<ExpiryLog>) -> ExpiryLog {
+        if log.lock().entries == 0 {
+            return ExpiryLog::default();
+        }
+        let logged = ExpiryLog { logged_at: Some(self.clock.now()), ..ExpiryLog::default() };
+        std::mem::replace(&mut *log.lock(), logged)
     }
 }

@@ -129,6 +129,8 @@ pub(crate) struct DispatchState {
     /// Locked only to add events or to take them all.
     pub(super) events: Mutex<ConsumerEvents>,
     pub(super) expiry_log: Mutex<ExpiryLog>,
+    /// The same for the entries that the age quota has evicted.
+    pub(super) eviction_log: Mutex<ExpiryLog>,
     /// Lock order: this, then the locks of the cursor.
     pub(super) cursor_sample: Mutex<CursorSample>,
     pub(super) compacted: OnceLock<Box<Mutex<Tracking>>>,
@@ -190,6 +192,7 @@ impl DispatchState {
             read_result: Mutex::default(),
             events: Mutex::default(),
             expiry_log: Mutex::default(),
+            eviction_log: Mutex::default(),
             compacted: OnceLock::new(),
             holds: OnceLock::new(),
             stall_notes: OnceLock::new(),

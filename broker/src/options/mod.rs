@@ -112,7 +112,9 @@ pub struct BacklogQuota {
 /// A limit on the age of each durable subscription's first unacknowledged message.
 ///
 /// The age runs from the publish time that the producer has set. It is checked at intervals of a tenth of the
-/// limit, but of at least a second and at most a minute. Messages that open transactions withhold do not count.
+/// limit, but of at least a second and at most a minute. Messages that open transactions withhold do not count,
+/// and get the full age from their release on.
+///
 /// Set the quota with [`TopicPolicies::backlog_age_quota()`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -63,16 +63,22 @@ impl Publisher {
         Expiry { ttl_ms, cutoff_ms: unix_millis(&*self.clock).saturating_sub(ttl_ms) }
     }
 
-    /// Returns the position after the entries that consumers can acknowledge. Only those count towards the quota.
-    pub(crate) fn deliverable_end(&self) -> Position {
+    /// Returns the position after the entries that count towards `limit`.
+    ///
+    /// Consumers cannot acknowledge what a transaction withholds, so they get the quota's age from its release on.
+    pub(crate) fn counted_end(&self, limit: &AgeLimit) -> Position {
+        let cutoff_ms = self.age_cutoff(limit).cutoff_ms;
+
         // In this order, a transaction that begins in between has all its entries after the result.
         let log_end = self.ledger.last_confirmed().next();
-        self.first_withheld().map_or(log_end, |first| first.min(log_end))
+        let participants = self.delivery_limits.participants();
+        let first_exempt = participants.and_then(|participants| participants.first_withheld_since(cutoff_ms));
+        first_exempt.map_or(log_end, |first| first.min(log_end))
     }
 
-    /// Returns the cursor of the subscription with the oldest backlog.
-    fn oldest_backlog(&self) -> Option<CursorInfo> {
-        let end = self.deliverable_end();
+    /// Returns the cursor of the subscription with the oldest backlog that counts towards `limit`.
+    fn oldest_backlog(&self, limit: &AgeLimit) -> Option<CursorInfo> {
+        let end = self.counted_end(limit);
         subscription_cursors(&self.ledger)
             .filter(|cursor| cursor.backlog > 0 && cursor.mark_deleted < end)
             .min_by_key(|cursor| cursor.mark_deleted)
@@ -82,13 +88,13 @@ impl Publisher {
     pub(super) fn exceeded_age_quota(&self) -> Option<(BacklogAgeQuota, String)> {
         let limit = self.age_limit()?;
         let boundary = limit.state.lock().boundary?;
-        let oldest = self.oldest_backlog()?;
+        let oldest = self.oldest_backlog(&limit)?;
         (oldest.mark_deleted < boundary).then_some((limit.quota, oldest.name))
     }
 
     /// Updates the boundary of `limit`. If the oldest entry cannot be read, the previous boundary remains.
     pub(crate) async fn measure_age(&self, limit: &AgeLimit) {
-        let Some(first) = self.oldest_backlog().map(|cursor| cursor.mark_deleted) else { return };
+        let Some(first) = self.oldest_backlog(limit).map(|cursor| cursor.mark_deleted) else { return };
         let known = limit.state.lock().oldest.filter(|(position, _)| *position == first);
         let published_ms = match known {
             Some((_, published_ms)) => Some(published_ms),

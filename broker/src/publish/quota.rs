@@ -134,7 +134,7 @@ impl Publisher {
     }
 
     /// Returns the position of the first entry that open transactions withhold, if any transaction publishes.
-    pub(super) fn first_withheld(&self) -> Option<Position> {
+    fn first_withheld(&self) -> Option<Position> {
         let stable = self.delivery_limits.participants()?.stable();
         (stable != Position::LATEST).then(|| stable.next())
     }

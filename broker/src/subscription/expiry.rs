@@ -133,7 +133,10 @@ impl Subscription {
             if let Some(end) = found.end
                 && is_current()
             {
-                subscription.evict_before(found.start, end);
+                let state = &subscription.0.state;
+                let entries = subscription.discard_before(found.start, end.min(state.protected_from()));
+                state.count_evicted(entries, found.before_due);
+                state.log_evicted_if_due();
             }
         });
     }

@@ -457,6 +457,7 @@ impl Inner {
     fn close(&self, reason: CloseReason) {
         if self.state.close() {
             self.state.log_expired();
+            self.state.log_evicted();
             subscription_event!(info, self.state, ?reason, "subscription closed");
         }
         // The listener would keep the dispatcher alive.

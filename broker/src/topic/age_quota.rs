@@ -70,7 +70,7 @@ impl TopicState {
     /// Drops the entries that are too old from every backlog. `check` is dropped when that is done.
     fn evict_by_age(this: &StdArc<Self>, check: AgeCheck) {
         let cutoff = this.publisher.age_cutoff(&check.0);
-        let end = this.publisher.deliverable_end();
+        let end = this.publisher.counted_end(&check.0);
         let check = Arc::new(check);
 
         for cursor in backlog::subscription_cursors(&this.ledger).filter(|cursor| cursor.backlog > 0) {

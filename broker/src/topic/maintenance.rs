@@ -43,7 +43,10 @@ impl TopicState {
         Self::maintain_sources(this);
         Self::maintain_transactions(this);
         let subscriptions = this.subscriptions.lock().all_open();
-        subscriptions.iter().for_each(Subscription::shrink);
+        for subscription in &subscriptions {
+            subscription.shrink();
+            subscription.0.state.log_evicted_if_due();
+        }
         this.ledger.release_idle_cache();
         if !this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
             return;

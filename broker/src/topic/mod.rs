@@ -34,6 +34,7 @@ use crate::util::retry::{cancel, schedule};
 
 pub use self::context::Dispatchers;
 pub(crate) use self::context::{SharedOptions, TopicContext};
+pub(crate) use self::policies::PolicyChange;
 pub(crate) use self::replication::StreamRequest;
 pub use self::statistics::TopicStatistics;
 pub use self::subscriptions::SubscriptionInfo;

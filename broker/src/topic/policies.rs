@@ -11,6 +11,14 @@ use crate::publish::{EvictionGuard, PendingPublish, Publisher, QuotaEnforcer};
 use crate::subscription::Subscription;
 use crate::util::StdArc;
 
+/// Whose policies have changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PolicyChange {
+    Own,
+    /// The change is applied to many topics in turn, so it must not wait for a read of each.
+    Inherited,
+}
+
 /// Returns the policies that are stored with `ledger`.
 pub(super) fn stored(ledger: &ManagedLedger<PendingPublish>) -> TopicPolicies {
     let properties = ledger.properties();
@@ -50,9 +58,14 @@ impl Topic {
 
     /// Applies the stored policies on top of `defaults`. Calls must not overlap.
     ///
-    /// `done` completes once deduplication and compaction are enabled, and a new age quota has been checked. It fails
-    /// if deduplication cannot be enabled.
-    pub(crate) fn apply_policies(&self, defaults: &SharedOptions, done: Done<(), TopicError>) {
+    /// `done` completes once deduplication and compaction are enabled and, unless the change is inherited, a new age
+    /// quota has been checked. It fails if deduplication cannot be enabled.
+    pub(crate) fn apply_policies(
+        &self,
+        defaults: &SharedOptions,
+        change: PolicyChange,
+        done: Done<(), TopicError>,
+    ) {
         let policies = self.policies();
         let options = defaults.with_policies(&policies);
         // First, so that a shorter retention trims nothing that compaction needs.
@@ -87,7 +100,13 @@ impl Topic {
         };
         if has_new_age_quota {
             TopicState::schedule_age_checks(&self.0);
-            TopicState::check_backlog_age(&self.0, enforce);
+            match change {
+                PolicyChange::Own => TopicState::check_backlog_age(&self.0, enforce),
+                PolicyChange::Inherited => {
+                    TopicState::check_backlog_age(&self.0, || ());
+                    enforce();
+                }
+            }
         } else {
             enforce();
         }

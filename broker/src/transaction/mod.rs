@@ -29,7 +29,7 @@ pub(crate) use self::journal::Part;
 pub(crate) use self::journal::{
     COMPLETE_DAYS, DAY_MS, Event, JOURNAL_PREFIX, JournalEntry, journal_day, open_untrimmed,
 };
-pub(crate) use self::participants::{CheckedEntries, Enlisted, Participants, Role};
+pub(crate) use self::participants::{CheckedEntries, Enlisted, Participants, Release, Role};
 pub use self::participants::{TransactionGuard, TransactionStatus};
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::record::key as record_key;

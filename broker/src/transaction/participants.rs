@@ -11,14 +11,18 @@
 //! transaction can become a writer and append between the check and the read.
 
 mod additions;
+mod releases;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
+use std::time::Duration;
 
 use folio_ledger::{Answer, Entry, Position, Promise};
 use folio_sync::{Arc, Mutex};
 
 use self::additions::Additions;
+pub(crate) use self::releases::Release;
+use self::releases::Releases;
 use super::{Record, Records, TransactionState, transaction_of};
 use crate::error::TransactionError;
 use crate::stall::STALL_AFTER;
@@ -103,6 +107,7 @@ struct State {
     writers: BTreeMap<u64, Position>,
     /// The lowest position of `writers`, or `LATEST`.
     stable: Position,
+    releases: Releases,
     /// The aborted transactions whose entries the log may still retain.
     aborted: HashSet<u64>,
     committed_writers: u64,
@@ -165,6 +170,7 @@ impl Participants {
             by_id: BTreeMap::new(),
             writers: BTreeMap::new(),
             stable: Position::LATEST,
+            releases: Releases::default(),
             aborted: HashSet::new(),
             committed_writers: 0,
             aborted_writers: 0,
@@ -286,7 +292,14 @@ impl Participants {
     }
 
     /// Stops withholding the entries of `id`. Returns `true` if the stable position has advanced.
-    pub(crate) fn remove_writer(&self, id: u64, outcome: TransactionState) -> bool {
+    ///
+    /// `quota_age` is the limit of the topic's age quota, for which the [release](releases) is remembered.
+    pub(crate) fn remove_writer(
+        &self,
+        id: u64,
+        outcome: TransactionState,
+        quota_age: Option<Duration>,
+    ) -> bool {
         let mut state = self.state.lock();
         let Some(after) = state.writers.remove(&id) else { return false };
         debug_assert!(state.stable <= after, "the stable position is the lowest position of any writer");
@@ -300,7 +313,16 @@ impl Participants {
         if after == state.stable {
             state.stable = state.writers.values().copied().min().unwrap_or(Position::LATEST);
         }
-        state.stable > after
+
+        let has_advanced = state.stable > after;
+        match quota_age {
+            Some(age) if has_advanced => {
+                state.releases.add(Release { first: after.next(), time_ms: self.records.now_ms() }, age);
+            }
+            Some(_) => {}
+            None => state.releases = Releases::default(),
+        }
+        has_advanced
     }
 
     /// Forgets a participant that is resolved.

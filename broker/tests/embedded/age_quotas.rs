@@ -76,3 +76,45 @@ fn a_replaced_quota_evicts_nothing() {
     node.pass(2 * MINUTE, SECOND);
     assert_eq!(node.drain(&node.consumer()), ["first"]);
 }
+
+#[test]
+fn withheld_messages_get_the_full_age_from_their_release_on() {
+    for crash in ["never", "before the commit", "after the commit"] {
+        let mut node = with_quota(10 * SECOND, BacklogQuotaPolicy::DropOldest);
+        let producer = node.producer();
+        let transaction = node.ok(node.broker.transaction_with_timeout(MINUTE));
+        node.ok(producer.message("inside").transaction(&transaction).send());
+        node.send(&producer, "after");
+        node.pass(30 * SECOND, SECOND);
+
+        if crash == "before the commit" {
+            node = node.next_at_same_time();
+        }
+        node.ok(node.broker.coordinator().commit(transaction.id()));
+        node.pass(5 * SECOND, SECOND);
+        if crash == "after the commit" {
+            node = node.next_at_same_time();
+        }
+
+        let topic = node.topic();
+        node.pass(5 * SECOND, SECOND);
+        assert_eq!(topic.backlog(), 2, "{crash}");
+        node.pass(SECOND, SECOND);
+        assert_eq!(topic.backlog(), 0, "{crash}");
+    }
+}
+
+#[test]
+fn a_stream_of_transactions_does_not_postpone_eviction() {
+    let node = with_quota(10 * SECOND, BacklogQuotaPolicy::DropOldest);
+    let producer = node.producer();
+    for _ in 0..60 {
+        let transaction = node.ok(node.broker.transaction());
+        node.ok(producer.message("inside").transaction(&transaction).send());
+        node.ok(transaction.commit());
+        node.pass(SECOND / 2, SECOND / 2);
+    }
+
+    let backlog = node.topic().backlog();
+    assert!((20..=21).contains(&backlog), "{backlog}");
+}

@@ -5,7 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 
 use folio_broker::ledger::ask;
-use folio_broker::{Broker, BrokerParts, DispatchRate, Dispatchers, TopicOptions, TopicPolicies};
+use folio_broker::{
+    BacklogQuotaPolicy, Broker, BrokerParts, DispatchRate, Dispatchers, ErrorKind, TopicOptions,
+    TopicPolicies,
+};
 
 use crate::helpers::{HOUR, MINUTE};
 use crate::support::node::TestNode;
@@ -134,4 +137,26 @@ fn the_records_of_the_server_are_neither_listed_nor_expired() {
     assert_eq!(node.ok(node.broker.topics()), ["folio://orders"]);
     node.pass(3 * HOUR, MINUTE);
     assert_eq!(names.map(|name| node.stored_entries(name)), [1, 1, 0]);
+}
+
+#[test]
+fn an_inherited_age_quota_is_checked_in_the_background() {
+    let fixture = Fixture::new(TopicPolicies::new());
+    let node = &fixture.node;
+    drop(node.consumer());
+    send(node, 1);
+    // Reopening the topic empties its cache.
+    node.unload();
+    let _topic = node.topic();
+    node.jump(HOUR);
+
+    node.storage.hold_reads(true);
+    fixture.inherit(TopicPolicies::new().backlog_age_quota(MINUTE, BacklogQuotaPolicy::RefuseProducers));
+    node.run();
+    assert!(node.storage.held_reads() > 0);
+
+    node.storage.hold_reads(false);
+    node.storage.answer_reads();
+    node.run();
+    assert_eq!(node.error_kind(node.broker.producer("orders")), ErrorKind::LimitExceeded);
 }

@@ -88,7 +88,8 @@ impl TopicState {
 
         // Before the entries are released, so that the backlog quota does not evict them at once.
         this.publisher.reserve_withheld();
-        if participants.remove_writer(id, outcome) {
+        let quota_age = this.publisher.age_limit().map(|limit| limit.quota.age());
+        if participants.remove_writer(id, outcome, quota_age) {
             // The released entries now count towards the backlog quota.
             if let Some(enforcer) = this.publisher.quota.get() {
                 enforcer.invalidate();

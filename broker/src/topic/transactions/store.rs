@@ -16,10 +16,12 @@ use crate::dispatch::stored_holders;
 use crate::error::{TopicError, TransactionError};
 use crate::publish::PendingPublish;
 use crate::snapshot::filler;
-use crate::transaction::{Participants, USED_PROPERTY};
+use crate::transaction::{Participants, Release, USED_PROPERTY};
 
 /// The property of the main cursor. Each row has a writer's ID, and the last position before its entries.
 pub(super) const WRITERS: &str = "writers";
+/// The property of the main cursor that has the time and the position of each recent [`Release`], if there is any.
+const RELEASES: &str = "releases";
 /// The start of the main cursor's properties that have the additions to a hold. The ID and the subscription follow.
 const ADDITIONS: &str = "held.";
 /// The property of the main cursor that has the time of its last write, if the broker keeps a journal.
@@ -87,6 +89,12 @@ impl Cursors {
         } else if let Some(writers) = cursor.properties.get(WRITERS) {
             for [id, ledger, entry] in rows::parse(writers)? {
                 participants.restore_writer(id.cast_unsigned(), Position { ledger, entry });
+            }
+            if let Some(releases) = cursor.properties.get(RELEASES) {
+                for [time_ms, ledger, entry] in rows::parse(releases)? {
+                    let first = Position { ledger, entry };
+                    participants.restore_release(Release { first, time_ms: time_ms.cast_unsigned() });
+                }
             }
             for (name, text) in &cursor.properties {
                 if let Some(hold) = name.strip_prefix(ADDITIONS) {
@@ -228,6 +236,13 @@ impl Store {
         self.participants.visit_additions(|id, subscription, text| {
             properties.insert(format!("{ADDITIONS}{id}.{subscription}"), text);
         });
+
+        // After the writers, so that a transaction that ends in between is in at least one of the lists.
+        let mut previous = [0; 3];
+        for Release { first, time_ms } in self.participants.releases() {
+            let releases = properties.entry(RELEASES.to_owned()).or_default();
+            rows::push(releases, &mut previous, [time_ms.cast_signed(), first.ledger, first.entry]);
+        }
 
         let records = &self.participants.records;
         if records.has_journal() {

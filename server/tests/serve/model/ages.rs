@@ -66,15 +66,14 @@ pub(super) fn refuse(world: &mut World) -> Option<()> {
     let path = set_quota(world, &log, world.step, "producer_exception");
 
     // The model's producer may be exempt, because it has left a chunked message unfinished.
-    let mut producer = Link::connect(world.owner(&log));
-    let response = producer.request(&client::producer(&log, ID));
-    assert!(
-        matches!(&response, Command::Error(error) if error.error() == ErrorCode::ProducerRejectedByQuota),
-        "{response:?}"
-    );
+    wait_until("the quota has been checked, and refuses a new producer", || {
+        let response = Link::connect(world.owner(&log)).request(&client::producer(&log, ID));
+        matches!(&response, Command::Error(error) if error.error() == ErrorCode::ProducerRejectedByQuota)
+    });
 
     subscriptions::skip_backlogs(world, &log);
     assert_eq!(stats(world, &log)["oldestBacklogMessageAgeSeconds"], -1);
+    let mut producer = Link::connect(world.owner(&log));
     producer.try_request(&link::producer(&log)).unwrap();
     world.producers.insert(log, producer);
     world.change("DELETE", &path, "");

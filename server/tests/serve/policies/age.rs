@@ -64,7 +64,7 @@ fn producers_are_refused_until_the_last_old_message_is_acknowledged() {
         assert!(!is_refused(server, topic));
 
         set(server, owner, AGE_QUOTA, &age_quota(60, REFUSE));
-        assert!(is_refused(server, topic));
+        wait_until("the quota has been checked", || is_refused(server, topic));
         remove(server, owner, AGE_QUOTA);
         assert!(!is_refused(server, topic));
     });
@@ -74,8 +74,9 @@ fn producers_are_refused_until_the_last_old_message_is_acknowledged() {
 fn a_producer_is_admitted_only_when_both_quotas_are_met() {
     let server = server();
     let _consumer = Client::consumer(&server, "orders", "s");
-    publish_aged(&server, "orders", &[3, 1]);
+    let (mut closed, _) = publish_aged(&server, "orders", &[3, 1]);
     set(&server, NAMESPACE, AGE_QUOTA, &age_quota(2 * HOUR, HOLD));
+    assert!(matches!(closed.response(), Command::CloseProducer(_)));
     set(&server, TOPIC, "backlogQuota", &quota(1, REFUSE));
     assert!(is_refused(&server, "orders"));
 

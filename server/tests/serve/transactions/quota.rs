@@ -91,8 +91,11 @@ fn withheld_messages_do_not_count_towards_the_age_quota() {
         publish(&mut client, id, 0..1);
         change(&server, "POST", &route, &json!({ "limitTime": 3_600, "policy": policy }).to_string());
         publish(&mut client, id, 1..2);
-        change(&server, "DELETE", &route, "");
         assert_eq!(client.end(id, true), Ok(()));
+
+        // Changing the quota starts a check.
+        change(&server, "POST", &route, &json!({ "limitTime": 1_800, "policy": policy }).to_string());
+        client.assert_open();
 
         let mut consumer = Client::consumer(&server, "orders", "sub");
         consumer.flow(2);
