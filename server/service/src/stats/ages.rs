@@ -6,6 +6,7 @@
 
 mod assigned;
 mod background;
+mod queue;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

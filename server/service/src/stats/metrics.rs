@@ -57,8 +57,6 @@ const SERVER: &[Definition<ServerSnapshot>] = &[
     ("pulsar_ml_cache_used_size", "Bytes in the entry cache.", |s| float(s.resources.cache_bytes)),
     ("pulsar_ml_cache_evictions", "Entries evicted from a full cache in the last minute.",
         |s| float(s.resources.cache_evictions)),
-    ("pulsar_ml_cache_hits_rate", "Entries read from the cache per second.",
-        |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.cache_hit_rate))),
     ("pulsar_ml_cache_misses_rate", "Entries read from the store per second.",
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.read_rate))),
     ("folio_stored_topics_omitted", "Closed topics that count only in the sums.", |s| float(s.omitted.topics)),
@@ -411,12 +409,6 @@ b_total{x="\\\"\n"} 3
         assert_eq!([timed, second["storage_write_latency_count"], second["entry_size_count"]], [4; 3]);
         assert_eq!(second["entry_size_sum"], second["in_bytes_total"] - first["in_bytes_total"]);
         assert!(!period(&[]).contains_key("entry_size_count"));
-
-        let cursor = topic.ledger().cursor(folio_broker::Position::LATEST, || ());
-        period(&[1; 8]);
-        assert_eq!(wait(cursor.next_entries(8)).unwrap().len(), 8);
-        let read = period(&[]);
-        assert_eq!(read["ml_cache_hits_rate"] + read["ml_cache_misses_rate"], 2);
     }
 
     #[test]

@@ -14,8 +14,6 @@ pub(super) struct StorageCounts {
     pub(super) written_bytes: u64,
     /// The entries that were read from the store, and not from the cache.
     pub(super) read: u64,
-    /// The entries that cursors have read from either.
-    read_by_cursors: u64,
 }
 
 impl StorageCounts {
@@ -25,7 +23,6 @@ impl StorageCounts {
             appends: ledger.append_statistics().unwrap_or_default(),
             written_bytes: ledger.statistics().appended_bytes,
             read: ledger.entries_read_from_store(),
-            read_by_cursors: ledger.statistics().read_entries,
         }
     }
 
@@ -43,7 +40,6 @@ impl StorageCounts {
         Self {
             written_bytes: self.written_bytes - earlier.written_bytes,
             read: self.read - earlier.read,
-            read_by_cursors: self.read_by_cursors - earlier.read_by_cursors,
             ..self
         }
     }
@@ -56,7 +52,6 @@ pub(super) struct StorageActivity {
     /// Entries per second.
     pub(super) write_rate: f64,
     pub(super) read_rate: f64,
-    pub(super) cache_hit_rate: f64,
 }
 
 /// Derives the activity of one instance of a topic from its counters.
@@ -72,11 +67,9 @@ impl StorageTally {
     pub(super) fn end_period(&mut self, totals: &StorageCounts, elapsed: Duration) {
         self.last_period = (*totals != self.at_start).then(|| {
             let counts = totals.since(&self.at_start);
-            // A lower bound, because redeliveries and scans count only when they miss the cache.
-            let hits = counts.read_by_cursors.saturating_sub(counts.read);
-            let [write_rate, read_rate, cache_hit_rate] =
-                [counts.written(), counts.read, hits].map(|entries| float(entries) / elapsed.as_secs_f64());
-            Box::new(StorageActivity { counts, write_rate, read_rate, cache_hit_rate })
+            let [write_rate, read_rate] =
+                [counts.written(), counts.read].map(|entries| float(entries) / elapsed.as_secs_f64());
+            Box::new(StorageActivity { counts, write_rate, read_rate })
         });
         self.at_start = *totals;
     }

@@ -2,23 +2,24 @@
 //!
 //! A backlog that nobody consumes is the one to alert on, but its topic is soon closed for idleness. Reading all closed
 //! topics for each report would load etcd, so those with a backlog stay in memory. Only its owner changes a topic, so a
-//! topic is read again when this broker has closed it. A scan, spread over several reports, finds the others after a
-//! start and after the assignment has changed.
+//! topic is read again when this broker has closed it. A scan, of one page for each report, finds the others after a
+//! start, after the assignment has changed, and when too many topics have been closed.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use folio_broker::{Broker, Error, StoredTopic, TopicChanges, wait};
 use folio_sync::Mutex;
 
 use super::background::Background;
+use super::queue::ReadQueue;
 use crate::cluster::Member;
 use crate::names::TopicName;
 use crate::stats::snapshot::{ServerSnapshot, TopicSnapshot, closed_topics_limit};
 use crate::topics::Topics;
 
-/// The number of topics that are read from etcd for one report.
-const READS_PER_REPORT: usize = 2_000;
+/// The number of topics that are read from etcd in one round. Without a scan, a report starts only one.
+const READS_PER_ROUND: usize = 2_000;
 /// The number of names that a scan has in memory. It is large, because etcd lists all names for each page.
 const PAGE_NAMES: usize = 100_000;
 
@@ -49,14 +50,9 @@ struct Progress {
     changes: Option<TopicChanges>,
     /// The generation of the assignment at the last refresh.
     generation: u64,
-    /// Whether a scan must begin once the current one has finished.
-    must_scan: bool,
-    /// The rest of the scan's current page.
-    unscanned: Vec<String>,
     /// The first name of the scan's next page, if there is one.
     scan_from: Option<String>,
-    /// The topics that must be read.
-    stale: BTreeSet<String>,
+    queue: ReadQueue,
 }
 
 impl AssignedBacklogs {
@@ -96,24 +92,38 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads the topics that have changed, and continues the scan.
+    /// Reads the topics that have changed, and the scan's next page.
     fn refresh(&self) -> Result<(), Error> {
-        // Without a lease, no topic is assigned, so the scan would pass over all of them.
-        if !self.member.has_lease() {
-            return Ok(());
-        }
         let mut progress = self.shared.progress.lock();
-        self.collect_changes(&mut progress);
-        self.continue_scan(&mut progress)?;
+
+        // Without a lease, no topic is assigned, so the scan would pass over all of them.
+        while self.member.has_lease() {
+            self.read_round(&mut progress)?;
+            if progress.queue.unscanned.is_empty() {
+                progress.queue.unscanned.shrink_to_fit();
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_round(&self, progress: &mut Progress) -> Result<(), Error> {
+        self.collect_changes(progress);
+        if progress.queue.unscanned.is_empty() {
+            self.list_next_page(progress)?;
+        }
 
         // An open topic is among the changes once it has been closed.
-        for name in self.broker.open_topics() {
-            progress.stale.remove(&name);
-        }
-        for _ in 0..READS_PER_REPORT {
-            let Some(name) = progress.stale.first() else { break };
-            self.read(name)?;
-            progress.stale.pop_first();
+        let open: HashSet<_> = self.broker.open_topics().into_iter().collect();
+        for _ in 0..READS_PER_ROUND {
+            let next = std::iter::from_fn(|| progress.queue.pop()).find(|name| !open.contains(name));
+            let Some(name) = next else { break };
+
+            if let Err(error) = self.read(&name) {
+                let is_reported = self.shared.found.lock().topics.contains_key(&name);
+                progress.queue.mark_stale(name, is_reported);
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -126,35 +136,33 @@ impl Reader {
 
         let found = self.shared.found.lock();
         let has_regained_space = found.omitted > 0 && (found.topics.len() as u64) < self.capacity / 2;
-        if changed.is_none() || is_reassigned || has_regained_space {
-            progress.must_scan = true;
+        progress.queue.must_scan |= has_regained_space;
+        if changed.is_none() || is_reassigned {
+            progress.queue.must_scan = true;
             // Another broker may have owned these in the meantime.
-            progress.stale.extend(found.topics.keys().cloned());
+            for name in found.topics.keys() {
+                progress.queue.mark_stale(name.clone(), true);
+            }
         }
-        progress.stale.extend(changed.into_iter().flatten());
+
+        for name in changed.into_iter().flatten() {
+            let is_reported = found.topics.contains_key(&name);
+            progress.queue.mark_stale(name, is_reported);
+        }
     }
 
-    /// Marks as many of the scan's next topics as stale as the changed ones leave reads for.
-    fn continue_scan(&self, progress: &mut Progress) -> Result<(), Error> {
-        if progress.unscanned.is_empty() {
-            if progress.scan_from.is_none() && std::mem::take(&mut progress.must_scan) {
-                progress.scan_from = Some(String::new());
-                self.shared.found.lock().omitted = 0;
-            }
-            let Some(from) = &progress.scan_from else { return Ok(()) };
-
-            let mut names = wait(self.broker.ledger_factory().names_from(from, PAGE_NAMES))?;
-            progress.scan_from = if names.len() == PAGE_NAMES { names.pop() } else { None };
-            names.retain(|name| self.member.is_assigned(name));
-            progress.unscanned = names;
+    /// Queues the next page of the current scan, or the first page of a requested one.
+    fn list_next_page(&self, progress: &mut Progress) -> Result<(), Error> {
+        if progress.scan_from.is_none() && std::mem::take(&mut progress.queue.must_scan) {
+            progress.scan_from = Some(String::new());
+            self.shared.found.lock().omitted = 0;
         }
+        let Some(from) = &progress.scan_from else { return Ok(()) };
 
-        while progress.stale.len() < READS_PER_REPORT
-            && let Some(name) = progress.unscanned.pop()
-        {
-            progress.stale.insert(name);
-        }
-        progress.unscanned.shrink_to_fit();
+        let mut names = wait(self.broker.ledger_factory().names_from(from, PAGE_NAMES))?;
+        progress.scan_from = if names.len() == PAGE_NAMES { names.pop() } else { None };
+        names.retain(|name| self.member.is_assigned(name));
+        progress.queue.unscanned = names;
         Ok(())
     }
 
