@@ -81,16 +81,14 @@ fn a_replaced_quota_evicts_nothing() {
 fn withheld_messages_get_the_full_age_from_their_release_on() {
     for crash in ["never", "before the commit", "after the commit"] {
         let mut node = with_quota(10 * SECOND, BacklogQuotaPolicy::DropOldest);
-        let producer = node.producer();
-        let transaction = node.ok(node.broker.transaction_with_timeout(MINUTE));
-        node.ok(producer.message("inside").transaction(&transaction).send());
-        node.send(&producer, "after");
+        let transaction = node.stored_in_new(0);
+        node.send(&node.producer(), "after");
         node.pass(30 * SECOND, SECOND);
 
         if crash == "before the commit" {
             node = node.next_at_same_time();
         }
-        node.ok(node.broker.coordinator().commit(transaction.id()));
+        node.ok(node.broker.coordinator().commit(transaction));
         node.pass(5 * SECOND, SECOND);
         if crash == "after the commit" {
             node = node.next_at_same_time();

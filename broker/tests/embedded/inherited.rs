@@ -155,8 +155,9 @@ fn an_inherited_age_quota_is_checked_in_the_background() {
     node.run();
     assert!(node.storage.held_reads() > 0);
 
-    node.storage.hold_reads(false);
-    node.storage.answer_reads();
-    node.run();
+    while node.storage.held_reads() > 0 {
+        node.storage.answer_reads();
+        node.run();
+    }
     assert_eq!(node.error_kind(node.broker.producer("orders")), ErrorKind::LimitExceeded);
 }

@@ -6,14 +6,14 @@ use std::path::Path;
 
 /// Layers from the bottom up. Modules joined by `+` form one unit and may import each other.
 const BROKER: &str = "error util < consumer memory < options < stall < snapshot transaction \
-                      < backlog delivery_limits < publish dispatch replicate < compact subscription < topic \
-                      < broker < client < compat lib";
+                      < backlog delivery_limits publish_time < publish dispatch replicate \
+                      < compact subscription < topic < broker < client < compat lib";
 const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \
                       < log managed+cursor < catalog < inspect repair < compat lib";
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \
                        < lib";
-const NET: &str = "connection pipe < socket < accept < websocket < lib";
+const NET: &str = "connection pipe < socket+relay < accept < websocket < lib";
 const ADMIN: &str = "admin cli < lib";
 const SERVER: &str = "server+builder < repair < lib";
 const CLUSTER: &str = "kv objects < error < census threads options < etcd s3 identity metadata < log \

@@ -10,7 +10,7 @@ use crate::support::node::{TestNode, join, producer, retain_all, send};
 
 impl TestNode {
     /// Stores a message in a new transaction that outlives this broker, and returns its ID.
-    fn stored_in_new(&self, sequence: u64) -> u64 {
+    pub(crate) fn stored_in_new(&self, sequence: u64) -> u64 {
         let (topic, id) = (self.topic(), self.ok(self.broker.coordinator().begin(HOUR, "")));
         self.ok(topic.join_transaction(id));
         let mut writer = producer(&topic, "writer").1;

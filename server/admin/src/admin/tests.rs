@@ -137,8 +137,13 @@ async fn every_route_admits_exactly_the_roles_that_have_its_access() {
 #[tokio::test]
 async fn every_route_refuses_web_pages() {
     let (fixture, bearer) = (Fixture::new(), format!("Bearer {}", token(&json!({ "sub": "root" }), &KEY)));
-    let headers = [(header::AUTHORIZATION, bearer.as_str()), (header::ORIGIN, "https://example.com")];
     for route in routes().0 {
+        let mut headers =
+            vec![(header::AUTHORIZATION, bearer.as_str()), (header::ORIGIN, "https://example.com")];
+        // WebSocket libraries send an origin and a token too.
+        if route.path.starts_with("/ws/") {
+            headers.push((header::USER_AGENT, "Mozilla/5.0"));
+        }
         let status = fixture.status(&route.method, &example(&route.path), &headers).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{} {}", route.method, route.path);
     }

@@ -133,7 +133,7 @@ const GENERAL: &[Setting] = &[
     field!("internalListenerName", Name(64, "-_."), internal_listener).default_if(""),
     field!("statusFilePath", Optional(Text), status_file),
     field!("splitTopicAndPartitionLabelInPrometheus", Flag, metrics.splits_partitions),
-    field!("exposeConsumerLevelMetricsInPrometheus", Flag, metrics.lists_consumers),
+    field!("exposeConsumerLevelMetricsInPrometheus", Flag, metrics.lists_consumers).dynamic(),
     field!("maxMessageSize", COUNT.min(1).max(32 << 20), limits.max_message_bytes),
     field!("brokerMaxConnections", COUNT.max(MAX_INT).min(1), limits.max_connections).default_if("0"),
     field!("brokerMaxConnectionsPerIp", ZeroIsNone(COUNT.max(MAX_INT)), max_connections_per_address).default_if(""),

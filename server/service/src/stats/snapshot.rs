@@ -469,7 +469,7 @@ impl ServerSnapshot {
             memory,
             broker_id: broker_id(source),
             resources: stats.resources.usage(&source.broker),
-            settings: source.settings.metrics,
+            settings: source.live.current().metrics,
         }
     }
 }

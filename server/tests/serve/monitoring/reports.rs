@@ -64,7 +64,9 @@ fn metrics_have_pulsars_names_and_escaped_labels() {
 #[test]
 fn settings_add_the_partition_label_and_the_metrics_of_consumers() {
     let builder = Server::builder().set("splitTopicAndPartitionLabelInPrometheus", "true").unwrap();
-    let server = builder.set("exposeConsumerLevelMetricsInPrometheus", "true").unwrap().in_memory().unwrap();
+    let server = builder.in_memory().unwrap();
+    let path = "brokers/configuration/exposeConsumerLevelMetricsInPrometheus/true";
+    assert_eq!(http(&server, "POST", path, "").0, 200);
     change(&server, "PUT", "persistent/public/default/p/partitions", "2");
     leave(Client::consumer(&server, "p-partition-1", "s"));
     let mut twins = [(); 2].map(|()| join(&server, subscription("t", "s", SubscriptionType::Shared, "twin")));

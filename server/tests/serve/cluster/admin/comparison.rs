@@ -87,13 +87,23 @@ const SCRIPT: &str = r#"
     200 GET tenants
 "#;
 
-/// Removes the ledger IDs, rates, times, and producers, which leave some time after their connections.
+/// Removes the ledger IDs, rates, times, brokers, and producers, which leave some time after their connections.
 fn normalize(value: &mut Value) {
     let Value::Object(fields) = value else { return };
-    let varying =
-        ["ledger", "lastConfirmed", "markDelete", "msgRate", "msgThroughput", "average", "publishers"];
+    let varying = [
+        "ledger",
+        "lastConfirmed",
+        "markDelete",
+        "msgRate",
+        "msgThroughput",
+        "average",
+        "publishers",
+        "readPosition",
+        "ownerBroker",
+        "oldestBacklogMessageAge",
+    ];
     fields.retain(|field, _| {
-        !field.ends_with("TimeStamp") && !varying.iter().any(|start| field.starts_with(start))
+        !field.to_lowercase().ends_with("timestamp") && !varying.iter().any(|start| field.starts_with(start))
     });
     fields.values_mut().for_each(normalize);
 }
