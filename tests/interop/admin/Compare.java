@@ -253,6 +253,7 @@ public class Compare {
                 .replaceAll("\\d{4}-\\d\\d-\\d\\dT[\\d:.]+(Z|[+-][\\d:]+)|\\b[1-9]\\d{12}\\b", "TIME")
                 .replaceAll("^(Failed to delete topic: .*\\$\\w+Exception): .*", "$1")
                 .replaceAll("(ledgerId\"?[ =:]+)\\d+", "$1LEDGER")
+                .replaceAll("(cursorLedger\"?[ =:]+)[1-9]\\d*", "$1LEDGER")
                 .replaceAll("(?<![\\w:])\\d+(:-?\\d+)", "LEDGER$1");
     }
 
