@@ -131,6 +131,7 @@ async fn newer_entries_return_although_brokers_have_deleted_their_ledger_after_t
         after.delete(1).await;
         collections(collected).await;
         after.set_reachable(false);
+        assert!(engines.kv.contents().iter().all(|found| !found.key.starts_with("sealed/")));
 
         assert!(!repaired(&engines).await.held.is_empty());
         let collector = Node::start(&engines);
