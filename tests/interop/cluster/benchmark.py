@@ -116,13 +116,14 @@ def measure_puts(servers: Servers, options: argparse.Namespace) -> bool:
     for topics in RATE_TOPICS:
         with run_proxy(servers.s3_url, 0) as proxy:
             load = (f"topics={topics}", f"rate={options.rate}", f"producers.count={max(RATE_TOPICS)}")
-            metrics = run_folio(servers, proxy.url, options, options.rounds * options.seconds, *load)
+            metrics = run_folio(servers, proxy.url, options, 2 * options.rounds * options.seconds, *load)
 
-        # The broker saves PUTs while the topics are created, and spends them in a burst that can fill most of a round.
-        # The median of a longer run is the rate that it sustains, and the average since its start includes the burst.
+        # The broker saves PUTs while the topics are created, and can take half a minute to spend them. The last third
+        # of the run shows the rate that it sustains, and the average since its start includes the saved ones.
         started, _ = proxy.requests[0]
         times = [at - started for at, method in proxy.requests if method == "PUT"]
-        rates.append(statistics.median(Counter(map(int, times)).values()))
+        per_second = list(Counter(map(int, times)).values())
+        rates.append(statistics.median(per_second[2 * len(per_second) // 3 :]))
         averages.append(len(times) / times[-1])
 
         sustained &= metrics["published"] >= 0.95 * options.rate
