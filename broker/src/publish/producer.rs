@@ -365,7 +365,7 @@ impl ProducerState {
             producer_index: this.index,
             sequence: message.sequence,
             next_sequence: 0,
-            is_tracked_chunk: false,
+            has_detail: false,
             // This never saturates, because `max_message_bytes` is at most `u32::MAX`.
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
             messages: message.messages,
@@ -460,10 +460,20 @@ impl ProducerState {
                 publisher.counters.refused.add(1);
                 return Some(Err(PublishError::LastNumber));
             }
-            sequences.check_and_advance(pending.next_sequence)
+            if message.messages > 1
+                && message.highest_sequence <= message.sequence
+                && let Some(status) = sequences.check_and_advance_batch(payload)
+            {
+                // A batch that starts with duplicates must not lower the stored ID.
+                pending.next_sequence = sequences.next_pushed();
+                pending.has_detail = true;
+                status
+            } else {
+                sequences.check_and_advance(pending.next_sequence)
+            }
         } else {
             let chunk = Chunk::parse(payload).filter(|chunk| !chunk.is_last())?;
-            pending.is_tracked_chunk = true;
+            pending.has_detail = true;
             sequences.check_and_advance_chunk(chunk)
         };
         match status {

@@ -17,8 +17,8 @@ pub struct PendingPublish {
     pub(super) sequence: u64,
     /// The highest sequence ID plus 1, or 0 if deduplication does not track the entry by that ID.
     pub(super) next_sequence: u64,
-    /// Whether deduplication tracks the entry as a chunk that is not the last of its message.
-    pub(super) is_tracked_chunk: bool,
+    /// Whether deduplication has queued a detail for the entry, which is a chunk or a batch.
+    pub(super) has_detail: bool,
     pub(super) bytes: u32,
     pub(super) messages: u32,
 }
@@ -119,8 +119,9 @@ impl<'a> CompletionGuard<'a> {
         {
             if message.next_sequence > 0 {
                 sequences.record_stored(message.next_sequence);
-            } else if message.is_tracked_chunk {
-                sequences.record_stored_chunk();
+            }
+            if message.has_detail {
+                sequences.record_stored_detail();
             }
             dedup.on_stored(position);
         }

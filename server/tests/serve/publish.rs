@@ -1,5 +1,7 @@
 //! The responses to `SEND` frames, and their order.
 
+mod batches;
+
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::ErrorCode;
 use folio_wire::{Entry, Metadata};

@@ -48,6 +48,40 @@ func TestLastSequenceIDAfterABatch(t *testing.T) {
 	f.expectOnly(consumer, numbered(0, 4)...)
 }
 
+func TestBatchThatStartsWithRepeatedIDsKeepsItsNewMessages(t *testing.T) {
+	if !isFolio {
+		t.Skip("Pulsar discards such a batch")
+	}
+	cases := map[string]producerOptions{
+		"plain":      {Name: "writer"},
+		"compressed": {Name: "writer", CompressionType: pulsar.ZSTD},
+		"by key":     {Name: "writer", BatcherBuilderType: pulsar.KeyBasedBatchBuilder},
+	}
+	forEach(t, cases, func(f *fixture, options producerOptions) {
+		enableDeduplication(f)
+		// run starts the application again, which publishes its input from the beginning.
+		run := func(count int) []pulsar.MessageID {
+			f.timeBetweenPublishes()
+			producer := f.batchingProducer(options)
+			defer producer.Close()
+			messages := make([]*pulsar.ProducerMessage, count)
+			for i := range messages {
+				messages[i] = sequenced(int64(i), "value")
+				messages[i].Key = []string{"even", "odd"}[i%2]
+			}
+			return f.publish(producer, messages...)
+		}
+
+		run(4)
+		for _, id := range run(7)[4:] {
+			f.NotEqual("-1:-1", entryOf(id))
+		}
+		if options.BatcherBuilderType != pulsar.KeyBasedBatchBuilder {
+			f.Equal("-1:-1", entryOf(run(7)[6]))
+		}
+	})
+}
+
 func TestChunksThatShareASequenceIDAreNotDuplicates(t *testing.T) {
 	f := setup(t)
 	consumer := enableDeduplication(f)

@@ -6,7 +6,7 @@ use folio_ledger::{Entry, ManagedLedger, Position, Properties};
 use folio_sync::{Arc, Mutex};
 
 use super::scan;
-use super::table::CHUNKS_SUFFIX;
+use super::table::DETAIL_SUFFIX;
 use crate::error::TopicError;
 use crate::publish::PendingPublish;
 use crate::publish::chunk::Chunk;
@@ -28,8 +28,8 @@ pub(super) async fn restore(
 ) -> Result<(), TopicError> {
     let mut damaged = BTreeMap::new();
     for (name, value) in shards.iter().flat_map(|shard| shard.iter()) {
-        // A damaged chunk prefix only lets chunks be stored twice, which consumers ignore.
-        if value.parse::<u64>().is_err() && !name.ends_with(CHUNKS_SUFFIX) {
+        // A damaged detail only lets the latest chunks or batches be stored twice.
+        if value.parse::<u64>().is_err() && !name.ends_with(DETAIL_SUFFIX) {
             tracing::warn!(
                 topic = ledger.name(),
                 producer = name,

@@ -3,13 +3,15 @@
 //! Two sequence IDs are tracked for each name: the highest *pushed* to the ledger, and the highest *stored*.
 //! A message above the pushed ID is new, and one at or below the stored ID is a duplicate. Between the two,
 //! its status is unknown until the appends in flight complete. The chunks of a message share one ID, which
-//! only the last chunk advances. The earlier ones are [tracked](sequences) by their chunk IDs.
+//! only the last chunk advances. The earlier ones are [tracked](sequences) by their chunk IDs. A [batch] that
+//! does not state its highest ID needs further checks.
 //!
 //! A *snapshot* persists the stored IDs as the mark-delete properties of durable [cursors](shards). It covers
 //! every entry before their first unacknowledged position. Recovery loads the snapshot and replays the
 //! entries from that position on. The IDs are read after the position is chosen, so a snapshot may cover
 //! later entries too, but never misses an earlier one.
 
+mod batch;
 mod damage;
 mod sequences;
 mod shards;
@@ -134,7 +136,10 @@ impl Dedup {
             // Snapshot with the next entry, so that the evicted names can be forgotten.
             self.snapshot_threshold.store(0, Ordering::Relaxed);
         }
-        Ok(Some(table.touch_or_add(name)))
+
+        let sequences = table.touch_or_add(name);
+        sequences.expect_resends();
+        Ok(Some(sequences))
     }
 
     /// Returns `true` if `name` is tracked.

@@ -1,11 +1,13 @@
-//! What one producer name has published: its sequence IDs, and the chunks of its unfinished message.
+//! What one producer name has published: its sequence IDs, and its unfinished message or last batch.
 
 use std::collections::VecDeque;
 use std::fmt;
 
 use folio_sync::Mutex;
 use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_wire::Entry;
 
+use super::batch::{BatchSummary, sequence_ids};
 use crate::publish::chunk::Chunk;
 
 /// The result of checking an entry for duplication.
@@ -40,7 +42,7 @@ impl ChunkPrefix {
             && (chunk.id > 0 || chunk.checksum == self.checksum)
     }
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let (sequence, rest) = text.split_once(':')?;
         let (count, checksum) = rest.split_once(':')?;
         Some(Self {
@@ -57,11 +59,48 @@ impl fmt::Display for ChunkPrefix {
     }
 }
 
+/// What a name's sequence ID does not say about its latest entries. No client both batches and chunks.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Detail {
+    Chunks(ChunkPrefix),
+    Batch(BatchSummary),
+}
+
+impl Detail {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        ChunkPrefix::parse(text).map(Self::Chunks).or_else(|| BatchSummary::parse(text).map(Self::Batch))
+    }
+
+    fn chunks(self) -> Option<ChunkPrefix> {
+        match self {
+            Self::Chunks(prefix) => Some(prefix),
+            Self::Batch(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Detail {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Chunks(prefix) => prefix.fmt(f),
+            Self::Batch(batch) => batch.fmt(f),
+        }
+    }
+}
+
 #[derive(Default)]
-struct Chunks {
-    stored: Option<ChunkPrefix>,
-    /// The value of `stored` after each chunk in flight.
-    in_flight: VecDeque<ChunkPrefix>,
+struct Details {
+    stored: Option<Detail>,
+    /// The value of `stored` after each entry in flight that has a detail.
+    in_flight: VecDeque<Detail>,
+    /// Whether the name's current producer has pushed the last batch.
+    is_own_batch: bool,
+}
+
+impl Details {
+    fn pushed(&self) -> Option<Detail> {
+        self.in_flight.back().copied().or(self.stored)
+    }
 }
 
 /// The deduplication state of one producer name.
@@ -70,15 +109,15 @@ pub(crate) struct Sequences {
     pushed: AtomicU64,
     /// The same for the last one that was stored.
     stored: AtomicU64,
-    /// Held briefly, and only for chunks other than the last of their message.
-    chunks: Mutex<Chunks>,
+    /// Held briefly, and not for entries without a [`Detail`].
+    details: Mutex<Details>,
 }
 
 // Relaxed throughout: only one producer at a time uses a name, nothing is in flight during a reset, and the
 // next producer is admitted under a lock.
 impl Sequences {
     pub(super) fn new(next: u64) -> Self {
-        Self { pushed: AtomicU64::new(next), stored: AtomicU64::new(next), chunks: Mutex::default() }
+        Self { pushed: AtomicU64::new(next), stored: AtomicU64::new(next), details: Mutex::default() }
     }
 
     /// Returns the status of an entry, and records the entry as pushed if it is new.
@@ -111,19 +150,72 @@ impl Sequences {
         if status != DedupStatus::New {
             return status;
         }
-        let mut chunks = self.chunks.lock();
-        let pushed = chunks.in_flight.back().copied().or(chunks.stored);
+        let mut details = self.details.lock();
+        let pushed = details.pushed().and_then(Detail::chunks);
         let Some(pushed) = pushed.filter(|pushed| pushed.contains(chunk)) else {
-            chunks.in_flight.push_back(ChunkPrefix::after(pushed, chunk));
+            details.in_flight.push_back(Detail::Chunks(ChunkPrefix::after(pushed, chunk)));
             return DedupStatus::New;
         };
         let is_stored = |stored: ChunkPrefix| stored.checksum == pushed.checksum && stored.contains(chunk);
-        if chunks.stored.is_some_and(is_stored) { DedupStatus::Duplicate } else { DedupStatus::Unknown }
+        let stored = details.stored.and_then(Detail::chunks);
+        if stored.is_some_and(is_stored) { DedupStatus::Duplicate } else { DedupStatus::Unknown }
+    }
+
+    /// Like [`check_and_advance`](Self::check_and_advance), for a batch that states only its first sequence ID.
+    ///
+    /// Returns `None`, and records nothing, if the encoded `entry` is not such a batch.
+    pub(in crate::publish) fn check_and_advance_batch(&self, entry: &[u8]) -> Option<DedupStatus> {
+        let entry = Entry::parse_trusted(entry).ok()?;
+        let batch = BatchSummary::of(&entry)?;
+
+        let mut status = self.check_and_advance(batch.sequence.saturating_add(1));
+        if status != DedupStatus::New {
+            status = self.check_contents(batch, &entry);
+        }
+
+        if status == DedupStatus::New {
+            let mut details = self.details.lock();
+            details.in_flight.push_back(Detail::Batch(batch));
+            details.is_own_batch = true;
+        }
+        Some(status)
+    }
+
+    /// Returns the status of a batch whose first message is not new. In doubt, the batch is new.
+    #[cold]
+    fn check_contents(&self, batch: BatchSummary, entry: &Entry<'_>) -> DedupStatus {
+        let ids = sequence_ids(entry);
+        let status = ids.iter().flatten().max().map_or(DedupStatus::New, |highest| self.check(*highest));
+        if status != DedupStatus::New {
+            return status;
+        }
+
+        let details = self.details.lock();
+        match details.pushed() {
+            Some(Detail::Batch(last)) if batch.is_covered_by(last, ids.as_deref(), !details.is_own_batch) => {
+                if details.in_flight.is_empty() {
+                    DedupStatus::Duplicate
+                } else {
+                    DedupStatus::Unknown
+                }
+            }
+            _ => DedupStatus::New,
+        }
+    }
+
+    /// Records that the name has a new producer, which may resend the entries of the previous one.
+    pub(super) fn expect_resends(&self) {
+        self.details.lock().is_own_batch = false;
+    }
+
+    /// Returns the last pushed sequence ID plus 1, or 0 if there is none.
+    pub(in crate::publish) fn next_pushed(&self) -> u64 {
+        self.pushed.load(Ordering::Relaxed)
     }
 
     /// Returns the highest sequence ID that was pushed to the ledger, if any.
     pub(crate) fn last(&self) -> Option<u64> {
-        self.pushed.load(Ordering::Relaxed).checked_sub(1)
+        self.next_pushed().checked_sub(1)
     }
 
     /// Returns the last stored sequence ID plus 1, or 0 if there is none.
@@ -132,9 +224,10 @@ impl Sequences {
         self.stored.load(Ordering::Relaxed)
     }
 
-    /// Returns the stored chunks of a message whose last chunk is not stored.
-    pub(super) fn unfinished(&self, next_stored: u64) -> Option<ChunkPrefix> {
-        self.chunks.lock().stored.filter(|prefix| prefix.sequence >= next_stored)
+    /// Returns the stored detail, unless it describes a chunked message that is complete.
+    pub(super) fn stored_detail(&self, next_stored: u64) -> Option<Detail> {
+        let stored = self.details.lock().stored;
+        stored.filter(|detail| detail.chunks().is_none_or(|prefix| prefix.sequence >= next_stored))
     }
 
     /// Records a stored entry whose highest sequence ID is `next - 1`.
@@ -145,32 +238,32 @@ impl Sequences {
         self.stored.store(next, Ordering::Relaxed);
     }
 
-    /// Records that the oldest chunk in flight is stored.
-    #[cold]
-    pub(in crate::publish) fn record_stored_chunk(&self) {
-        let mut chunks = self.chunks.lock();
-        chunks.stored = chunks.in_flight.pop_front();
+    /// Records that the oldest entry in flight that has a detail is stored.
+    pub(in crate::publish) fn record_stored_detail(&self) {
+        let mut details = self.details.lock();
+        details.stored = details.in_flight.pop_front();
     }
 
-    pub(super) fn restore_chunks(&self, prefix: ChunkPrefix) {
-        self.chunks.lock().stored = Some(prefix);
+    pub(super) fn restore_detail(&self, detail: Detail) {
+        self.details.lock().stored = Some(detail);
     }
 
     pub(super) fn replay_chunk(&self, chunk: Chunk) {
-        let mut chunks = self.chunks.lock();
-        chunks.stored = Some(ChunkPrefix::after(chunks.stored, chunk));
+        let mut details = self.details.lock();
+        let previous = details.stored.and_then(Detail::chunks);
+        details.stored = Some(Detail::Chunks(ChunkPrefix::after(previous, chunk)));
     }
 
     /// Forgets the entries that were pushed and not stored. None may be in flight.
     pub(super) fn reset_to_stored(&self) {
         self.pushed.store(self.next_stored(), Ordering::Relaxed);
-        self.chunks.lock().in_flight.clear();
+        self.details.lock().in_flight.clear();
     }
 
     /// Forgets all entries. None that was checked may be in flight.
     pub(super) fn clear(&self) {
         self.record_stored(0);
-        self.chunks.lock().stored = None;
+        self.details.lock().stored = None;
         self.reset_to_stored();
     }
 }

@@ -7,18 +7,19 @@ use folio_ledger::{Entry, MAX_PROPERTIES_BYTES, Properties};
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 
-use super::sequences::{ChunkPrefix, Sequences};
+use super::batch::BatchSummary;
+use super::sequences::{Detail, Sequences};
 use crate::publish::chunk::Chunk;
 use crate::publish::registry::is_generated_name;
 use crate::util::stamp::Stamp;
 
 /// Snapshot bytes reserved for each producer, in addition to the length of its name.
 const NAME_OVERHEAD_BYTES: usize = 26;
-/// Follows a name in the snapshot key of its [`ChunkPrefix`]. A broker that does not know these keys reads one
-/// as a name without a sequence ID.
-pub(super) const CHUNKS_SUFFIX: &str = "#chunks";
-/// Snapshot bytes reserved for a [`ChunkPrefix`], in addition to the length of the name.
-const CHUNKS_OVERHEAD_BYTES: usize = CHUNKS_SUFFIX.len() + 48;
+/// Follows a name in the snapshot key of its [`Detail`]. A broker that does not know the value reads it as a name
+/// without a sequence ID. Under another suffix, that broker would take the value for damage.
+pub(super) const DETAIL_SUFFIX: &str = "#chunks";
+/// Snapshot bytes reserved for a [`Detail`], in addition to the length of the name.
+const DETAIL_OVERHEAD_BYTES: usize = DETAIL_SUFFIX.len() + 69;
 /// Precedes the sequence ID of a recently used name in a snapshot. The value still parses as a number.
 const RECENT_MARK: &str = "+";
 
@@ -30,8 +31,8 @@ struct ProducerRecord {
     last_use: u64,
     /// The shard that stores the name. It never changes, so a partly written snapshot cannot lose the name.
     shard: usize,
-    /// Likewise for the chunks of its unfinished message, while it has one.
-    chunks_shard: Option<usize>,
+    /// Likewise for its [`Detail`], while it has one.
+    detail_shard: Option<usize>,
 }
 
 impl ProducerRecord {
@@ -77,14 +78,14 @@ impl SequenceTable {
 
     /// Returns the table that `shards` have stored.
     pub(super) fn load(shards: &[Arc<Properties>]) -> Self {
-        let (mut table, mut unfinished) =
-            (Self { shard_bytes: vec![0; shards.len()], ..Self::default() }, vec![]);
+        let mut table = Self { shard_bytes: vec![0; shards.len()], ..Self::default() };
+        let mut details = Vec::new();
         let mut recent = Vec::new();
         for (shard, snapshot) in shards.iter().enumerate() {
             for (key, value) in snapshot.iter() {
-                if let Some((name, prefix)) = key.strip_suffix(CHUNKS_SUFFIX).zip(ChunkPrefix::parse(value)) {
-                    table.shard_bytes[shard] += name.len() + CHUNKS_OVERHEAD_BYTES;
-                    unfinished.push((name, prefix, shard));
+                if let Some((name, detail)) = key.strip_suffix(DETAIL_SUFFIX).zip(Detail::parse(value)) {
+                    table.shard_bytes[shard] += name.len() + DETAIL_OVERHEAD_BYTES;
+                    details.push((name, detail, shard));
                 } else {
                     table.load_name(key, value.parse().unwrap_or(0), shard);
                     recent.extend(value.starts_with(RECENT_MARK).then_some(key));
@@ -94,11 +95,11 @@ impl SequenceTable {
         for name in recent {
             table.touch(name);
         }
-        for (name, prefix, shard) in unfinished {
-            table.touch_or_add(name).restore_chunks(prefix);
-            let previous = table.by_name.get_mut(name).and_then(|record| record.chunks_shard.replace(shard));
+        for (name, detail, shard) in details {
+            table.touch_or_add(name).restore_detail(detail);
+            let previous = table.by_name.get_mut(name).and_then(|record| record.detail_shard.replace(shard));
             if let Some(previous) = previous {
-                table.shard_bytes[previous] -= name.len() + CHUNKS_OVERHEAD_BYTES;
+                table.shard_bytes[previous] -= name.len() + DETAIL_OVERHEAD_BYTES;
             }
         }
         table
@@ -119,7 +120,7 @@ impl SequenceTable {
 
     fn insert(&mut self, name: &str, sequences: Arc<Sequences>, shard: usize) {
         let record =
-            ProducerRecord { sequences, idle_since: None, last_use: self.uses, shard, chunks_shard: None };
+            ProducerRecord { sequences, idle_since: None, last_use: self.uses, shard, detail_shard: None };
         self.by_name.insert(name.to_owned(), record);
     }
 
@@ -164,7 +165,7 @@ impl SequenceTable {
             }
             record.is_in_use()
                 || record.sequences.last().is_some()
-                || record.sequences.unfinished(0).is_some()
+                || record.sequences.stored_detail(0).is_some()
         });
         let Some(excess) = self.len().checked_sub(max_names) else { return };
         let unused = self.by_name.iter().filter(|(_, record)| !record.is_in_use());
@@ -206,8 +207,8 @@ impl SequenceTable {
             let is_retained = keep(name, record);
             if !is_retained {
                 self.shard_bytes[record.shard] -= name.len() + NAME_OVERHEAD_BYTES;
-                if let Some(shard) = record.chunks_shard {
-                    self.shard_bytes[shard] -= name.len() + CHUNKS_OVERHEAD_BYTES;
+                if let Some(shard) = record.detail_shard {
+                    self.shard_bytes[shard] -= name.len() + DETAIL_OVERHEAD_BYTES;
                 }
                 if record.sequences.last().is_some() {
                     self.removed.insert(name.clone(), (Arc::clone(&record.sequences), self.next_snapshot));
@@ -243,6 +244,9 @@ impl SequenceTable {
                 Some(chunk) => sequences.replay_chunk(chunk),
                 None => sequences.record_stored(metadata.last_sequence_id().saturating_add(1)),
             }
+            if let Some(batch) = BatchSummary::of(&parsed) {
+                sequences.restore_detail(Detail::Batch(batch));
+            }
         }
         true
     }
@@ -255,7 +259,7 @@ impl SequenceTable {
         let recent_after = self.uses.saturating_sub(self.len() as u64 / 2);
         let mut shards = vec![Properties::new(); self.shard_bytes.len().max(1)];
         for (name, record) in &mut self.by_name {
-            let (next, chunks_bytes) = (record.sequences.next_stored(), name.len() + CHUNKS_OVERHEAD_BYTES);
+            let (next, detail_bytes) = (record.sequences.next_stored(), name.len() + DETAIL_OVERHEAD_BYTES);
             if next > 0 {
                 // A name sorts after the name whose key it may equal, and so replaces that key.
                 let is_recent = marks_recent && (record.is_in_use() || record.last_use > recent_after);
@@ -263,13 +267,13 @@ impl SequenceTable {
                 let mark = if is_recent && next.ilog10() < 19 { RECENT_MARK } else { "" };
                 shards[record.shard].insert(name.clone(), format!("{mark}{next}"));
             }
-            if let Some(prefix) = record.sequences.unfinished(next) {
+            if let Some(detail) = record.sequences.stored_detail(next) {
                 let shard =
-                    *record.chunks_shard.get_or_insert_with(|| reserve(&mut self.shard_bytes, chunks_bytes));
+                    *record.detail_shard.get_or_insert_with(|| reserve(&mut self.shard_bytes, detail_bytes));
                 shards.resize(self.shard_bytes.len(), Properties::new());
-                shards[shard].insert(format!("{name}{CHUNKS_SUFFIX}"), prefix.to_string());
-            } else if let Some(shard) = record.chunks_shard.take() {
-                self.shard_bytes[shard] -= chunks_bytes;
+                shards[shard].insert(format!("{name}{DETAIL_SUFFIX}"), detail.to_string());
+            } else if let Some(shard) = record.detail_shard.take() {
+                self.shard_bytes[shard] -= detail_bytes;
             }
         }
         shards
