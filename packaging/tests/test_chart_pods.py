@@ -111,8 +111,7 @@ def restart_under_load(node: Node, client: pulsar.Client) -> None:
     admin(node, node.pods[0], "namespaces set-deduplication public/default --enable")
     admin(node, node.pods[0], "topics create-partitioned-topic orders --partitions 12")
     admin(node, node.pods[0], "topics create-subscription orders --subscription billing")
-    # Without an initial ID, this client reuses a sequence ID if it reconnects before its first receipt.
-    producer = client.create_producer("orders", send_timeout_millis=60_000, initial_sequence_id=1)
+    producer = client.create_producer("orders", send_timeout_millis=60_000)
     sent: list[int] = []
     must_stop = threading.Event()
 

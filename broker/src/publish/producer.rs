@@ -220,6 +220,16 @@ impl Producer {
         self.0.tracked_sequences()?.last()
     }
 
+    /// Makes deduplication accept the sequence IDs from `first` on again, for a client that has restarted its count.
+    ///
+    /// This becomes durable with the next stored message. An earlier message with such an ID is stored again if it
+    /// is resent. Does nothing if deduplication is disabled.
+    pub fn rewind_sequence(&mut self, first: u64) {
+        if let Some(sequences) = self.0.tracked_sequences() {
+            sequences.rewind(first);
+        }
+    }
+
     /// Returns the topic epoch, which is incremented each time a producer gains exclusive access.
     ///
     /// An exclusive producer passes it as [`ProducerOptions::topic_epoch`] when it reconnects.

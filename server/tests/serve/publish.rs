@@ -1,6 +1,7 @@
 //! The responses to `SEND` frames, and their order.
 
 mod batches;
+mod numbering;
 
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::ErrorCode;

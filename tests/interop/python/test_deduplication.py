@@ -1,5 +1,6 @@
 """Deduplication and its policy routes."""
 
+import os
 from collections.abc import Iterator
 
 import pulsar
@@ -125,3 +126,20 @@ def test_last_sequence_id_after_reconnecting(
     assert producer.last_sequence_id() == last
     producer.send(b"next")
     assert payloads(receive(consumer, 8)) == [*numbered(7), b"next"]
+
+
+@pytest.mark.skipif("ci/pulsar" in os.environ.get("SERVER_COMMAND", ""), reason="Pulsar discards these messages")
+@pytest.mark.parametrize("producer_name", [None, "p"], ids=["generated", "named"])
+@pytest.mark.parametrize("batched", [False, True], ids=["single", "batched"])
+def test_reconnecting_before_the_first_receipt_loses_nothing(
+    client: pulsar.Client, admin: Admin, topic: str, producer_name: str | None, batched: bool
+) -> None:
+    enable_deduplication(client, admin, topic)
+    client.subscribe(topic, "s").close()
+    producer = client.create_producer(topic, producer_name=producer_name, batching_enabled=batched)
+    admin.change("PUT", topic_path(topic, "unload"))
+
+    values = numbered(7)
+    for part in (values[:3], values[3:6], values[6:]):
+        assert all(sent.entry_id() >= 0 for sent in send(producer, part))
+    assert payloads(receive(client.subscribe(topic, "s"), 7)) == values

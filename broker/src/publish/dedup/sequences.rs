@@ -208,6 +208,11 @@ impl Sequences {
         self.details.lock().is_own_batch = false;
     }
 
+    /// Makes the sequence IDs from `first` on new again. The stored ID follows with the next entry.
+    pub(in crate::publish) fn rewind(&self, first: u64) {
+        self.pushed.store(self.next_pushed().min(first), Ordering::Relaxed);
+    }
+
     /// Returns the last pushed sequence ID plus 1, or 0 if there is none.
     pub(in crate::publish) fn next_pushed(&self) -> u64 {
         self.pushed.load(Ordering::Relaxed)

@@ -259,7 +259,8 @@ impl SequenceTable {
         let recent_after = self.uses.saturating_sub(self.len() as u64 / 2);
         let mut shards = vec![Properties::new(); self.shard_bytes.len().max(1)];
         for (name, record) in &mut self.by_name {
-            let (next, detail_bytes) = (record.sequences.next_stored(), name.len() + DETAIL_OVERHEAD_BYTES);
+            let next = record.sequences.next_stored();
+            let detail_bytes = name.len() + DETAIL_OVERHEAD_BYTES;
             if next > 0 {
                 // A name sorts after the name whose key it may equal, and so replaces that key.
                 let is_recent = marks_recent && (record.is_in_use() || record.last_use > recent_after);

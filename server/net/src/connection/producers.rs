@@ -25,7 +25,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use self::inbound::{Inbound, Source};
 use self::rules::MessageRules;
 use super::mailbox::{Event, Key, ProducerEvent};
-use super::publish::{Listener, Parked, Receipts, SharedListener};
+use super::publish::{Listener, Numbering, Parked, Receipts, SharedListener};
 use super::{Client, Connection, NO_REQUEST, Phase};
 
 pub(super) use self::inbound::StreamEvent;
@@ -37,6 +37,7 @@ pub(super) struct Created {
     pub(super) stats: ProducerStats,
     pub(super) is_persistent: bool,
     pub(super) rules: MessageRules,
+    pub(super) numbering: Numbering,
     schema_version: Vec<u8>,
 }
 
@@ -242,7 +243,7 @@ fn ready(request_id: u64, created: &Created, slot: &ProducerSlot) -> Command {
     Command::ProducerSuccess(message!(command::ProducerSuccess {
         request_id,
         producer_name: producer.name().to_owned(),
-        last_sequence_id: Some(producer.last_sequence().map_or(-1, u64::cast_signed)),
+        last_sequence_id: Some(created.numbering.last_sequence_id(producer)),
         schema_version: Some(created.schema_version.clone()),
         topic_epoch: slot.is_exclusive.then(|| producer.topic_epoch()),
         producer_ready: Some(true),
@@ -319,5 +320,6 @@ async fn create(
     let stats = service.stats.add_producer(topic.name(), producer.name(), client, &request);
     listener.confirm_seat(producer.name());
     let (is_persistent, rules) = (topic_name.is_persistent, MessageRules::new(service, topic_name));
-    Ok(Created { producer, topic, stats, is_persistent, rules, schema_version })
+    let numbering = Numbering::new(client, &request, &topic, &producer);
+    Ok(Created { producer, topic, stats, is_persistent, rules, numbering, schema_version })
 }

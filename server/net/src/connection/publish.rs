@@ -3,6 +3,7 @@
 //! The broker reports duplicates and rejections ahead of earlier messages, but clients need their responses
 //! in send order. Each producer therefore has a queue of [`Receipts`].
 
+mod numbering;
 mod parked;
 
 use std::borrow::Cow;
@@ -25,6 +26,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, with_checksum};
 use folio_wire::{Entry, EntryError, message};
 
+pub(super) use self::numbering::Numbering;
 pub(super) use self::parked::Parked;
 use self::parked::with_transaction;
 use super::mailbox::{Event, Key, Mailbox, ProducerEvent};
@@ -267,7 +269,8 @@ impl Connection {
             return;
         }
         let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };
-        let ProducerState::Open(Created { producer, stats, is_persistent, .. }) = &mut slot.state else {
+        let ProducerState::Open(Created { producer, stats, is_persistent, numbering, .. }) = &mut slot.state
+        else {
             return;
         };
         let mut buffer = run.entries();
@@ -280,6 +283,7 @@ impl Connection {
             // The quota of a non-persistent topic bounds its memory, so chunks get no exemption from it.
             message.is_numbered |= !*is_persistent;
         }
+        numbering.observe(&run.messages, producer);
         if producer.publish_all(&mut run.messages) == Backpressure::Wait && !slot.is_paused {
             slot.is_paused = true;
             self.paused_producers += 1;

@@ -1,0 +1,67 @@
+//! C++ producers, which restart their sequence IDs if they reconnect before their first receipt.
+
+use folio::Server;
+use folio_wire::message;
+use folio_wire::protocol::{Command, PROTOCOL_VERSION, command};
+
+use crate::client::{Client, ID, change, server};
+
+const CPP: &str = "Pulsar-CPP-v4.2.0";
+const POLICY: &str = "namespaces/public/default/deduplication";
+
+/// Creates a producer, and returns it with its `last_sequence_id`.
+fn attach(server: &Server, version: &str, epoch: u64, is_named: bool) -> (Client, i64) {
+    let mut client = Client::open(server.address());
+    client.request(&Command::Connect(message!(command::Connect {
+        client_version: version.to_owned(),
+        protocol_version: Some(PROTOCOL_VERSION),
+    })));
+
+    let response = client.request(&Command::Producer(message!(command::Producer {
+        topic: "topic".to_owned(),
+        producer_id: ID,
+        producer_name: Some("producer".to_owned()),
+        epoch: Some(epoch),
+        user_provided_name: Some(is_named),
+    })));
+    let Command::ProducerSuccess(success) = response else { panic!("{response:?}") };
+    (client, success.last_sequence_id())
+}
+
+/// Sends `ids` with a named producer, and returns those that are stored.
+fn stored(server: &Server, version: &str, epoch: u64, ids: &[u64]) -> Vec<u64> {
+    let (mut client, _) = attach(server, version, epoch, true);
+    let stored = ids.iter().copied().filter(|id| client.publish(*id, b"message").entry >= 0).collect();
+    client.succeed(&Command::CloseProducer(message!(command::CloseProducer { producer_id: ID })));
+    stored
+}
+
+#[test]
+fn only_a_generated_name_with_deduplication_continues_far_ahead() {
+    for (policy, is_named, expected) in
+        [("true", false, (1 << 32) - 1), ("true", true, -1), ("false", false, -1)]
+    {
+        let server = server();
+        change(&server, "POST", POLICY, policy);
+        assert_eq!(attach(&server, CPP, 1, is_named).1, expected);
+    }
+}
+
+#[test]
+fn a_named_producer_without_a_receipt_may_restart_its_count_once() {
+    let after = |earlier: &[u64], version, epoch, ids: &[u64]| {
+        let server = server();
+        change(&server, "POST", POLICY, "true");
+        assert_eq!(stored(&server, version, 0, earlier), earlier);
+        stored(&server, version, epoch, ids)
+    };
+
+    assert_eq!(after(&[], CPP, 1, &[0, 1, 0, 1, 0]), [0, 1, 0, 1]);
+    assert_eq!(after(&[0], CPP, 1, &[0, 1, 2, 1, 2]), [1, 2, 1, 2]);
+
+    // Only the application can have repeated these IDs.
+    assert_eq!(after(&[], CPP, 0, &[0, 0]), [0]);
+    assert_eq!(after(&[], CPP, 1, &[0, 1, 1]), [0, 1]);
+    assert_eq!(after(&[0], CPP, 1, &[1, 1]), [1]);
+    assert_eq!(after(&[], "Pulsar-Java-v5.0.1", 1, &[0, 0]), [0]);
+}
