@@ -25,9 +25,10 @@ impl Broker {
         }
     }
 
-    /// Changes [`max_publish_bytes`](crate::BrokerOptions::max_publish_bytes) for the topics that are opened later.
+    /// Changes [`max_publish_bytes`](crate::BrokerOptions::max_publish_bytes) for all topics.
     ///
-    /// The open topics share the previous limit until they are unloaded, so the total can reach the sum of both.
+    /// The messages that are already in flight do not count towards the new limit. A broker that has had 255 different
+    /// limits uses the closest of them, and logs a warning.
     pub fn set_max_publish_bytes(&self, max_bytes: u64) {
         let mut options = self.0.options.lock();
         options.configured.max_publish_bytes = Some(max_bytes);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use folio_sync::shard::Watermark;
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::Timers;
@@ -89,37 +89,72 @@ impl fmt::Debug for PublishBufferLimiter {
     }
 }
 
-/// The buffer limiters of a broker. The last is for the topics that are opened next.
+/// Identifies one of a broker's [`PublishBuffers`]. The default stands for no limit.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct BufferIndex(u8);
+
+/// The buffer limiters of a broker, one for each limit that it has had.
 ///
 /// A limiter cannot be resized: the credit that threads hold under a larger limit could keep producers paused under a
-/// smaller one. A new limit therefore gets a new limiter, and each topic uses the same one until it is closed.
-pub(crate) struct PublishBuffers(Mutex<Vec<Arc<PublishBufferLimiter>>>);
+/// smaller one. New messages therefore use another limiter, and each message releases the one that has counted it.
+/// None is freed, so that neither step needs a lock or a reference count.
+pub(crate) struct PublishBuffers {
+    current: AtomicU8,
+    /// The first is never set.
+    limiters: [OnceLock<Box<PublishBufferLimiter>>; 1 << u8::BITS],
+}
 
 impl PublishBuffers {
-    pub(crate) fn new(max_bytes: Option<u64>) -> Self {
-        let limiter = max_bytes.map(|max_bytes| Arc::new(PublishBufferLimiter::new(max_bytes)));
-        Self(Mutex::new(Vec::from_iter(limiter)))
+    pub(crate) fn new(max_bytes: Option<u64>) -> Arc<Self> {
+        let buffers = Self { current: AtomicU8::new(0), limiters: std::array::from_fn(|_| OnceLock::new()) };
+        if let Some(max_bytes) = max_bytes {
+            buffers.set_limit(max_bytes);
+        }
+        Arc::new(buffers)
     }
 
-    pub(crate) fn current(&self) -> Option<Arc<PublishBufferLimiter>> {
-        self.0.lock().last().cloned()
+    #[inline]
+    pub(super) fn current_index(&self) -> BufferIndex {
+        // Acquire: the limiter is visible; pairs with the Release in `set_limit`.
+        BufferIndex(self.current.load(Ordering::Acquire))
     }
 
-    /// Makes a limiter of `max_bytes` the current one, and drops those that no topic uses.
+    #[inline]
+    pub(super) fn get(&self, index: BufferIndex) -> Option<&PublishBufferLimiter> {
+        self.limiters[usize::from(index.0)].get().map(|limiter| &**limiter)
+    }
+
+    pub(super) fn current(&self) -> Option<&PublishBufferLimiter> {
+        self.get(self.current_index())
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &PublishBufferLimiter> {
+        (1..=u8::MAX).map_while(|index| self.get(BufferIndex(index)))
+    }
+
+    /// Applies `max_bytes` to the next messages, or the closest earlier limit if there is no space for another.
     pub(crate) fn set_limit(&self, max_bytes: u64) {
-        let mut limiters = self.0.lock();
-        let next = match limiters.iter().position(|limiter| limiter.max_bytes == max_bytes) {
-            Some(index) => limiters.remove(index),
-            None => Arc::new(PublishBufferLimiter::new(max_bytes)),
+        let distance = |index: &u8| {
+            let create = || Box::new(PublishBufferLimiter::new(max_bytes));
+            self.limiters[usize::from(*index)].get_or_init(create).max_bytes.abs_diff(max_bytes)
         };
+        let index = (1..=u8::MAX).find(|index| distance(index) == 0).unwrap_or_else(|| {
+            tracing::warn!(
+                max_bytes,
+                "the publish buffer has had too many sizes; using the closest until a restart"
+            );
+            (1..=u8::MAX).min_by_key(distance).expect("the range is not empty")
+        });
 
-        limiters.retain(|limiter| Arc::strong_count(limiter) > 1);
-        limiters.push(next);
+        // Release: publishes the limiter; pairs with the Acquire in `current_index`.
+        self.current.store(index, Ordering::Release);
     }
 
-    /// Returns the [reserved](PublishBufferLimiter::reserved) bytes of all limiters.
+    /// Returns the current limiter's [reserved](PublishBufferLimiter::reserved) bytes.
+    ///
+    /// The others are left out, because their unused credit would count forever.
     pub(crate) fn reserved(&self) -> u64 {
-        self.0.lock().iter().map(|limiter| limiter.reserved()).sum()
+        self.current().map_or(0, PublishBufferLimiter::reserved)
     }
 }
 
@@ -231,7 +266,7 @@ impl fmt::Debug for RateLimiter {
 
 /// The shared limiters that apply to the producers of a topic.
 pub(crate) struct PublishLimiters {
-    pub(crate) buffer: Option<Arc<PublishBufferLimiter>>,
+    pub(crate) buffers: Arc<PublishBuffers>,
     /// Set once the topic has had a rate limit of its own.
     pub(crate) topic_rate: OnceLock<Arc<RateLimiter>>,
     /// Only read while it has no limit, so that topics do not contend for it.

@@ -245,7 +245,7 @@ impl Producer {
     /// Returns how many messages can be published together without overshooting a limit. At least 1.
     pub(crate) fn batch_limit(&self) -> u64 {
         let publisher = &self.0.publisher;
-        if publisher.limiters.has_rates() || publisher.limiters.buffer.is_some() {
+        if publisher.limiters.has_rates() || publisher.limiters.buffers.current().is_some() {
             return 1;
         }
         publisher.options.max_pending_messages.saturating_sub(self.pending()).max(1)
@@ -376,6 +376,7 @@ impl ProducerState {
             sequence: message.sequence,
             next_sequence: 0,
             has_detail: false,
+            buffer: this.publisher.limiters.buffers.current_index(),
             // This never saturates, because `max_message_bytes` is at most `u32::MAX`.
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
             messages: message.messages,
@@ -388,7 +389,7 @@ impl ProducerState {
         totals.messages = totals.messages.saturating_add(message.messages);
         totals.bytes += bytes;
         totals.is_buffer_full |=
-            this.publisher.limiters.buffer.as_ref().is_some_and(|limiter| limiter.acquire(bytes));
+            this.publisher.limiters.buffers.get(pending.buffer).is_some_and(|limiter| limiter.acquire(bytes));
         Some((message.payload, pending))
     }
 
@@ -412,7 +413,7 @@ impl ProducerState {
             backpressure = Backpressure::Wait;
         }
         if totals.is_buffer_full
-            && let Some(limiter) = &limiters.buffer
+            && let Some(limiter) = limiters.buffers.current()
         {
             this.publisher.note_buffer_full();
             limiter.pause(this);

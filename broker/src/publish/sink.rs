@@ -7,6 +7,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::time::Instant;
 
+use super::limits::BufferIndex;
 use super::table::ProducerTable;
 use super::{ProducerState, Published, Publisher};
 
@@ -19,6 +20,8 @@ pub struct PendingPublish {
     pub(super) next_sequence: u64,
     /// Whether deduplication has queued a detail for the entry, which is a chunk or a batch.
     pub(super) has_detail: bool,
+    /// The limiter that has counted `bytes`.
+    pub(super) buffer: BufferIndex,
     pub(super) bytes: u32,
     pub(super) messages: u32,
 }
@@ -37,7 +40,7 @@ impl AppendSink<PendingPublish> for PublishSink {
         let snapshot = self.0.snapshot();
         // The producer stays in the table while it has a message in flight.
         let Some(producer) = snapshot.producer(message.producer_index) else { return };
-        let mut guard = CompletionGuard::new(producer);
+        let mut guard = CompletionGuard::new(producer, message.buffer);
         let outcome = match result {
             Ok(position) => {
                 guard.record_stored(&message, position);
@@ -60,7 +63,8 @@ impl AppendSink<PendingPublish> for PublishSink {
                 messages.next();
                 continue;
             };
-            let mut stored = Stored { messages, guard: CompletionGuard::new(producer) };
+            let guard = CompletionGuard::new(producer, first.buffer);
+            let mut stored = Stored { messages, guard };
             producer.listener.all_published(&mut stored, at);
             // Messages that the listener did not consume count as reported.
             stored.for_each(drop);
@@ -81,7 +85,11 @@ impl Iterator for Stored<'_, '_> {
 
     #[inline]
     fn next(&mut self) -> Option<(u64, Position)> {
-        self.messages.peek().filter(|next| next.producer_index == self.guard.producer.index)?;
+        let next = self.messages.peek()?;
+        if next.producer_index != self.guard.producer.index || next.buffer != self.guard.buffer {
+            return None;
+        }
+
         let (message, position) = self.messages.next()?;
         self.guard.record_stored(&message, position);
         Some((message.sequence, position))
@@ -103,12 +111,14 @@ struct CompletionGuard<'a> {
     /// The messages of stored batches beyond one for each entry. It wraps for an empty batch.
     extra_messages: u64,
     bytes: usize,
+    /// The limiter that has counted all of these messages.
+    buffer: BufferIndex,
     last_stored: Option<Position>,
 }
 
 impl<'a> CompletionGuard<'a> {
-    fn new(producer: &'a Arc<ProducerState>) -> Self {
-        Self { producer, messages: 0, extra_messages: 0, bytes: 0, last_stored: None }
+    fn new(producer: &'a Arc<ProducerState>, buffer: BufferIndex) -> Self {
+        Self { producer, messages: 0, extra_messages: 0, bytes: 0, buffer, last_stored: None }
     }
 
     #[inline]
@@ -147,7 +157,7 @@ impl Drop for CompletionGuard<'_> {
         if let (Some(sources), Some(last)) = (self.producer.publisher.sources.get(), self.last_stored) {
             sources.on_stored(self.messages, last);
         }
-        if let Some(limiter) = &self.producer.publisher.limiters.buffer {
+        if let Some(limiter) = self.producer.publisher.limiters.buffers.get(self.buffer) {
             limiter.release(self.bytes);
         }
         let publisher = &self.producer.publisher;

@@ -206,7 +206,7 @@ impl Publisher {
     }
 
     fn buffer_stall(&self, live: &[Arc<ProducerState>], now: Instant) -> Option<StallCause> {
-        let limiter = self.limiters.buffer.as_ref().filter(|limiter| limiter.has_paused(live))?;
+        let limiter = self.limiters.buffers.all().find(|limiter| limiter.has_paused(live))?;
 
         // The time is read last, because it is set before a producer is paused.
         let paused_at = self.registry.lock().stall_notes.as_ref()?.buffer_full_at?;

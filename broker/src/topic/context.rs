@@ -73,7 +73,7 @@ pub(crate) struct TopicContext {
     pub(crate) clock: Arc<dyn Clock>,
     /// `None` if the broker has no budget.
     pub(crate) memory: Option<Arc<Memory>>,
-    pub(crate) publish_buffers: PublishBuffers,
+    pub(crate) publish_buffers: Arc<PublishBuffers>,
     pub(crate) rate_limiter: Arc<RateLimiter>,
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(crate) clusters: Arc<Clusters>,

@@ -135,7 +135,7 @@ impl Topic {
         (dedup, transactions): (Option<Dedup>, Option<Transactions>),
     ) -> Self {
         let limiters = PublishLimiters {
-            buffer: context.publish_buffers.current(),
+            buffers: Arc::clone(&context.publish_buffers),
             topic_rate: OnceLock::new(),
             broker_rate: Arc::clone(&context.rate_limiter),
         };

@@ -195,12 +195,11 @@ fn the_cache_and_the_publish_buffer_are_resized() {
     delete(&server, "managedLedgerCacheSizeMB");
     assert_eq!(server.broker().ledger_factory().parts().cache.options().budget, 0);
 
-    // A thread reserves 1/1024 of its topic's limit in advance.
+    // A thread reserves 1/1024 of the limit in advance.
     assert!(usage().publishing < 1 << 20);
     set(&server, BUFFER, "1024");
-    Client::producer(&server, "later").publish(0, b"message");
-    assert!(usage().publishing >= 1 << 20);
     producer.publish(0, b"message");
+    assert!(usage().publishing >= 1 << 20);
 }
 
 #[test]

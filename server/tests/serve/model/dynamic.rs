@@ -7,13 +7,15 @@ use super::world::World;
 const ROUTE: &str = "brokers/configuration";
 const MAX_PARTITIONS: &str = "maxNumPartitionsPerPartitionedTopic";
 
-const SETTINGS: [(&str, [&str; 2]); 9] = [
+const SETTINGS: [(&str, [&str; 2]); 10] = [
     ("brokerPublisherThrottlingMaxMessageRate", ["0", "100000"]),
     ("maxPublishRatePerTopicInMessages", ["0", "100000"]),
     ("dispatchThrottlingRatePerTopicInMsg", ["0", "100000"]),
     ("dispatchThrottlingRatePerSubscriptionInMsg", ["0", "100000"]),
     ("dispatcherMaxReadBatchSize", ["2", "100"]),
     ("managedLedgerCacheSizeMB", ["0", "8"]),
+    // The only size that a cluster with the small budget accepts. Deleting it restores the configured one.
+    ("maxMessagePublishBufferSizeInMB", ["6", "6"]),
     ("loadBalancerSheddingEnabled", ["false", "true"]),
     ("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds", ["-1", "3600"]),
     (MAX_PARTITIONS, ["100", "200"]),
