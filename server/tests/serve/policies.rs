@@ -8,6 +8,7 @@ mod forms;
 mod inactive;
 mod inert;
 mod routes;
+mod spelling;
 mod tenancy;
 mod unset;
 

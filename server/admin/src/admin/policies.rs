@@ -13,7 +13,9 @@ use axum::response::{IntoResponse, Response};
 use folio_broker::TopicPolicies;
 use folio_service::catalog::Key;
 use folio_service::names::TopicName;
-use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, Unset, effect_on_non_persistent, table};
+use folio_service::policy::{
+    AnyPolicy, Rejection, Route, Shape, Spelling, Unset, effect_on_non_persistent, table,
+};
 use folio_service::service::Service;
 use serde_json::{Map, Value, json};
 
@@ -158,6 +160,15 @@ impl Target {
         Ok(applied)
     }
 
+    /// Returns `value` as it was set on the target, or else on its namespace. `own` has its [own](Self::own) policies.
+    fn as_set(&self, service: &Service, own: &TopicPolicies, policy: &dyn AnyPolicy, value: Value) -> Value {
+        let key = self.key();
+        let is_own =
+            policy.read(*own).is_some() || service.catalog.get::<Value>(&key, policy.row().name).is_some();
+        let owner = if is_own { key } else { Key::namespace(self.namespace()) };
+        Spelling::restore(&service.catalog, &owner, policy, value)
+    }
+
     fn non_persistent(&self) -> Option<&TopicName> {
         self.topic().filter(|name| !name.is_persistent)
     }
@@ -216,10 +227,11 @@ pub(super) fn keyed(key: &str, value: Option<Value>) -> Value {
     value.map_or_else(|| json!({}), |value| json!({ key: value }))
 }
 
-/// Returns the backlog quotas among `policies`, by their types.
-pub(super) fn quota_map(policies: &TopicPolicies) -> Value {
-    let mut quotas = keyed(SIZE_QUOTA, table::BACKLOG_QUOTA.read(*policies));
-    if let Some(quota) = table::BACKLOG_AGE_QUOTA.read(*policies) {
+/// Returns the backlog quotas among `policies`, by their types. `as_set` restores the [`Spelling`] of each.
+pub(super) fn quota_map(policies: &TopicPolicies, as_set: impl Fn(&dyn AnyPolicy, Value) -> Value) -> Value {
+    let read = |policy: &dyn AnyPolicy| Some(as_set(policy, policy.read(*policies)?));
+    let mut quotas = keyed(SIZE_QUOTA, read(&table::BACKLOG_QUOTA));
+    if let Some(quota) = read(&table::BACKLOG_AGE_QUOTA) {
         quotas[AGE_QUOTA] = quota;
     }
     quotas
@@ -294,14 +306,16 @@ impl Endpoint {
     async fn get(self, service: &Service, target: &Target, flags: &Flags) -> Result<Response, Failure> {
         let (Self { policy, route }, namespace, topic) = (self, target.namespace(), target.topic());
         let is_applied = flags.applied && (route.has_applied || !matches!(target, Target::Namespace(_)));
+        let own = target.own(service).await?;
+        let as_set = |policy: &dyn AnyPolicy, value| target.as_set(service, &own, policy, value);
         if policy.row().shape == Shape::ByQuotaType {
-            return Ok(Json(quota_map(&target.quotas(service, is_applied).await?)).into_response());
+            return Ok(Json(quota_map(&target.quotas(service, is_applied).await?, as_set)).into_response());
         }
 
         let value = match (policy.is_for_broker(), is_applied) {
             (_, false) if matches!(target, Target::Global(_)) => None,
             (true, true) => policy.read(target.applied(service).await?),
-            (true, false) => policy.read(target.own(service).await?),
+            (true, false) => policy.read(own),
             (false, true) => policy.applied(&service.policies, namespace, topic),
             (false, false) => {
                 let shown = |policy: &dyn AnyPolicy| {
@@ -312,7 +326,7 @@ impl Endpoint {
             }
         };
         Ok(match value.or_else(|| placeholder(service, (policy, route), namespace, topic)) {
-            Some(value) => Json(value).into_response(),
+            Some(value) => Json(as_set(policy, value)).into_response(),
             None if matches!(route.unset, Unset::NoContent) => StatusCode::NO_CONTENT.into_response(),
             None => StatusCode::OK.into_response(),
         })
@@ -383,6 +397,7 @@ impl Endpoint {
             check(&own.or(target.inherited(service))).map_err(|rejection| rejected(row.name, rejection))?;
         }
         let (key, is_set) = (target.key(), stored.is_some());
+        let spelling = stored.as_ref().and_then(|stored| Spelling::new(policy, value, stored));
         match (target, row.part) {
             (Target::Ledger(name), _) if row.is_stored_with_topic => {
                 service.topics.broker.set_policies(&name.stored(), own).await?;
@@ -398,6 +413,11 @@ impl Endpoint {
                 service.change(&key, row.name, Value::Null).await?;
             }
             (_, None) => service.change(&key, row.name, stored).await?,
+        }
+
+        let field = Spelling::field(policy);
+        if service.catalog.get(&key, &field) != spelling {
+            service.catalog.set(&key, &field, spelling).await?;
         }
         if is_set {
             warn_if_inert(key.name(), policy);

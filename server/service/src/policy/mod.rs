@@ -7,6 +7,7 @@ pub mod command;
 mod commands;
 mod forms;
 mod row;
+mod spelling;
 mod strategy;
 pub mod table;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use crate::names::TopicName;
 pub use self::forms::Rejection;
 pub(crate) use self::row::Policy;
 pub use self::row::{AnyPolicy, Route, Row, Shape, Unset};
+pub use self::spelling::Spelling;
 pub(crate) use self::strategy::Strategy;
 pub use self::strategy::UNDEFINED;
 

@@ -18,7 +18,9 @@ fn a_quota_on_the_size_may_carry_a_time() {
 
     for owner in [NAMESPACE, TOPIC, "namespaces/public/new"] {
         let quotas = get(&server, &format!("{owner}/backlogQuotaMap"));
-        assert_eq!(quotas["destination_storage"], quota(5, "producer_exception"));
+        let mut expected = quota(5, "producer_exception");
+        expected["limitTime"] = json!(60);
+        assert_eq!(quotas["destination_storage"], expected);
     }
 }
 

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use folio_service::catalog::{Key, Record};
 use folio_service::policy::table;
-use folio_service::policy::{self, AnyPolicy, Rejection, Shape, UNDEFINED};
+use folio_service::policy::{self, AnyPolicy, Rejection, Shape, Spelling, UNDEFINED};
 use folio_service::replication;
 use folio_service::service::Service;
 use folio_service::util::{lenient, unknown};
@@ -49,6 +49,7 @@ pub(super) fn of_namespace(service: &Service, namespace: &str) -> Value {
         "is_allow_auto_update_schema_with_replicator": true,
     });
     let for_broker = service.policies.of_record(&key);
+    let as_set = |policy: &dyn AnyPolicy, value| Spelling::restore(&service.catalog, &key, policy, value);
     for policy in table::all() {
         let row = policy.row();
         let Some(route) = row.namespace else { continue };
@@ -56,13 +57,14 @@ pub(super) fn of_namespace(service: &Service, namespace: &str) -> Value {
         // Pulsar shows this placeholder only on the policy's own route.
         let has_placeholder = row.name != table::admission::MAX_TOPICS.name();
         let value = own
+            .map(|value| as_set(policy, value))
             .or_else(|| placeholder(service, (policy, route), namespace, None).filter(|_| has_placeholder));
         let value = key_of(service, row.shape).map(|key| keyed(key, value.clone())).or(value);
         if let Some(value) = value {
             row.fields.iter().for_each(|field| document[field] = value.clone());
         }
     }
-    document[QUOTAS] = quota_map(&for_broker);
+    document[QUOTAS] = quota_map(&for_broker, as_set);
     document
 }
 
@@ -124,13 +126,18 @@ fn is_unset_number(field: &str, value: &Value) -> bool {
     }
 }
 
+fn set_policy(record: &mut Record, policy: &dyn AnyPolicy, request: &Value, stored: Value) {
+    record.set(&Spelling::field(policy), Spelling::new(policy, request, &stored));
+    record.set(policy.row().name, stored);
+}
+
 fn take_policies(service: &Service, fields: &mut Map<String, Value>) -> Result<Record, Failure> {
     let mut record = Record::default();
     if let Some(quota) = fields.get_mut(QUOTAS).and_then(|quotas| quotas.as_object_mut()?.remove(AGE_QUOTA))
         && let Some(stored) =
             table::BACKLOG_AGE_QUOTA.parse(&quota).map_err(|rejection| rejected(AGE_QUOTA, rejection))?
     {
-        record.set(table::BACKLOG_AGE_QUOTA.name(), stored);
+        set_policy(&mut record, &table::BACKLOG_AGE_QUOTA, &quota, stored);
     }
 
     for policy in table::all() {
@@ -143,7 +150,7 @@ fn take_policies(service: &Service, fields: &mut Map<String, Value>) -> Result<R
             let subject =
                 if row.shape == Shape::Name { format!("{field} {value}") } else { (*field).to_owned() };
             if let Some(stored) = policy.parse(&value).map_err(|rejection| rejected(&subject, rejection))? {
-                record.set(row.name, stored);
+                set_policy(&mut record, policy, &value, stored);
             }
         }
     }
