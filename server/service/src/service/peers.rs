@@ -7,6 +7,7 @@ mod departures;
 mod http;
 mod links;
 mod members;
+mod overdue;
 mod receive;
 pub mod relay;
 mod signature;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::departures::Departures;
 use self::links::Links;
+use self::overdue::Overdue;
 use self::relay::Relaying;
 use self::signature::Signatures;
 use super::Service;
@@ -139,6 +141,8 @@ pub struct Peers {
     links: Links,
     departures: Departures,
     relaying: Relaying,
+    overdue_listings: Overdue,
+    overdue_reports: Overdue,
     /// Held while this broker waits to remove a marker that may have been abandoned.
     pub(super) removing_marker: tokio::sync::Mutex<()>,
 }
@@ -149,8 +153,17 @@ fn stopping() -> Refusal {
 
 impl Peers {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
-        let (context, signatures, links, departures, relaying, removing_marker) = Default::default();
-        Self { topics, context, signatures, links, departures, relaying, removing_marker }
+        Self {
+            topics,
+            context: watch::Sender::default(),
+            signatures: Signatures::default(),
+            links: Links::default(),
+            departures: Departures::default(),
+            relaying: Relaying::default(),
+            overdue_listings: Overdue::default(),
+            overdue_reports: Overdue::default(),
+            removing_marker: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Makes the current runtime run the calls that `service` makes to other brokers.
@@ -255,7 +268,15 @@ impl Service {
                 return concurrently(topics.iter().map(|name| self.perform(name, &step)).collect()).await;
             }
             let topics = topics.to_vec();
-            self.peers.run(|service| async move { service.distribute(&topics, &step).await }).await
+            let values = self.peers.run(|service| async move {
+                let values = Box::pin(service.distribute(&topics, &step));
+                // A change is not dropped, because its caller would release the lock while steps are in flight.
+                match step {
+                    Step::Report(_) | Step::LedgerInfo => service.peers.overdue_reports.limit(values).await,
+                    _ => values.await,
+                }
+            });
+            values.await
         })
     }
 
@@ -343,8 +364,15 @@ impl Service {
             let replies = self.peers.run(|service| async move {
                 let brokers = service.member.other_brokers().await?;
                 let call = Call::Task(task);
-                concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect())
-                    .await
+                let replies =
+                    concurrently(brokers.iter().map(|urls| service.peers.call_member(urls, &call)).collect());
+                if !matches!(call, Call::Task(Task::ListNonPersistent(_))) {
+                    return replies.await;
+                }
+
+                // This listing needs the broker that the overdue ones are waiting for.
+                service.peers.overdue_listings.check()?;
+                service.peers.overdue_listings.limit(replies).await
             });
             Ok(replies.await?.into_iter().flatten().collect())
         })

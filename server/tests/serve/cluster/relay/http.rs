@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 
 use folio_admin::admin::test_util::{Example, examples};
+use folio_test_support::wait_until;
 use serde_json::json;
 
 use super::{ENTRY, OWNER, pair, relaying, settled};
@@ -81,6 +82,34 @@ fn requests_for_a_silent_owner_have_their_own_limit() {
     assert_eq!(http(entry, "GET", "clusters", "").0, 200);
     let refused = Request::new("PUT", &path).send(entry.http_address());
     assert!(refused.status == 503 && refused.body.contains("already forwarding 64"), "{refused:?}");
+}
+
+#[test]
+fn reads_that_wait_for_a_silent_broker_leave_permits_for_other_requests() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = format!("internal:http://{}", silent.local_addr().unwrap());
+    let mut brokers = Brokers::start_with(1, relaying);
+    change(brokers.server(ENTRY), "PUT", "persistent/public/default/wide/partitions", "16");
+    brokers.add_with(|builder| builder.set("advertisedListeners", &listener).unwrap());
+    let brokers = settled(brokers);
+    let entry = brokers.server(ENTRY);
+
+    let mut waiting = Vec::new();
+    for path in
+        ["non-persistent/public/default", "persistent/public/default/wide/partitioned-stats"].repeat(32)
+    {
+        let mut client = Client::open(entry.http_address());
+        client.write(&Request::new("GET", &format!("/admin/v2/{path}")).encode());
+        client.0.set_nonblocking(true).unwrap();
+        waiting.push(client);
+    }
+    wait_until("half of the requests are answered", || {
+        waiting.iter().filter(|client| client.0.peek(&mut [0]).is_ok()).count() == 32
+    });
+
+    assert_eq!(http(entry, "GET", "clusters", "").0, 200);
+    let (status, body) = http(entry, "GET", "non-persistent/public/default", "");
+    assert!(status == 503 && body.contains("waiting for a broker"), "{status} {body}");
 }
 
 #[test]
