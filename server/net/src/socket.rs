@@ -223,8 +223,8 @@ impl Driver {
         loop {
             let bytes = self.read(context)?;
             let has_events = self.connection.handle_events(mailbox_waker);
-            if self.connection.is_relayed() {
-                // The socket's address is the relay's, which has counted the client under its own.
+            if self.connection.is_from_broker() {
+                // The socket's address is that of the broker which has admitted the client.
                 self.admitted.release_address();
             }
             let has_written = self.write(context)?;

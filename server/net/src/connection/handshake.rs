@@ -14,6 +14,7 @@ use folio_wire::protocol::{Command, PROTOCOL_VERSION, command};
 use tokio::task::JoinSet;
 
 use super::mailbox::Event;
+use super::relayed::{RELAY_METHOD, Route};
 use super::{Client, Connection, NO_REQUEST, Phase, Violation};
 
 const SERVER_VERSION: &str = concat!("Folio ", env!("CARGO_PKG_VERSION"));
@@ -201,8 +202,9 @@ impl Connection {
         let can_refresh = connect.features.is_some_and(|features| features.auth_refresh());
         let on_expiry = if can_refresh { OnExpiry::Challenge } else { OnExpiry::Close };
         self.credentials = Credentials::new(principal, on_expiry);
+        let server_version = self.challenge_link(SERVER_VERSION);
         self.output.push(&Command::Connected(message!(command::Connected {
-            server_version: SERVER_VERSION.to_owned(),
+            server_version,
             protocol_version: Some(connect.protocol_version().min(PROTOCOL_VERSION)),
             max_message_size: self.service.limits.max_message_bytes.try_into().ok(),
             features: Some(super::producers::features()),
@@ -264,6 +266,9 @@ impl Connection {
     pub(super) fn on_auth_response(&mut self, response: &command::AuthResponse) {
         let security = &self.service.security;
         let method = response.response.as_ref().map(command::AuthData::method).unwrap_or_default();
+        if method == RELAY_METHOD && matches!(self.route, Route::Challenged) {
+            return self.verify_relay(response.clone());
+        }
         if security.is_authenticating() && !["", TOKEN_METHOD].contains(&method) {
             return self.reject_client(failed("only a token can be refreshed"));
         }

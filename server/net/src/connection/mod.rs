@@ -61,7 +61,7 @@ use self::watch::WatcherSlot;
 
 pub(crate) use self::handshake::WEBSOCKET_VERSION;
 pub(crate) use self::mailbox::Mailbox;
-pub(crate) use self::relayed::{Handover, RELAY_METHOD};
+pub(crate) use self::relayed::{CHALLENGE_MARK, Handover, RELAY_METHOD};
 
 /// The maximum size of a command, without its payload.
 const MAX_COMMAND_BYTES: usize = 1 << 20;

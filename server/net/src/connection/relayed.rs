@@ -10,6 +10,10 @@
 //! | Relay | `AUTH_RESPONSE` | The client's introduction, a line feed, and the client's `CONNECT` |
 //!
 //! The second broker then handles that `CONNECT` as if the client had connected to it, but never relays it again.
+//!
+//! The link of another broker's WebSocket session connects like a client. If `brokerMaxConnectionsPerIp` is set, the
+//! version in its `CONNECTED` ends with a challenge, and an introduction in response exempts it. Earlier releases
+//! neither send nor notice that challenge.
 
 use std::sync::Arc;
 
@@ -23,16 +27,18 @@ use prost::Message as _;
 use tokio::task::JoinSet;
 
 use super::mailbox::Event;
-use super::{Client, Connection, Phase, Violation};
+use super::{Client, Connection, Phase, Violation, WEBSOCKET_VERSION};
 
 pub(crate) const RELAY_METHOD: &str = "folio-relay";
+/// Precedes the challenge in the server's version.
+pub(crate) const CHALLENGE_MARK: &str = "; challenge ";
 
 /// How the client has reached this broker.
 pub(super) enum Route {
     Direct,
     /// The client has asked for another broker.
     Onward(Box<(Origin, Principal, command::Connect)>),
-    /// The sender claims to be a relay, and has been sent the challenge.
+    /// The sender claims to be a relay or a link, and has been sent the challenge.
     Challenged,
     /// Dropping the set aborts the task that verifies the introduction.
     Verifying {
@@ -40,6 +46,8 @@ pub(super) enum Route {
     },
     /// Another broker relays the client.
     Relayed,
+    /// The client is a WebSocket session of another broker.
+    Link,
 }
 
 /// An authenticated client that has asked for another broker.
@@ -92,7 +100,19 @@ impl Connection {
             .push(&Command::AuthChallenge(message!(command::AuthChallenge { challenge: Some(challenge) })));
     }
 
-    fn verify_relay(&mut self, response: command::AuthResponse) {
+    /// Appends a challenge to the server's `version` if the client may be a link that counts against its address.
+    pub(super) fn challenge_link(&mut self, version: &str) -> String {
+        let is_counted = self.service.settings.max_connections_per_address.is_some()
+            && matches!(self.route, Route::Direct);
+        if !is_counted || self.client.version != WEBSOCKET_VERSION || self.service.member.is_single() {
+            return version.to_owned();
+        }
+
+        self.route = Route::Challenged;
+        format!("{version}{CHALLENGE_MARK}{}", serde_json::json!(self.service.peers.challenge()))
+    }
+
+    pub(super) fn verify_relay(&mut self, response: command::AuthResponse) {
         let data = response.response.and_then(|response| response.data).unwrap_or_default();
         let service = Arc::clone(&self.service);
         let mailbox = Arc::clone(&self.mailbox);
@@ -104,6 +124,8 @@ impl Connection {
 
     pub(super) fn on_introduced(&mut self, introduced: Introduced) {
         if self.phase != Phase::Handshake {
+            // A link has been accepted with its client's credentials, so without proof it remains a client.
+            self.route = if introduced.is_ok() { Route::Link } else { Route::Direct };
             return;
         }
 
@@ -159,6 +181,11 @@ impl Connection {
             input,
             principal: std::mem::take(principal),
         })
+    }
+
+    /// Returns `true` if the other end has proved that it is a broker of this cluster.
+    pub(crate) fn is_from_broker(&self) -> bool {
+        matches!(self.route, Route::Relayed | Route::Link)
     }
 
     /// Returns `true` if another broker relays the client to this one.

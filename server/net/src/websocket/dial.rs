@@ -5,15 +5,17 @@ use std::time::Duration;
 use folio_service::cluster::Urls;
 use folio_service::refusal::Refusal;
 use folio_service::security::Login;
+use folio_service::service::peers::relay::Origin;
 use folio_service::transport::{Client, Stream};
+use folio_wire::message;
 use folio_wire::protocol::Command;
-use folio_wire::protocol::command::Connect;
+use folio_wire::protocol::command::{AuthData, AuthResponse, Connect};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::link::{Link, connection_lost, refusal_from_wire};
 use super::{Caller, Credentials};
-use crate::connection::WEBSOCKET_VERSION;
+use crate::connection::{CHALLENGE_MARK, RELAY_METHOD, WEBSOCKET_VERSION};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,7 +38,8 @@ pub(super) fn choose_url(caller: &Caller, owner: Urls) -> Result<String, Refusal
 pub(super) async fn local(caller: &Caller) -> Result<Link, Refusal> {
     let client = Client::new(caller.client.address, caller.client.server_address, caller.client.has_tls);
     let pipe = caller.gateway.entrance.connect(client, caller.principal.clone()).await?;
-    handshake(Box::new(pipe), Connect::new(WEBSOCKET_VERSION, None)).await
+    let (link, _) = handshake(Box::new(pipe), Connect::new(WEBSOCKET_VERSION, None)).await?;
+    Ok(link)
 }
 
 /// Connects to the broker at `url`.
@@ -48,13 +51,13 @@ pub(super) async fn remote(caller: &Caller, url: &str) -> Result<Link, Refusal> 
         let socket = TcpStream::connect(authority).await.map_err(connection_lost)?;
         socket.set_nodelay(true).map_err(connection_lost)?;
         if scheme != "pulsar+ssl" {
-            return handshake(Box::new(socket), connect).await;
+            return introduce(caller, Box::new(socket), connect).await;
         }
 
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
         let tls = login.tls(&caller.service().live.current().security, None).map_err(Refusal::permanent)?;
         let stream = tls.connect(host, socket).await.map_err(connection_lost)?;
-        handshake(stream, connect).await
+        introduce(caller, stream, connect).await
     };
 
     let connected =
@@ -91,12 +94,26 @@ fn identify(caller: &Caller) -> Result<(Login, Connect), String> {
     Ok((Login::for_peers(security)?, connect))
 }
 
-async fn handshake(stream: Stream, connect: Connect) -> Result<Link, Refusal> {
+/// Completes the handshake with another broker, and proves that this is a broker if that one asks.
+async fn introduce(caller: &Caller, stream: Stream, connect: Connect) -> Result<Link, Refusal> {
+    let (mut link, version) = handshake(stream, connect).await?;
+    let Some((_, challenge)) = version.split_once(CHALLENGE_MARK) else { return Ok(link) };
+
+    let origin = Origin::new(&caller.client, None);
+    let introduction = caller.service().peers.introduce(challenge.as_bytes(), &origin, &[]).await?;
+    let proof =
+        message!(AuthData { method: Some(RELAY_METHOD.to_owned()), data: Some(introduction.into_bytes()) });
+    link.send(&Command::AuthResponse(message!(AuthResponse { response: Some(proof) })), &[]);
+    Ok(link)
+}
+
+/// Returns the link, and the version of its broker.
+async fn handshake(stream: Stream, connect: Connect) -> Result<(Link, String), Refusal> {
     let mut link = Link::new(stream);
     link.send(&Command::Connect(connect), &[]);
 
     match link.next().await? {
-        Command::Connected(_) => Ok(link),
+        Command::Connected(connected) => Ok((link, connected.server_version)),
         Command::Error(error) => Err(refusal_from_wire(error.error, error.message)),
         other => Err(connection_lost(format_args!("unexpected command of type {}", other.kind()))),
     }

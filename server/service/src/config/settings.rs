@@ -103,7 +103,7 @@ pub struct Settings {
     pub(crate) is_cluster: bool,
     pub limits: Limits,
     /// `brokerMaxConnectionsPerIp`
-    pub(crate) max_connections_per_address: Option<usize>,
+    pub max_connections_per_address: Option<usize>,
     /// `maxNumPartitionsPerPartitionedTopic`. 0 means no limit.
     pub(crate) max_partitions: u64,
     /// `memoryBudgetMB`, in bytes. A server that starts without one chooses it.

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use folio_test_support::wait_until;
+use folio_wire::message;
+use folio_wire::protocol::{Command, command};
 use serde_json::json;
 
 use super::{CONSUMER, PRODUCER, READER, TOPIC, open, post};
-use crate::client::change;
+use crate::client::{Client, change, frame};
 use crate::cluster::Brokers;
 
 #[test]
@@ -26,6 +29,38 @@ fn any_broker_serves_all_partitions() {
         let received: BTreeSet<u32> = (0..32).map(|_| session.take().parse().unwrap()).collect();
         assert_eq!(received, (0..32).collect());
     }
+}
+
+#[test]
+fn links_do_not_count_against_the_address_of_their_broker() {
+    let mut brokers = Brokers::start(1);
+    let owner = brokers.add_with(|builder| builder.set("brokerMaxConnectionsPerIp", "2").unwrap());
+    let mut topics = (0..).map(|number| format!("topic-{number}"));
+    let mut topic = String::new();
+    wait_until("a topic is on the second broker", || {
+        topic = topics.next().unwrap();
+        brokers.lookup(0, &topic) == Some(owner)
+    });
+
+    let mut sessions = [(); 4].map(|()| open(brokers.server(0), &PRODUCER.replace("orders", &topic)));
+    for session in &mut sessions {
+        session.publish("message");
+    }
+}
+
+#[test]
+fn a_client_that_only_claims_to_be_a_link_counts_against_its_address() {
+    let brokers = Brokers::start_with(1, |builder| builder.set("brokerMaxConnectionsPerIp", "1").unwrap());
+    let address = brokers.server(0).address();
+    let mut client = Client::open(address);
+    client.request(&Command::Connect(command::Connect::new("Folio-WebSocket", None)));
+
+    let response = Some(message!(command::AuthData { method: Some("folio-relay".to_owned()) }));
+    client.write(&frame(&Command::AuthResponse(message!(command::AuthResponse { response })), &[]));
+    client.assert_open();
+
+    let refusal = Client::open(address).response();
+    assert!(matches!(&refusal, Command::Error(it) if it.message.contains("PerIp")), "{refusal:?}");
 }
 
 #[test]
