@@ -1,6 +1,11 @@
 //! Transactions that publish more than the backlog quota.
 
+use std::time::Duration;
+
 use folio::Server;
+use folio_broker::ledger::{CursorOptions, Properties, ask};
+use folio_broker::{BacklogQuotaPolicy, TopicPolicies, wait};
+use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
 use serde_json::json;
 
@@ -101,4 +106,46 @@ fn withheld_messages_do_not_count_towards_the_age_quota() {
         consumer.flow(2);
         assert_eq!([(); 2].map(|()| consumer.message().1), [0, 1], "{policy}");
     }
+}
+
+#[test]
+fn the_stored_form_of_the_age_quota_is_stable() {
+    let server = server();
+    let broker = server.broker();
+    let topic = wait(broker.create_topic("orders")).unwrap();
+
+    for (action, text) in [
+        (BacklogQuotaPolicy::HoldProducers, "age_quota=2000,hold"),
+        (BacklogQuotaPolicy::RefuseProducers, "age_quota=2000,refuse"),
+        (BacklogQuotaPolicy::DropOldest, "age_quota=2000,drop"),
+    ] {
+        let policies = TopicPolicies::new().backlog_age_quota(Duration::from_secs(2), action);
+        wait(broker.set_policies("orders", policies)).unwrap();
+        assert_eq!(topic.ledger().properties()["folio.policies"], text);
+    }
+}
+
+#[test]
+fn a_stored_age_quota_evicts_up_to_the_first_recent_stored_release() {
+    let server = server();
+    change(&server, "PUT", &format!("{TOPIC}/subscription/sub"), "");
+    let mut client = Client::producer(&server, "orders");
+    let ids = [0, 1, 2, 3, 4].map(|sequence_id| client.publish(sequence_id, b"from 1970"));
+
+    // Entry 1 was released in 1970, and entry 3 in 2100.
+    let releases = format!("1000,{},1 4102444799000,0,2", ids[0].ledger);
+    let stored = [("folio.kind", "transactions"), ("writers", ""), ("releases", &releases)];
+    let properties = Properties::from(stored.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let options = CursorOptions { properties, ..CursorOptions::default() };
+
+    let topic = wait(server.broker().existing_topic("orders")).unwrap();
+    let ledger = topic.ledger();
+    wait(ask(|done| ledger.open_cursor("folio.transactions.main", options, || (), done))).unwrap();
+    wait(ask(|done| ledger.set_property("folio.policies", "age_quota=2000,drop", done))).unwrap();
+    change(&server, "PUT", &format!("{TOPIC}/unload"), "");
+
+    let topic = wait(server.broker().existing_topic("orders")).unwrap();
+    let backlog = || topic.ledger().cursors().iter().find(|cursor| cursor.name == "sub").unwrap().backlog;
+    wait_until("messages are evicted", || backlog() < 5);
+    assert_eq!(backlog(), 2);
 }
