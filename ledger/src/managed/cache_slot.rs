@@ -18,6 +18,8 @@ struct State {
     cache: Option<SharedCache>,
     /// The entries that the released caches have read from the store.
     earlier_storage_entries: u64,
+    /// The entries that the released caches have served themselves.
+    earlier_entries_hit: u64,
     /// The activity that the last call to `is_idle` was given.
     last_activity: Option<u64>,
     /// Whether the cache is never released.
@@ -69,6 +71,14 @@ impl CacheSlot {
         state.earlier_storage_entries + current
     }
 
+    /// Returns the number of entries that were read from the cache. It never decreases.
+    pub(crate) fn entries_hit(&self) -> u64 {
+        let Some(inner) = self.0.get() else { return 0 };
+        let state = inner.state.lock();
+        let current = state.cache.as_ref().map_or(0, |cache| cache.snapshot().entries_hit);
+        state.earlier_entries_hit + current
+    }
+
     /// Returns `true` if there is a cache to release, and the previous call had the same `activity`.
     pub(crate) fn is_idle(&self, activity: u64) -> bool {
         let Some(inner) = self.0.get() else { return false };
@@ -82,7 +92,9 @@ impl CacheSlot {
         let mut state = self.0.get()?.state.lock();
         let is_pinned = state.is_pinned;
         let cache = state.cache.take_if(|cache| !is_pinned && cache.range_cache().is_empty())?;
-        state.earlier_storage_entries += cache.snapshot().storage_entries;
+        let counts = cache.snapshot();
+        state.earlier_storage_entries += counts.storage_entries;
+        state.earlier_entries_hit += counts.entries_hit;
         Some(cache)
     }
 }

@@ -330,6 +330,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
         self.core.cache_slot.storage_entries()
     }
 
+    /// Returns the number of entries read from the cache since the open.
+    pub fn entries_read_from_cache(&self) -> u64 {
+        self.core.cache_slot.entries_hit()
+    }
+
     /// Returns the sizes and latencies of the appends since the managed ledger was opened, if it had any.
     pub fn append_statistics(&self) -> Option<AppendStatistics> {
         self.core.appends.lock().as_deref().copied()

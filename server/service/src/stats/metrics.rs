@@ -57,6 +57,8 @@ const SERVER: &[Definition<ServerSnapshot>] = &[
     ("pulsar_ml_cache_used_size", "Bytes in the entry cache.", |s| float(s.resources.cache_bytes)),
     ("pulsar_ml_cache_evictions", "Entries evicted from a full cache in the last minute.",
         |s| float(s.resources.cache_evictions)),
+    ("pulsar_ml_cache_hits_rate", "Entries read from the cache per second.",
+        |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.cache_hit_rate))),
     ("pulsar_ml_cache_misses_rate", "Entries read from the store per second.",
         |s| sum(s, |t| t.storage.as_ref().map_or(0.0, |a| a.read_rate))),
     ("folio_stored_topics_omitted", "Closed topics that count only in the sums.", |s| float(s.omitted.topics)),

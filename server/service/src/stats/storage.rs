@@ -14,6 +14,7 @@ pub(super) struct StorageCounts {
     pub(super) written_bytes: u64,
     /// The entries that were read from the store, and not from the cache.
     pub(super) read: u64,
+    cache_hits: u64,
 }
 
 impl StorageCounts {
@@ -23,6 +24,7 @@ impl StorageCounts {
             appends: ledger.append_statistics().unwrap_or_default(),
             written_bytes: ledger.statistics().appended_bytes,
             read: ledger.entries_read_from_store(),
+            cache_hits: ledger.entries_read_from_cache(),
         }
     }
 
@@ -40,6 +42,7 @@ impl StorageCounts {
         Self {
             written_bytes: self.written_bytes - earlier.written_bytes,
             read: self.read - earlier.read,
+            cache_hits: self.cache_hits - earlier.cache_hits,
             ..self
         }
     }
@@ -52,6 +55,7 @@ pub(super) struct StorageActivity {
     /// Entries per second.
     pub(super) write_rate: f64,
     pub(super) read_rate: f64,
+    pub(super) cache_hit_rate: f64,
 }
 
 /// Derives the activity of one instance of a topic from its counters.
@@ -67,9 +71,9 @@ impl StorageTally {
     pub(super) fn end_period(&mut self, totals: &StorageCounts, elapsed: Duration) {
         self.last_period = (*totals != self.at_start).then(|| {
             let counts = totals.since(&self.at_start);
-            let [write_rate, read_rate] =
-                [counts.written(), counts.read].map(|entries| float(entries) / elapsed.as_secs_f64());
-            Box::new(StorageActivity { counts, write_rate, read_rate })
+            let [write_rate, read_rate, cache_hit_rate] = [counts.written(), counts.read, counts.cache_hits]
+                .map(|entries| float(entries) / elapsed.as_secs_f64());
+            Box::new(StorageActivity { counts, write_rate, read_rate, cache_hit_rate })
         });
         self.at_start = *totals;
     }

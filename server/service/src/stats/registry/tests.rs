@@ -94,15 +94,15 @@ fn the_read_rate_counts_only_entries_that_were_not_cached() {
         wait_until("all is delivered", || receiving.handle.statistics().delivered == 8);
         stats.update_storage(&broker, Duration::from_secs(2));
         let snapshot = TopicSnapshot::open(&stats, TopicName::parse("orders").unwrap(), &topic);
-        snapshot.storage.map(|activity| (activity.write_rate, activity.read_rate))
+        snapshot.storage.map(|activity| (activity.write_rate, activity.read_rate, activity.cache_hit_rate))
     };
     let first = consumer(&stats, &topic, "first");
     for _ in 0..8 {
         wait(sending.message("message").send()).unwrap();
     }
-    assert_eq!(read_rate(&first), Some((4.0, 0.0)));
+    assert_eq!(read_rate(&first), Some((4.0, 0.0, 4.0)));
     let _removed = topic.ledger().cache().clear();
-    assert_eq!(read_rate(&consumer(&stats, &topic, "second")), Some((0.0, 4.0)));
+    assert_eq!(read_rate(&consumer(&stats, &topic, "second")), Some((0.0, 4.0, 0.0)));
 }
 
 #[test]
