@@ -40,6 +40,11 @@ pub fn names() -> Vec<&'static str> {
     settings().map(|setting| setting.name).collect()
 }
 
+/// Returns `true` if topics inherit the setting `name` as a rate.
+pub(crate) fn is_default_rate(name: &str) -> bool {
+    table::find(name).is_some_and(|setting| setting.is_default_rate)
+}
+
 /// Returns the dynamic setting `name`. `verb` is what the request would have done to it.
 fn find(name: &str, verb: &str) -> Result<&'static Setting, Refusal> {
     let cause = match table::find(name) {

@@ -13,6 +13,8 @@ pub(super) struct Setting {
     reset: Option<&'static str>,
     /// Whether the admin API can change it.
     pub(super) is_dynamic: bool,
+    /// Whether topics inherit it as a rate, so that a change must visit each open topic.
+    pub(super) is_default_rate: bool,
     pub(super) check_change: CheckChange,
 }
 
@@ -35,6 +37,7 @@ impl Setting {
             place: Place::Field { store, show },
             reset: None,
             is_dynamic: false,
+            is_default_rate: false,
             check_change: |_, _| Ok(()),
         }
     }
@@ -47,6 +50,7 @@ impl Setting {
             place: Place::DefaultOf(policy),
             reset,
             is_dynamic: policy.row().is_setting_dynamic,
+            is_default_rate: false,
             check_change: |_, _| Ok(()),
         })
     }
@@ -58,6 +62,11 @@ impl Setting {
 
     pub(super) const fn dynamic(self) -> Self {
         Self { is_dynamic: true, ..self }
+    }
+
+    /// Makes the setting dynamic, as a rate that topics inherit.
+    pub(super) const fn dynamic_default_rate(self) -> Self {
+        Self { is_default_rate: true, ..self.dynamic() }
     }
 
     /// Makes the setting dynamic, for the values that pass `check_change`.

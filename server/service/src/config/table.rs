@@ -242,17 +242,17 @@ const GENERAL: &[Setting] = &[
     .default_if(""),
     field!("transactionMaxTimeoutSeconds", SECONDS.min(1), transactions.max_timeout),
     policy!("maxPublishRatePerTopicInMessages", Rate, publish_rate or NO_PUBLISH_RATE, messages)
-        .dynamic(),
+        .dynamic_default_rate(),
     policy!("maxPublishRatePerTopicInBytes", Rate, publish_rate or NO_PUBLISH_RATE, bytes)
-        .dynamic(),
+        .dynamic_default_rate(),
     policy!("dispatchThrottlingRatePerTopicInMsg", Rate, dispatch_rate or NO_RATE, messages)
-        .dynamic(),
+        .dynamic_default_rate(),
     policy!("dispatchThrottlingRatePerTopicInByte", Rate, dispatch_rate or NO_RATE, bytes)
-        .dynamic(),
+        .dynamic_default_rate(),
     policy!("dispatchThrottlingRatePerSubscriptionInMsg", Rate, subscription_dispatch_rate or NO_RATE, messages)
-        .dynamic(),
+        .dynamic_default_rate(),
     policy!("dispatchThrottlingRatePerSubscriptionInByte", Rate, subscription_dispatch_rate or NO_RATE, bytes)
-        .dynamic(),
+        .dynamic_default_rate(),
     setting!(
         "dispatchThrottlingRatePerReplicatorInMsg",
         Rate,
@@ -277,7 +277,7 @@ const GENERAL: &[Setting] = &[
                 rate.get_or_insert(NO_RATE).is_relative = is_relative;
             }
         }
-    ).dynamic(),
+    ).dynamic_default_rate(),
     field!("managedLedgerCacheSizeMB", MEBIBYTES.max(1 << 20), cache_bytes).default_if("").dynamic(),
     field!("managedLedgerMaxEntriesPerLedger", COUNT.min(1), broker.topic.ledger.max_entries_per_ledger),
     field!("managedLedgerMaxSizePerLedgerMbytes", MEBIBYTES.min(1), broker.topic.ledger.max_bytes_per_ledger),

@@ -49,11 +49,7 @@ impl Effect {
         match key.kind() {
             Kind::Server if *key == release_record() => Some(Self::Release),
             Kind::Server if *key != dynamic::record() => None,
-            Kind::Server
-                if field.starts_with("maxPublishRate") || field.starts_with("dispatchThrottlingRate") =>
-            {
-                Some(Self::DefaultRates)
-            }
+            Kind::Server if dynamic::is_default_rate(field) => Some(Self::DefaultRates),
             Kind::Server => Some(Self::Settings),
             Kind::Cluster => Some(Self::Cluster(key.name().to_owned())),
             _ if field == replication::CLUSTERS => Some(Self::Replication(key.clone())),
