@@ -14,6 +14,7 @@
 
 pub mod accept;
 pub mod connection;
+mod linger;
 mod pipe;
 mod relay;
 mod socket;

@@ -25,7 +25,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::{Connection, Handover, NO_REQUEST, RELAY_METHOD};
-use crate::socket::linger;
+use crate::linger::linger;
 
 const RELAY_VERSION: &str = concat!("Folio relay ", env!("CARGO_PKG_VERSION"));
 /// How long the other broker has for its last receipts, once its input has ended.

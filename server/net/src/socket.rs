@@ -15,13 +15,14 @@ use folio_service::limits::{SMALL_FRAME_BYTES, Share};
 use folio_service::memory::{Admitted, Buffers, Claim, Claimant};
 use folio_service::transport::Stream;
 use futures_util::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep};
 
 use self::lend::{Flush, Lender, Reclaimed};
 use crate::connection::{Connection, Violation};
+use crate::linger::linger;
 use crate::relay;
 
 /// The number of reads after which a connection yields to the others.
@@ -185,15 +186,6 @@ async fn close(mut driver: Box<Driver>, reason: End) {
     if matches!(reason, End::Drained) {
         linger(&mut driver.stream).await;
     }
-}
-
-/// Ends the output, and briefly discards input. Closing a socket with unread input can discard the last receipts.
-pub(crate) async fn linger(stream: &mut Stream) {
-    let discarding = async {
-        stream.shutdown().await?;
-        tokio::io::copy(stream, &mut tokio::io::sink()).await
-    };
-    let _closed = timeout(STALL_TIMEOUT, discarding).await;
 }
 
 impl Flush for Box<Driver> {

@@ -13,7 +13,7 @@ const LEDGER: &str = "position done encoding tail task wait < storage < error st
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \
                        < lib";
-const NET: &str = "connection pipe < socket+relay < accept < websocket < lib";
+const NET: &str = "connection linger pipe < relay < socket < accept < websocket < lib";
 const ADMIN: &str = "admin cli < lib";
 const SERVER: &str = "server+builder < repair < lib";
 const CLUSTER: &str = "kv objects < error < census threads options < etcd s3 identity metadata < log \
