@@ -47,7 +47,8 @@ async fn lookup_is_repeated_while_it_names_a_dead_broker() {
 
 #[tokio::test]
 async fn proxied_lookup_connects_to_the_service_url_again() {
-    let (proxy, broker) = (Mock::bind().await, Mock::bind().await);
+    let proxy = Mock::bind().await;
+    let broker = Mock::bind().await;
     let (producer, ()) = join!(proxy.client().producer("tenant/space/orders").create(), async {
         let (mut peer, _) = proxy.accept().await;
         peer.answer_lookup(LookupOutcome::Connect, &broker.url(), true).await;
@@ -60,7 +61,8 @@ async fn proxied_lookup_connects_to_the_service_url_again() {
 
 #[tokio::test]
 async fn lookup_is_repeated_while_the_proxy_cannot_reach_the_broker() {
-    let (proxy, broker) = (Mock::bind().await, Mock::bind().await);
+    let proxy = Mock::bind().await;
+    let broker = Mock::bind().await;
     let (producer, ()) = join!(proxy.client().producer("orders").create(), async {
         proxy.accept().await.0.answer_lookup(LookupOutcome::Connect, &broker.url(), true).await;
         let error = message!(command::Error { error: ErrorCode::ServiceNotReady.into() });

@@ -240,7 +240,8 @@ impl Parsed {
         budget: &mut Budget,
     ) -> Result<(), String> {
         if self.kind != old.kind {
-            let (old, new) = (&old.kind, &self.kind);
+            let old = &old.kind;
+            let new = &self.kind;
             return Err(format!(
                 "the type is {new}, but was {old} (Incompatible schema: exists schema type {old}, new schema type \
                  {new})"

@@ -88,7 +88,8 @@ async fn report_open(
     }
 
     let read = {
-        let (stats, topic) = (Arc::clone(&stats), topic.clone());
+        let stats = Arc::clone(&stats);
+        let topic = topic.clone();
         let with_properties = matches!(report, Report::Stats(_));
         move || add_subscription(TopicSnapshot::read(&stats, name, &topic, with_properties, &keys), &topic)
     };

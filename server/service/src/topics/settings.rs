@@ -46,7 +46,8 @@ pub(super) fn changed_rates(configured: &Settings, current: &Settings) -> TopicP
         if current == configured { None } else { current }
     }
 
-    let (configured, current) = (&configured.policies, &current.policies);
+    let configured = &configured.policies;
+    let current = &current.policies;
     let mut rates = TopicPolicies::new();
     rates.publish_rate = if_changed(configured.publish_rate, current.publish_rate);
     rates.dispatch_rate = if_changed(configured.dispatch_rate, current.dispatch_rate);
@@ -91,7 +92,8 @@ impl Topics {
     /// Returns the policies of a topic that neither has nor inherits any. All of them are set.
     pub fn default_policies(&self) -> TopicPolicies {
         // The broker's options include `settings.policies`, except for those that dispatchers enforce.
-        let (options, configured) = (self.broker.options().topic, self.live.current().policies);
+        let options = self.broker.options().topic;
+        let configured = self.live.current().policies;
         let of_settings = TopicPolicies::new()
             .max_unacked_per_consumer(unacked_limit(self.settings.subscription.max_unacked_per_consumer))
             .max_unacked_per_subscription(unacked_limit(self.settings.subscription.max_unacked))

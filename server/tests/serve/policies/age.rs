@@ -124,7 +124,8 @@ fn each_type_is_stored_and_inherited_on_its_own() {
             "message_age": age_quota(seconds, HOLD),
         })
     };
-    let (namespace, topic) = ("namespaces/public/shop", "persistent/public/shop/orders");
+    let namespace = "namespaces/public/shop";
+    let topic = "persistent/public/shop/orders";
 
     let server = start();
     change(&server, "PUT", namespace, &json!({ "backlog_quota_map": both(200, 20) }).to_string());

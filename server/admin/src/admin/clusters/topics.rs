@@ -46,7 +46,8 @@ async fn get(
     Path(path): Path<TopicPath>,
     Query(flags): Query<Flags>,
 ) -> Result<Response, Failure> {
-    let (name, replication) = (resolve(&admin, &path).await?, &admin.service.replication);
+    let name = resolve(&admin, &path).await?;
+    let replication = &admin.service.replication;
     let clusters = match (flags.applied, flags.is_global) {
         (true, _) if !name.is_persistent => Some(vec![admin.service.settings.cluster.clone()]),
         (true, true) => Some(replication.clusters_of(&name.namespace)),
@@ -72,7 +73,8 @@ async fn set(
 
     let clusters = parse_body::<Option<BTreeSet<String>>>(&body, "an array of cluster names")?;
     let (clusters, service) = (Vec::from_iter(clusters.unwrap_or_default()), &admin.service);
-    let (name, local) = (resolve(&admin, &path).await?, &service.settings.cluster);
+    let name = resolve(&admin, &path).await?;
+    let local = &service.settings.cluster;
     if !clusters.contains(local) {
         return Err(precondition(format!(
             "the replication clusters must include the local cluster, {local:?}"
