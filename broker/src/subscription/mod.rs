@@ -3,6 +3,7 @@
 mod admin;
 mod batches;
 mod compacted;
+mod entries;
 mod expiry;
 mod handle;
 mod holds;

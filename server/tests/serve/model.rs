@@ -39,6 +39,7 @@ mod key_ranges;
 mod lifecycle;
 mod link;
 mod memory;
+mod migration;
 mod process;
 mod properties;
 mod proxies;
@@ -90,6 +91,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("create subscription", 3, subscriptions::create),
     ("delete subscription", 1, subscriptions::delete),
     ("skip", 6, subscriptions::skip),
+    ("acknowledge entry", 6, migration::acknowledge_entry),
     ("expire", 3, subscriptions::expire),
     ("reset", 3, subscriptions::reset),
     ("set subscription properties", 4, properties::set_of_subscription),

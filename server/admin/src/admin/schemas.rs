@@ -6,6 +6,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
+use folio_service::policy::Strategy;
 use folio_service::refusal::Refusal;
 use folio_service::schema::{Definition, Error, Rules, Version};
 use folio_service::security::{Principal, Resource};
@@ -110,26 +111,29 @@ async fn register(
     Path(path): Path<TopicPath>,
     Path(namespace): Path<NamespacePath>,
     Extension(principal): Extension<Principal>,
+    Query(flags): Query<Flags>,
     body: Bytes,
 ) -> Reply {
     namespaces::existing(&admin, &namespace).await?;
     let (service, name) = (&admin.service, path.name()?);
     let rules = Rules::of(&service.policies, &name);
-    if !rules.allows_updates {
+    if flags.force || !rules.allows_updates {
+        let cause = if flags.force { "`force` is true" } else { "`isAllowAutoUpdateSchema` is false" };
         let scope = Resource::Scope(name.namespace.clone());
         let allowed =
             service.security.authorize(&service.catalog, &principal, Access::NamespaceAdmin, &scope);
-        allowed.map_err(|Refusal { code, message, .. }| {
-            Refusal::new(code, format!("`isAllowAutoUpdateSchema` is false, and {message}"))
-        })?;
+        allowed
+            .map_err(|Refusal { code, message, .. }| Refusal::new(code, format!("{cause}, and {message}")))?;
     }
-    let version = service.schemas.of(&name).register(parse_definition(&body)?, rules.strategy).await?;
+
+    let strategy = if flags.force { Strategy::AlwaysCompatible } else { rules.strategy };
+    let version = service.schemas.of(&name).register(parse_definition(&body)?, strategy).await?;
     Ok(Json(json!({ "version": { "version": version } })))
 }
 
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-struct DeleteFlags {
+struct Flags {
     force: bool,
 }
 
@@ -137,7 +141,7 @@ async fn delete(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Path(namespace): Path<NamespacePath>,
-    Query(flags): Query<DeleteFlags>,
+    Query(flags): Query<Flags>,
 ) -> Reply {
     let (service, name) = (&admin.service, path.name()?);
     if !flags.force {

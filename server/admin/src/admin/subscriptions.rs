@@ -1,6 +1,7 @@
 //! The routes that list, create, delete and move subscriptions, and those of their properties.
 
 mod backlog;
+mod entries;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -126,6 +127,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{one}/resetcursor")).post(Access::Consume, reset_to_id);
     routes.at(&format!("{one}/resetcursor/{{number}}")).post(Access::Consume, reset_to_time);
     backlog::add_routes(routes);
+    entries::add_routes(routes);
 }
 
 impl From<SubscribeError> for Failure {

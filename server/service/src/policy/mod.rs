@@ -28,8 +28,7 @@ pub use self::forms::Rejection;
 pub(crate) use self::row::Policy;
 pub use self::row::{AnyPolicy, Route, Row, Shape, Unset};
 pub use self::spelling::Spelling;
-pub(crate) use self::strategy::Strategy;
-pub use self::strategy::UNDEFINED;
+pub use self::strategy::{Strategy, UNDEFINED};
 
 pub(crate) const NO_QUOTA: BacklogQuota =
     BacklogQuota { bytes: u64::MAX, then: BacklogQuotaPolicy::HoldProducers };

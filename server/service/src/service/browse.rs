@@ -18,6 +18,7 @@ pub use self::filter::Filter;
 use self::merge::merge;
 pub use self::message::{Message, Payload};
 pub(super) use self::scan::Scans;
+pub use self::scan::copies::{Copies, Run, Span};
 use super::Service;
 use super::steps::Step;
 use crate::names::TopicName;

@@ -1,6 +1,7 @@
 //! Scans one topic or partition in either direction, on its owner.
 
 mod backlog;
+pub(super) mod copies;
 mod visit;
 
 use std::collections::{BTreeMap, VecDeque};
