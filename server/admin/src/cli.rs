@@ -8,6 +8,7 @@ mod clusters;
 mod escape;
 mod http;
 mod messages;
+pub mod migrate;
 mod namespaces;
 mod parser;
 mod policies;

@@ -24,6 +24,7 @@ mod layouts;
 mod lifecycle;
 mod limits;
 mod listeners;
+mod migrate;
 #[cfg(unix)]
 mod model;
 mod monitoring;

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::http::{Client, Response};
 
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 #[derive(Debug)]
 pub(super) enum Failure {

@@ -1,5 +1,6 @@
 //! Sends requests to the admin port, and follows redirects to other brokers.
 
+use std::cell::RefCell;
 use std::error::Error;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use super::call::Failure;
 use super::profile::Profile;
 
 const MAX_REDIRECTS: usize = 20;
+const MAX_IDLE_CONNECTIONS: usize = 128;
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 /// The most characters to show of an error that is not JSON, such as a proxy's page.
 const MAX_REASON_CHARS: usize = 500;
@@ -73,12 +75,23 @@ fn redirect(from: &Uri, response: &Response) -> Result<Uri, String> {
 pub(super) struct Client {
     profile: Profile,
     runtime: Runtime,
+    /// The connections that have no request in flight, oldest first, or `None` if none is reused.
+    idle: Option<RefCell<Vec<Connection>>>,
 }
 
 impl Client {
     pub(super) fn new(profile: Profile) -> Result<Self, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        Ok(Self { profile, runtime: runtime.map_err(|error| format!("cannot start: {error}"))? })
+        Ok(Self { profile, runtime: runtime.map_err(|error| format!("cannot start: {error}"))?, idle: None })
+    }
+
+    /// Reuses connections. A server can close an idle one at any time, so the caller must repeat failed requests.
+    pub(super) fn reusing_connections(self) -> Self {
+        Self { idle: Some(RefCell::default()), ..self }
+    }
+
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
     }
 
     pub(super) fn uses_tls(&self) -> bool {
@@ -93,6 +106,17 @@ impl Client {
         media: &str,
         body: String,
     ) -> Result<Response, Failure> {
+        self.block_on(self.request(method, path, media, body))
+    }
+
+    /// Like [`send`](Self::send), for callers that have several requests in flight.
+    pub(super) async fn request(
+        &self,
+        method: &str,
+        path: &str,
+        media: &str,
+        body: String,
+    ) -> Result<Response, Failure> {
         let body = Bytes::from(body);
         let limit = self.profile.timeout;
 
@@ -100,8 +124,9 @@ impl Client {
             let mut connection = self.connect_to_any(path).await?;
             let mut url = connection.url().clone();
             for redirects in 1..=MAX_REDIRECTS {
-                let exchange = self.exchange(connection, method, media, body.clone());
+                let exchange = self.exchange(&mut connection, method, media, body.clone());
                 let response = exchange.await.map_err(|cause| describe("no response from", &url, &*cause))?;
+                self.release(connection);
                 if !matches!(response.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT)
                 {
                     return Ok(response);
@@ -116,7 +141,7 @@ impl Client {
             Err(format!("the request was redirected {MAX_REDIRECTS} times, last to {url}"))
         };
 
-        let response = self.runtime.block_on(async { timeout(limit, follow).await });
+        let response = timeout(limit, follow).await;
         let response = response
             .map_err(|_| format!("no response within {} s; see --request-timeout", limit.as_secs()))??;
         if response.status.is_success() {
@@ -141,7 +166,26 @@ impl Client {
         Err(causes.join("; "))
     }
 
+    fn take_idle(&self, url: &Uri) -> Option<Connection> {
+        let mut idle = self.idle.as_ref()?.borrow_mut();
+        idle.retain(|connection| !connection.is_closed());
+        let index = idle.iter_mut().rposition(|connection| connection.try_set_url(url))?;
+        Some(idle.remove(index))
+    }
+
+    fn release(&self, connection: Connection) {
+        let Some(mut idle) = self.idle.as_ref().map(RefCell::borrow_mut) else { return };
+        if idle.len() == MAX_IDLE_CONNECTIONS {
+            idle.remove(0);
+        }
+        idle.push(connection);
+    }
+
     async fn connect(&self, url: &Uri) -> Result<Connection, String> {
+        if let Some(connection) = self.take_idle(url) {
+            return Ok(connection);
+        }
+
         let tls = if is_https(url) { Some(self.profile.tls()?) } else { None };
         Connection::open(url, tls.as_ref(), None).await.map_err(|error| match error {
             ConnectError::Socket(cause) => describe("cannot connect to", url, &cause),
@@ -151,7 +195,7 @@ impl Client {
 
     async fn exchange(
         &self,
-        mut connection: Connection,
+        connection: &mut Connection,
         method: &str,
         media: &str,
         body: Bytes,

@@ -101,6 +101,8 @@ fn parse_urls(text: &str) -> Result<Vec<String>, String> {
 struct Sources<'a> {
     options: &'a Arguments,
     file: BTreeMap<String, String>,
+    /// Whether the token in the environment is meant for this server.
+    uses_token_variable: bool,
 }
 
 impl Sources<'_> {
@@ -124,7 +126,11 @@ impl Sources<'_> {
         if has_plugin && token_file.is_some() {
             return Err("--token-file cannot be used with --auth-plugin or --auth-params".to_owned());
         }
-        if !has_plugin && let Some(token) = read_token(token_file)? {
+        let may_have_token = token_file.is_some() || self.uses_token_variable;
+        if !has_plugin
+            && may_have_token
+            && let Some(token) = read_token(token_file)?
+        {
             return Login::parse(Plugin::Token, &Secret(format!("token:{token}")));
         }
         let name = self.get("auth-plugin", "authPlugin").filter(|name| !name.is_empty());
@@ -161,7 +167,17 @@ impl Profile {
             }
             None => BTreeMap::new(),
         };
-        let sources = Sources { options, file };
+        Self::from_sources(&Sources { options, file, uses_token_variable: true })
+    }
+
+    /// Like [`load`](Self::load), but ignores the environment, which does not say which server it is meant for.
+    pub(super) fn load_explicit(options: &Arguments, file: Option<&Path>) -> Result<Self, String> {
+        let file = file.map(read_properties).transpose().map_err(|cause| format!("client.conf: {cause}"))?;
+        Self::from_sources(&Sources { options, file: file.unwrap_or_default(), uses_token_variable: false })
+    }
+
+    fn from_sources(sources: &Sources<'_>) -> Result<Self, String> {
+        let options = sources.options;
         if sources.flag("useKeyStoreTls")? {
             return Err("`useKeyStoreTls` in client.conf is not supported; use PEM files".to_owned());
         }

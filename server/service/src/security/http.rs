@@ -80,7 +80,16 @@ impl Connection {
         &self.url
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
+    /// Directs later requests to `url`. Returns `false`, and changes nothing, if it names another server.
+    pub fn try_set_url(&mut self, url: &Uri) -> bool {
+        let is_same_server = url.scheme() == self.url.scheme() && url.authority() == self.url.authority();
+        if is_same_server {
+            self.url = url.clone();
+        }
+        is_same_server
+    }
+
+    pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
 

@@ -73,6 +73,9 @@ enum Command {
     /// Print the messages of a topic, one per line.
     #[command(after_help = consume::EXIT_CODES)]
     Consume(consume::Consume),
+    /// Copy namespaces from a running Apache Pulsar, with their backlogs and subscription positions.
+    #[command(after_help = folio::cli::migrate::EXIT_CODES)]
+    Migrate(Box<folio::cli::migrate::Migrate>),
     /// Run performance scenarios and verify message delivery.
     #[command(after_help = perf::EXIT_CODES)]
     Perf {
@@ -122,6 +125,7 @@ fn main() -> ExitCode {
         Command::Token(command) => command.run(),
         Command::Produce(command) => command.run(),
         Command::Consume(command) => command.run(),
+        Command::Migrate(command) => command.run(&mut good).map_err(Failure::Begin),
         Command::Perf { command } => command.run(&mut good),
         Command::Inspect { dir, json } => inspect_store(&dir, json, &mut good),
         Command::Release(command) => command.run(),

@@ -1,0 +1,170 @@
+//! `folio migrate`: copies namespaces from a running Pulsar, through the admin APIs of both sides.
+//!
+//! Pulsar's own replicator copies the messages. Each copy states its position in Pulsar, so the command can acknowledge
+//! exactly those copies that a subscription has acknowledged there.
+//!
+//! Every step reads both sides and changes only what differs. The plan is the same code without the changes, and a
+//! repetition resumes a run. A value that must be restored later is first saved in a namespace property on Folio.
+
+mod api;
+mod backlog;
+mod catalog;
+mod change;
+mod checks;
+mod gaps;
+mod namespace;
+mod options;
+mod permissions;
+mod policies;
+mod replication;
+mod report;
+mod source;
+mod subscriptions;
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use serde_json::Value;
+
+use self::api::{Api, Error, Result, encode};
+pub use self::options::{EXIT_CODES, Migrate};
+use self::report::Report;
+
+/// The number of topics in progress at a time.
+const CONCURRENCY: usize = 16;
+/// The number of topics in a row that may fail before the rest of their namespace is left out.
+const MAX_FAILURES_IN_A_ROW: usize = 2 * CONCURRENCY;
+/// The pause before asking a server again for something that it does in the background.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Migration<'a> {
+    options: &'a Migrate,
+    pulsar: Api<'a>,
+    folio: Api<'a>,
+    report: Report,
+}
+
+impl Migrate {
+    /// Prints the plan or applies it. Clears `good` if something was refused, has failed or differs.
+    ///
+    /// Fails if the command cannot start, or cannot write its output.
+    pub fn run(&self, good: &mut bool) -> std::result::Result<(), String> {
+        let pulsar = self.pulsar_client()?;
+        let folio = self.folio_client()?;
+
+        let run = async {
+            let migration = Migration {
+                options: self,
+                pulsar: Api::connect("Pulsar", &pulsar).await?,
+                folio: Api::connect("Folio", &folio).await?,
+                report: Report::default(),
+            };
+            tokio::select! {
+                result = migration.run() => result?,
+                () = migration.report.show_progress() => {}
+            }
+            migration.report.finish(self.apply)
+        };
+        *good = folio.block_on(Box::pin(run)).map_err(|error| error.to_string())?;
+        Ok(())
+    }
+}
+
+impl Migration<'_> {
+    async fn run(&self) -> Result<()> {
+        self.check_servers()?;
+        let namespaces = self.select_namespaces().await?;
+        self.register_cluster().await?;
+
+        let tenants: BTreeSet<_> = if self.options.namespaces.is_empty() {
+            self.list_tenants().await?
+        } else {
+            namespaces.iter().map(|namespace| tenant_of(namespace).to_owned()).collect()
+        };
+        for tenant in &tenants {
+            if let Err(error) = self.copy_tenant(tenant).await {
+                self.report.fail(tenant, error);
+                continue;
+            }
+
+            for namespace in namespaces.iter().filter(|namespace| tenant_of(namespace) == tenant) {
+                if let Err(error) = Box::pin(self.migrate_namespace(namespace)).await {
+                    self.report.fail(namespace, error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns Pulsar's tenants, except for its own.
+    async fn list_tenants(&self) -> Result<BTreeSet<String>> {
+        let mut tenants: BTreeSet<String> = self.pulsar.get("tenants").await?;
+        tenants.remove("pulsar");
+        Ok(tenants)
+    }
+
+    async fn select_namespaces(&self) -> Result<BTreeSet<String>> {
+        let mut namespaces: BTreeSet<_> = self.options.namespaces.iter().cloned().collect();
+        for namespace in &namespaces {
+            if self.pulsar.find::<Value>(&format!("namespaces/{namespace}")).await?.is_null() {
+                return Err(Error::new(format!("Pulsar has no namespace {namespace}")));
+            }
+        }
+        if !namespaces.is_empty() {
+            return Ok(namespaces);
+        }
+
+        for tenant in self.list_tenants().await? {
+            namespaces
+                .extend(self.pulsar.get::<Vec<String>>(&format!("namespaces/{}", encode(&tenant))).await?);
+        }
+        if namespaces.remove("public/functions") {
+            self.report.warn("public/functions", "is left out, because Folio has no function worker");
+        }
+        Ok(namespaces)
+    }
+
+    /// Runs `step` for each of `topics`, and reports its failures.
+    ///
+    /// Returns the topics for which it has succeeded, with their results.
+    async fn for_each<'t, T: Display, R>(
+        &self,
+        stage: String,
+        topics: &'t [T],
+        step: impl AsyncFn(&T) -> Result<R>,
+    ) -> Result<Vec<(&'t T, R)>> {
+        self.report.begin_stage(stage, topics.len());
+        let step = &step;
+        let steps = stream::iter(topics).map(|topic| async move { (topic, step(topic).await) });
+        let mut steps = steps.buffer_unordered(CONCURRENCY);
+
+        let mut results = Vec::new();
+        let mut failures_in_a_row = 0;
+        while let Some((topic, result)) = steps.next().await {
+            self.report.count_topic();
+            match result {
+                Ok(value) => {
+                    failures_in_a_row = 0;
+                    results.push((topic, value));
+                }
+                Err(error) => {
+                    failures_in_a_row += 1;
+                    self.report.fail(topic, error);
+                }
+            }
+
+            if failures_in_a_row == MAX_FAILURES_IN_A_ROW {
+                return Err(Error::new(format!(
+                    "stopped, because {failures_in_a_row} topics in a row have failed"
+                )));
+            }
+        }
+        Ok(results)
+    }
+}
+
+fn tenant_of(namespace: &str) -> &str {
+    namespace.split_once('/').map_or(namespace, |(tenant, _)| tenant)
+}

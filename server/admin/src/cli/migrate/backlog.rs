@@ -1,0 +1,295 @@
+//! Follows the copies of one topic or partition, carries over the acknowledgements, and compares the backlogs.
+//!
+//! Entries are acknowledged one by one and never cumulatively, because Folio's own messages lie between the copies.
+
+use std::collections::BTreeMap;
+
+use folio_broker::Position;
+use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
+use folio_service::service::browse::{Copies, Run, Span};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::api::{Error, Result, encode, subscription_path, topic_path};
+use super::catalog::strings;
+use super::change::Change;
+use super::source::{Ledger, Positions, Stats, count, without};
+use super::subscriptions::subject;
+use super::{Migration, POLL_INTERVAL};
+
+/// The number of spans that fit in the body of a request.
+const MAX_SPANS: usize = 500;
+/// How often a topic is compared, if it gains subscriptions meanwhile.
+const MAX_PASSES: usize = 3;
+
+/// The copies that stay in a subscription's backlog on Folio.
+#[derive(Default)]
+struct Backlog {
+    /// Their positions in Pulsar.
+    sources: Positions,
+    is_reordered: bool,
+    /// The number of acknowledgements that did not fit in the stored cursor.
+    unpersisted: u64,
+}
+
+impl Backlog {
+    /// Adds the copies in `runs` that are `unacked` on Folio, and not `acked` on Pulsar.
+    ///
+    /// Returns the other `unacked` copies, which are to be acknowledged. They include a second copy of an entry whose
+    /// first copy stays, which Pulsar sends after a lost connection.
+    fn add(&mut self, runs: &[Run], unacked: &Positions, acked: &Positions) -> Vec<Span> {
+        let copies = runs.iter().flat_map(|run| run.local.positions().zip(run.source.positions()));
+        let mut surplus = Vec::new();
+
+        for (local, source) in copies.filter(|(local, _)| unacked.contains(local)) {
+            if acked.contains(&source) || self.sources.contains(&source) {
+                surplus.push(local);
+            } else {
+                self.is_reordered |= self.sources.last().is_some_and(|last| source < last.end);
+                self.sources.insert(source..source.next());
+            }
+        }
+        Span::join(surplus)
+    }
+}
+
+/// What one read of a topic on Folio has found.
+#[derive(Default)]
+struct Pass {
+    backlogs: BTreeMap<String, Backlog>,
+    /// The positions in Pulsar of all copies. It is filled only for a topic without subscriptions.
+    retained: Positions,
+}
+
+fn total(spans: &[Span]) -> u64 {
+    spans.iter().map(|span| u64::from(span.count)).sum()
+}
+
+impl Migration<'_> {
+    /// Brings the subscriptions of `part` to their positions on Pulsar. Returns `true` if it has clients there.
+    pub(super) async fn copy_backlogs(&self, part: &TopicName) -> Result<bool> {
+        let Some(ledger) = self.ledger(part).await? else { return Ok(false) };
+        let mut stats = self.stats(part).await?;
+        self.report_compacted(part, &ledger);
+
+        if !self.options.apply {
+            self.plan_backlogs(part, &stats, &ledger).await?;
+            self.copy_state(part, &stats, &ledger).await?;
+            return Ok(stats.has_clients());
+        }
+
+        for _ in 0..MAX_PASSES {
+            self.create_subscriptions(part, &stats).await?;
+            let pass = self.follow(part, &stats, ledger.last).await?;
+
+            stats = self.stats(part).await?;
+            if stats.durable().all(|(name, _)| pass.backlogs.contains_key(name)) {
+                let has_changed = self.compare(part, &stats, &pass, ledger.last).await?;
+                self.copy_state(part, &stats, &ledger).await?;
+                return Ok(has_changed || stats.has_clients());
+            }
+        }
+        Err(Error::new("it keeps gaining subscriptions on Pulsar, so repeat the command"))
+    }
+
+    async fn plan_backlogs(&self, part: &TopicName, stats: &Stats, ledger: &Ledger) -> Result<()> {
+        let uncopied =
+            ledger.backlog(&self.replicator_cursor(), ledger.last).unwrap_or_else(|| ledger.entries());
+        self.report.line(
+            "copy",
+            part,
+            format!("{} of {} entries", count(&uncopied), count(&ledger.entries())),
+        );
+
+        for (name, subscription) in stats.durable() {
+            let backlog = count(&ledger.backlog(name, ledger.last).unwrap_or_default());
+            self.report.line(
+                "copy",
+                subject(part, name),
+                format!("its position, with a backlog of {backlog}"),
+            );
+            if subscription.is_replicated {
+                self.mark_replicated(part, name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn existing_ledger(&self, part: &TopicName) -> Result<Ledger> {
+        self.ledger(part).await?.ok_or_else(|| Error::new("it was deleted on Pulsar meanwhile"))
+    }
+
+    /// Reads and acknowledges copies as they arrive, until Pulsar has replicated the entries through `last`.
+    async fn follow(&self, part: &TopicName, stats: &Stats, last: Position) -> Result<Pass> {
+        let mut pass = Pass::default();
+        pass.backlogs = stats.durable().map(|(name, _)| (name.clone(), Backlog::default())).collect();
+        let cluster = encode(&self.pulsar.cluster);
+        let route =
+            format!("{}/copies?cluster={cluster}&backlog={}", topic_path(part), !pass.backlogs.is_empty());
+
+        let mut start = String::new();
+        let mut fewest_uncopied = u64::MAX;
+        let mut advanced_at = Instant::now();
+        loop {
+            // Pulsar is read first, so that the page includes every copy that has had its receipt.
+            let ledger = self.existing_ledger(part).await?;
+            let uncopied = ledger.backlog(&self.replicator_cursor(), last);
+            let uncopied = count(&uncopied.unwrap_or_else(|| ledger.entries_through(last)));
+            let page: Copies = self.folio.get(&format!("{route}{start}")).await?;
+            self.apply_page(part, &page, &ledger, &mut pass).await?;
+            start = format!("&start={}", encode(&page.next));
+
+            if uncopied < fewest_uncopied {
+                fewest_uncopied = uncopied;
+                advanced_at = Instant::now();
+            }
+
+            // While producers publish quickly, a page may never reach the end of the topic.
+            let is_past_last = page.runs.last().is_some_and(|run| run.source.range().start > last);
+            if uncopied == 0 && (page.complete || is_past_last) {
+                return Ok(pass);
+            }
+            if !page.complete {
+                continue;
+            }
+            if advanced_at.elapsed() > self.timeout() {
+                return Err(self.explain_stall(&self.stats(part).await?, uncopied));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn explain_stall(&self, stats: &Stats, uncopied: u64) -> Error {
+        let cause = if stats.ongoing_txn_count > 0 {
+            "an open transaction holds them back"
+        } else if stats.replication[&self.folio.cluster]["connected"] == true {
+            "it is connected, so see the logs of both servers"
+        } else {
+            "it is not connected, so check the --replicator options, and the logs of both servers"
+        };
+        Error::new(format!(
+            "Pulsar's replicator has not advanced for {} s, with {uncopied} entries left; {cause}",
+            self.options.timeout
+        ))
+    }
+
+    async fn apply_page(
+        &self,
+        part: &TopicName,
+        page: &Copies,
+        ledger: &Ledger,
+        pass: &mut Pass,
+    ) -> Result<()> {
+        if page.without_position > 0 {
+            return Err(Error::new(
+                "its copies do not state their positions, because this Pulsar is too old",
+            ));
+        }
+
+        let spans = Span::join(page.runs.iter().flat_map(|run| run.local.positions()));
+        self.report.count_compared(total(&spans));
+        if pass.backlogs.is_empty() {
+            pass.retained.extend(page.runs.iter().map(|run| run.source.range()));
+        }
+
+        for (name, backlog) in &mut pass.backlogs {
+            // The subscription may have been deleted. Otherwise, the comparison reports it.
+            let Some(acked) = ledger.cursors.get(name) else { continue };
+            let path = subscription_path(part, name);
+            let surplus = backlog.add(&page.runs, &self.unacknowledged(&path, &spans).await?, acked);
+
+            for spans in surplus.chunks(MAX_SPANS) {
+                let result: Value = self.folio.post(&format!("{path}/acknowledge"), &json!(spans)).await?;
+                backlog.unpersisted = result["unpersisted"].as_u64().unwrap_or_default();
+            }
+            if !self.unacknowledged(&path, &surplus).await?.is_empty() {
+                return Err(Error::new(format!("{name:?} was moved back on Folio meanwhile")));
+            }
+            self.report.count_acknowledged(total(&surplus));
+        }
+        Ok(())
+    }
+
+    /// Returns the entries among `spans` that the subscription at `path` has not acknowledged on Folio.
+    async fn unacknowledged(&self, path: &str, spans: &[Span]) -> Result<Positions> {
+        let mut unacked = Positions::new();
+        for spans in spans.chunks(MAX_SPANS) {
+            let found: Vec<Span> = self.folio.post(&format!("{path}/unacknowledged"), &json!(spans)).await?;
+            unacked.extend(found.into_iter().map(Span::range));
+        }
+        Ok(unacked)
+    }
+
+    /// Compares the backlogs through `last`. Returns `true` if Pulsar has had acknowledgements since they were copied.
+    async fn compare(&self, part: &TopicName, stats: &Stats, pass: &Pass, last: Position) -> Result<bool> {
+        let ledger = self.existing_ledger(part).await?;
+        if pass.backlogs.is_empty() {
+            let absent = without(&ledger.entries_through(last), &pass.retained);
+            for text in self.explain_gaps(part, &absent).await?.describe(&absent) {
+                self.report
+                    .warn(part, format!("it has no subscription, and readers on Folio would miss {text}"));
+            }
+            return Ok(false);
+        }
+
+        let absent_from = |ledger: &Ledger, name: &str| {
+            let expected = ledger.backlog(name, last).unwrap_or_else(|| ledger.entries_through(last));
+            without(&expected, &pass.backlogs[name].sources)
+        };
+        let absent: Positions = stats.durable().flat_map(|(name, _)| absent_from(&ledger, name)).collect();
+        let gaps = self.explain_gaps(part, &absent).await?;
+
+        // Pulsar may have acknowledged and trimmed entries while they were examined.
+        let ledger = if absent.is_empty() { ledger } else { self.existing_ledger(part).await? };
+        let mut has_changed = false;
+        for (name, subscription) in stats.durable() {
+            let backlog = &pass.backlogs[name];
+            let outdated = ledger.cursors.get(name).map_or(0, |acked| count(&(&backlog.sources & acked)));
+            has_changed |= outdated > 0;
+
+            let missing = gaps.describe(&absent_from(&ledger, name));
+            // A replicated position is cumulative, so it would make Pulsar acknowledge the missing entries.
+            if subscription.is_replicated && missing.is_empty() {
+                self.mark_replicated(part, name).await?;
+            }
+            self.report_backlog(&subject(part, name), backlog, &missing, outdated);
+        }
+        Ok(has_changed)
+    }
+
+    fn report_backlog(&self, subject: &str, backlog: &Backlog, missing: &[String], outdated: u64) {
+        for text in missing {
+            self.report.differ(subject, format!("its backlog on Folio lacks {text}"));
+        }
+        if backlog.unpersisted > 0 {
+            let text = "acknowledgements do not fit in its stored cursor, and a restart of Folio undoes them";
+            self.report.warn(subject, format!("{} {text}", backlog.unpersisted));
+        }
+
+        if backlog.is_reordered {
+            self.report.differ(subject, "its backlog has another order on Folio");
+        } else if outdated > 0 {
+            self.report.warn(subject, format!("Pulsar has acknowledged {outdated} more entries meanwhile"));
+        } else if missing.is_empty() {
+            self.report.line("equal", subject, format!("a backlog of {}", count(&backlog.sources)));
+        }
+    }
+
+    /// Compacts and terminates `part` if Pulsar has done so. Its copies must have arrived.
+    async fn copy_state(&self, part: &TopicName, stats: &Stats, ledger: &Ledger) -> Result<()> {
+        let path = topic_path(part);
+        if stats.is_compacted() {
+            // From its first compaction on, a topic keeps the last value of each key, whatever its retention.
+            let change = Change::new(part, "compact it", "PUT", &format!("{path}/compaction"));
+            let is_compacted = |found: &Value| strings(found).contains(COMPACTION_SUBSCRIPTION);
+            self.ensure(&change, &format!("{path}/subscriptions"), &is_compacted).await?;
+        }
+
+        if ledger.state == "Terminated" {
+            let change = Change::new(part, "terminate it", "POST", &format!("{path}/terminate"));
+            self.ensure(&change, &format!("{path}/internalStats"), &|found| found["state"] == "Terminated")
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Prints a change, makes it unless the command only plans, and checks the result.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use serde_json::{Value, json};
+
+use super::api::{Api, Error, Result};
+use super::{Migration, POLL_INTERVAL};
+
+/// How often a changed value is read back. Another broker of a cluster may not have it at once.
+const MAX_READS: usize = 12;
+
+/// A request that changes one side.
+pub(super) struct Change {
+    pub(super) subject: String,
+    /// What the request does. It must not contain a secret.
+    text: String,
+    method: &'static str,
+    path: String,
+    body: Value,
+}
+
+impl Change {
+    pub(super) fn new(
+        subject: impl Display,
+        text: impl Into<String>,
+        method: &'static str,
+        path: &str,
+    ) -> Self {
+        Self {
+            subject: subject.to_string(),
+            text: text.into(),
+            method,
+            path: path.to_owned(),
+            body: Value::Null,
+        }
+    }
+
+    pub(super) fn body(self, body: Value) -> Self {
+        Self { body, ..self }
+    }
+}
+
+impl Migration<'_> {
+    pub(super) async fn change(&self, side: &Api<'_>, change: &Change) -> Result<()> {
+        self.report.change(side.name, &change.subject, &change.text);
+        if self.options.apply {
+            side.send(change.method, &change.path, &change.body).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes `change` on Folio unless the value at `path` is right already. Fails if it is not right afterwards.
+    pub(super) async fn ensure(
+        &self,
+        change: &Change,
+        path: &str,
+        is_right: &dyn Fn(&Value) -> bool,
+    ) -> Result<()> {
+        if is_right(&self.folio.find(path).await?) {
+            return Ok(());
+        }
+
+        // A client, Pulsar or an attempt whose response was lost may have created the same thing.
+        let conflict = match self.change(&self.folio, change).await {
+            Ok(()) if !self.options.apply => return Ok(()),
+            Ok(()) => None,
+            Err(error) if error.status == Some(409) => Some(error),
+            Err(error) => return Err(error),
+        };
+
+        for _ in 0..MAX_READS {
+            if is_right(&self.folio.find(path).await?) {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(conflict
+            .unwrap_or_else(|| Error::new(format!("Folio differs after the request to {}", change.text))))
+    }
+
+    /// Returns the value that [`save`](Self::save) has stored for `name`, if any.
+    pub(super) async fn saved(&self, namespace: &str, name: &str) -> Result<Option<Value>> {
+        let key = saved_key(name);
+        let properties: BTreeMap<String, String> =
+            self.folio.find(&format!("namespaces/{namespace}/properties")).await?;
+
+        let value = properties.get(&key).map(|text| serde_json::from_str(text)).transpose();
+        value.map_err(|error| Error::new(format!("the property {key} on Folio must be JSON: {error}")))
+    }
+
+    /// Stores the value of a setting before it is replaced, so that a later run can restore it.
+    pub(super) async fn save(&self, namespace: &str, name: &str, value: &Value) -> Result<()> {
+        if self.options.apply {
+            let body = json!({ saved_key(name): value.to_string() });
+            self.folio.send("PUT", &format!("namespaces/{namespace}/properties"), &body).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_saved(&self, namespace: &str, name: &str) -> Result<()> {
+        if self.options.apply {
+            let path = format!("namespaces/{namespace}/property/{}", saved_key(name));
+            self.folio.send("DELETE", &path, &Value::Null).await?;
+        }
+        Ok(())
+    }
+}
+
+fn saved_key(name: &str) -> String {
+    format!("folio.migrate.{name}")
+}

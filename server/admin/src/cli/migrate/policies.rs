@@ -1,0 +1,213 @@
+//! Copies the policies of namespaces and topics, by the rows of the policy table.
+
+use folio_service::names::TopicName;
+use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, UNDEFINED, Unset, table};
+use folio_service::util::unknown::is_unset;
+use serde_json::Value;
+
+use super::Migration;
+use super::api::{Result, topic_path};
+use super::change::Change;
+
+/// The policies that could drop or block copies while the subscriptions on Folio have no consumers.
+const POSTPONED: &[&str] = &[
+    "retention",
+    "backlogQuota",
+    "backlogAgeQuota",
+    "subscriptionExpirationTime",
+    "inactiveTopicPolicies",
+    "maxTopicsPerNamespace",
+    "maxSubscriptionsPerTopic",
+];
+
+/// The fields of a namespace that are copied elsewhere, or only place its topics on Pulsar's brokers and clusters.
+const OTHER_FIELDS: &[&str] =
+    &["auth_policies", "properties", "replication_clusters", "allowed_clusters", "bundles", "migrated"];
+
+/// The routes of the topic policies that Folio does not have.
+const UNSUPPORTED_ROUTES: &[&str] = &["dispatcherPauseOnAckStatePersistent", "entryFilters", "shadowTopics"];
+
+/// A policy of one namespace or topic.
+pub(super) struct Setting {
+    subject: String,
+    /// The path of the route that sets it, without a query.
+    path: String,
+    policy: &'static dyn AnyPolicy,
+    route: Route,
+    quota_type: Option<&'static str>,
+    /// The value on Pulsar.
+    value: Value,
+}
+
+impl Setting {
+    /// Returns the settings in `value`, which is what GET on the route returns. A backlog quota has two.
+    fn split(
+        subject: &str,
+        owner: &str,
+        policy: &'static dyn AnyPolicy,
+        route: Route,
+        value: &Value,
+    ) -> Vec<Self> {
+        let path = format!("{owner}/{}", route.name.unwrap_or(policy.row().name));
+        let setting = |policy, quota_type: Option<&'static str>| {
+            let value = quota_type.map_or(value, |key| &value[key]).clone();
+            Self { subject: subject.to_owned(), path: path.clone(), policy, route, quota_type, value }
+        };
+
+        if policy.row().shape == Shape::ByQuotaType {
+            vec![
+                setting(policy, Some("destination_storage")),
+                setting(&table::BACKLOG_AGE_QUOTA, Some("message_age")),
+            ]
+        } else {
+            vec![setting(policy, None)]
+        }
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        self.policy.row().name
+    }
+
+    fn read_path(&self) -> String {
+        format!("{}{}", self.path, if self.quota_type.is_some() { "Map" } else { "" })
+    }
+
+    /// Returns this setting's part of a response from [`read_path`](Self::read_path).
+    fn select<'a>(&self, response: &'a Value) -> &'a Value {
+        self.quota_type.map_or(response, |key| &response[key])
+    }
+
+    fn is_set(&self, value: &Value) -> bool {
+        let is_placeholder = matches!(self.route.unset, Unset::Value(placeholder) if placeholder() == *value);
+        !(value.is_null()
+            || is_placeholder
+            || value == UNDEFINED
+            || value.as_i64().is_some_and(i64::is_negative))
+    }
+}
+
+impl Migration<'_> {
+    /// Copies the policies in a namespace's `Policies` object. Returns those that are postponed because it `is_held`.
+    pub(super) async fn copy_namespace_policies(
+        &self,
+        namespace: &str,
+        document: &Value,
+        is_held: bool,
+    ) -> Result<Vec<Setting>> {
+        for (field, value) in document.as_object().into_iter().flatten() {
+            let is_known = OTHER_FIELDS.contains(&field.as_str())
+                || table::all().any(|policy| policy.row().fields.contains(&field.as_str()));
+            let is_default = match field.as_str() {
+                "subscription_auth_mode" => value == "None",
+                "is_allow_auto_update_schema_with_replicator" => true,
+                _ => is_unset(value),
+            };
+            if !is_known && !is_default {
+                self.report.warn(namespace, format!("{field} is left out, because Folio does not have it"));
+            }
+        }
+
+        let mut settings = Vec::new();
+        for policy in table::all() {
+            let row = policy.row();
+            let Some(route) = row.namespace else { continue };
+            let mut values = row.fields.iter().map(|field| match row.shape {
+                Shape::ByCluster => &document[field][&self.pulsar.cluster],
+                _ => &document[field],
+            });
+
+            let mut value = values.rfind(|value| !value.is_null()).cloned();
+            if row.name == table::RETENTION.name() {
+                value = value.or_else(|| self.longer_default_retention());
+            }
+            let owner = format!("namespaces/{namespace}");
+            settings.extend(Setting::split(namespace, &owner, policy, route, &value.unwrap_or_default()));
+        }
+        self.copy_settings(settings, is_held).await
+    }
+
+    /// Copies the policies of a topic. Returns those that are postponed because its namespace `is_held`.
+    pub(super) async fn copy_topic_policies(&self, topic: &TopicName, is_held: bool) -> Result<Vec<Setting>> {
+        // On both sides, a topic that is only named like a partition has no policies of its own.
+        if topic.parent().is_some() {
+            return Ok(Vec::new());
+        }
+
+        for route in UNSUPPORTED_ROUTES {
+            if !is_unset(&self.topic_policy(topic, route).await?) {
+                self.report.warn(topic, format!("{route} is left out, because Folio does not have it"));
+            }
+        }
+
+        let mut settings = Vec::new();
+        for policy in table::all() {
+            let row = policy.row();
+            let Some(route) = row.topic else { continue };
+            let suffix = if row.shape == Shape::ByQuotaType { "Map" } else { "" };
+            let value =
+                self.topic_policy(topic, &format!("{}{suffix}", route.name.unwrap_or(row.name))).await?;
+            settings.extend(Setting::split(&topic.to_string(), &topic_path(topic), policy, route, &value));
+        }
+        self.copy_settings(settings, is_held).await
+    }
+
+    async fn copy_settings(&self, settings: Vec<Setting>, is_held: bool) -> Result<Vec<Setting>> {
+        let mut postponed = Vec::new();
+        for setting in settings {
+            let name = setting.name();
+            let subject = &setting.subject;
+            let is_postponed = is_held && POSTPONED.contains(&name);
+
+            if !setting.is_set(&setting.value) {
+                if !(is_postponed && name == table::RETENTION.name()) {
+                    self.warn_if_only_on_folio(&setting).await?;
+                }
+            } else if setting.policy.row().is_inert {
+                // The value can contain the credentials of a bucket.
+                self.report.warn(subject, format!("{name} is left out, because it has no effect in Folio"));
+            } else if let Err(rejection) = setting.policy.parse(&setting.value) {
+                let cause = match rejection {
+                    Rejection::Malformed(cause) | Rejection::Invalid(cause) => cause,
+                    Rejection::NotEnforced(feature) => format!("Folio does not enforce {feature}"),
+                };
+                self.report.warn(subject, format!("{name} is left out: {cause}"));
+            } else if is_postponed {
+                postponed.push(setting);
+            } else if let Err(error) = self.set_policy(&setting).await {
+                self.report.differ(subject, error);
+            }
+        }
+        Ok(postponed)
+    }
+
+    /// Reports a policy that Pulsar lacks. It stays, because it may have been set on Folio on purpose.
+    async fn warn_if_only_on_folio(&self, setting: &Setting) -> Result<()> {
+        if setting.policy.row().is_inert || matches!(setting.route.unset, Unset::Applied) {
+            return Ok(());
+        }
+
+        let response = self.folio.find(&setting.read_path()).await?;
+        let value = setting.select(&response);
+        if setting.is_set(value) {
+            self.report.warn(&setting.subject, format!("only Folio sets {}, to {value}", setting.name()));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn set_policy(&self, setting: &Setting) -> Result<()> {
+        let Setting { subject, path, policy, route, quota_type, value } = setting;
+        let query = quota_type.map(|name| format!("?backlogQuotaType={name}")).unwrap_or_default();
+        let method = if route.is_put { "PUT" } else { "POST" };
+        let text = format!("set {} to {value}", setting.name());
+        let change = Change::new(subject, text, method, &format!("{path}{query}")).body(value.clone());
+
+        // Parsing removes the differences in how the servers write one value.
+        let wanted = policy.parse(value);
+        let is_right = |found: &Value| match setting.select(found) {
+            // The namespace is only planned, and will show the server's value.
+            Value::Null if matches!(route.unset, Unset::Applied) => Ok(policy.built_in_default()) == wanted,
+            found => policy.parse(found) == wanted,
+        };
+        self.ensure(&change, &setting.read_path(), &is_right).await
+    }
+}

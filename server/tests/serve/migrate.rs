@@ -1,0 +1,274 @@
+//! `folio migrate`, with a mock of Pulsar. `ci/migration` runs it with the real one.
+
+mod mock;
+mod routes;
+
+use std::process;
+
+use folio::Server;
+use folio_test_support::TempDir;
+use folio_wire::protocol::{Command, command};
+use folio_wire::{Entry, Metadata, Properties, message};
+use serde_json::{Value, json};
+
+use self::mock::{Pulsar, SETTINGS};
+use crate::client::{Client, ID, change, http, send_entry};
+use crate::http::Request;
+use crate::replication::start;
+
+const NAMESPACE: &str = "namespaces/shop/eu";
+const TOPIC: &str = "persistent/shop/eu/orders";
+const TOPIC_NAME: &str = "persistent://shop/eu/orders";
+
+/// Stores each letter with the position 7:0 for `a` to 7:3 for `d`, and 9:0 for `e` and so on.
+///
+/// With an `origin`, they are copies from that cluster. Otherwise an application has republished copies.
+fn store(server: &Server, origin: Option<&str>, letters: &str) {
+    let mut client = Client::connect(server.address());
+    let response = client.request(&Command::Producer(message!(command::Producer {
+        topic: TOPIC_NAME.to_owned(),
+        producer_id: ID,
+        producer_name: origin.map(|origin| format!("pulsar.repl.{origin}-->new")),
+    })));
+    assert!(matches!(response, Command::ProducerSuccess(_)), "{response:?}");
+
+    for letter in letters.bytes() {
+        let index = letter.to_ascii_lowercase() - b'a';
+        let position = format!("{}:{}", 7 + index / 4 * 2, index % 4);
+        let properties = ["1:1", &position].map(|value| ("__MSG_PROP_REPL_SOURCE_POSITION", value));
+        let mut metadata = Metadata::new("application", 0, 1);
+        metadata.properties = Properties::from(&properties);
+        metadata.replicated_from = origin;
+
+        client.write(&send_entry(0, &Entry::new(metadata, &[letter]).encode().unwrap()));
+        assert!(matches!(client.response(), Command::SendReceipt(_)));
+    }
+}
+
+fn get(server: &Server, path: &str) -> Value {
+    let (status, body) = http(server, "GET", path, "");
+    assert_eq!(status, 200, "{path}: {body}");
+    serde_json::from_str(&body).unwrap_or_default()
+}
+
+/// Returns the payloads in the backlog of the subscription `s`.
+fn backlog(server: &Server) -> String {
+    let peek = |number| {
+        let response = Request::get(&format!("/admin/v2/{TOPIC}/subscription/s/position/{number}"))
+            .send(server.http_address());
+        (response.status == 200).then(|| response.text())
+    };
+    (1..100).map_while(peek).collect()
+}
+
+struct Fixture {
+    pulsar: Pulsar,
+    folio: Server,
+    directory: TempDir,
+}
+
+impl Fixture {
+    /// Starts both sides. The mock has no replicator, so Folio gets the copies of `letters` in advance.
+    fn new(letters: &str) -> Self {
+        let directory = TempDir::new("migrate");
+        std::fs::write(directory.path().join("pulsar.jwt"), mock::TOKEN).unwrap();
+        std::fs::write(directory.path().join("replicator.jwt"), "token-for-folio").unwrap();
+
+        let folio = start("new");
+        if !letters.is_empty() {
+            store(&folio, Some("old"), letters);
+        }
+        Self { pulsar: Pulsar::start(), folio, directory }
+    }
+
+    /// Runs the command, and checks its exit code and that its output has each of `texts`.
+    #[track_caller]
+    fn run(&self, flags: &[&str], code: i32, texts: &[&str]) {
+        let output = process::Command::new(env!("CARGO_BIN_EXE_folio"))
+            .current_dir(self.directory.path())
+            .args(["migrate", "--from-token-file", "pulsar.jwt"])
+            .args(["--from", &format!("http://{}", self.pulsar.address)])
+            .args(["--to", &format!("http://{}", self.folio.http_address())])
+            .args(flags)
+            .output()
+            .unwrap();
+
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{printed}");
+        assert!(!printed.contains("token-for"), "{printed}");
+        for text in texts {
+            assert!(printed.contains(text), "expected {text:?} in:\n{printed}");
+        }
+    }
+
+    #[track_caller]
+    fn apply(&self, code: i32, texts: &[&str]) {
+        self.run(&["--apply"], code, texts);
+    }
+}
+
+#[test]
+fn the_plan_changes_nothing() {
+    let fixture = Fixture::new("");
+    fixture.pulsar.state().at(NAMESPACE)["subscription_auth_mode"] = json!("Prefix");
+    fixture.pulsar.state().at(NAMESPACE)["offload_policies"] = json!({ "secret": "token-for-bucket" });
+
+    let texts = [
+        r#"Pulsar   shop/eu: set the replication clusters to ["new","old"]"#,
+        "Pulsar   replicationStartAt: set it on all brokers to earliest",
+        "warning  shop/eu: subscription_auth_mode is left out",
+        "warning  shop/eu: offloadPolicies is left out",
+        "orders: 8 of 8 entries",
+    ];
+    fixture.run(&["--replicator-token-file", "replicator.jwt"], 0, &texts);
+    assert_eq!(fixture.pulsar.state().changes, [""; 0]);
+    assert_eq!(get(&fixture.folio, "tenants"), json!(["public"]));
+}
+
+#[test]
+fn only_copies_that_pulsar_has_acknowledged_or_resent_are_acknowledged() {
+    let fixture = Fixture::new("ab");
+    store(&fixture.folio, None, "A");
+    store(&fixture.folio, Some("third"), "B");
+    store(&fixture.folio, Some("old"), "cdcdefgh");
+
+    fixture.pulsar.state().set_cursor("s", "7:1", "[(7:2..9:0], (9:1..9:2]]");
+    fixture.apply(0, &[r#""s": a backlog of 3"#, "Copies compared: 10."]);
+    assert_eq!(backlog(&fixture.folio), "ABcfh");
+    assert_eq!(get(&fixture.folio, "persistent/shop/eu"), json!([TOPIC_NAME]));
+
+    fixture.pulsar.state().set_cursor("s", "9:2", "[]");
+    fixture.apply(0, &["Changes: 0.", "Copies compared: 3."]);
+    assert_eq!(backlog(&fixture.folio), "ABh");
+
+    // A seek on Pulsar.
+    fixture.pulsar.state().set_cursor("s", "9:0", "[]");
+    fixture.apply(1, &["lacks 2 of Pulsar's entries, from 9:1 on"]);
+}
+
+#[test]
+fn an_unknown_form_of_ranges_is_not_guessed() {
+    let fixture = Fixture::new("abcdefgh");
+    fixture.pulsar.state().set_cursor("s", "7:1", "[[7:2..7:3)]");
+    fixture.apply(1, &["the acknowledged ranges of s have an unknown form"]);
+}
+
+#[test]
+fn an_entry_without_a_copy_is_a_difference_if_a_consumer_needs_it() {
+    let fixture = Fixture::new("abcdefh");
+    *fixture.pulsar.state().at(&format!("{NAMESPACE}/messageTTL")) = json!(60);
+
+    for (header, code, text) in [
+        ("X-Pulsar-marker-type: 10", 0, "agree"),
+        ("X-Pulsar-txn-aborted: true", 0, "agree"),
+        ("X-Pulsar-replicated-from: new", 0, "agree"),
+        ("X-Pulsar-publish-time: 2020-01-02T03:04:05.6-08:00", 0, "agree"),
+        ("X-Pulsar-publish-time: 2999-01-02T03:04:05Z", 1, "9:2: published before replication began"),
+        ("X-Pulsar-txn-aborted: false", 1, "9:2: published before replication began"),
+        ("X-Pulsar-replicated-from: third", 1, "9:2: Pulsar does not pass on copies from the cluster third"),
+        ("X-Pulsar-replicated-to: __local__", 1, "9:2: the producer has disabled"),
+    ] {
+        fixture.pulsar.state().headers.insert(format!("{TOPIC}/ledger/9/entry/2"), header);
+        fixture.apply(code, &[text]);
+    }
+}
+
+#[test]
+fn another_order_is_a_difference() {
+    Fixture::new("efghabcd").apply(1, &["another order"]);
+}
+
+#[test]
+fn a_replicator_that_does_not_advance_is_an_error() {
+    let fixture = Fixture::new("abcdefgh");
+    fixture.apply(0, &[]);
+
+    fixture.pulsar.state().set_cursor("pulsar.repl.new", "9:0", "[]");
+    fixture.run(&["--apply", "--timeout", "1"], 1, &["3 entries left; it is not connected"]);
+}
+
+#[test]
+fn a_repetition_restores_the_setting_that_a_failed_run_has_left() {
+    let fixture = Fixture::new("abcdefgh");
+    let own_list = format!("{TOPIC}/replication");
+    *fixture.pulsar.state().at(&own_list) = json!(["old", "third"]);
+    fixture.pulsar.state().refused = Some(own_list.clone());
+    fixture.apply(1, &["stays `earliest`"]);
+    assert_eq!(fixture.pulsar.state().at(SETTINGS)["replicationStartAt"], "earliest");
+
+    fixture.pulsar.state().refused = None;
+    fixture.pulsar.state().changes.clear();
+    fixture.apply(0, &[]);
+    let expected = [
+        "POST brokers/configuration/replicationStartAt/earliest",
+        &format!(r#"POST {own_list} ["new","old","third"]"#),
+        "POST brokers/configuration/replicationStartAt/latest",
+        "DELETE brokers/configuration/replicationStartAt",
+    ];
+    assert_eq!(fixture.pulsar.state().changes, expected);
+    assert_eq!(get(&fixture.folio, &format!("{NAMESPACE}/properties")), json!({}));
+}
+
+#[test]
+fn policies_that_drop_copies_wait_until_the_clients_have_left() {
+    let fixture = Fixture::new("abcdefgh");
+    fixture.pulsar.state().at(NAMESPACE)["subscription_expiration_time_minutes"] = json!(5);
+    fixture.pulsar.state().at(SETTINGS)["defaultRetentionTimeInMinutes"] = json!("100000");
+    fixture.pulsar.state().at(SETTINGS)["defaultRetentionSizeInMB"] = json!("-1");
+
+    for (publishers, retention, expiry) in [(json!([{}]), -1, Value::Null), (json!([]), 100_000, json!(5))] {
+        fixture.pulsar.state().at(&format!("{TOPIC}/stats"))["publishers"] = publishers;
+        fixture.apply(0, &[]);
+
+        let policies = get(&fixture.folio, NAMESPACE);
+        assert_eq!(policies["retention_policies"]["retentionTimeInMinutes"], retention);
+        assert_eq!(policies["subscription_expiration_time_minutes"], expiry);
+    }
+}
+
+#[test]
+fn a_repetition_keeps_the_way_back() {
+    let fixture = Fixture::new("abcdefgh");
+    fixture.apply(0, &[]);
+
+    let old = start("old");
+    let cluster = json!({ "brokerServiceUrl": format!("pulsar://{}", old.address()) });
+    assert_eq!(http(&fixture.folio, "PUT", "clusters/old", &cluster.to_string()).0, 200);
+    change(&fixture.folio, "POST", "tenants/shop", r#"{"allowedClusters": ["new", "old"]}"#);
+    assert_eq!(http(&fixture.folio, "POST", &format!("{NAMESPACE}/replication"), r#"["new", "old"]"#).0, 200);
+
+    fixture.apply(0, &["Changes: 1."]);
+    assert_eq!(
+        get(&fixture.folio, "tenants/shop"),
+        json!({ "adminRoles": ["ops"], "allowedClusters": ["new", "old"] })
+    );
+    assert_eq!(get(&fixture.folio, &format!("{NAMESPACE}/replication")), json!(["new", "old"]));
+}
+
+#[test]
+fn replication_does_not_start_if_it_could_harm_either_side() {
+    let quota = json!({ "limitSize": 500 });
+    for (path, field, value, code, text) in [
+        (SETTINGS, "clusterName", json!("new"), 2, "needs another `clusterName`"),
+        (SETTINGS, "maxMessageSize", json!("5242880"), 2, "`maxMessageSize` of at least 5243904"),
+        (SETTINGS, "backlogQuotaDefaultLimitBytes", json!("700"), 1, "its backlog quota is 700"),
+        (&format!("{TOPIC}/backlogQuotaMap"), "destination_storage", quota, 1, "its backlog quota is 500"),
+        (NAMESPACE, "replication_clusters", json!(["third"]), 1, "do not include old"),
+    ] {
+        let fixture = Fixture::new("");
+        fixture.pulsar.state().at(path)[field] = value;
+        fixture.apply(code, &[text]);
+        assert!(fixture.pulsar.state().changes.iter().all(|change| change.starts_with("PUT clusters/new")));
+    }
+}
+
+#[test]
+fn bad_arguments_and_refusals_name_their_cause_but_no_secret() {
+    let fixture = Fixture::new("");
+    fixture.run(&["--namespace", "shop/us"], 2, &["Pulsar has no namespace shop/us"]);
+    fixture.run(&["--to-token-file", "token-for-folio"], 2, &["--to-token-file must name a readable file"]);
+    fixture.run(&["--replicator-url", "token-for"], 2, &["--replicator-url must be"]);
+
+    fixture.pulsar.state().refused = Some("clusters/new".to_owned());
+    fixture.run(&["--apply", "--replicator-token-file", "replicator.jwt"], 2, &["token:<secret>"]);
+}

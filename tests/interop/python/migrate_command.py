@@ -1,0 +1,365 @@
+"""`folio migrate` from Apache Pulsar. Run these tests with `ci/migration`, which starts both servers."""
+
+import json
+import os
+import signal
+import subprocess
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pulsar
+import pytest
+from pulsar.schema import Integer, JsonSchema, Record, String
+
+from support.admin import Admin, topic_path
+from support.certificates import Authority, TlsServer
+from support.messages import (
+    EARLIEST,
+    SHARED,
+    assert_no_message,
+    batching_producer,
+    connect,
+    numbered,
+    payloads,
+    receive,
+    send,
+    wait_until,
+)
+from support.server import Server
+
+pytestmark = pytest.mark.timeout(300)
+
+MAX_MESSAGE_SIZE = 6 << 20
+RETAIN_ALL = {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}
+
+
+def change(server: Server, method: str, path: str, body: object = None) -> None:
+    response = Admin(server.http_url).request(method, path, None if body is None else json.dumps(body))
+    assert response.status in (200, 204), response
+
+
+def get(server: Server, path: str) -> Any:
+    return Admin(server.http_url).get(path)
+
+
+def run(command: list[str], code: int = 0) -> str:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    output = result.stdout + result.stderr
+    print(output)
+    assert result.returncode == code
+    return output
+
+
+@dataclass(frozen=True)
+class Move:
+    """A namespace on Pulsar, with its own tenant, and the Folio server that it moves to."""
+
+    old: Server
+    new: Server
+    namespace: str
+
+    @property
+    def path(self) -> str:
+        return f"namespaces/{self.namespace}"
+
+    @property
+    def topic(self) -> str:
+        return f"persistent://{self.namespace}/orders"
+
+    def command(self, *flags: str, to: str | None = None) -> list[str]:
+        sides = ["--from", self.old.http_url, "--to", to or self.new.http_url]
+        return [os.environ["FOLIO_BIN"], "migrate", *sides, "--namespace", self.namespace, *flags]
+
+    def apply(self, code: int = 0) -> str:
+        return run(self.command("--apply"), code)
+
+    def publish(self, values: list[bytes], topic: str | None = None) -> None:
+        """Publishes on Pulsar, after creating the subscription `s`."""
+        with connect(self.old.url) as client:
+            client.subscribe(topic or self.topic, "s", initial_position=EARLIEST).close()
+            send(client.create_producer(topic or self.topic, batching_enabled=False, block_if_queue_full=True), values)
+
+    def acknowledge(self, backlog: list[bytes], kept: list[bytes], subscription: str = "s") -> None:
+        """Receives `backlog` on Pulsar, and acknowledges the messages that are not `kept`."""
+        with connect(self.old.url) as client:
+            consumer = client.subscribe(self.topic, subscription, initial_position=EARLIEST)
+            for message in receive(consumer, len(backlog)):
+                if message.data() not in kept:
+                    consumer.acknowledge(message)
+            consumer.close()
+
+    def backlog(self, count: int, subscription: str = "s", topic: str | None = None) -> list[bytes]:
+        """Returns the backlog on Folio, which must have exactly `count` messages."""
+        with connect(self.new.url) as client:
+            consumer = client.subscribe(topic or self.topic, subscription)
+            messages = receive(consumer, count)
+            assert_no_message(consumer)
+            return payloads(messages)
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    script = Path(__file__).parents[3] / "ci" / "pulsar"
+    server = Server(["bash", script, "serve", "--no-sync"], tmp_path_factory.mktemp("pulsar"))
+    try:
+        server.ensure_running()
+        yield server
+    finally:
+        server.kill()
+
+
+@pytest.fixture(scope="module")
+def new(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    settings = [f"--set=clusterName=folio-{uuid.uuid4().hex[:8]}", f"--set=maxMessageSize={MAX_MESSAGE_SIZE}"]
+    server = Server([os.environ["FOLIO_BIN"], "serve", *settings], tmp_path_factory.mktemp("folio"))
+    yield server
+    server.kill()
+
+
+@pytest.fixture
+def move(old: Server, new: Server, name: str) -> Move:
+    new.ensure_running()
+    change(old, "PUT", f"tenants/{name}", {"adminRoles": ["ops"], "allowedClusters": ["standalone"]})
+    change(old, "PUT", f"namespaces/{name}/eu", {"replication_clusters": ["standalone"]})
+    return Move(old, new, f"{name}/eu")
+
+
+def test_settings_are_planned_and_then_copied(move: Move, name: str) -> None:
+    topic = topic_path(move.topic, "").rstrip("/")
+    change(move.old, "PUT", f"{topic}/partitions", 2)
+    change(move.old, "PUT", f"non-persistent/{move.namespace}/ticks/partitions", 3)
+    change(move.old, "PUT", f"{topic}/subscription/s", {"ledgerId": -1, "entryId": -1})
+    rate = {"publishThrottlingRateInMsg": 5000, "publishThrottlingRateInByte": -1}
+    settings: list[tuple[str, str, object]] = [
+        ("POST", f"{move.path}/retention", {"retentionTimeInMinutes": 600, "retentionSizeInMB": 500}),
+        ("POST", f"{move.path}/messageTTL", 86400),
+        ("POST", f"{move.path}/deduplication", True),
+        ("POST", f"{move.path}/publishRate", rate),
+        ("PUT", f"{move.path}/schemaCompatibilityStrategy", "BACKWARD"),
+        ("PUT", f"{move.path}/properties", {"team": "billing"}),
+        ("POST", f"{topic}/retention", RETAIN_ALL),
+        ("POST", f"{topic}/maxProducers", 7),
+        ("POST", f"{topic}/maxConsumers?isGlobal=true", 9),
+        ("POST", f"{topic}/subscriptionTypesEnabled", ["Shared"]),
+        ("PUT", f"{topic}/properties", {"colour": "red"}),
+        ("PUT", f"{topic}/subscription/s/properties", {"size": "large"}),
+    ]
+    for method, path, value in settings:
+        change(move.old, method, path, value)
+    change(move.old, "POST", f"{move.path}/backlogQuota", {"limitSize": 1 << 20, "policy": "producer_exception"})
+    age_quota = {"limitTime": 3600, "policy": "producer_exception"}
+    change(move.old, "POST", f"{topic}/backlogQuota?backlogQuotaType=message_age", age_quota)
+    change(move.old, "POST", f"{move.path}/permissions/reader", ["consume"])
+    change(move.old, "POST", f"{move.path}/permissions/subscription/s", ["reader"])
+    change(move.old, "POST", f"{topic}/permissions/writer", ["produce"])
+    change(move.old, "POST", f"{move.path}/subscriptionAuthMode", "Prefix")
+    before = get(move.old, move.path)
+
+    plan = run(move.command())
+    assert "subscription_auth_mode is left out" in plan
+    assert "Warnings: 1." in plan
+    assert get(move.old, move.path) == before
+    assert name not in get(move.new, "tenants")
+
+    def changes(output: str) -> list[str]:
+        return sorted(line for line in output.splitlines() if line.startswith(("Pulsar  ", "Folio  ")))
+
+    assert changes(move.apply()) == changes(plan)
+    for _, path, value in settings:
+        assert get(move.new, path.partition("?")[0]) == value, path
+    assert get(move.new, f"{move.path}/backlogQuotaMap")["destination_storage"]["limitSize"] == 1 << 20
+    assert get(move.new, f"{topic}/backlogQuotaMap")["message_age"]["limitTime"] == 3600
+    assert get(move.new, move.path)["auth_policies"] == before["auth_policies"]
+    assert get(move.new, f"tenants/{name}")["adminRoles"] == ["ops"]
+    assert get(move.new, f"non-persistent/{move.namespace}/ticks/partitions")["partitions"] == 3
+    assert changes(move.apply()) == []
+
+
+def test_positions_of_unloaded_partitions_and_what_appears_later(move: Move) -> None:
+    values = numbered(300)
+    odd_name = "büro +1%"
+    change(move.old, "POST", f"{move.path}/retention", RETAIN_ALL)
+    change(move.old, "PUT", topic_path(move.topic, "partitions"), 2)
+    change(move.old, "POST", topic_path(move.topic, "replication"), ["standalone"])
+    for half in (values[:150], values[150:]):
+        move.publish(half)
+        change(move.old, "PUT", topic_path(move.topic, "unload"))
+    move.acknowledge(values, kept=values[100::7])
+    change(move.old, "PUT", topic_path(move.topic, "unload"))
+
+    move.apply()
+    assert sorted(move.backlog(len(values[100::7]))) == values[100::7]
+    assert get(move.old, f"{move.path}/backlogQuotaMap") == {}
+
+    with connect(move.new.url) as client:
+        client.create_producer(move.topic).send(b"on Folio")
+    move.acknowledge(values[100::7], kept=[values[107]])
+    assert f"Copies compared: {len(values[100::7])}." in move.apply()
+
+    later = f"{move.topic}-later"
+    move.publish([b"later"], later)
+    move.acknowledge(values, kept=values[-2:], subscription=odd_name)
+    move.apply()
+    assert sorted(move.backlog(2)) == [values[107], b"on Folio"]
+    assert sorted(move.backlog(3, odd_name)) == [*values[-2:], b"on Folio"]
+    assert move.backlog(1, topic=later) == [b"later"]
+
+
+def test_batches_chunks_markers_and_termination(move: Move) -> None:
+    values = numbered(30)
+    large = os.urandom(11 << 20)
+    with connect(move.old.url) as client:
+        consumer = client.subscribe(move.topic, "s", SHARED, replicate_subscription_state_enabled=True)
+        send(batching_producer(client, move.topic, 10), values)
+        for message in receive(consumer, 30)[10:25]:
+            consumer.acknowledge(message)
+        consumer.close()
+        client.create_producer(move.topic, chunking_enabled=True, batching_enabled=False).send(large)
+    move.apply()
+
+    def entries() -> int:
+        return int(get(move.old, topic_path(move.topic, "internalStats"))["numberOfEntries"])
+
+    with connect(move.old.url) as client:
+        client.create_producer(move.topic).send(b"last")
+        # Three batches, three chunks and that message.
+        wait_until(lambda: entries() > 7, "Pulsar has written a marker")
+    change(move.old, "POST", topic_path(move.topic, "terminate"))
+    move.apply()
+
+    assert move.backlog(22) == [*values[:10], *values[20:], large, b"last"]
+    assert get(move.new, topic_path(move.topic, "internalStats"))["state"] == "Terminated"
+
+
+def test_copies_name_the_right_version_of_a_history_that_is_now_incompatible(move: Move) -> None:
+    first, unused, last = (
+        type("Order", (Record,), {field: kind(required=True)})
+        for field, kind in (("id", Integer), ("id", String), ("note", String))
+    )
+    schemas = f"schemas/{move.namespace}/orders"
+    change(move.old, "PUT", f"{move.path}/schemaCompatibilityStrategy", "ALWAYS_COMPATIBLE")
+    move.publish([b"plain"])
+    with connect(move.old.url) as client:
+        producers = [client.create_producer(move.topic, schema=JsonSchema(each)) for each in (first, unused, last)]
+        producers[2].send(last(note="one"))
+        producers[0].send(first(id=2))
+    change(move.old, "PUT", f"{move.path}/schemaCompatibilityStrategy", "FULL")
+    change(move.old, "POST", f"{move.path}/isAllowAutoUpdateSchema", False)
+    change(move.old, "POST", f"{move.path}/schemaValidationEnforced", True)
+
+    move.apply()
+
+    def history(server: Server) -> list[tuple[int, str]]:
+        return [(each["version"], each["data"]) for each in get(server, f"{schemas}/schemas")["getSchemaResponses"]]
+
+    assert history(move.new) == history(move.old)
+    with connect(move.new.url) as client:
+        consumer = client.subscribe(move.topic, "s")
+        versions = [message.schema_version().encode() for message in receive(consumer, 3)]
+        assert versions == [b"", (2).to_bytes(8, "big"), bytes(8)]
+        assert_no_message(consumer)
+
+
+def test_kills_of_the_command_and_of_folio(move: Move) -> None:
+    values = numbered(3000)
+    change(move.old, "POST", f"{move.path}/retention", RETAIN_ALL)
+    move.publish(values)
+    move.acknowledge(values, kept=values[500::3])
+    rate = {"dispatchThrottlingRateInMsg": 100, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1}
+    change(move.old, "POST", f"{move.path}/replicatorDispatchRate", rate)
+
+    # The last text is in the progress, which is printed while the copy is throttled.
+    for text in ("create the subscription", "set the replication clusters", "  copying "):
+        command = move.command("--apply")
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+            assert process.stdout is not None
+            assert any(text in line for line in process.stdout), text
+            process.kill()
+
+    move.new.stop(signal.SIGKILL)
+    move.new.ensure_running()
+    change(move.old, "DELETE", f"{move.path}/replicatorDispatchRate")
+    move.apply()
+
+    move.new.stop(signal.SIGKILL)
+    move.new.ensure_running()
+    assert move.backlog(len(values[500::3])) == values[500::3]
+    assert get(move.old, topic_path(move.topic, "stats"))["subscriptions"]["s"]["msgBacklog"] == len(values[500::3])
+    assert get(move.old, "brokers/configuration/runtime")["replicationStartAt"] == "latest"
+    assert "replicationStartAt" not in get(move.old, "brokers/configuration/values")
+
+
+def test_skipped_messages_differ_until_they_are_consumed_on_pulsar(move: Move) -> None:
+    move.apply()
+    clusters = get(move.old, f"{move.path}/replication")
+    change(move.old, "POST", f"{move.path}/replication", ["standalone"])
+    move.publish([b"early"])
+    change(move.old, "POST", f"{move.path}/replication", clusters)
+    wait_until(lambda: get(move.old, topic_path(move.topic, "stats"))["replication"], "it replicates from the end")
+    with connect(move.old.url) as client:
+        producer = client.create_producer(move.topic, batching_enabled=False)
+        producer.send(b"local", disable_replication=True)
+        producer.send(b"copied")
+
+    output = move.apply(code=1)
+    assert ":0: published before replication began" in output
+    assert ":1: the producer has disabled" in output
+
+    move.acknowledge([b"early", b"local", b"copied"], kept=[b"copied"])
+    move.apply()
+    assert move.backlog(1) == [b"copied"]
+
+
+def test_values_that_only_the_compacted_ledger_has_differ(move: Move) -> None:
+    # Pulsar does not trim the ledger that has the last entry.
+    for keys in ("abc", "d"):
+        with connect(move.old.url) as client:
+            send(client.create_producer(move.topic, batching_enabled=False), numbered(len(keys)), keys)
+        Admin(move.old.http_url).compact(move.topic)
+        change(move.old, "PUT", topic_path(move.topic, "unload"))
+
+    def is_trimmed() -> bool:
+        change(move.old, "POST", topic_path(move.topic, "trim"))
+        return bool(get(move.old, topic_path(move.topic, "internalStats"))["numberOfEntries"] == 1)
+
+    wait_until(is_trimmed, "the log is trimmed")
+    output = move.apply(code=1)
+    assert "at least 3 entries are only in its compacted ledger" in output
+    assert "Errors: 0." in output
+
+
+def test_a_copy_that_would_exceed_pulsars_quota_is_refused(move: Move) -> None:
+    move.publish(numbered(100))
+    move.acknowledge(numbered(100), kept=[])
+    change(move.old, "POST", f"{move.path}/backlogQuota", {"limitSize": 1000, "policy": "consumer_backlog_eviction"})
+
+    assert "its backlog quota is 1000" in move.apply(code=1)
+    assert get(move.old, f"{move.path}/replication") == ["standalone"]
+
+
+def test_folio_with_tls_and_authorization(move: Move, name: str, tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    authority.issue("localhost")
+    authority.issue("root")
+    token = authority.token("root")
+    (tmp_path / "token").write_text(token)
+    (tmp_path / "client.conf").write_text(
+        "authPlugin=org.apache.pulsar.client.impl.auth.AuthenticationTls\n"
+        f"authParams=tlsCertFile:{authority.pem('root')},tlsKeyFile:{authority.key('root')}\n"
+    )
+    move.publish([b"first", b"second"])
+    move.acknowledge([b"first", b"second"], kept=[b"second"])
+
+    with TlsServer(authority, tmp_path, clusterName=name, maxMessageSize=MAX_MESSAGE_SIZE).running() as secure:
+        command = move.command(f"--to-trust-file={authority.pem('ca')}", to=f"https://localhost:{secure.https_port}")
+        assert "with 401" in run(command, code=2)
+
+        replicator = [f"--replicator-token-file={tmp_path / 'token'}", f"--replicator-trust-path={authority.pem('ca')}"]
+        output = run([*command, "--apply", f"--to-config={tmp_path / 'client.conf'}", *replicator])
+        assert "pulsar+ssl://" in output
+        assert token not in output
+        with authority.connect(secure.tls_port, "root", "token") as client:
+            assert payloads(receive(client.subscribe(move.topic, "s"), 1)) == [b"second"]
