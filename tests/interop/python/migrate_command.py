@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import pulsar
 import pytest
 from pulsar.schema import Integer, JsonSchema, Record, String
 
@@ -282,6 +281,8 @@ def test_kills_of_the_command_and_of_folio(move: Move) -> None:
     move.new.stop(signal.SIGKILL)
     move.new.ensure_running()
     change(move.old, "DELETE", f"{move.path}/replicatorDispatchRate")
+    # In Pulsar 4.0.7, a replicator that was throttled can stop reading until its topic is unloaded.
+    change(move.old, "PUT", topic_path(move.topic, "unload"))
     move.apply()
 
     move.new.stop(signal.SIGKILL)

@@ -163,7 +163,7 @@ impl Migration<'_> {
         let cause = if stats.ongoing_txn_count > 0 {
             "an open transaction holds them back"
         } else if stats.replication[&self.folio.cluster]["connected"] == true {
-            "it is connected, so see the logs of both servers"
+            "it is connected, so see the logs of both servers, or unload the topic on Pulsar"
         } else {
             "it is not connected, so check the --replicator options, and the logs of both servers"
         };
