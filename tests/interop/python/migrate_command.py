@@ -315,7 +315,7 @@ def test_skipped_messages_differ_until_they_are_consumed_on_pulsar(move: Move) -
 
 
 def test_values_that_only_the_compacted_ledger_has_differ(move: Move) -> None:
-    # Pulsar does not trim the ledger that has the last entry.
+    # Pulsar may keep the ledger that has the last entry.
     for keys in ("abc", "d"):
         with connect(move.old.url) as client:
             send(client.create_producer(move.topic, batching_enabled=False), numbered(len(keys)), keys)
@@ -324,12 +324,16 @@ def test_values_that_only_the_compacted_ledger_has_differ(move: Move) -> None:
 
     def is_trimmed() -> bool:
         change(move.old, "POST", topic_path(move.topic, "trim"))
-        return bool(get(move.old, topic_path(move.topic, "internalStats"))["numberOfEntries"] == 1)
+        return bool(get(move.old, topic_path(move.topic, "internalStats"))["numberOfEntries"] <= 1)
 
     wait_until(is_trimmed, "the log is trimmed")
     output = move.apply(code=1)
-    assert "at least 3 entries are only in its compacted ledger" in output
+    assert "entries are only in its compacted ledger" in output
     assert "Errors: 0." in output
+
+    with connect(move.new.url) as client:
+        send(client.create_producer(move.topic, batching_enabled=False), numbered(4), "abcd")
+    assert "may be only in its compacted ledger" in move.apply()
 
 
 def test_a_copy_that_would_exceed_pulsars_quota_is_refused(move: Move) -> None:

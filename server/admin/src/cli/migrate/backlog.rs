@@ -70,7 +70,7 @@ impl Migration<'_> {
     pub(super) async fn copy_backlogs(&self, part: &TopicName) -> Result<bool> {
         let Some(ledger) = self.ledger(part).await? else { return Ok(false) };
         let mut stats = self.stats(part).await?;
-        self.report_compacted(part, &ledger);
+        self.report_compacted(part, &ledger).await?;
 
         if !self.options.apply {
             self.plan_backlogs(part, &stats, &ledger).await?;

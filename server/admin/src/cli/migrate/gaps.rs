@@ -144,15 +144,20 @@ impl Migration<'_> {
     }
 
     /// Reports the values that only the compacted ledger may have, which the replicator does not read.
-    pub(super) fn report_compacted(&self, part: &TopicName, ledger: &Ledger) {
+    pub(super) async fn report_compacted(&self, part: &TopicName, ledger: &Ledger) -> Result<()> {
         let Some(entries @ 1..) = ledger.compacted.as_ref().map(|compacted| compacted.entries) else {
-            return;
+            return Ok(());
         };
         let uncompacted = ledger.backlog(COMPACTION_SUBSCRIPTION, ledger.last).unwrap_or_default();
         let retained = count(&ledger.entries()) - count(&uncompacted);
 
+        // Folio may have received values before Pulsar trimmed them.
+        let stored: Value = self.folio.find(&format!("{}/internalStats", topic_path(part))).await?;
+        let counts = [&stored["numberOfEntries"], &stored["compactedLedger"]["entries"]];
+        let on_folio: u64 = counts.into_iter().filter_map(Value::as_u64).sum();
+
         let remedy = "Pulsar does not replicate those, so publish each key's value again";
-        let lost = entries.unsigned_abs().saturating_sub(retained);
+        let lost = entries.unsigned_abs().saturating_sub(retained.max(on_folio));
         if lost > 0 {
             self.report
                 .differ(part, format!("at least {lost} entries are only in its compacted ledger. {remedy}"));
@@ -160,5 +165,6 @@ impl Migration<'_> {
             let text = "if retention has trimmed it, some values may be only in its compacted ledger";
             self.report.warn(part, format!("{text}. {remedy}"));
         }
+        Ok(())
     }
 }
