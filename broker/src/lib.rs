@@ -121,7 +121,7 @@ pub use folio_ledger as ledger;
 #[cfg(not(any(loom, shuttle)))]
 pub use folio_ledger::storage::{Durability, FileOptions};
 #[cfg(not(any(loom, shuttle)))]
-pub use folio_ledger::wait;
+pub use folio_ledger::{BackupError, BackupReport, wait};
 pub use folio_ledger::{CacheOptions, LedgerOptions, ParsePositionError, Position};
 
 #[cfg(not(any(loom, shuttle)))]

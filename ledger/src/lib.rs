@@ -116,6 +116,9 @@ pub use position::{Entry, ParsePositionError, Position};
 pub use repair::{
     RepairError, RepairReport, SalvagedLedger, release_rescued, repair, repair_with, repair_with_values,
 };
+#[cfg(not(any(loom, shuttle)))]
+#[doc(inline)]
+pub use storage::backup::{BackupError, BackupReport};
 pub use tail::Wait;
 pub use task::detach;
 #[cfg(not(any(loom, shuttle)))]

@@ -1,6 +1,8 @@
 //! The broker: its settings, its topics and their maintenance.
 
 #[cfg(not(any(loom, shuttle)))]
+mod backup;
+#[cfg(not(any(loom, shuttle)))]
 mod builder;
 mod catalog;
 mod changes;

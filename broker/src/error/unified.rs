@@ -315,7 +315,7 @@ impl Cause for folio_ledger::StartError {
 
         match self {
             Self::Store(OpenError::Locked { .. }) => (ErrorKind::InUse, true),
-            Self::Store(OpenError::Options(_) | OpenError::NotAStore { .. }) => {
+            Self::Store(OpenError::Options(_) | OpenError::NotAStore { .. } | OpenError::Backup { .. }) => {
                 (ErrorKind::InvalidInput, false)
             }
             Self::Store(_) => (ErrorKind::Storage, false),

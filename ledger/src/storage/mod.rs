@@ -6,6 +6,9 @@
 //! To test a custom backend, run the suites in the `conformance` module, which requires the `test-util`
 //! feature.
 
+#[cfg(not(any(loom, shuttle)))]
+#[doc(hidden)]
+pub mod backup;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub mod conformance;
 mod done;

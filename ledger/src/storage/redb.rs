@@ -21,11 +21,13 @@
 //! After an I/O error, redb rejects both reads and writes until its file is reopened. The store does that
 //! automatically, and reads block while redb repairs the file.
 
+mod copy;
 mod error;
 mod format;
 mod headroom;
 mod overlay;
 mod salvage;
+mod snapshot;
 #[cfg(all(test, not(any(tsan, asan))))]
 mod tests;
 mod uninitialized;
@@ -50,6 +52,7 @@ use format::{
 use headroom::HeadroomBackend;
 use overlay::OverlayBackend;
 use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
+use snapshot::Snapshot;
 
 use super::done::Done;
 use super::error::{Damage, StoreError};
@@ -60,8 +63,10 @@ use super::layer::platform::read_exact_at;
 use super::layer::{Directory, RealDirectory, reject_non_regular_file, retry_while_locked};
 use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_changes};
 
+pub(super) use copy::{EarlierCopy, MetadataCopy};
 pub(crate) use format::value_damage;
 pub(crate) use salvage::salvage;
+pub(super) use snapshot::MetadataSnapshots;
 
 /// The damage description for an empty or uninitialized file.
 const EMPTY_FILE_MESSAGE: &str =
@@ -103,6 +108,8 @@ pub struct RedbMetadata {
 
 struct Shared {
     opener: Opener,
+    /// The snapshot of a backup. It is locked, and dropped, before `database`.
+    snapshot: Mutex<Option<Snapshot>>,
     database: Mutex<DatabaseSlot>,
     file_name: String,
     inbox: Inbox<CommitRequest>,
@@ -224,6 +231,7 @@ impl RedbMetadata {
         let database = Mutex::new(DatabaseSlot { database: Some(Arc::new(database)), generation: 0 });
         let shared = Arc::new(Shared {
             opener,
+            snapshot: Mutex::new(None),
             database,
             file_name,
             inbox: Inbox::new(limits),
@@ -347,6 +355,7 @@ impl Shared {
         while self.inbox.recv_all(&mut commits) {
             let failure = self.failure.lock().clone();
             let outcome = failure.map_or_else(|| self.commit_batch(&commits), Err);
+            self.advance_snapshot(&commits);
             *self.refusal.lock() = outcome.as_ref().err().map(|error| (error.clone(), self.clock.now()));
             match outcome {
                 Ok(results) => {
@@ -388,6 +397,7 @@ impl Shared {
         slot.generation += 1;
         let failed = slot.database.take();
         drop(slot);
+        self.abandon_snapshot();
         drop(failed);
     }
 

@@ -6,6 +6,8 @@
 // These run no unsafe code, and their repairs use redb.
 #[cfg(not(any(tsan, asan)))]
 mod archive;
+#[cfg(not(any(tsan, asan)))]
+mod backup;
 mod blocked_disk;
 mod compaction;
 // Too slow under AddressSanitizer, and these histories run no unsafe code.

@@ -1,5 +1,6 @@
 //! Factories that own their stores and threads.
 
+mod backup;
 mod detachable;
 
 use std::fmt;
@@ -17,6 +18,7 @@ use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
 use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
 use crate::future::{Answer, ask};
+use crate::storage::backup::BackupSource;
 use crate::storage::layer::{RealDirectory, create_directory};
 use crate::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
@@ -137,7 +139,10 @@ impl FactoryBuilder {
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
             }
-            Ok((log, RedbMetadata::open(path.join(METADATA_FILE), &metadata)?))
+
+            let metadata = RedbMetadata::open(path.join(METADATA_FILE), &metadata)?;
+            let backup = BackupSource::new(&log, &metadata);
+            Ok((log, metadata, Some(backup)))
         })
     }
 
@@ -149,7 +154,7 @@ impl FactoryBuilder {
     pub fn in_memory(mut self) -> Result<LedgerFactory, StartError> {
         self.options = self.options.tuned_for_memory();
         let log = MemoryStorage::new().allowing_entry_bytes(self.allowed_entry_bytes);
-        self.start(Some(Pairing::random_id()), || Ok((log, MemoryMetadata::new())))
+        self.start(Some(Pairing::random_id()), || Ok((log, MemoryMetadata::new(), None)))
     }
 
     /// Creates a factory on the given stores.
@@ -161,14 +166,14 @@ impl FactoryBuilder {
         log: impl LogStorage,
         metadata: impl MetadataStore,
     ) -> Result<LedgerFactory, StartError> {
-        self.start(None, || Ok((log, metadata)))
+        self.start(None, || Ok((log, metadata, None)))
     }
 
     /// Checks the options before it calls `open_stores`, so that invalid ones leave no files behind.
     fn start<L: LogStorage, M: MetadataStore>(
         self,
         memory_store_id: Option<u64>,
-        open_stores: impl FnOnce() -> Result<(L, M), OpenError>,
+        open_stores: impl FnOnce() -> Result<(L, M, Option<BackupSource>), OpenError>,
     ) -> Result<LedgerFactory, StartError> {
         self.options.validate()?;
         let pool = self.pool.allow_inline(self.allow_inline).build().map_err(StartError::Threads)?;
@@ -179,13 +184,14 @@ impl FactoryBuilder {
         let eviction_worker = evictor.as_ref().unwrap_or(&pool).worker("eviction").clone();
         let cache =
             CacheManager::new(self.cache, eviction_worker, Arc::clone(&timers), SystemClock::uncached())?;
-        let (log, metadata) = open_stores()?;
+        let (log, metadata, backup) = open_stores()?;
         let (log, metadata) = (Detachable::log(log), Detachable::metadata(metadata));
         let workers = Workers::ordered(&pool);
         let parts = FactoryParts::new(log.clone(), metadata.clone(), &cache, Arc::clone(&timers), workers);
         let owned = OwnedResources {
             workers: pool.workers().to_vec(),
             memory_store_id,
+            backup,
             resources: Mutex::new(Some(Resources { pool, evictor, timers, log, metadata })),
         };
         Ok(LedgerFactory::with_owned(self.options, parts, owned))
@@ -206,6 +212,8 @@ pub(super) struct OwnedResources {
     workers: Vec<Worker>,
     /// The ID of in-memory stores, which are not paired.
     pub(super) memory_store_id: Option<u64>,
+    /// `None` unless the stores are in a directory.
+    backup: Option<BackupSource>,
     /// Locked for the whole release, so that a concurrent close waits for it.
     resources: Mutex<Option<Resources>>,
 }
@@ -215,6 +223,10 @@ impl OwnedResources {
     fn release(&self) {
         let mut resources = self.resources.lock();
         let Some(Resources { pool, evictor, timers, log, metadata }) = resources.take() else { return };
+        if let Some(backup) = &self.backup {
+            backup.close();
+        }
+
         // The stores complete their last requests on the workers, so they go first.
         log.detach();
         metadata.detach();

@@ -303,6 +303,9 @@ impl<D: Directory> LogWriter<D> {
         for file in
             job.base.files().filter(|file| file.kind != FileKind::Log && !retained.contains(&file.id()))
         {
+            if self.withhold_if_pinned(0, &file) {
+                continue;
+            }
             if has_borrowed {
                 // The reserve needs this space now.
                 self.shared.files.remove(&file);

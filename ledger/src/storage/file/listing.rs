@@ -12,6 +12,7 @@ use super::files::SegmentFiles;
 use super::options::OpenError;
 use super::replay::segment_damage;
 use super::segment::{self, FORMAT_VERSION, FileId, FileKind, Segment, SegmentHeader};
+use crate::storage::backup::MARKER_FILE;
 use crate::storage::error::Damage;
 use crate::storage::layer::{Directory, StoreFile};
 
@@ -22,6 +23,8 @@ pub(super) struct Listing {
     manifests: Vec<Archive>,
     /// The name of a file that does not belong to a store, if there is one.
     pub(super) foreign_file: Option<String>,
+    /// Whether this is a backup's directory, whose store is one level down.
+    pub(super) is_backup: bool,
 }
 
 /// A segment with a valid header.
@@ -55,7 +58,8 @@ pub(super) fn adopted_slots(archive: &Archive) -> HashSet<u32> {
 
 impl Listing {
     pub(super) fn read(directory: &impl Directory) -> io::Result<Self> {
-        let mut listing = Self { files: BTreeSet::new(), manifests: Vec::new(), foreign_file: None };
+        let mut listing =
+            Self { files: BTreeSet::new(), manifests: Vec::new(), foreign_file: None, is_backup: false };
         for name in directory.list()? {
             // The metadata store may share the directory.
             let is_expected = [LOCK_FILE, BALLAST_FILE].contains(&name.as_str())
@@ -64,6 +68,7 @@ impl Listing {
             if let Some(id) = segment::parse_name(&name) {
                 listing.files.insert(id);
             } else if !is_expected && !is_ignored_file(&name) {
+                listing.is_backup |= name == MARKER_FILE;
                 listing.foreign_file = Some(name);
             }
         }

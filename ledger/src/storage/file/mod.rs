@@ -23,7 +23,8 @@
 //! segment and loads the index files of the other recent ones. A segment is fully synced (sealed) before the
 //! next one is activated.
 //! A segment without live entries is reused or removed once the deletions that emptied it are durable
-//! (`segment_pool`). The live entries of a sparse segment are moved to the active one (`compact`).
+//! (`segment_pool`). The live entries of a sparse segment are moved to the active one (`compact`). A backup delays
+//! the reuse of the files that it reads (`pin`).
 //!
 //! A background thread allocates the next segment once a quarter of the active one is written. The file
 //! system reserves the space without writing it, so later writes need no more space and unwritten ranges read
@@ -84,6 +85,7 @@ mod options;
 mod pacer;
 mod pack;
 mod page_cache;
+mod pin;
 mod prefill;
 mod read;
 mod read_pool;
@@ -102,6 +104,7 @@ mod segment_pool;
 mod snapshot;
 #[cfg(feature = "test-util")]
 mod stepper;
+mod verify;
 mod writer;
 
 use std::collections::HashMap;
@@ -133,16 +136,19 @@ use super::table::{LedgerTable, MAX_GROUP_BYTES};
 pub(crate) use inspect::LedgerScan;
 pub(crate) use listing::is_ignored_file;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
+pub(super) use pin::{LogPinner, PinnedFile, PinnedLog};
 #[cfg(feature = "test-util")]
 pub(crate) use record::{check_record_round_trip, mutate_record};
 pub(crate) use recovery::peek_store_id;
 pub(crate) use salvage::SalvageReader;
+pub(super) use segment::random_id;
 #[cfg(feature = "test-util")]
 pub use stepper::Stepper;
+pub(super) use verify::{has_records, is_log_file, verify_log, verify_records};
 pub(crate) use writer::capacity_error;
 
 /// The name of the store's lock file.
-const LOCK_FILE: &str = "LOCK";
+pub(super) const LOCK_FILE: &str = "LOCK";
 
 /// A [`LogStorage`] that stores ledgers in segment files in one directory.
 ///
@@ -191,6 +197,19 @@ struct Shared<D: Directory> {
 }
 
 impl<D: Directory> Shared<D> {
+    fn submit(&self, request: WriteRequest) {
+        let (request, error) = if self.options.read_only {
+            (request, StoreError::ReadOnly)
+        } else {
+            let weight = request.weight();
+            match self.inbox.try_push(request, weight) {
+                Ok(()) => return,
+                Err(rejected) => rejected,
+            }
+        };
+        request.reject(error);
+    }
+
     /// Collects more requests until [`FileOptions::linger`] elapses or there are enough for a full write.
     fn linger(&self, requests: &mut Vec<WriteRequest>) {
         let FileOptions { linger, max_write_entries, max_write_bytes, .. } = self.options;
@@ -339,25 +358,12 @@ impl<D: Directory> FileStorage<D> {
 
     fn submit_append(&self, append: Append, is_uncached: bool, done: Done<Appended>) {
         match LedgerTable::check_size(&append, &self.shared.capabilities) {
-            Ok(weight) => self.submit(WriteRequest::Append { append, weight, is_uncached, done }),
+            Ok(weight) => self.shared.submit(WriteRequest::Append { append, weight, is_uncached, done }),
             Err(error) => {
                 done.complete(Err(error));
                 drop_all(append.entries);
             }
         }
-    }
-
-    fn submit(&self, request: WriteRequest) {
-        let (request, error) = if self.shared.options.read_only {
-            (request, StoreError::ReadOnly)
-        } else {
-            let weight = request.weight();
-            match self.shared.inbox.try_push(request, weight) {
-                Ok(()) => return,
-                Err(rejected) => rejected,
-            }
-        };
-        request.reject(error);
     }
 }
 
@@ -405,7 +411,7 @@ impl<D: Directory> LogStorage for FileStorage<D> {
             done.complete(Err(StoreError::TooLarge { bytes: group.len(), most: MAX_GROUP_BYTES }));
             return;
         }
-        self.submit(WriteRequest::Create { group: group.to_owned(), ledger, epoch, done });
+        self.shared.submit(WriteRequest::Create { group: group.to_owned(), ledger, epoch, done });
     }
 
     fn append(&self, append: Append, done: Done<Appended>) {
@@ -429,15 +435,15 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.submit(WriteRequest::Close { ledger, epoch, done });
+        self.shared.submit(WriteRequest::Close { ledger, epoch, done });
     }
 
     fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.submit(WriteRequest::Recover { ledger, epoch, done });
+        self.shared.submit(WriteRequest::Recover { ledger, epoch, done });
     }
 
     fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.submit(WriteRequest::Delete { ledger, epoch, done });
+        self.shared.submit(WriteRequest::Delete { ledger, epoch, done });
     }
 
     fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
@@ -467,6 +473,6 @@ impl<D: Directory> LogStorage for FileStorage<D> {
     }
 
     fn pair(&self, store_id: u64, done: Done<u64>) {
-        self.submit(WriteRequest::Pair { store_id, done });
+        self.shared.submit(WriteRequest::Pair { store_id, done });
     }
 }

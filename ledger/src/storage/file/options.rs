@@ -269,6 +269,14 @@ pub enum OpenError {
         /// The path of the metadata file.
         path: String,
     },
+    /// The directory is the destination of a backup, whose store is in its subdirectory `data`.
+    #[error(
+        "{path} is a backup, whose store is {path}/data; to restore it, copy that directory and use the copy"
+    )]
+    Backup {
+        /// The path of the directory.
+        path: String,
+    },
 }
 
 fn missing_directory_hint(error: &io::Error) -> &'static str {
@@ -287,6 +295,7 @@ impl OpenError {
             Self::Locked { path }
             | Self::NotFound { path }
             | Self::MetadataMissing { path }
+            | Self::Backup { path }
             | Self::NotAStore { path, .. }
             | Self::Format { path, .. }
             | Self::Io { path, .. } => *path = location.to_string(),

@@ -66,6 +66,9 @@ pub(super) fn recover_log<D: Directory>(files: &SegmentFiles<D>) -> Result<Recov
     let skipped = listing.slots_adopted_by_all();
     let scan = listing.scan_segments(files, &skipped)?;
     if scan.used.is_empty() && scan.damages.is_empty() && listing.archive_files().next().is_none() {
+        if listing.is_backup {
+            return Err(OpenError::Backup { path: String::new() });
+        }
         if files.mode == Mode::Read {
             return Err(OpenError::NotFound { path: String::new() });
         }

@@ -1,9 +1,12 @@
 //! Requests to the writer thread, their effects on the visible state, and their completions.
 
 use bytes::Bytes;
+use folio_sync::Arc;
 use folio_sync::unwind::drop_all;
 
 use super::index::RecordExtent;
+use super::pin::PinnedLog;
+use crate::storage::backup::Lease;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::log::{Append, Appended, Durability};
@@ -18,6 +21,7 @@ pub(super) enum WriteRequest {
     Recover { ledger: i64, epoch: u64, done: Done<i64> },
     Delete { ledger: i64, epoch: u64, done: Done<()> },
     Pair { store_id: u64, done: Done<u64> },
+    Pin { lease: Arc<Lease>, done: Done<PinnedLog> },
 }
 
 impl WriteRequest {
@@ -42,6 +46,7 @@ impl WriteRequest {
             Self::Create { done, .. } | Self::Delete { done, .. } => done.complete(Err(error)),
             Self::Close { done, .. } | Self::Recover { done, .. } => done.complete(Err(error)),
             Self::Pair { done, .. } => done.complete(Err(error)),
+            Self::Pin { done, .. } => done.complete(Err(error)),
         }
     }
 }

@@ -74,7 +74,12 @@ impl<D: Directory> SalvageReader<D> {
         log.unattributed_damage.clear();
         let segments = log.find_segments(&listing, FileKind::Log)?;
         if segments.is_empty() && sorted.is_empty() && log.unattributed_damage.is_empty() {
-            return Err(OpenError::NotFound { path: String::new() });
+            let path = String::new();
+            return Err(if listing.is_backup {
+                OpenError::Backup { path }
+            } else {
+                OpenError::NotFound { path }
+            });
         }
 
         let unreadable = std::mem::take(&mut log.unattributed_damage);

@@ -88,6 +88,10 @@ impl<D: Directory> SegmentPool<D> {
 impl<D: Directory> LogWriter<D> {
     /// Adds a free segment. The deletions or moves that emptied it must be durable.
     pub(super) fn add_free_segment(&mut self, generation: u64, segment: Arc<Segment>) {
+        if self.withhold_if_pinned(generation, &segment) {
+            return;
+        }
+
         let SegmentPool { free, obsolete, is_exhausted, .. } = &mut self.segment_pool;
         let list = if segment.size == u64::from(self.options.segment_bytes) { &mut *free } else { obsolete };
         list.insert(list.partition_point(|&(older, _)| older < generation), (generation, segment));
@@ -169,7 +173,10 @@ impl<D: Directory> LogWriter<D> {
 
     pub(super) fn ensure_free_segments(&mut self, count: usize) -> Result<(), StoreError> {
         while self.segment_pool.free.len() < count {
-            self.allocate_free_segment()?;
+            match self.allocate_free_segment() {
+                Err(StoreError::Full) if self.reclaim_pinned_space() => {}
+                allocated => allocated?,
+            }
         }
         Ok(())
     }

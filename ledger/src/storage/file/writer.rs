@@ -15,6 +15,7 @@ use super::control::Staged;
 use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
 use super::page_cache::PageCache;
+use super::pin::BackupPin;
 use super::prefill::Prefill;
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
 use super::refusal::Refusal;
@@ -24,6 +25,7 @@ use super::roll::ActiveSegment;
 use super::schedule::Schedule;
 use super::segment_pool::{Reserve, SegmentPool};
 use super::{FileOptions, Shared, segment};
+use crate::storage::backup::LeaseEnd;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
@@ -46,6 +48,7 @@ pub(super) struct LogWriter<D: Directory> {
     pub(super) archiver: Archiver,
     pub(super) schedule: Schedule,
     pub(super) pinned: Pinned,
+    pub(super) backup_pin: Option<BackupPin>,
     pub(super) prefill: Prefill,
     pub(super) page_cache: PageCache,
     /// The highest generation assigned to a segment, even if its activation failed.
@@ -105,6 +108,7 @@ impl<D: Directory> LogWriter<D> {
             archiver,
             schedule,
             pinned: Pinned::default(),
+            backup_pin: None,
             prefill,
             page_cache: PageCache::default(),
             last_generation,
@@ -149,6 +153,7 @@ impl<D: Directory> LogWriter<D> {
             self.probe_if_refusing(now),
             self.archive_if_due(now),
             self.compact_if_due(now, appended_bytes),
+            self.check_pin(now),
             self.trim_free_segments(now),
         ];
         delays.into_iter().flatten().min()
@@ -163,6 +168,7 @@ impl<D: Directory> LogWriter<D> {
     /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
     /// failed.
     pub(super) fn shutdown(&mut self) {
+        self.release_pin(LeaseEnd::Released);
         self.remove_free_segments(1);
         if self.failure.is_some() || self.undo_partial_write().is_err() || self.active.file.sync().is_err() {
             return;
@@ -215,6 +221,7 @@ impl<D: Directory> LogWriter<D> {
                 let paired = self.stage_pair(store_id);
                 self.stage_result(paired, |result| Completion::Paired(done, result));
             }
+            WriteRequest::Pin { lease, done } => return done.complete(self.pin_for_backup(lease)),
         }
         // Set this last, because staging the request may have committed the batch and started a new one.
         self.batch.has_non_appends |= !is_append;

@@ -289,6 +289,25 @@ impl Directory for RealDirectory {
 #[derive(Debug)]
 pub struct RealFile(File);
 
+impl RealFile {
+    pub(super) fn new(file: File) -> Self {
+        Self(file)
+    }
+
+    /// Hints that reads through this handle need no read-ahead, and that their pages will not be used again.
+    ///
+    /// Read-ahead would occupy the disk for long, and cache the active segment in [large units](StoreFile::drop_cache).
+    pub(super) fn advise_single_pass(&self) {
+        platform::advise_single_pass(&self.0);
+    }
+
+    /// Sets the file's length, and makes all of it durable, including its modification time.
+    pub(super) fn finish(&self, bytes: u64) -> io::Result<()> {
+        self.0.set_len(bytes)?;
+        self.0.sync_all()
+    }
+}
+
 /// The size of each write when filling a file with zeros.
 const ZERO_FILL_BYTES: usize = 1 << 20;
 

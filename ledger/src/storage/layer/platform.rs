@@ -149,3 +149,46 @@ pub(crate) fn reserve(file: &File, bytes: u64) -> io::Result<()> {
 pub(crate) fn reserve(_file: &File, _bytes: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+#[cfg(target_os = "linux")]
+pub(super) fn advise_single_pass(file: &File) {
+    use rustix::fs::{Advice, fadvise};
+
+    for advice in [Advice::Random, Advice::NoReuse] {
+        let _only_a_hint = fadvise(file, 0, None, advice);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn advise_single_pass(_file: &File) {}
+
+/// Returns the free space of the file system of `path`, or `None` if it is unknown.
+#[cfg(target_os = "linux")]
+pub(crate) fn available_bytes(path: &Path) -> Option<u64> {
+    let volume = rustix::fs::statvfs(path).ok().filter(|volume| volume.f_blocks > 0)?;
+    Some(volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn available_bytes(_path: &Path) -> Option<u64> {
+    None
+}
+
+/// Exchanges the names of two directories atomically. Returns `false` if the system does not support that.
+#[cfg(target_os = "linux")]
+pub(crate) fn exchange(first: &Path, second: &Path) -> io::Result<bool> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    use rustix::io::Errno;
+
+    match renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE) {
+        Ok(()) => Ok(true),
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+#[allow(clippy::unnecessary_wraps, reason = "the function can fail on Linux")]
+pub(crate) fn exchange(_first: &Path, _second: &Path) -> io::Result<bool> {
+    Ok(false)
+}

@@ -129,8 +129,13 @@ impl Archive {
 
     /// Returns the files of this version, including its manifest and the adopted segments.
     pub(super) fn files(&self) -> impl Iterator<Item = Arc<Segment>> {
-        let tables = self.tables.iter().map(|table| Arc::clone(&table.file));
-        let segments = self.segments.values().map(|segment| Arc::clone(&segment.file));
-        tables.chain(segments).chain(self.manifest_file())
+        self.files_with_ids().map(|(file, _)| file)
+    }
+
+    /// Like [`files`](Self::files), with a number for each that tells it from other files that have had its name.
+    pub(super) fn files_with_ids(&self) -> impl Iterator<Item = (Arc<Segment>, u64)> {
+        let tables = self.tables.iter().map(|table| (Arc::clone(&table.file), table.id));
+        let segments = self.segments.values().map(|segment| (Arc::clone(&segment.file), segment.generation));
+        tables.chain(segments).chain(self.manifest_file().map(|file| (file, self.checkpoint)))
     }
 }

@@ -1,0 +1,229 @@
+//! A backup's directory: checking and locking it, and replacing the backup in it.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Component, Path, PathBuf};
+
+use super::BackupError;
+use super::protocol::{digest, file_stamp};
+use crate::storage::file::{LOCK_FILE, is_ignored_file};
+use crate::storage::inspect::METADATA_FILE;
+use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock, create_directory, platform};
+
+/// The file that identifies a backup's directory.
+pub(crate) const MARKER_FILE: &str = "FOLIO-BACKUP";
+const FORMAT_PREFIX: &str = "folio-backup-format=";
+const FORMAT: &str = "1";
+const INSTRUCTIONS: &str =
+    "To restore this backup, copy the directory `data`, and run `folio serve --data COPY`.";
+
+/// The name of the last backup between two renames, on a file system that cannot exchange directories.
+const PREVIOUS: &str = "previous";
+
+/// Returns the options to open or create a file that only its owner can read. A store has messages and credentials.
+pub(super) fn private_file() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+/// Creates a private directory and its lock file, unless they exist.
+fn create_private_directory(path: &Path) -> io::Result<()> {
+    if let Some(parent) = path.parent().filter(|_| !path.exists()) {
+        create_directory(parent)?;
+
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(path)?;
+        RealDirectory::new(parent).sync()?;
+    }
+    private_file().open(path.join(LOCK_FILE)).map(drop)
+}
+
+/// Returns the absolute form of `path` without links and `..`, even if its last parts do not exist yet.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(component);
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    Ok(resolved)
+}
+
+/// Returns the names in a directory, except its lock and the files that stores ignore. A missing one has none.
+pub(super) fn list(directory: &Path) -> Result<Vec<String>, BackupError> {
+    let mut names = match RealDirectory::new(directory).list() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(BackupError::at(directory))?,
+    };
+    names.retain(|name| name != LOCK_FILE && !is_ignored_file(name));
+    Ok(names)
+}
+
+/// A backup's directory, which is locked against other backups.
+pub(super) struct Destination {
+    root: PathBuf,
+    /// The last complete backup, which may not exist.
+    pub(super) data: PathBuf,
+    /// The backup that is being made.
+    pub(super) staging: PathBuf,
+    root_lock: Option<RealLock>,
+    /// Keeps a server from starting on `data`, whose files are linked into `staging`.
+    data_lock: Option<RealLock>,
+}
+
+impl Destination {
+    /// Opens the directory `path`, or creates it.
+    pub(super) fn open(path: &Path) -> Result<Self, BackupError> {
+        let io_error = BackupError::at(path);
+        let root = resolve(path).map_err(io_error)?;
+        let mut destination = Self {
+            data: root.join("data"),
+            staging: root.join("staging"),
+            root,
+            root_lock: None,
+            data_lock: None,
+        };
+        destination.check_location()?;
+
+        create_private_directory(&destination.root).map_err(io_error)?;
+        destination.root_lock =
+            destination.lock(&destination.root, Hold::Alone, "another backup is writing to it")?;
+        destination.check_or_write_marker()?;
+
+        destination.finish_renames().map_err(io_error)?;
+        destination.data_lock = destination.lock(
+            &destination.data,
+            Hold::Shared,
+            "a server is running on its directory `data`",
+        )?;
+        create_private_directory(&destination.staging).map_err(io_error)?;
+        Ok(destination)
+    }
+
+    pub(super) fn refuse(&self, reason: impl Into<String>) -> BackupError {
+        BackupError::Destination { path: self.root.clone(), reason: reason.into() }
+    }
+
+    /// Returns a number that tells this directory from others, on any machine.
+    pub(super) fn id(&self) -> Result<u64, BackupError> {
+        let seed = digest(0, self.root.as_os_str().as_encoded_bytes());
+        let stamp = self.root.join(MARKER_FILE).metadata().and_then(|marker| file_stamp(seed, &marker));
+        stamp.map_err(BackupError::at(&self.root))
+    }
+
+    fn check_location(&self) -> Result<(), BackupError> {
+        let is_store = |path: &&Path| path.join(METADATA_FILE).exists() && path.join(LOCK_FILE).exists();
+        if let Some(store) = self.root.ancestors().find(is_store) {
+            return Err(self.refuse(format!("it is within the data directory {}", store.display())));
+        }
+
+        match list(&self.root)?.first() {
+            Some(name) if !self.root.join(MARKER_FILE).exists() => Err(self
+                .refuse(format!("it is not a backup, and contains {name:?}; use a new or empty directory"))),
+            _ => Ok(()),
+        }
+    }
+
+    fn lock(&self, directory: &Path, hold: Hold, conflict: &str) -> Result<Option<RealLock>, BackupError> {
+        match RealDirectory::new(directory).lock(LOCK_FILE, hold) {
+            Ok(lock) => Ok(Some(lock)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(self.refuse(conflict)),
+            Err(error) => Err(BackupError::at(directory)(error)),
+        }
+    }
+
+    fn check_or_write_marker(&self) -> Result<(), BackupError> {
+        let path = self.root.join(MARKER_FILE);
+        let io_error = BackupError::at(&path);
+        let mut marker = private_file().open(&path).map_err(io_error)?;
+
+        let text = fs::read_to_string(&path).map_err(io_error)?;
+        match text.lines().next().and_then(|line| line.strip_prefix(FORMAT_PREFIX)) {
+            Some(FORMAT) => Ok(()),
+            Some(other) => Err(self
+                .refuse(format!("it has backup format {other}, but this release supports format {FORMAT}"))),
+            // The file is new, or a crash has interrupted its creation.
+            None => {
+                let written =
+                    marker.write_all(format!("{FORMAT_PREFIX}{FORMAT}\n{INSTRUCTIONS}\n").as_bytes());
+                written.and_then(|()| marker.sync_all()).and_then(|()| self.sync()).map_err(io_error)
+            }
+        }
+    }
+
+    /// Fails if the disk has no space for `bytes` more. Filling it could stop a store on the same disk.
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), BackupError> {
+        match platform::available_bytes(&self.staging) {
+            Some(available) if available < bytes => Err(self.refuse(format!(
+                "its disk has {} MiB of free space, but the backup needs {} MiB",
+                available >> 20,
+                bytes.div_ceil(1 << 20)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a staged file if it exists.
+    pub(super) fn unstage(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.staging.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Creates a staged file. An existing one is unlinked, because the last backup may share it.
+    pub(super) fn create(&self, name: &str) -> io::Result<File> {
+        self.unstage(name)?;
+        private_file().create_new(true).open(self.staging.join(name))
+    }
+
+    /// Makes the staged files, which must be durable, the backup. The staging directory then has the earlier one.
+    pub(super) fn commit(&mut self) -> Result<(), BackupError> {
+        // A reader opens files by name, and would mix the two backups.
+        self.data_lock = None;
+        let lock = self.lock(&self.data, Hold::Alone, "another command is reading its directory `data`")?;
+        // Windows cannot rename a directory that has an open file.
+        let _lock = lock.filter(|_| !cfg!(windows));
+
+        self.swap().map_err(BackupError::at(&self.data))
+    }
+
+    fn swap(&self) -> io::Result<()> {
+        RealDirectory::new(&self.staging).sync()?;
+
+        if !self.data.try_exists()? {
+            fs::rename(&self.staging, &self.data)?;
+        } else if !platform::exchange(&self.staging, &self.data)? {
+            fs::rename(&self.data, self.root.join(PREVIOUS))?;
+            self.sync()?;
+            fs::rename(&self.staging, &self.data)?;
+        }
+        self.finish_renames()
+    }
+
+    /// Makes the renames of a commit durable, and completes or undoes them if they were interrupted.
+    fn finish_renames(&self) -> io::Result<()> {
+        // Until this sync, a power loss could turn the staging directory back into the backup.
+        self.sync()?;
+
+        let previous = self.root.join(PREVIOUS);
+        if previous.try_exists()? {
+            fs::rename(previous, if self.data.try_exists()? { &self.staging } else { &self.data })?;
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        RealDirectory::new(&self.root).sync()
+    }
+}

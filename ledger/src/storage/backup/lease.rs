@@ -1,0 +1,60 @@
+//! The lifetime of a snapshot, which the log, the metadata store and the backup share.
+
+use std::time::Duration;
+
+use folio_sync::Mutex;
+use folio_sync::time::Instant;
+
+/// How long a snapshot lasts without a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why a snapshot has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LeaseEnd {
+    #[error("the store no longer has this backup's snapshot, for example because it was restarted")]
+    Released,
+    #[error("the store ended the backup, which had made no request for a minute")]
+    Expired,
+    #[error("the store ended the backup, because its disk is full and it needs the space of the snapshot")]
+    DiskFull,
+    #[error("the store ended the backup, because it could not write or read its metadata")]
+    MetadataFailed,
+}
+
+/// The right to read a snapshot.
+///
+/// A store ends the lease before it reuses anything, so a read is valid if the lease is still active after it.
+#[derive(Debug, Default)]
+pub(crate) struct Lease(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// The time of the first check for expiry since the last renewal.
+    idle_since: Option<Instant>,
+    end: Option<LeaseEnd>,
+}
+
+impl Lease {
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.lock().end.is_none()
+    }
+
+    /// Restarts the timeout. Fails if the lease has ended.
+    pub(crate) fn renew(&self) -> Result<(), LeaseEnd> {
+        let mut state = self.0.lock();
+        state.idle_since = None;
+        state.end.map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn expire_if_idle(&self, now: Instant) {
+        let mut state = self.0.lock();
+        if now.since(*state.idle_since.get_or_insert(now)) >= IDLE_TIMEOUT {
+            state.end.get_or_insert(LeaseEnd::Expired);
+        }
+    }
+
+    /// Ends the lease. Only the first reason is recorded.
+    pub(crate) fn end(&self, reason: LeaseEnd) {
+        self.0.lock().end.get_or_insert(reason);
+    }
+}

@@ -1,0 +1,107 @@
+//! Backups of an open store.
+//!
+//! Only [`BackupError`] and [`BackupReport`] are stable. The other items let the server put HTTP between the two sides.
+//!
+//! # Protocol
+//!
+//! The [source] takes a snapshot on the log's writer thread, between two commits: it pins the log's files, notes the
+//! end of the active segment, and begins a read of the metadata. Neither store waits for the other, and the snapshot
+//! is a state that a crash could have left. It lasts as long as its [lease].
+//!
+//! The [copy] fetches the snapshot with small [requests](protocol), one at a time, into a staging directory. Once that
+//! is verified and durable, it replaces the last backup in the [destination]. No file of that backup is ever written.
+
+mod copy;
+mod destination;
+mod inventory;
+mod lease;
+mod protocol;
+mod session;
+mod source;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub use self::copy::back_up;
+pub(super) use self::destination::MARKER_FILE;
+pub(super) use self::lease::{Lease, LeaseEnd};
+pub use self::session::Exchange;
+pub use self::source::BackupSource;
+use super::error::{Damage, StoreError};
+
+/// The sizes of a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// The size of the backed-up log files and metadata values.
+    pub total_bytes: u64,
+    /// The part of `total_bytes` that was copied from the store, because the directory did not have it.
+    pub copied_bytes: u64,
+}
+
+/// The state of a running backup.
+#[derive(Clone, Copy, Debug)]
+pub enum Progress {
+    /// The metadata is being copied.
+    Metadata {
+        /// The number of values so far.
+        values: u64,
+    },
+    /// The log's new and changed files are being copied.
+    Log {
+        /// The number of bytes so far.
+        done_bytes: u64,
+        /// The size of those files.
+        total_bytes: u64,
+    },
+    /// The copy is being checked as a whole.
+    Verifying,
+}
+
+/// An error from a backup. The directory still has a complete backup if it had one before.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The store is in memory, belongs to a cluster, or is a custom one.
+    #[error("only a store in a data directory can be backed up")]
+    Unsupported,
+    /// The store is being backed up to another directory.
+    #[error("another backup of this store is running; one that was killed ends after a minute")]
+    InProgress,
+    /// The directory cannot take this backup.
+    #[error("cannot back up to {}: {reason}", .path.display())]
+    Destination {
+        /// The backup's directory.
+        path: PathBuf,
+        /// The cause, and its remedy.
+        reason: String,
+    },
+    /// A file of the backup could not be written or read.
+    #[error("cannot update {}: {error}", .path.display())]
+    Io {
+        /// The file or its directory.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        error: io::Error,
+    },
+    /// The copy has failed its verification.
+    #[error("the copy is damaged: {0}; check the store and the earlier backup with `folio inspect`")]
+    Damaged(Damage),
+    /// The store could not be read, or has ended the backup, for the given reason.
+    #[error("{0}")]
+    Source(String),
+}
+
+impl BackupError {
+    /// Returns a function that attributes an I/O error to `path`.
+    fn at(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |error| Self::Io { path: path.to_owned(), error }
+    }
+}
+
+impl From<StoreError> for BackupError {
+    fn from(error: StoreError) -> Self {
+        Self::Source(error.to_string())
+    }
+}

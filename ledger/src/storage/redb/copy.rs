@@ -1,0 +1,94 @@
+//! The metadata files of backups. Values are copied as they are stored, with their versions and checksums.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use redb::backends::FileBackend;
+use redb::{Builder, ReadableDatabase};
+
+use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
+use super::format::{STORE_TABLE, VALUES_TABLE, begin_write, file_damage};
+use super::overlay::OverlayBackend;
+use super::snapshot::Page;
+use super::{RedbMetadata, open_database_with};
+use crate::storage::file::OpenError;
+use crate::storage::inspect::METADATA_FILE;
+
+/// Both files are accessed in key order, so a small cache is enough.
+const CACHE_BYTES: usize = 4 << 20;
+
+/// The metadata of an earlier backup. It only saves transfers, so what cannot be read counts as absent.
+pub(crate) struct EarlierCopy(GuardedDatabase);
+
+impl EarlierCopy {
+    pub(crate) fn open(path: &Path) -> Option<Self> {
+        let opened = open_database_with(METADATA_FILE, CACHE_BYTES, |builder| {
+            builder.create_with_backend(OverlayBackend::new(File::open(path)?, true)?)
+        });
+        opened.ok().map(|(database, _)| Self(database))
+    }
+
+    /// Returns one page of values.
+    pub(crate) fn values_after(&self, key: &str) -> Vec<(String, Vec<u8>)> {
+        let page = catch_redb_panic(|| Page::read(&self.0.begin_read()?.open_table(VALUES_TABLE)?, key));
+        page.unwrap_or_default().values.into_iter().collect()
+    }
+}
+
+/// A metadata file that is being written.
+pub(crate) struct MetadataCopy(GuardedDatabase);
+
+impl MetadataCopy {
+    /// Initializes an empty `file` with the source file's own `fields`.
+    pub(crate) fn create(file: File, fields: &[(String, u64)]) -> io::Result<Self> {
+        let created = catch_redb_panic(|| {
+            let backend = FileBackend::new(file)?;
+            let database = GuardedDatabase::new(
+                Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend)?,
+            );
+
+            let write = begin_write(&database)?;
+            for (name, value) in fields {
+                write.open_table(STORE_TABLE)?.insert(name.as_str(), value)?;
+            }
+            write.commit()?;
+            Ok(Self(database))
+        });
+        created.map_err(into_io_error)
+    }
+
+    /// Adds values, and makes them durable.
+    pub(crate) fn insert(&self, values: &BTreeMap<String, Vec<u8>>) -> io::Result<()> {
+        let inserted = catch_redb_panic(|| {
+            let write = begin_write(&self.0)?;
+            let mut table = write.open_table(VALUES_TABLE)?;
+            for (key, stored) in values {
+                table.insert(key.as_str(), stored.as_slice())?;
+            }
+            drop(table);
+            Ok(write.commit()?)
+        });
+        inserted.map_err(into_io_error)
+    }
+
+    /// Checks each value of a closed copy, and that its keys match the source's digest of them.
+    pub(crate) fn verify(path: &Path) -> Result<(), OpenError> {
+        let mut report = RedbMetadata::check(path)?;
+        if !report.are_keys_intact {
+            report.damages.push(file_damage(METADATA_FILE, "missing or damaged keys"));
+        }
+        if report.damages.is_empty() { Ok(()) } else { Err(OpenError::Damaged(report.damages)) }
+    }
+}
+
+fn into_io_error(error: RedbError) -> io::Error {
+    match error {
+        RedbError::Library(error) => match *error {
+            redb::Error::Io(error) => error,
+            other => io::Error::other(other),
+        },
+        other => io::Error::other(other.summary()),
+    }
+}

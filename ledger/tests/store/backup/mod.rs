@@ -1,0 +1,347 @@
+//! Backups of an open store.
+
+mod fixture;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use folio_ledger::storage::backup::back_up;
+use folio_ledger::storage::{LogStorage, METADATA_FILE};
+use folio_ledger::{BackupError, BackupReport};
+use folio_sync::time::Instant;
+use tempfile::TempDir;
+
+use self::fixture::{SEGMENT_BYTES, STARTED, Store, assert_restores, restore};
+
+/// Returns a directory, a store in it that has archived, recent and active segments, and a path for its backup.
+fn set_up() -> (TempDir, Store, PathBuf) {
+    let root = tempfile::tempdir().unwrap();
+    let mut store = Store::open(&root.path().join("store"));
+    store.change(|log, done| log.pair(7, done)).unwrap();
+    store.set(0..10, Some(b"first"));
+    store.fill(0..9, 1);
+    store.stepper.archive_all().unwrap();
+    store.fill(9..19, 1);
+
+    let backup = root.path().join("backup");
+    (root, store, backup)
+}
+
+#[track_caller]
+fn assert_fails(result: Result<BackupReport, BackupError>, cause: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(cause), "{error}");
+}
+
+fn count_files(directory: &Path) -> usize {
+    fs::read_dir(directory).unwrap().count()
+}
+
+#[test]
+fn files_that_are_freed_during_a_backup_are_still_copied() {
+    let (_root, mut store, backup) = set_up();
+    let at_start = store.contents();
+
+    let replace_everything = |store: &mut Store| {
+        store.delete(0..19);
+        store.stepper.archive_all().unwrap();
+        store.fill(19..50, 2);
+    };
+    store.back_up_while(&backup, replace_everything).unwrap();
+    assert_restores(&backup, &at_start);
+
+    // The next segments reuse files whose names the backup has.
+    store.stepper.maintain(Instant::ORIGIN);
+    store.fill(50..70, 3);
+    store.back_up(&backup).unwrap();
+    assert_restores(&backup, &store.contents());
+}
+
+#[test]
+fn metadata_commits_during_a_backup_are_left_out() {
+    // The large values exceed the memory that a snapshot has for originals.
+    for (keys, bytes) in [(5_000, 8), (600, 60_000)] {
+        let (_root, mut store, backup) = set_up();
+        store.set((0..keys).step_by(2), Some(&vec![1; bytes]));
+        let at_start = store.contents();
+
+        let change = |store: &mut Store| {
+            store.set((0..keys).step_by(3), Some(b"second"));
+            store.set((0..keys).step_by(4), None);
+            store.set((0..keys + 20).step_by(5), Some(b"third"));
+        };
+        store.back_up_while(&backup, change).unwrap();
+        assert_restores(&backup, &at_start);
+
+        store.back_up(&backup).unwrap();
+        assert_restores(&backup, &store.contents());
+    }
+}
+
+#[test]
+fn a_snapshot_does_not_make_the_metadata_file_grow() {
+    let (root, mut store, backup) = set_up();
+    store.back_up_until(&backup, STARTED).unwrap_err();
+
+    for _ in 0..100 {
+        store.set(0..1, Some(&vec![1; 60_000]));
+    }
+    let bytes = root.path().join("store").join(METADATA_FILE).metadata().unwrap().len();
+    assert!(bytes < 50 * 60_000, "{bytes}");
+}
+
+#[test]
+fn a_repetition_copies_only_the_changes() {
+    let (_root, mut store, backup) = set_up();
+    store.set(0..2_500, Some(&[1; 100]));
+    let first = store.back_up(&backup).unwrap();
+    assert_eq!(first.copied_bytes, first.total_bytes);
+
+    // Two pages of metadata and the active segment are compared, and no other file is read.
+    assert_eq!(store.back_up_until(&backup, STARTED + 4).unwrap().copied_bytes, 0);
+
+    store.set((0..2_500).step_by(500), Some(&[2; 100]));
+    assert!((500..1_000).contains(&store.back_up(&backup).unwrap().copied_bytes));
+
+    store.fill(19..20, 2);
+    assert!(store.back_up(&backup).unwrap().copied_bytes <= SEGMENT_BYTES.into());
+    assert_restores(&backup, &store.contents());
+}
+
+#[test]
+fn a_restored_store_that_has_diverged_replaces_the_backup() {
+    let (root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+    let mut restored = restore(&backup, &root.path().join("restored"));
+
+    // Both seal the same generation, and assign the same file numbers and versions.
+    for (store, byte) in [(&mut store, 2), (&mut restored, 3)] {
+        store.fill(19..25, byte);
+        store.stepper.archive_all().unwrap();
+        store.set(0..5, Some(&[byte]));
+        store.back_up(&backup).unwrap();
+        assert_restores(&backup, &store.contents());
+    }
+}
+
+#[test]
+fn an_interrupted_backup_leaves_the_earlier_one_and_is_continued() {
+    let (_root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+    let earlier = store.contents();
+
+    store.delete(5..12);
+    store.fill(19..35, 2);
+    store.set(5..15, Some(b"second"));
+
+    // Each attempt gets the metadata and one file, so they end only if they build on each other.
+    let mut attempts = 0;
+    while store.back_up_until(&backup, STARTED + 2).is_err() {
+        assert_restores(&backup, &earlier);
+        attempts += 1;
+        assert!(attempts < 30);
+    }
+    assert!(attempts >= 4);
+    assert_restores(&backup, &store.contents());
+    assert!(!backup.join("staging").exists());
+}
+
+#[test]
+fn interrupted_renames_are_undone_or_completed() {
+    let (root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+
+    fs::rename(backup.join("data"), backup.join("previous")).unwrap();
+    store.back_up_until(&backup, 1).unwrap_err();
+    assert_restores(&backup, &store.contents());
+
+    for leftover in ["previous", "staging"] {
+        fs::rename(backup.join("data"), root.path().join("older")).unwrap();
+        store.delete(9..19);
+        store.fill(9..19, leftover.as_bytes()[0]);
+        store.back_up(&backup).unwrap();
+        fs::rename(root.path().join("older"), backup.join(leftover)).unwrap();
+
+        store.back_up(&backup).unwrap();
+        assert_restores(&backup, &store.contents());
+        assert!(!backup.join(leftover).exists());
+    }
+}
+
+#[test]
+fn the_snapshot_of_a_silent_backup_expires_and_its_files_are_freed() {
+    let (root, mut store, backup) = set_up();
+    let files = || count_files(&root.path().join("store"));
+
+    let stall = |store: &mut Store| {
+        store.delete(0..19);
+        store.stepper.archive_all().unwrap();
+        for seconds in [0, 59] {
+            store.stepper.maintain(Instant::ORIGIN + Duration::from_secs(seconds));
+        }
+        assert_fails(store.back_up(&root.path().join("other")), "another backup of this store");
+
+        let pinned = files();
+        store.stepper.maintain(Instant::ORIGIN + Duration::from_secs(60));
+        assert!(files() + 5 <= pinned, "{} of {pinned} files are left", files());
+    };
+    assert_fails(store.back_up_while(&backup, stall), "no request for a minute");
+    store.back_up(&root.path().join("other")).unwrap();
+}
+
+#[test]
+fn damage_in_the_store_does_not_replace_a_sound_backup() {
+    let (root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+    let earlier = store.contents();
+
+    let mut damaged = 0;
+    for name in fs::read_dir(backup.join("data")).unwrap().map(|file| file.unwrap().file_name()) {
+        let name = name.to_str().unwrap();
+        let offset = match name.split('-').next().unwrap() {
+            "segment" | "sorted" => 10_000,
+            "table" | "manifest" => 10,
+            _ => continue,
+        };
+
+        let path = root.path().join("store").join(name);
+        let original = fs::read(&path).unwrap();
+        let mut flipped = original.clone();
+        flipped[offset] ^= 1;
+        fs::write(&path, flipped).unwrap();
+
+        let result = store.back_up(&backup);
+        assert!(
+            matches!(&result, Err(BackupError::Damaged(damage)) if damage.file == name),
+            "{name}: {result:?}"
+        );
+        fs::write(&path, original).unwrap();
+        damaged += 1;
+    }
+    assert!(damaged >= 7);
+    assert_restores(&backup, &earlier);
+
+    store.back_up(&backup).unwrap();
+    assert_restores(&backup, &earlier);
+}
+
+#[test]
+fn a_damaged_response_is_detected() {
+    let (_root, mut store, backup) = set_up();
+    let mut exchange = |request: &[u8]| {
+        let mut response = store.answer(request)?;
+        if let Some(byte) = response.get_mut(60_000) {
+            *byte ^= 1;
+        }
+        Ok(response)
+    };
+    assert_fails(back_up(&backup, &mut exchange, &mut |_| ()), "damaged in transit");
+}
+
+#[test]
+fn a_changed_or_missing_file_of_the_backup_is_copied_again() {
+    let (_root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+
+    fs::write(backup.join("data/segment-00000000"), vec![9; SEGMENT_BYTES as usize]).unwrap();
+    fs::remove_file(backup.join("data/segment-00000001")).unwrap();
+    assert_eq!(store.back_up(&backup).unwrap().copied_bytes, 2 * u64::from(SEGMENT_BYTES));
+    assert_restores(&backup, &store.contents());
+}
+
+#[test]
+fn a_backup_that_was_used_as_a_store_is_not_replaced() {
+    let (root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+
+    let mut in_place = Store::open(&backup.join("data"));
+    assert_fails(store.back_up(&backup), "a server is running");
+    in_place.fill(19..20, 2);
+    let only_there = in_place.contents();
+    drop(in_place);
+
+    assert_fails(store.back_up(&backup), "has changed since the last backup");
+    assert_restores(&backup, &only_there);
+
+    fs::rename(backup.join("data"), root.path().join("moved")).unwrap();
+    store.back_up(&backup).unwrap();
+    assert_restores(&backup, &store.contents());
+}
+
+#[test]
+fn unsuitable_directories_are_refused() {
+    let (root, mut store, backup) = set_up();
+    assert_fails(store.back_up(root.path()), "it is not a backup, and contains \"store\"");
+    assert_eq!(count_files(root.path()), 1);
+
+    for inside in ["store", "store/new/backup", "new/../store/new"] {
+        assert_fails(store.back_up(&root.path().join(inside)), "within the data directory");
+    }
+    assert!(!root.path().join("store/new").exists());
+
+    store
+        .back_up_while(&backup, |store| assert_fails(store.back_up(&backup), "another backup is writing"))
+        .unwrap();
+    assert_fails(Store::open(&root.path().join("other")).back_up(&backup), "another store");
+    assert_restores(&backup, &store.contents());
+}
+
+#[test]
+fn backup_format_1_is_written_and_later_ones_are_refused() {
+    let (_root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+    assert!(fs::read_to_string(backup.join("FOLIO-BACKUP")).unwrap().starts_with("folio-backup-format=1\n"));
+    assert!(
+        fs::read_to_string(backup.join("data/.inventory")).unwrap().contains("\nstore 0000000000000007\n")
+    );
+
+    // The number is the XXH64 of the file's contents.
+    fs::remove_dir_all(backup.join("data")).and_then(|()| fs::create_dir(backup.join("data"))).unwrap();
+    fs::write(backup.join("data/metadata.redb"), "abc").unwrap();
+    fs::write(backup.join("data/.inventory"), "metadata.redb 44bc2cf5ad770999\nstore 0000000000000007\n")
+        .unwrap();
+    store.back_up(&backup).unwrap();
+
+    fs::write(backup.join("FOLIO-BACKUP"), "folio-backup-format=2\n").unwrap();
+    assert_fails(store.back_up(&backup), "backup format 2");
+}
+
+#[test]
+#[ignore = "needs a small volume; run it with `ci/disk`"]
+fn real_full_disk_fails_the_backup_but_not_the_store() {
+    let volume = tempfile::tempdir_in(std::env::var_os("FOLIO_SMALL_VOLUME").unwrap()).unwrap();
+    let fill_volume = || {
+        let mut filler = fs::File::create(volume.path().join("filler")).unwrap();
+        std::io::copy(&mut std::io::repeat(1), &mut filler).unwrap_err();
+        filler
+    };
+    let (_root, mut outside, backup_outside) = set_up();
+    let backup_inside = volume.path().join("backup");
+    outside.back_up(&backup_inside).unwrap();
+    let earlier = outside.contents();
+
+    let mut inside = Store::open(&volume.path().join("store"));
+    inside.fill(0..20, 1);
+    let reuse_pinned_space = |store: &mut Store| {
+        store.delete(0..20);
+        fill_volume();
+        store.fill(20..25, 2);
+    };
+    assert_fails(inside.back_up_while(&backup_outside, reuse_pinned_space), "its disk is full");
+
+    // First the metadata has no space, and then only the log.
+    let filler = fill_volume();
+    assert_fails(outside.back_up(&backup_inside), "space");
+    for round in 1..7 {
+        outside.fill(round * 50..round * 50 + 50, 2);
+        outside.stepper.archive_all().unwrap();
+    }
+    filler.set_len(filler.metadata().unwrap().len() - (3 << 20)).unwrap();
+    assert_fails(outside.back_up(&backup_inside), "but the backup needs");
+    assert_restores(&backup_inside, &earlier);
+
+    filler.set_len(0).unwrap();
+    outside.back_up(&backup_inside).unwrap();
+    assert_restores(&backup_inside, &outside.contents());
+}
