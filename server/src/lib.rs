@@ -26,6 +26,7 @@ mod server;
 
 #[doc(hidden)]
 pub use folio_admin::cli;
+pub use folio_broker::{BackupError, BackupReport};
 #[cfg(fuzzing)]
 pub use folio_net::connection::fuzzing;
 pub use folio_service::error::Error;

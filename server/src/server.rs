@@ -1,11 +1,12 @@
 //! Starts and stops a server.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io, thread};
 
 use folio_admin::admin;
-use folio_broker::{Broker, BrokerBuilder};
+use folio_broker::{BackupError, BackupReport, Broker, BrokerBuilder};
 use folio_cluster::Cluster;
 use folio_net::accept::{self, Entrance, Ports};
 use folio_service::config::{Listeners, Settings};
@@ -186,6 +187,16 @@ impl Server {
     /// such as `block_on` panic.
     pub fn broker(&self) -> &Broker {
         &self.broker
+    }
+
+    /// Backs the running server up to `directory`, as `folio backup` does. Blocks until the backup is durable.
+    ///
+    /// To restore it, [open](ServerBuilder::open) a copy of `directory/data`.
+    ///
+    /// # Errors
+    /// Fails like [`Broker::backup`]. A server in memory or in a cluster returns [`BackupError::Unsupported`].
+    pub fn backup(&self, directory: impl AsRef<Path>) -> Result<BackupReport, BackupError> {
+        self.broker.backup(directory)
     }
 
     /// Stops accepting messages, sends the receipts of those in flight, and closes the store.

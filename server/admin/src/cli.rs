@@ -3,6 +3,7 @@
 //! It is in the library because it reads the policy table. It is not part of the public API.
 
 mod backlog;
+pub mod backup;
 mod call;
 mod clusters;
 mod escape;

@@ -9,6 +9,7 @@
 mod acks;
 mod admin;
 mod admission;
+mod backup;
 #[cfg(unix)]
 mod binary;
 mod client;

@@ -25,6 +25,7 @@
 
 mod admission;
 mod ages;
+mod backup;
 mod browse;
 mod catalog;
 mod cluster;
@@ -158,6 +159,7 @@ const DIRECTORY_OPERATIONS: &[(&str, usize, Operation)] = &[
     ("archive", 1, lifecycle::archive),
     ("damage a record", 1, lifecycle::damage_record),
     ("back up", 2, lifecycle::back_up),
+    ("back up while running", 4, backup::back_up),
     ("restore", 2, lifecycle::restore),
 ];
 

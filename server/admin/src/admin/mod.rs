@@ -1,5 +1,6 @@
 //! The admin API, with the paths, bodies and status codes of Pulsar's REST API.
 
+mod backup;
 mod brokers;
 mod bundles;
 mod clusters;
@@ -96,6 +97,7 @@ impl Admin {
 
 fn routes() -> Routes {
     let mut routes = Routes::default();
+    backup::add_routes(&mut routes);
     brokers::add_routes(&mut routes);
     bundles::add_routes(&mut routes);
     clusters::add_routes(&mut routes);

@@ -37,7 +37,7 @@ fn value_parser(Kind { choices, parse, .. }: Kind) -> ValueParser {
     ValueParser::new(PossibleValuesParser::new(choices).try_map(spelled))
 }
 
-fn argument(option: &Opt) -> Arg {
+pub(super) fn argument(option: &Opt) -> Arg {
     let (kind, mut help) = (option.kind, option.help.to_owned());
     let mut argument = Arg::new(option.id()).long(option.id()).value_name(kind.name).ignore_case(true);
     for name in option.names().skip(1) {
@@ -131,7 +131,7 @@ fn find_spec<'a>(groups: &'a [Group], group: &str, name: &str) -> Option<&'a Spe
     commands.iter().find(|spec| spec.name == name || spec.aliases.contains(&name))
 }
 
-fn collect(options: &[Opt], matches: &ArgMatches) -> Arguments {
+pub(super) fn collect(options: &[Opt], matches: &ArgMatches) -> Arguments {
     let join = |mut all: Value, next: Value| {
         match (&mut all, next) {
             (Value::Array(all), Value::Array(next)) => all.extend(next),

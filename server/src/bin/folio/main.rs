@@ -105,7 +105,9 @@ enum Command {
 }
 
 fn command() -> clap::Command {
-    Cli::command().subcommand(folio::cli::command().display_order(1))
+    Cli::command()
+        .subcommand(folio::cli::command().display_order(1))
+        .subcommand(folio::cli::backup::command().display_order(5))
 }
 
 fn main() -> ExitCode {
@@ -116,8 +118,11 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|word| word == "admin") {
         return folio::cli::run(&arguments[2..], VERSION);
     }
-    let cli =
-        Cli::from_arg_matches(&command().get_matches_from(arguments)).unwrap_or_else(|error| error.exit());
+    let matches = command().get_matches_from(arguments);
+    if let Some(arguments) = matches.subcommand_matches("backup") {
+        return folio::cli::backup::run(arguments);
+    }
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Separate from `result`, so that the exit code reflects the outcome even after a broken pipe.
     let mut good = true;
     let result = match cli.command {

@@ -68,7 +68,7 @@ pub(super) fn archive(world: &mut World) -> Option<()> {
 }
 
 /// Replaces the directory `to` with a copy of the store `from`.
-fn copy_store(from: &Path, to: &Path) {
+pub(super) fn copy_store(from: &Path, to: &Path) {
     let _may_be_missing = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {

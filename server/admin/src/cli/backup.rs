@@ -1,0 +1,127 @@
+//! `folio backup`: copies a running server's store to a local directory.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::{Arg, ArgMatches, Command, ValueHint, value_parser};
+use folio_broker::ledger::storage::backup::{Progress, back_up};
+use folio_broker::{BackupError, BackupReport};
+use hyper::StatusCode;
+
+use super::call::Failure;
+use super::escape::Escaped;
+use super::http::Client;
+use super::parser::{argument, collect};
+use super::profile::{OPTIONS, Profile};
+
+const ROUTE: &str = "/admin/v2/backup";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+const HELP: &str = "\
+DIR/data is always the last complete backup. To restore it, copy that directory, and run `folio serve --data COPY`.
+A repetition copies only what has changed, and continues an interrupted backup. The credentials must be a superuser's.
+The variables FOLIO_TOKEN and PULSAR_CLIENT_CONF apply as they do to `folio admin`.
+
+Exit codes:
+  0  the backup is complete, verified and synced
+  1  the backup started, and then failed; DIR still has the earlier one
+  2  the backup could not start";
+
+/// Returns the description of `folio backup`.
+pub fn command() -> Command {
+    let directory = Arg::new("directory")
+        .value_name("DIR")
+        .value_hint(ValueHint::DirPath)
+        .value_parser(value_parser!(PathBuf))
+        .required(true)
+        .help("A directory on this machine that is new, empty, or an earlier backup of the same server");
+
+    Command::new("backup")
+        .about("Back up a running server to a directory")
+        .after_help(HELP)
+        .arg(directory)
+        .args(OPTIONS.iter().map(argument))
+        .mut_arg("admin-url", |url| url.long("url").visible_alias("admin-url"))
+}
+
+/// Runs `folio backup` with the arguments that [`command`] has parsed.
+pub fn run(arguments: &ArgMatches) -> ExitCode {
+    let directory: &PathBuf = arguments.get_one("directory").expect("the directory is required");
+
+    let mut printed_at: Option<Instant> = None;
+    let result = copy(directory, arguments, &mut |progress| {
+        if matches!(progress, Progress::Verifying)
+            || printed_at.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL)
+        {
+            printed_at = Some(Instant::now());
+            let _written = writeln!(io::stderr(), "{}", describe(progress));
+        }
+    });
+
+    match result {
+        Ok(BackupReport { total_bytes, copied_bytes, .. }) => {
+            // The exit code describes the backup, even if this line cannot be written.
+            let _written = writeln!(
+                Escaped(io::stdout()),
+                "Backed up {} to {}, of which {} had to be copied.",
+                size(total_bytes),
+                directory.join("data").display(),
+                size(copied_bytes),
+            );
+            ExitCode::SUCCESS
+        }
+        Err(cause) => {
+            let _written = writeln!(Escaped(io::stderr()), "folio: {cause}");
+            ExitCode::from(if printed_at.is_some() { 1 } else { 2 })
+        }
+    }
+}
+
+fn copy(
+    directory: &Path,
+    arguments: &ArgMatches,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<BackupReport, String> {
+    if directory.to_string_lossy().contains("://") {
+        return Err("DIR must be a local directory, not a URL; name the server with --url".to_owned());
+    }
+
+    let client = Client::new(Profile::load(&collect(OPTIONS, arguments))?)?;
+    let mut connection = None;
+    let mut exchange = |request: &[u8]| {
+        let response = client.post_on(&mut connection, ROUTE, &STANDARD.encode(request).into());
+        response.map(Vec::from).map_err(|failure| BackupError::Source(explain(failure)))
+    };
+    back_up(directory, &mut exchange, progress).map_err(|error| error.to_string())
+}
+
+fn explain(failure: Failure) -> String {
+    match failure {
+        Failure::Refused(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED, _) => {
+            "the server has no route for backups: it is not Folio, or is an earlier release".to_owned()
+        }
+        Failure::Refused(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, reason) => {
+            format!("a backup needs the credentials of a superuser: {reason}")
+        }
+        Failure::Refused(_, cause) | Failure::Other(cause) => cause,
+        other => other.to_string(),
+    }
+}
+
+fn describe(progress: Progress) -> String {
+    match progress {
+        Progress::Metadata { values } => format!("Copying the metadata: {values} values"),
+        Progress::Log { done_bytes, total_bytes } => {
+            format!("Copying the log: {} of {}", size(done_bytes), size(total_bytes))
+        }
+        Progress::Verifying => "Verifying the copy".to_owned(),
+    }
+}
+
+fn size(bytes: u64) -> String {
+    if bytes < 10 << 20 { format!("{} KiB", bytes.div_ceil(1 << 10)) } else { format!("{} MiB", bytes >> 20) }
+}

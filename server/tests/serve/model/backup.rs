@@ -1,0 +1,49 @@
+//! Backs up the running server, always to the same directory, so that each backup builds on the last.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use super::process::folio;
+use super::world::World;
+use super::{consuming, lifecycle};
+use crate::process::Process;
+
+const DIRECTORY: &str = "online-backup";
+
+fn command(world: &World) -> Command {
+    let mut command = folio("backup");
+    command.arg(world.path(DIRECTORY)).arg(format!("--url=http://{}", world.server.http_address()));
+    command
+}
+
+pub(super) fn back_up(world: &mut World) -> Option<()> {
+    if world.random.one_in(3) {
+        world.note("start `folio backup`, and kill it");
+        let _killed = Process::spawn(&mut command(world));
+        std::thread::sleep(Duration::from_millis(world.random.pick(0..200)?));
+    }
+
+    world.note("back up the running server");
+    let mut output = command(world).output().unwrap();
+    if String::from_utf8_lossy(&output.stderr).contains("another store") {
+        assert!(world.report().contains(" repair: "), "only a repair changes the store's ID");
+        fs::remove_dir_all(world.path(DIRECTORY)).unwrap();
+        output = command(world).output().unwrap();
+    }
+    assert!(output.status.success(), "{output:?}");
+
+    let data = world.path(DIRECTORY).join("data");
+    let inspection = folio("inspect").arg(&data).output().unwrap();
+    assert!(inspection.status.success(), "{inspection:?}");
+
+    // The backup is the store as after a crash. Any later step may restore it.
+    lifecycle::copy_store(&data, &world.path("backup"));
+    world.backup.insert(world.model.clone()).close("", false);
+
+    if world.random.one_in(3) {
+        lifecycle::restore(world);
+        consuming::drain_one(world);
+    }
+    Some(())
+}
