@@ -22,7 +22,7 @@ const TOPIC_NAME: &str = "persistent://shop/eu/orders";
 
 /// Stores each letter with the position 7:0 for `a` to 7:3 for `d`, and 9:0 for `e` and so on.
 ///
-/// With an `origin`, they are copies from that cluster. Otherwise an application has republished copies.
+/// With an `origin`, they are copies from that cluster. Otherwise an application imitates copies from `old`.
 fn store(server: &Server, origin: Option<&str>, letters: &str) {
     let mut client = Client::connect(server.address());
     let response = client.request(&Command::Producer(message!(command::Producer {
@@ -38,7 +38,7 @@ fn store(server: &Server, origin: Option<&str>, letters: &str) {
         let properties = ["1:1", &position].map(|value| ("__MSG_PROP_REPL_SOURCE_POSITION", value));
         let mut metadata = Metadata::new("application", 0, 1);
         metadata.properties = Properties::from(&properties);
-        metadata.replicated_from = origin;
+        metadata.replicated_from = origin.or(Some("old"));
 
         client.write(&send_entry(0, &Entry::new(metadata, &[letter]).encode().unwrap()));
         assert!(matches!(client.response(), Command::SendReceipt(_)));
