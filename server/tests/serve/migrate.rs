@@ -118,6 +118,7 @@ fn the_plan_changes_nothing() {
         "Pulsar   replicationStartAt: set it on all brokers to earliest",
         "warning  shop/eu: subscription_auth_mode is left out",
         "warning  shop/eu: offloadPolicies is left out",
+        "warning  maxMessageSize: Folio's exceeds 1008192",
         "orders: 8 of 8 entries",
     ];
     fixture.run(&["--replicator-token-file", "replicator.jwt"], 0, &texts);
@@ -250,6 +251,7 @@ fn replication_does_not_start_if_it_could_harm_either_side() {
     let quota = json!({ "limitSize": 500 });
     for (path, field, value, code, text) in [
         (SETTINGS, "clusterName", json!("new"), 2, "needs another `clusterName`"),
+        (SETTINGS, "replicatorPrefix", json!("other"), 2, "must be pulsar.repl"),
         (SETTINGS, "maxMessageSize", json!("5242880"), 2, "`maxMessageSize` of at least 5243904"),
         (SETTINGS, "backlogQuotaDefaultLimitBytes", json!("700"), 1, "its backlog quota is 700"),
         (&format!("{TOPIC}/backlogQuotaMap"), "destination_storage", quota, 1, "its backlog quota is 500"),
@@ -271,4 +273,47 @@ fn bad_arguments_and_refusals_name_their_cause_but_no_secret() {
 
     fixture.pulsar.state().refused = Some("clusters/new".to_owned());
     fixture.run(&["--apply", "--replicator-token-file", "replicator.jwt"], 2, &["token:<secret>"]);
+}
+
+#[test]
+fn pulsar_is_not_made_to_replicate_to_itself() {
+    let fixture = Fixture::new("");
+    fixture.pulsar.state().at(SETTINGS)["brokerServicePort"] =
+        json!(fixture.folio.address().port().to_string());
+    fixture.apply(2, &["is Pulsar's own address"]);
+
+    fixture.pulsar.state().at("clusters/old")["brokerServiceUrl"] =
+        json!("pulsar://a.invalid:1,b.invalid:1/");
+    fixture.run(&["--apply", "--replicator-url=pulsar://b.invalid:1"], 2, &["is Pulsar's own address"]);
+    assert_eq!(fixture.pulsar.state().changes, [""; 0]);
+}
+
+#[test]
+fn a_registration_with_another_url_needs_confirmation() {
+    let fixture = Fixture::new("abcdefgh");
+    fixture.pulsar.state().at("clusters/new")["brokerServiceUrl"] = json!("pulsar://a.invalid:1");
+    let moved = "--replicator-url=pulsar://b.invalid:1";
+    fixture.apply(2, &["already has a cluster new"]);
+    fixture.run(&["--apply", moved], 2, &["already has a cluster new"]);
+    assert_eq!(fixture.pulsar.state().changes, [""; 0]);
+
+    fixture.run(&["--apply", "--replicator-url=pulsar://a.invalid:1"], 0, &[]);
+    fixture.run(&["--apply", "--update-cluster", moved, "--replicator-admin-url=http://b.invalid:2"], 0, &[]);
+    assert_eq!(fixture.pulsar.state().at("clusters/new")["brokerServiceUrl"], "pulsar://b.invalid:1");
+}
+
+#[test]
+fn a_property_on_pulsar_cannot_change_its_settings() {
+    let fixture = Fixture::new("abcdefgh");
+    fixture.pulsar.state().at(SETTINGS)["replicationStartAt"] = json!("earliest");
+    fixture.pulsar.state().at(NAMESPACE)["properties"] = json!({ "folio.migrate.replicationStartAt": "{}" });
+    fixture.apply(0, &[]);
+    assert_eq!(fixture.pulsar.state().at(SETTINGS)["replicationStartAt"], "earliest");
+}
+
+#[test]
+fn the_plan_warns_before_hiding_a_global_list_of_clusters() {
+    let fixture = Fixture::new("");
+    *fixture.pulsar.state().at(&format!("{TOPIC}/replication?isGlobal=true")) = json!(["old"]);
+    fixture.run(&[], 0, &["hides its global list"]);
 }

@@ -31,7 +31,7 @@ from support.server import Server
 
 pytestmark = pytest.mark.timeout(300)
 
-MAX_MESSAGE_SIZE = 6 << 20
+MAX_MESSAGE_SIZE = (5 << 20) + (4 << 10)
 RETAIN_ALL = {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}
 
 

@@ -6,6 +6,7 @@
 //! Every step reads both sides and changes only what differs. The plan is the same code without the changes, and a
 //! repetition resumes a run. A value that must be restored later is first saved in a namespace property on Folio.
 
+mod address;
 mod api;
 mod backlog;
 mod catalog;

@@ -129,6 +129,8 @@ fn answer(socket: &mut BufReader<TcpStream>, state: &Mutex<State>, owner: Option
     socket.take(header("content-length: ").unwrap_or("0").parse().ok()?).read_to_string(&mut body).ok()?;
 
     let mut state = state.lock().unwrap();
+    let global = format!("{path}?isGlobal=true");
+    let path = if target.ends_with(&global) { global.as_str() } else { path };
     let mut extra = state.headers.get(path).map(|line| format!("{line}\r\n")).unwrap_or_default();
     let (status, value) = if header("authorization: Bearer ") != Some(TOKEN) {
         (401, json!({ "reason": "unknown token" }))

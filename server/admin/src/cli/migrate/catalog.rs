@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::Migration;
 use super::api::{Error, Result, encode, topic_path};
-use super::change::Change;
+use super::change::{Change, SAVED_PREFIX};
 use super::source::Topic;
 
 /// Returns the strings in a JSON array.
@@ -101,7 +101,7 @@ impl Migration<'_> {
         owner: &str,
         mut wanted: Map<String, Value>,
     ) -> Result<()> {
-        wanted.retain(|key, _| !key.starts_with("#pulsar.internal."));
+        wanted.retain(|key, _| !key.starts_with("#pulsar.internal.") && !key.starts_with(SAVED_PREFIX));
         if wanted.is_empty() {
             return Ok(());
         }

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use super::api::{Api, Error, Result};
 use super::{Migration, POLL_INTERVAL};
 
+/// The prefix of the properties in which the command stores its state on Folio.
+pub(super) const SAVED_PREFIX: &str = "folio.migrate.";
 /// How often a changed value is read back. Another broker of a cluster may not have it at once.
 const MAX_READS: usize = 12;
 
@@ -109,5 +111,5 @@ impl Migration<'_> {
 }
 
 fn saved_key(name: &str) -> String {
-    format!("folio.migrate.{name}")
+    format!("{SAVED_PREFIX}{name}")
 }

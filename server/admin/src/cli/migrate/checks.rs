@@ -5,11 +5,13 @@ use serde_json::Value;
 
 use super::Migration;
 use super::api::{Api, Error, Result};
-use super::replication::START_AT;
+use super::replication::{REPLICATOR_PREFIX, START_AT};
 use super::source::Ledger;
 
 /// An upper bound on what Pulsar's replicator adds to a message.
 const REPLICATION_METADATA_BYTES: u64 = 1 << 10;
+/// How far Folio's `maxMessageSize` may exceed that of a Pulsar to which it replicates.
+const MAX_EXCESS_BYTES: i64 = 8 << 10;
 
 /// The settings that decide which messages and clients a topic without its own policies keeps and accepts.
 const COMPARED_SETTINGS: &[&str] = &[
@@ -62,6 +64,9 @@ impl Migration<'_> {
                 self.folio.cluster
             ));
         }
+        if self.pulsar.setting("replicatorPrefix").is_some_and(|prefix| prefix != REPLICATOR_PREFIX) {
+            causes.push(format!("Pulsar's `replicatorPrefix` must be {REPLICATOR_PREFIX}"));
+        }
         let min_bytes = number(&self.pulsar, "maxMessageSize").unsigned_abs() + REPLICATION_METADATA_BYTES;
         if number(&self.folio, "maxMessageSize").unsigned_abs() < min_bytes {
             causes.push(format!(
@@ -78,6 +83,12 @@ impl Migration<'_> {
     }
 
     fn compare_settings(&self) {
+        let max_bytes = number(&self.pulsar, "maxMessageSize").saturating_add(MAX_EXCESS_BYTES);
+        if number(&self.folio, "maxMessageSize") > max_bytes {
+            let text = "a full-size message or chunk would stall replication back to Pulsar";
+            self.report.warn("maxMessageSize", format!("Folio's exceeds {max_bytes}, so {text}"));
+        }
+
         for name in COMPARED_SETTINGS {
             if let Some((old, new)) = self.pulsar.setting(name).zip(self.folio.setting(name))
                 && !is_same_setting(&old, &new)

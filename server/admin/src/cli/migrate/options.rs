@@ -22,7 +22,7 @@ const REPLICATOR: &str = "How Pulsar's brokers reach Folio";
 pub struct Migrate {
     /// The URL of Pulsar's admin API.
     #[arg(long, value_name = "URL")]
-    from: String,
+    pub(super) from: String,
     /// The URL of Folio's admin API.
     #[arg(long, value_name = "URL")]
     to: String,
@@ -67,6 +67,9 @@ pub struct Migrate {
     /// The path, on Pulsar's brokers, of a PEM file with the certificates to trust.
     #[arg(long, value_name = "PATH", help_heading = REPLICATOR)]
     pub(super) replicator_trust_path: Option<String>,
+    /// Replace the URLs that Pulsar has for a cluster of Folio's name. This redirects all its namespaces.
+    #[arg(long, requires = "replicator_url", requires = "replicator_admin_url", help_heading = REPLICATOR)]
+    pub(super) update_cluster: bool,
 }
 
 fn parse_namespace(text: &str) -> Result<String, String> {

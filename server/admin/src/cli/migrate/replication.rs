@@ -9,6 +9,7 @@ use folio_service::security::Plugin;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::address::URL_FIELDS;
 use super::api::{Error, RUNTIME_SETTINGS, Result, encode, topic_path};
 use super::catalog::strings;
 use super::change::Change;
@@ -19,6 +20,8 @@ use crate::cli::read_token;
 
 /// Pulsar's setting for the position of a new replicator.
 pub(super) const START_AT: &str = "replicationStartAt";
+/// The only prefix by which Folio recognizes a replicator.
+pub(super) const REPLICATOR_PREFIX: &str = "pulsar.repl";
 const EARLIEST: &str = "earliest";
 /// How long the other brokers get to apply a setting. Behind a proxy, they cannot be asked one by one.
 const SETTING_DELAY: Duration = Duration::from_secs(5);
@@ -26,8 +29,7 @@ const SETTING_DELAY: Duration = Duration::from_secs(5);
 impl Migration<'_> {
     /// Returns the name of the cursor of Pulsar's replicator.
     pub(super) fn replicator_cursor(&self) -> String {
-        let prefix = self.pulsar.setting("replicatorPrefix");
-        format!("{}.{}", prefix.as_deref().unwrap_or("pulsar.repl"), self.folio.cluster)
+        format!("{REPLICATOR_PREFIX}.{}", self.folio.cluster)
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -44,7 +46,7 @@ impl Migration<'_> {
         let is_new = !registered.is_object();
         let mut wanted = if is_new { json!({}) } else { registered.clone() };
         if is_new {
-            for field in ["serviceUrl", "serviceUrlTls", "brokerServiceUrl", "brokerServiceUrlTls"] {
+            for field in URL_FIELDS {
                 wanted[field] = advertised[field].clone();
             }
             wanted["brokerClientTlsEnabled"] = self.folio.client.uses_tls().into();
@@ -56,13 +58,10 @@ impl Migration<'_> {
         let Some(url) = wanted[field].as_str() else {
             return Err(Error::new(format!("the cluster {cluster} has no `{field}`; pass --replicator-url")));
         };
-        // Pulsar may know another cluster by this name.
-        if self.options.replicator_url.is_none() && advertised[field] != url {
-            self.report.warn(
-                cluster,
-                format!("Pulsar replicates to {url}, but Folio advertises {}", advertised[field]),
-            );
-        }
+        let expected = self.options.replicator_url.as_deref().or_else(|| advertised[field].as_str());
+        self.check_registration(&registered, expected)?;
+        self.check_addresses(&wanted, is_new).await?;
+
         let has_credentials = wanted["authenticationParameters"].is_string();
         if self.folio.is_enabled("authenticationEnabled") && !has_credentials {
             let text =
@@ -178,13 +177,12 @@ impl Migration<'_> {
         if topic.name.is_persistent && topic.name.parent().is_none() {
             // A topic's own list replaces that of its namespace.
             let list = self.topic_policy(&topic.name, "replication").await?;
-            self.extend_list(
-                topic,
-                "replication",
-                &format!("{}/replication", topic_path(&topic.name)),
-                &list,
-            )
-            .await?;
+            let path = format!("{}/replication", topic_path(&topic.name));
+            if self.extended(&list)?.is_some() && self.pulsar.find::<Vec<String>>(&path).await?.is_empty() {
+                let text = "it gets a local list of clusters on Pulsar, which hides its global list until you delete it";
+                self.report.warn(topic, text);
+            }
+            self.extend_list(topic, "replication", &path, &list).await?;
         }
         if !self.options.apply {
             return Ok(());
@@ -209,7 +207,7 @@ impl Migration<'_> {
                 return Ok(None);
             }
             let overrides: Value = self.pulsar.find("brokers/configuration/values").await?;
-            let state = json!({ "value": value, "isDynamic": overrides.get(START_AT).is_some() });
+            let state = json!({ "isDynamic": overrides.get(START_AT).is_some() });
             self.save(namespace, START_AT, &state).await?;
             earlier = Some(state);
         }
@@ -220,7 +218,7 @@ impl Migration<'_> {
 
     async fn restore_start(&self, namespace: &str, earlier: &Value) -> Result<()> {
         // Not every version of Pulsar reverts a setting when its override is removed.
-        self.set_start(earlier["value"].as_str().unwrap_or("latest"), "put it back to").await?;
+        self.set_start("latest", "put it back to").await?;
         if earlier["isDynamic"] == false && self.options.apply {
             self.pulsar.send("DELETE", &format!("brokers/configuration/{START_AT}"), &Value::Null).await?;
         }
