@@ -1,5 +1,6 @@
 //! `folio migrate`, with a mock of Pulsar. `ci/migration` runs it with the real one.
 
+mod cutover;
 mod mock;
 mod routes;
 
@@ -78,7 +79,7 @@ impl Fixture {
         if !letters.is_empty() {
             store(&folio, Some("old"), letters);
         }
-        Self { pulsar: Pulsar::start(), folio, directory }
+        Self { pulsar: Pulsar::start(folio.http_address()), folio, directory }
     }
 
     /// Runs the command, and checks its exit code and that its output has each of `texts`.
@@ -105,6 +106,11 @@ impl Fixture {
     fn apply(&self, code: i32, texts: &[&str]) {
         self.run(&["--apply"], code, texts);
     }
+
+    #[track_caller]
+    fn finish(&self, code: i32, texts: &[&str]) {
+        self.run(&["--apply", "--final"], code, texts);
+    }
 }
 
 #[test]
@@ -121,7 +127,8 @@ fn the_plan_changes_nothing() {
         "warning  maxMessageSize: Folio's exceeds 1008192",
         "orders: 8 of 8 entries",
     ];
-    fixture.run(&["--replicator-token-file", "replicator.jwt"], 0, &texts);
+    fixture.run(&["--replicator-token-file", "replicator.jwt", "--accept=subscription-auth-mode"], 0, &texts);
+    fixture.run(&[], 1, &["differs  shop/eu: subscription_auth_mode"]);
     assert_eq!(fixture.pulsar.state().changes, [""; 0]);
     assert_eq!(get(&fixture.folio, "tenants"), json!(["public"]));
 }
@@ -199,7 +206,7 @@ fn a_repetition_restores_the_setting_that_a_failed_run_has_left() {
 
     fixture.pulsar.state().refused = None;
     fixture.pulsar.state().changes.clear();
-    fixture.apply(0, &[]);
+    fixture.finish(0, &[]);
     let expected = [
         "POST brokers/configuration/replicationStartAt/earliest",
         &format!(r#"POST {own_list} ["new","old","third"]"#),
@@ -207,24 +214,10 @@ fn a_repetition_restores_the_setting_that_a_failed_run_has_left() {
         "DELETE brokers/configuration/replicationStartAt",
     ];
     assert_eq!(fixture.pulsar.state().changes, expected);
-    assert_eq!(get(&fixture.folio, &format!("{NAMESPACE}/properties")), json!({}));
-}
-
-#[test]
-fn policies_that_drop_copies_wait_until_the_clients_have_left() {
-    let fixture = Fixture::new("abcdefgh");
-    fixture.pulsar.state().at(NAMESPACE)["subscription_expiration_time_minutes"] = json!(5);
-    fixture.pulsar.state().at(SETTINGS)["defaultRetentionTimeInMinutes"] = json!("100000");
-    fixture.pulsar.state().at(SETTINGS)["defaultRetentionSizeInMB"] = json!("-1");
-
-    for (publishers, retention, expiry) in [(json!([{}]), -1, Value::Null), (json!([]), 100_000, json!(5))] {
-        fixture.pulsar.state().at(&format!("{TOPIC}/stats"))["publishers"] = publishers;
-        fixture.apply(0, &[]);
-
-        let policies = get(&fixture.folio, NAMESPACE);
-        assert_eq!(policies["retention_policies"]["retentionTimeInMinutes"], retention);
-        assert_eq!(policies["subscription_expiration_time_minutes"], expiry);
-    }
+    assert_eq!(
+        get(&fixture.folio, &format!("{NAMESPACE}/properties")),
+        json!({ "folio.migrate.stage": r#""finished""# })
+    );
 }
 
 #[test]

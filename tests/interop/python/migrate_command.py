@@ -72,8 +72,8 @@ class Move:
         sides = ["--from", self.old.http_url, "--to", to or self.new.http_url]
         return [os.environ["FOLIO_BIN"], "migrate", *sides, "--namespace", self.namespace, *flags]
 
-    def apply(self, code: int = 0) -> str:
-        return run(self.command("--apply"), code)
+    def apply(self, *flags: str, code: int = 0) -> str:
+        return run(self.command("--apply", *flags), code)
 
     def publish(self, values: list[bytes], topic: str | None = None) -> None:
         """Publishes on Pulsar, after creating the subscription `s`."""
@@ -157,7 +157,8 @@ def test_settings_are_planned_and_then_copied(move: Move, name: str) -> None:
     change(move.old, "POST", f"{move.path}/subscriptionAuthMode", "Prefix")
     before = get(move.old, move.path)
 
-    plan = run(move.command())
+    accept = "--accept=subscription-auth-mode"
+    plan = run(move.command(accept))
     assert "subscription_auth_mode is left out" in plan
     assert "Warnings: 1." in plan
     assert get(move.old, move.path) == before
@@ -166,7 +167,10 @@ def test_settings_are_planned_and_then_copied(move: Move, name: str) -> None:
     def changes(output: str) -> list[str]:
         return sorted(line for line in output.splitlines() if line.startswith(("Pulsar  ", "Folio  ")))
 
-    assert changes(move.apply()) == changes(plan)
+    assert changes(move.apply("--final", accept)) == changes(plan)
+    assert changes(move.apply("--final", accept)) == []
+
+    change(move.new, "DELETE", f"{move.path}/property/folio.migrate.stage")
     for _, path, value in settings:
         assert get(move.new, path.partition("?")[0]) == value, path
     assert get(move.new, f"{move.path}/backlogQuotaMap")["destination_storage"]["limitSize"] == 1 << 20
@@ -174,7 +178,6 @@ def test_settings_are_planned_and_then_copied(move: Move, name: str) -> None:
     assert get(move.new, move.path)["auth_policies"] == before["auth_policies"]
     assert get(move.new, f"tenants/{name}")["adminRoles"] == ["ops"]
     assert get(move.new, f"non-persistent/{move.namespace}/ticks/partitions")["partitions"] == 3
-    assert changes(move.apply()) == []
 
 
 def test_positions_of_unloaded_partitions_and_what_appears_later(move: Move) -> None:
@@ -227,10 +230,11 @@ def test_batches_chunks_markers_and_termination(move: Move) -> None:
         # Three batches, three chunks and that message.
         wait_until(lambda: entries() > 7, "Pulsar has written a marker")
     change(move.old, "POST", topic_path(move.topic, "terminate"))
-    move.apply()
+    move.apply("--final")
 
     assert move.backlog(22) == [*values[:10], *values[20:], large, b"last"]
     assert get(move.new, topic_path(move.topic, "internalStats"))["state"] == "Terminated"
+    assert get(move.new, topic_path(move.topic, "subscription/s/replicatedSubscriptionStatus")) == {move.topic: True}
 
 
 def test_copies_name_the_right_version_of_a_history_that_is_now_incompatible(move: Move) -> None:
@@ -314,6 +318,21 @@ def test_skipped_messages_differ_until_they_are_consumed_on_pulsar(move: Move) -
     assert move.backlog(1) == [b"copied"]
 
 
+def test_copying_again(move: Move) -> None:
+    values = numbered(10)
+    change(move.old, "POST", f"{move.path}/deduplication", True)
+    move.publish(values)
+    move.apply()
+
+    change(move.old, "POST", f"{move.path}/replication", ["standalone"])
+    stats = topic_path(move.topic, "internalStats")
+    wait_until(lambda: "pulsar.repl." not in str(get(move.old, stats)["cursors"]), "the replicator is removed")
+    change(move.new, "DELETE", topic_path(move.topic, "").rstrip("/") + "?force=true")
+
+    move.apply("--final")
+    assert move.backlog(len(values)) == values
+
+
 def test_values_that_only_the_compacted_ledger_has_differ(move: Move) -> None:
     # Pulsar may keep the ledger that has the last entry.
     for keys in ("abc", "d"):
@@ -328,12 +347,12 @@ def test_values_that_only_the_compacted_ledger_has_differ(move: Move) -> None:
 
     wait_until(is_trimmed, "the log is trimmed")
     output = move.apply(code=1)
-    assert "entries are only in its compacted ledger" in output
+    assert "may be only in its compacted ledger" in output
     assert "Errors: 0." in output
 
     with connect(move.new.url) as client:
         send(client.create_producer(move.topic, batching_enabled=False), numbered(4), "abcd")
-    assert "may be only in its compacted ledger" in move.apply()
+    assert "may be only in its compacted ledger" in move.apply("--final", "--accept=compacted")
 
 
 def test_a_copy_that_would_exceed_pulsars_quota_is_refused(move: Move) -> None:

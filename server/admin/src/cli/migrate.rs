@@ -12,6 +12,8 @@ mod backlog;
 mod catalog;
 mod change;
 mod checks;
+mod compacted;
+mod cutover;
 mod gaps;
 mod namespace;
 mod options;
@@ -30,6 +32,7 @@ use futures_util::{StreamExt, stream};
 use serde_json::Value;
 
 use self::api::{Api, Error, Result, encode};
+use self::options::Loss;
 pub use self::options::{EXIT_CODES, Migrate};
 use self::report::Report;
 
@@ -66,7 +69,7 @@ impl Migrate {
                 result = migration.run() => result?,
                 () = migration.report.show_progress() => {}
             }
-            migration.report.finish(self.apply)
+            migration.report.finish(self.apply, self.is_final)
         };
         *good = folio.block_on(Box::pin(run)).map_err(|error| error.to_string())?;
         Ok(())
@@ -97,6 +100,15 @@ impl Migration<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Reports a difference that no repetition removes, or a warning if the user has accepted it.
+    fn report_loss(&self, loss: Loss, subject: impl Display, text: impl Display) {
+        if self.options.accepted.contains(&loss) {
+            self.report.warn(subject, text);
+        } else {
+            self.report.differ(subject, format!("{text}. To proceed, pass --accept {}", loss.name()));
+        }
     }
 
     /// Returns Pulsar's tenants, except for its own.

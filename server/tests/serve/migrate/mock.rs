@@ -9,6 +9,7 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, TOPIC};
+use crate::http::Request;
 
 pub(super) const TOKEN: &str = "token-for-pulsar";
 pub(super) const SETTINGS: &str = "brokers/configuration/runtime";
@@ -23,6 +24,10 @@ pub(super) struct State {
     pub(super) changes: Vec<String>,
     /// A path whose changes are refused, with a reason that quotes the body.
     pub(super) refused: Option<String>,
+    /// A path whose request adds the entry 9:4 to the topic.
+    pub(super) publishes_on: Option<String>,
+    /// The address of Folio's admin API.
+    folio: Option<SocketAddr>,
 }
 
 impl State {
@@ -30,7 +35,24 @@ impl State {
         self.values.entry(path.to_owned()).or_default()
     }
 
+    /// Returns `true` if a replicator would start at the first entry, and Folio would retain its copies.
+    fn is_ready_to_replicate(&self) -> bool {
+        let get = |path: &str| {
+            let text = Request::get(&format!("/admin/v2/{path}")).send(self.folio.unwrap()).text();
+            serde_json::from_str::<Value>(&text).unwrap_or_default()
+        };
+        let stats = format!("{TOPIC}/stats");
+
+        self.values[SETTINGS]["replicationStartAt"] == "earliest"
+            && get(&format!("{NAMESPACE}/retention"))["retentionTimeInMinutes"] == -1
+            && get(&stats)["subscriptions"]["s"].is_object()
+                == self.values[&stats]["subscriptions"]["s"].is_object()
+    }
+
     fn respond(&mut self, method: &str, path: &str, body: &str) -> (u16, Value) {
+        if self.publishes_on.as_deref() == Some(path) {
+            self.at(&format!("{TOPIC}/internalStats"))["lastConfirmedEntry"] = json!("9:4");
+        }
         if method == "GET" {
             let status =
                 if self.values.contains_key(path) || self.headers.contains_key(path) { 200 } else { 404 };
@@ -38,6 +60,9 @@ impl State {
         }
         if self.refused.as_deref() == Some(path) {
             return (412, json!({ "reason": format!("refused {body}") }));
+        }
+        if path.ends_with("/replication") && !self.is_ready_to_replicate() {
+            return (412, json!({ "reason": "the replicator was started too early" }));
         }
 
         self.changes.push(format!("{method} {path} {body}").trim_end().to_owned());
@@ -65,8 +90,8 @@ pub(super) struct Pulsar {
 
 impl Pulsar {
     /// The topic has the entries 7:0 to 7:3 and 9:0 to 9:3, which the subscription `s` has not acknowledged.
-    pub(super) fn start() -> Self {
-        let mut state = State::default();
+    pub(super) fn start(folio: SocketAddr) -> Self {
+        let mut state = State { folio: Some(folio), ..State::default() };
         *state.at(SETTINGS) = json!({
             "clusterName": "old",
             "replicationStartAt": "latest",

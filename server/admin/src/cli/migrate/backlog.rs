@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::api::{Error, Result, encode, subscription_path, topic_path};
 use super::catalog::strings;
 use super::change::Change;
+use super::cutover::Compared;
+use super::options::Loss;
 use super::source::{Ledger, Positions, Stats, count, without};
 use super::subscriptions::subject;
 use super::{Migration, POLL_INTERVAL};
@@ -66,16 +68,17 @@ fn total(spans: &[Span]) -> u64 {
 }
 
 impl Migration<'_> {
-    /// Brings the subscriptions of `part` to their positions on Pulsar. Returns `true` if it has clients there.
-    pub(super) async fn copy_backlogs(&self, part: &TopicName) -> Result<bool> {
-        let Some(ledger) = self.ledger(part).await? else { return Ok(false) };
+    /// Brings the subscriptions of `part` to their positions on Pulsar.
+    pub(super) async fn copy_backlogs(&self, part: &TopicName) -> Result<Compared> {
+        let Some(ledger) = self.ledger(part).await? else {
+            return Ok(Compared::new(part, &Stats::default(), None));
+        };
         let mut stats = self.stats(part).await?;
-        self.report_compacted(part, &ledger).await?;
 
         if !self.options.apply {
-            self.plan_backlogs(part, &stats, &ledger).await?;
-            self.copy_state(part, &stats, &ledger).await?;
-            return Ok(stats.has_clients());
+            self.plan_backlogs(part, &stats, &ledger);
+            self.copy_compaction(part, &stats).await?;
+            return Ok(Compared::new(part, &stats, Some(&ledger)));
         }
 
         for _ in 0..MAX_PASSES {
@@ -84,15 +87,16 @@ impl Migration<'_> {
 
             stats = self.stats(part).await?;
             if stats.durable().all(|(name, _)| pass.backlogs.contains_key(name)) {
-                let has_changed = self.compare(part, &stats, &pass, ledger.last).await?;
-                self.copy_state(part, &stats, &ledger).await?;
-                return Ok(has_changed || stats.has_clients());
+                let mut compared = Compared::new(part, &stats, Some(&ledger));
+                compared.is_in_use |= self.compare(part, &stats, &pass, ledger.last).await?;
+                self.copy_compaction(part, &stats).await?;
+                return Ok(compared);
             }
         }
         Err(Error::new("it keeps gaining subscriptions on Pulsar, so repeat the command"))
     }
 
-    async fn plan_backlogs(&self, part: &TopicName, stats: &Stats, ledger: &Ledger) -> Result<()> {
+    fn plan_backlogs(&self, part: &TopicName, stats: &Stats, ledger: &Ledger) {
         let uncopied =
             ledger.backlog(&self.replicator_cursor(), ledger.last).unwrap_or_else(|| ledger.entries());
         self.report.line(
@@ -101,18 +105,14 @@ impl Migration<'_> {
             format!("{} of {} entries", count(&uncopied), count(&ledger.entries())),
         );
 
-        for (name, subscription) in stats.durable() {
+        for (name, _) in stats.durable() {
             let backlog = count(&ledger.backlog(name, ledger.last).unwrap_or_default());
             self.report.line(
                 "copy",
                 subject(part, name),
                 format!("its position, with a backlog of {backlog}"),
             );
-            if subscription.is_replicated {
-                self.mark_replicated(part, name).await?;
-            }
         }
-        Ok(())
     }
 
     async fn existing_ledger(&self, part: &TopicName) -> Result<Ledger> {
@@ -197,6 +197,9 @@ impl Migration<'_> {
             let Some(acked) = ledger.cursors.get(name) else { continue };
             let path = subscription_path(part, name);
             let surplus = backlog.add(&page.runs, &self.unacknowledged(&path, &spans).await?, acked);
+            if !surplus.is_empty() {
+                self.stop_replicating(part, name).await?;
+            }
 
             for spans in surplus.chunks(MAX_SPANS) {
                 let result: Value = self.folio.post(&format!("{path}/acknowledge"), &json!(spans)).await?;
@@ -226,8 +229,12 @@ impl Migration<'_> {
         if pass.backlogs.is_empty() {
             let absent = without(&ledger.entries_through(last), &pass.retained);
             for text in self.explain_gaps(part, &absent).await?.describe(&absent) {
-                self.report
-                    .warn(part, format!("it has no subscription, and readers on Folio would miss {text}"));
+                let text = format!("it has no subscription, and readers on Folio would miss {text}");
+                if self.has_retention(part).await? {
+                    self.report_loss(Loss::Retained, part, text);
+                } else {
+                    self.report.warn(part, text);
+                }
             }
             return Ok(false);
         }
@@ -242,16 +249,12 @@ impl Migration<'_> {
         // Pulsar may have acknowledged and trimmed entries while they were examined.
         let ledger = if absent.is_empty() { ledger } else { self.existing_ledger(part).await? };
         let mut has_changed = false;
-        for (name, subscription) in stats.durable() {
+        for (name, _) in stats.durable() {
             let backlog = &pass.backlogs[name];
             let outdated = ledger.cursors.get(name).map_or(0, |acked| count(&(&backlog.sources & acked)));
             has_changed |= outdated > 0;
 
             let missing = gaps.describe(&absent_from(&ledger, name));
-            // A replicated position is cumulative, so it would make Pulsar acknowledge the missing entries.
-            if subscription.is_replicated && missing.is_empty() {
-                self.mark_replicated(part, name).await?;
-            }
             self.report_backlog(&subject(part, name), backlog, &missing, outdated);
         }
         Ok(has_changed)
@@ -275,20 +278,14 @@ impl Migration<'_> {
         }
     }
 
-    /// Compacts and terminates `part` if Pulsar has done so. Its copies must have arrived.
-    async fn copy_state(&self, part: &TopicName, stats: &Stats, ledger: &Ledger) -> Result<()> {
+    /// Compacts `part` if Pulsar has done so. Its copies must have arrived.
+    async fn copy_compaction(&self, part: &TopicName, stats: &Stats) -> Result<()> {
         let path = topic_path(part);
         if stats.is_compacted() {
             // From its first compaction on, a topic keeps the last value of each key, whatever its retention.
             let change = Change::new(part, "compact it", "PUT", &format!("{path}/compaction"));
             let is_compacted = |found: &Value| strings(found).contains(COMPACTION_SUBSCRIPTION);
             self.ensure(&change, &format!("{path}/subscriptions"), &is_compacted).await?;
-        }
-
-        if ledger.state == "Terminated" {
-            let change = Change::new(part, "terminate it", "POST", &format!("{path}/terminate"));
-            self.ensure(&change, &format!("{path}/internalStats"), &|found| found["state"] == "Terminated")
-                .await?;
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ fn is_same_setting(first: &str, second: &str) -> bool {
     }
 }
 
-fn number(side: &Api<'_>, setting: &str) -> i64 {
+pub(super) fn number(side: &Api<'_>, setting: &str) -> i64 {
     side.setting(setting).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use folio_broker::Position;
-use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
+use folio_service::names::TopicName;
 use futures_util::{StreamExt, stream};
 use hyper::HeaderMap;
 use serde_json::Value;
 
 use super::Migration;
 use super::api::{Result, topic_path};
-use super::source::{Ledger, Positions, count, without};
+use super::checks::number;
+use super::source::{Positions, count, without};
 
 /// The number of missing entries of a topic after which the others are not examined, because each takes a request.
 const MAX_MISSING: usize = 100;
@@ -123,6 +124,7 @@ impl Migration<'_> {
         while missing < MAX_MISSING
             && let Some((position, headers)) = reads.next().await
         {
+            self.report.count_examined();
             gaps.examined.insert(position..position.next());
             if let Some(cause) = headers?.cause(&self.folio.cluster, ttl_seconds) {
                 gaps.missing.entry(cause).or_default().insert(position..position.next());
@@ -143,28 +145,15 @@ impl Migration<'_> {
         Ok(of_topic.or(of_namespace).or(default).unwrap_or_default())
     }
 
-    /// Reports the values that only the compacted ledger may have, which the replicator does not read.
-    pub(super) async fn report_compacted(&self, part: &TopicName, ledger: &Ledger) -> Result<()> {
-        let Some(entries @ 1..) = ledger.compacted.as_ref().map(|compacted| compacted.entries) else {
-            return Ok(());
-        };
-        let uncompacted = ledger.backlog(COMPACTION_SUBSCRIPTION, ledger.last).unwrap_or_default();
-        let retained = count(&ledger.entries()) - count(&uncompacted);
-
-        // Folio may have received values before Pulsar trimmed them.
-        let stored: Value = self.folio.find(&format!("{}/internalStats", topic_path(part))).await?;
-        let counts = [&stored["numberOfEntries"], &stored["compactedLedger"]["entries"]];
-        let on_folio: u64 = counts.into_iter().filter_map(Value::as_u64).sum();
-
-        let remedy = "Pulsar does not replicate those, so publish each key's value again";
-        let lost = entries.unsigned_abs().saturating_sub(retained.max(on_folio));
-        if lost > 0 {
-            self.report
-                .differ(part, format!("at least {lost} entries are only in its compacted ledger. {remedy}"));
-        } else {
-            let text = "if retention has trimmed it, some values may be only in its compacted ledger";
-            self.report.warn(part, format!("{text}. {remedy}"));
+    /// Returns `true` if Pulsar retains the messages of `part` that no subscription needs.
+    pub(super) async fn has_retention(&self, part: &TopicName) -> Result<bool> {
+        let topic = part.parent().map_or_else(|| part.clone(), |(parent, _)| parent);
+        let mut policy = self.topic_policy(&topic, "retention").await?;
+        if policy.is_null() {
+            policy = self.pulsar.find(&format!("namespaces/{}/retention", part.namespace)).await?;
         }
-        Ok(())
+
+        let minutes = policy["retentionTimeInMinutes"].as_i64();
+        Ok(minutes.unwrap_or_else(|| number(&self.pulsar, "defaultRetentionTimeInMinutes")) != 0)
     }
 }

@@ -1,6 +1,6 @@
 //! The order of the steps for one namespace.
 //!
-//! From before its first copy until its clients have left Pulsar, a namespace is *held* on Folio: it retains every
+//! From before its first copy until a final run has succeeded, a namespace is *held* on Folio: it retains every
 //! message, and lacks the policies that would drop or block copies. Its subscriptions advance only when the command
 //! runs, and those that Pulsar gains meanwhile do not exist yet.
 
@@ -13,6 +13,7 @@ use super::Migration;
 use super::api::{Error, Result, topic_path};
 use super::catalog::strings;
 use super::change::Change;
+use super::cutover::Compared;
 use super::policies::Setting;
 use super::replication::START_AT;
 use super::source::Topic;
@@ -20,16 +21,27 @@ use super::source::Topic;
 /// How often the topics are listed, so that those that appear meanwhile are migrated too.
 const MAX_ROUNDS: usize = 4;
 
+/// The name under which a namespace's progress is saved.
+const STAGE: &str = "stage";
+/// Its topics have been checked for compactions that precede their replicators.
+const PREPARED: &str = "prepared";
+/// A final run has ended its hold.
+const FINISHED: &str = "finished";
+
 struct Namespace<'a> {
     name: &'a str,
     /// The retention that it had on Folio before the hold, or `None` if it is not held.
     own_retention: Option<Value>,
     /// Whether replicators have to be started, or an interrupted start has to be finished.
     needs_start: bool,
-    has_clients: bool,
+    /// Whether no run has prepared its topics, so that any existing replicator has started at an unknown position.
+    is_unprepared: bool,
     has_failed_topics: bool,
-    /// The policies of its topics that wait for the end of the hold.
+    /// The policies that wait for the end of the hold.
     postponed: Vec<Setting>,
+    compared: Vec<Compared>,
+    /// The number of differences and errors that were reported before its turn.
+    earlier_problems: u64,
 }
 
 struct Prepared {
@@ -39,6 +51,7 @@ struct Prepared {
 
 impl Migration<'_> {
     pub(super) async fn migrate_namespace(&self, name: &str) -> Result<()> {
+        let earlier_problems = self.report.problems();
         let path = format!("namespaces/{name}");
         let document: Value = self.pulsar.get(&path).await?;
         let mut clusters = strings(&document["replication_clusters"]);
@@ -61,25 +74,63 @@ impl Migration<'_> {
         self.ensure(&creation, &path, &|found| !found.is_null()).await?;
         self.copy_properties(name, &path, document["properties"].as_object().cloned().unwrap_or_default())
             .await?;
-        let own_retention = self.hold(name, is_new).await?;
+        let stage = self.saved(name, STAGE).await?.filter(|_| !is_new).unwrap_or_default();
+        let own_retention = self.hold(name, stage == FINISHED).await?;
         let policies = self.copy_namespace_policies(name, &document, own_retention.is_some()).await?;
 
         let mut namespace = Namespace {
             name,
             own_retention,
             needs_start: is_new || self.saved(name, START_AT).await?.is_some(),
-            has_clients: false,
+            is_unprepared: stage.is_null(),
             has_failed_topics: false,
             postponed: Vec::new(),
+            compared: Vec::new(),
+            earlier_problems,
         };
         self.migrate_topics(&mut namespace).await?;
         // The topics exist now, and the permissions may have changed during a long copy.
         self.copy_permissions(name, &self.pulsar.get(&path).await?).await?;
 
-        if namespace.has_clients {
-            self.report.warn(name, "it has clients on Pulsar, so repeat the command once they have stopped");
+        // The topics come first, so that none inherits a shorter retention than its own for a moment.
+        namespace.postponed.extend(policies);
+        self.finish_namespace(&namespace).await
+    }
+
+    /// Makes the last changes if this is a final run without a difference or an error. The plan lists them too.
+    async fn finish_namespace(&self, namespace: &Namespace<'_>) -> Result<()> {
+        let name = namespace.name;
+        let is_plan = !self.options.apply;
+        let may_finish =
+            || is_plan || self.options.is_final && self.report.problems() == namespace.earlier_problems;
+
+        if self.options.is_final {
+            self.check_cutover(name, &namespace.compared, &namespace.postponed).await?;
+        } else if is_plan && namespace.own_retention.is_some() {
+            self.report.line("held", name, "its remaining changes wait for --final");
         }
-        self.release(&namespace, &policies).await
+        if may_finish() {
+            let finish = async |compared: &Compared| self.finish_topic(compared).await;
+            self.for_each(format!("finishing {name}"), &namespace.compared, finish).await?;
+        }
+
+        match &namespace.own_retention {
+            Some(own_retention) if may_finish() => self.release(namespace, own_retention).await?,
+            Some(_) => {
+                let names: BTreeSet<_> =
+                    namespace.postponed.iter().map(Setting::name).chain([RETENTION.name()]).collect();
+                let text = "Folio retains all its messages, and these policies wait until --final succeeds";
+                self.report.line("held", name, format!("{text}: {}", Vec::from_iter(names).join(", ")));
+            }
+            None if namespace.compared.iter().any(|compared| compared.is_in_use) => {
+                self.report.warn(
+                    name,
+                    "it is in use on Pulsar after --final, so Folio's policies can drop its copies",
+                );
+            }
+            None => {}
+        }
+        Ok(())
     }
 
     async fn report_scalable_topics(&self, namespace: &str) {
@@ -97,12 +148,12 @@ impl Migration<'_> {
         }
     }
 
-    /// Holds a namespace that `is_new` to replication. Returns its retention from before the hold, if it is held.
-    async fn hold(&self, namespace: &str, is_new: bool) -> Result<Option<Value>> {
+    /// Holds a namespace unless it `is_finished`. Returns its retention from before the hold, if it is held.
+    async fn hold(&self, namespace: &str, is_finished: bool) -> Result<Option<Value>> {
         let path = format!("namespaces/{namespace}/retention");
         let own = match self.saved(namespace, RETENTION.name()).await? {
             Some(own) => own,
-            None if is_new => {
+            None if !is_finished => {
                 let own = self.folio.find(&path).await?;
                 self.save(namespace, RETENTION.name(), &own).await?;
                 own
@@ -117,24 +168,17 @@ impl Migration<'_> {
         Ok(Some(own))
     }
 
-    /// Ends the hold if that is safe. `policies` are the postponed ones of the namespace itself.
-    async fn release(&self, namespace: &Namespace<'_>, policies: &[Setting]) -> Result<()> {
-        let Some(own_retention) = namespace.own_retention.clone() else { return Ok(()) };
+    /// Ends the hold.
+    async fn release(&self, namespace: &Namespace<'_>, own_retention: &Value) -> Result<()> {
         let name = namespace.name;
-        // The topics come first, so that none inherits a shorter retention than its own for a moment.
-        let postponed = namespace.postponed.iter().chain(policies);
-        if namespace.has_clients || namespace.has_failed_topics {
-            let names: BTreeSet<_> = postponed.map(Setting::name).chain([RETENTION.name()]).collect();
-            let text =
-                "Folio retains all its messages, and these policies wait for a run without clients on Pulsar";
-            self.report.warn(name, format!("{text}: {}", Vec::from_iter(names).join(", ")));
-            return Ok(());
-        }
-
-        for setting in postponed {
+        for setting in &namespace.postponed {
             self.set_policy(setting).await?;
         }
-        if policies.iter().all(|setting| setting.name() != RETENTION.name()) {
+        if !namespace
+            .postponed
+            .iter()
+            .any(|setting| setting.subject == name && setting.name() == RETENTION.name())
+        {
             let method = if own_retention.is_null() { "DELETE" } else { "POST" };
             let change = Change::new(
                 name,
@@ -142,8 +186,10 @@ impl Migration<'_> {
                 method,
                 &format!("namespaces/{name}/retention"),
             );
-            self.change(&self.folio, &change.body(own_retention)).await?;
+            self.change(&self.folio, &change.body(own_retention.clone())).await?;
         }
+
+        self.save(name, STAGE, &json!(FINISHED)).await?;
         self.remove_saved(name, RETENTION.name()).await
     }
 
@@ -157,7 +203,6 @@ impl Migration<'_> {
             }
 
             if round == MAX_ROUNDS {
-                namespace.has_failed_topics = true;
                 self.report.differ(namespace.name, "Pulsar keeps gaining topics, so repeat the command");
             } else {
                 self.migrate_round(namespace, &topics).await?;
@@ -168,10 +213,12 @@ impl Migration<'_> {
 
     async fn migrate_round(&self, namespace: &mut Namespace<'_>, topics: &[Topic]) -> Result<()> {
         let name = namespace.name;
-        let prepare =
-            async |topic: &Topic| self.prepare_topic(topic, namespace.own_retention.is_some()).await;
+        let prepare = async |topic: &Topic| self.prepare_topic(topic, &*namespace).await;
         let prepared = self.for_each(format!("preparing {name}"), topics, prepare).await?;
         namespace.has_failed_topics |= prepared.len() < topics.len();
+        if !namespace.has_failed_topics && std::mem::take(&mut namespace.is_unprepared) {
+            self.save(name, STAGE, &json!(PREPARED)).await?;
+        }
 
         let mut parts = Vec::new();
         for (topic, Prepared { postponed, lacks_replicator }) in prepared {
@@ -194,12 +241,12 @@ impl Migration<'_> {
             .for_each(format!("copying {name}"), &parts, async |part| self.copy_backlogs(part).await)
             .await?;
         namespace.has_failed_topics |= copied.len() < parts.len();
-        namespace.has_clients |= copied.iter().any(|(_, has_clients)| *has_clients);
+        namespace.compared.extend(copied.into_iter().map(|(_, compared)| compared));
         Ok(())
     }
 
     /// Gives a topic on Folio everything that must precede its copies.
-    async fn prepare_topic(&self, topic: &Topic, is_held: bool) -> Result<Prepared> {
+    async fn prepare_topic(&self, topic: &Topic, namespace: &Namespace<'_>) -> Result<Prepared> {
         self.create_topic(topic).await?;
         if topic.name.is_persistent {
             let path = topic_path(&topic.name);
@@ -209,22 +256,30 @@ impl Migration<'_> {
         self.copy_schemas(&topic.name).await?;
 
         let mut lacks_replicator = false;
+        let mut was_compacted = false;
         let mut subscriptions = BTreeSet::new();
         for part in topic.parts() {
             let Some(ledger) = self.ledger(&part).await? else { continue };
-            if !ledger.cursors.contains_key(&self.replicator_cursor()) {
+            let has_replicator = ledger.cursors.contains_key(&self.replicator_cursor());
+            if !has_replicator {
                 self.check_quota(&topic.name, &part, &ledger).await?;
                 lacks_replicator = true;
             }
 
             let stats = self.stats(&part).await?;
+            if !has_replicator || namespace.is_unprepared {
+                // A first compaction can finish before the replicator starts, so its subscription counts too.
+                was_compacted |= stats.is_compacted()
+                    || ledger.compacted.as_ref().is_some_and(|compacted| compacted.entries > 0);
+            }
             self.create_subscriptions(&part, &stats).await?;
             subscriptions.extend(stats.durable().map(|(name, _)| name.clone()));
         }
+        self.report_compacted(topic, was_compacted).await?;
         self.report_subscription_settings(&topic.name, &subscriptions).await?;
 
         // After the subscriptions, because a retention would delete the copies that none needs.
-        let postponed = self.copy_topic_policies(&topic.name, is_held).await?;
+        let postponed = self.copy_topic_policies(&topic.name, namespace.own_retention.is_some()).await?;
         Ok(Prepared { postponed, lacks_replicator })
     }
 }

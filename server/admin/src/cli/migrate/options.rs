@@ -11,12 +11,34 @@ use crate::cli::profile::Profile;
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
-  0  the plan can be applied; with --apply, both sides agree except for the warnings
+  0  the plan can be applied; with --apply, both sides agree except for the warnings;
+     with --final, the clients may also move to Folio
   1  something was refused or has failed, or the sides differ
   2  the command could not start";
 
 const CREDENTIALS: &str = "Credentials, of a superuser on each side";
 const REPLICATOR: &str = "How Pulsar's brokers reach Folio";
+
+/// Something that cannot be migrated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Loss {
+    /// Values that only a compacted ledger has.
+    Compacted,
+    /// Missing messages of topics that have a retention, but no subscription.
+    Retained,
+    /// The rule that a subscription's name starts with its role.
+    SubscriptionAuthMode,
+}
+
+impl Loss {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Compacted => "compacted",
+            Self::Retained => "retained",
+            Self::SubscriptionAuthMode => "subscription-auth-mode",
+        }
+    }
+}
 
 #[derive(Debug, clap::Args)]
 pub struct Migrate {
@@ -32,6 +54,12 @@ pub struct Migrate {
     /// Make the changes, instead of only printing them. Repeat it to carry over the latest positions.
     #[arg(long)]
     pub(super) apply: bool,
+    /// Make this the last run: check that the clients have left Pulsar, and set the postponed policies.
+    #[arg(long = "final", requires = "apply")]
+    pub(super) is_final: bool,
+    /// Report this loss as a warning instead of a difference. Can be repeated.
+    #[arg(long = "accept", value_name = "LOSS", value_enum)]
+    pub(super) accepted: Vec<Loss>,
     /// How long to wait for a response, or for a replicator that makes no progress.
     #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) timeout: u32,

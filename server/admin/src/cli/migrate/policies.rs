@@ -8,12 +8,14 @@ use serde_json::Value;
 use super::Migration;
 use super::api::{Result, topic_path};
 use super::change::Change;
+use super::options::Loss;
 
-/// The policies that could drop or block copies while the subscriptions on Folio have no consumers.
+/// The policies that could drop, block or slow copies while the subscriptions on Folio have no consumers.
 const POSTPONED: &[&str] = &[
     "retention",
     "backlogQuota",
     "backlogAgeQuota",
+    "publishRate",
     "subscriptionExpirationTime",
     "inactiveTopicPolicies",
     "maxTopicsPerNamespace",
@@ -29,14 +31,14 @@ const UNSUPPORTED_ROUTES: &[&str] = &["dispatcherPauseOnAckStatePersistent", "en
 
 /// A policy of one namespace or topic.
 pub(super) struct Setting {
-    subject: String,
+    pub(super) subject: String,
     /// The path of the route that sets it, without a query.
     path: String,
     policy: &'static dyn AnyPolicy,
     route: Route,
     quota_type: Option<&'static str>,
     /// The value on Pulsar.
-    value: Value,
+    pub(super) value: Value,
 }
 
 impl Setting {
@@ -98,12 +100,20 @@ impl Migration<'_> {
             let is_known = OTHER_FIELDS.contains(&field.as_str())
                 || table::all().any(|policy| policy.row().fields.contains(&field.as_str()));
             let is_default = match field.as_str() {
-                "subscription_auth_mode" => value == "None",
+                "subscription_auth_mode" => value.is_null() || value == "None",
                 "is_allow_auto_update_schema_with_replicator" => true,
                 _ => is_unset(value),
             };
-            if !is_known && !is_default {
-                self.report.warn(namespace, format!("{field} is left out, because Folio does not have it"));
+            if is_known || is_default {
+                continue;
+            }
+
+            let text = format!("{field} is left out, because Folio does not have it");
+            if field == "subscription_auth_mode" {
+                let text = format!("{text}, so a consumer may use the subscriptions of other roles");
+                self.report_loss(Loss::SubscriptionAuthMode, namespace, text);
+            } else {
+                self.report.warn(namespace, text);
             }
         }
 

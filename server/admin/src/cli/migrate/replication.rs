@@ -179,7 +179,7 @@ impl Migration<'_> {
             let list = self.topic_policy(&topic.name, "replication").await?;
             let path = format!("{}/replication", topic_path(&topic.name));
             if self.extended(&list)?.is_some() && self.pulsar.find::<Vec<String>>(&path).await?.is_empty() {
-                let text = "it gets a local list of clusters on Pulsar, which hides its global list until you delete it";
+                let text = "it gets a local list of clusters on Pulsar, which hides its global list";
                 self.report.warn(topic, text);
             }
             self.extend_list(topic, "replication", &path, &list).await?;

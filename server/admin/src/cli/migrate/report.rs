@@ -19,6 +19,7 @@ struct State {
     topics: usize,
     finished_topics: usize,
     compared: u64,
+    examined: u64,
     acknowledged: u64,
     changes: u64,
     warnings: u64,
@@ -62,6 +63,12 @@ impl Report {
         self.line("error", subject, error);
     }
 
+    /// Returns the number of differences and errors so far.
+    pub(super) fn problems(&self) -> u64 {
+        let state = self.0.borrow();
+        state.differences + state.errors
+    }
+
     pub(super) fn begin_stage(&self, text: String, topics: usize) {
         let mut state = self.0.borrow_mut();
         state.stage = text;
@@ -77,6 +84,10 @@ impl Report {
         self.0.borrow_mut().compared += entries;
     }
 
+    pub(super) fn count_examined(&self) {
+        self.0.borrow_mut().examined += 1;
+    }
+
     pub(super) fn count_acknowledged(&self, entries: u64) {
         self.0.borrow_mut().acknowledged += entries;
     }
@@ -85,18 +96,19 @@ impl Report {
     pub(super) async fn show_progress(&self) {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
-            let State { stage, topics, finished_topics, compared, .. } = &*self.0.borrow();
+            let State { stage, topics, finished_topics, compared, examined, .. } = &*self.0.borrow();
             if !stage.is_empty() {
                 let _written = writeln!(
                     Escaped(io::stderr()),
-                    "  {stage}: {finished_topics} of {topics} topics; {compared} copies compared"
+                    "  {stage}: {finished_topics} of {topics} topics; {compared} copies compared; \
+                     {examined} other entries examined"
                 );
             }
         }
     }
 
     /// Prints the totals. Returns `true` if there was no difference and no error.
-    pub(super) fn finish(&self, is_applied: bool) -> Result<bool> {
+    pub(super) fn finish(&self, is_applied: bool, is_final: bool) -> Result<bool> {
         let State { compared, acknowledged, changes, warnings, differences, errors, .. } = *self.0.borrow();
         let is_good = differences + errors == 0;
 
@@ -118,6 +130,11 @@ impl Report {
                 "The migration is incomplete: see the lines that start with `differs` or `error`."
             }
         });
+        if is_good && is_final {
+            self.print("The clients may move to Folio.");
+        } else if is_good && is_applied {
+            self.print("Before the clients move, stop them and repeat the command with --apply --final.");
+        }
 
         match self.0.borrow_mut().write_error.take_if(|error| error.kind() != io::ErrorKind::BrokenPipe) {
             Some(error) => Err(Error::new(format!("cannot write to standard output: {error}"))),

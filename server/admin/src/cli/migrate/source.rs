@@ -86,7 +86,11 @@ impl Stats {
     }
 
     pub(super) fn has_clients(&self) -> bool {
-        !self.publishers.is_empty() || self.subscriptions.values().any(|each| !each.consumers.is_empty())
+        !self.publishers.is_empty()
+            || self
+                .subscriptions
+                .iter()
+                .any(|(name, each)| name != COMPACTION_SUBSCRIPTION && !each.consumers.is_empty())
     }
 }
 

@@ -15,6 +15,10 @@ pub(super) fn subject(part: &TopicName, subscription: &str) -> String {
     format!("{part} {subscription:?}")
 }
 
+fn status_path(part: &TopicName, subscription: &str) -> String {
+    format!("{}/replicatedSubscriptionStatus", subscription_path(part, subscription))
+}
+
 impl Migration<'_> {
     /// Creates the missing subscriptions at the earliest position, so that they retain every copy.
     pub(super) async fn create_subscriptions(&self, part: &TopicName, stats: &Stats) -> Result<()> {
@@ -64,17 +68,22 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Makes a subscription replicated on Folio, as it is on Pulsar.
-    pub(super) async fn mark_replicated(&self, part: &TopicName, name: &str) -> Result<()> {
-        let path = format!("{}/replicatedSubscriptionStatus", subscription_path(part, name));
-        let change = Change::new(subject(part, name), "make it replicated", "POST", &path).body(true.into());
+    /// Sets whether a subscription on Folio sends its position to other clusters.
+    pub(super) async fn set_replicated(&self, part: &TopicName, name: &str, is_enabled: bool) -> Result<()> {
+        let path = status_path(part, name);
+        let text = if is_enabled { "make it replicated" } else { "stop replicating it" };
+        let change = Change::new(subject(part, name), text, "POST", &path).body(is_enabled.into());
+        self.ensure(&change, &path, &|found: &Value| found[part.to_string()] == is_enabled).await
+    }
 
-        match self.ensure(&change, &path, &|found: &Value| found[part.to_string()] == true).await {
-            Err(error) if matches!(error.status, Some(405 | 412 | 501)) => {
-                self.report.warn(&change.subject, format!("it is not replicated on Folio: {error}"));
-                Ok(())
-            }
-            result => result,
+    /// Keeps the command's acknowledgements from reaching Pulsar, which would also drop earlier entries without a copy.
+    pub(super) async fn stop_replicating(&self, part: &TopicName, name: &str) -> Result<()> {
+        let status: Value = self.folio.get(&status_path(part, name)).await?;
+        if status[part.to_string()] == true {
+            self.set_replicated(part, name, false).await?;
+            let text = "--final makes it replicated again only if it is replicated on Pulsar";
+            self.report.warn(subject(part, name), text);
         }
+        Ok(())
     }
 }
