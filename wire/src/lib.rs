@@ -65,7 +65,7 @@ pub use entry::Entry;
 pub use error::EntryError;
 pub use metadata::Metadata;
 pub use properties::Properties;
-pub use replica::{ReplicaBuffer, with_schema_version};
+pub use replica::{ReplicaBuffer, with_schema_version, without_property};
 
 /// Runs the README example as a doctest.
 #[cfg(doctest)]

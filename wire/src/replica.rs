@@ -97,11 +97,48 @@ impl ReplicaBuffer {
 /// `u32::MAX` bytes.
 pub fn with_schema_version(entry: &[u8], version: Option<&[u8]>) -> Result<Vec<u8>, EntryError> {
     Entry::parse(entry)?;
+    rewrite_metadata(entry, version.map_or(0, |version| version.len() + 3), |fields, out| {
+        out.others(fields, |field| field == SCHEMA_VERSION);
+        out.bytes_if(SCHEMA_VERSION, version);
+    })
+}
+
+/// Returns a copy of the encoded `entry` without the properties called `name`.
+///
+/// ```
+/// use folio_wire::{Entry, Metadata, Properties, without_property};
+///
+/// let mut metadata = Metadata::new("orders-1", 7, 0);
+/// metadata.properties = Properties::from(&[("hop", "1"), ("colour", "red")]);
+/// let copy = without_property(&Entry::new(metadata, b"hello").encode()?, "hop")?;
+/// assert_eq!(Entry::parse(&copy)?.metadata.properties.iter().count(), 1);
+/// # Ok::<(), folio_wire::EntryError>(())
+/// ```
+///
+/// # Errors
+///
+/// Fails like [`with_schema_version`].
+pub fn without_property(entry: &[u8], name: &str) -> Result<Vec<u8>, EntryError> {
+    let properties = Entry::parse(entry)?.metadata.properties;
+    rewrite_metadata(entry, 0, |fields, out| {
+        out.others(fields, |field| field == PROPERTIES);
+        for (key, value) in properties.iter().filter(|(key, _)| *key != name.as_bytes()) {
+            properties::put_field(out, PROPERTIES, key, value);
+        }
+    })
+}
+
+/// Copies `entry` with the metadata that `write` appends, which is about `added_bytes` larger than the original.
+fn rewrite_metadata(
+    entry: &[u8],
+    added_bytes: usize,
+    write: impl FnOnce(Fields<'_>, &mut Vec<u8>),
+) -> Result<Vec<u8>, EntryError> {
     let (metadata, payload) = split(head(entry)?.1)?;
-    let mut out = Vec::with_capacity(entry.len() + version.map_or(0, |version| version.len() + 3));
+    let mut out = Vec::with_capacity(entry.len() + added_bytes);
     out.put(&entry[..HEAD]);
-    out.others(Fields(metadata), |field| field == SCHEMA_VERSION);
-    out.bytes_if(SCHEMA_VERSION, version);
+    write(Fields(metadata), &mut out);
+
     let bytes = out.len() - HEAD;
     let size = u32::try_from(bytes).map_err(|_| EntryError::TooLarge { bytes })?;
     out[UNCOVERED..HEAD].copy_from_slice(&size.to_be_bytes());

@@ -131,6 +131,7 @@ impl Mailbox {
     /// Returns the listener and the callback for a new attempt to connect.
     pub(super) fn begin_connection(
         this: &Arc<Self>,
+        max_sent: Position,
     ) -> (Box<dyn RemoteListener>, Done<Box<dyn RemoteProducer>, RemoteError>) {
         let (mailbox, connection) = (Arc::clone(this), this.end_connection());
         let done = Done::new(move |result| match result {
@@ -140,7 +141,7 @@ impl Mailbox {
             }
             Err(error) => mailbox.fail(connection, error),
         });
-        (Box::new(ConnectionListener { mailbox: Arc::clone(this), connection }), done)
+        (Box::new(ConnectionListener { mailbox: Arc::clone(this), connection, max_sent }), done)
     }
 
     fn fail(&self, connection: u64, error: RemoteError) {
@@ -180,6 +181,7 @@ impl Mailbox {
 struct ConnectionListener {
     mailbox: Arc<Mailbox>,
     connection: u64,
+    max_sent: Position,
 }
 
 impl RemoteListener for ConnectionListener {
@@ -190,6 +192,10 @@ impl RemoteListener for ConnectionListener {
 
     fn failed(&self, error: RemoteError) {
         self.mailbox.fail(self.connection, error);
+    }
+
+    fn max_sent(&self) -> Position {
+        self.max_sent
     }
 }
 

@@ -159,7 +159,8 @@ impl Pump {
             return self.reconnect_later(ReplicationError::UnknownCluster(self.options.cluster.clone()));
         };
         self.connection = Connection::Opening { is_listener_dropped: false };
-        let (listener, done) = Mailbox::begin_connection(&self.mailbox);
+        let max_sent = self.progress.lock().max_sent;
+        let (listener, done) = Mailbox::begin_connection(&self.mailbox, max_sent);
         // A panic drops `done`, which fails the attempt.
         contained(|| connector.connect(&self.stream, listener, done));
         Ok(())

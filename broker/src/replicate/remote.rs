@@ -89,4 +89,12 @@ pub trait RemoteListener: Send + Sync + 'static {
 
     /// Reports that the connection has failed. The unacknowledged entries are sent again on a new one.
     fn failed(&self, error: RemoteError);
+
+    /// Returns a position after which no earlier connection has sent an entry.
+    ///
+    /// A transport can use this if its destination does not discard duplicates. The default returns
+    /// [`Position::LATEST`], so that any entry may be one.
+    fn max_sent(&self) -> Position {
+        Position::LATEST
+    }
 }

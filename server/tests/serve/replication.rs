@@ -1,4 +1,4 @@
-//! Tests geo-replication between servers, and from a client that acts as Pulsar's replicator.
+//! Tests geo-replication between servers, and with mocks of Pulsar's replicator and broker.
 
 mod clusters;
 #[cfg(unix)]
@@ -10,6 +10,7 @@ mod namespaces;
 mod pulsar;
 mod schemas;
 mod security;
+mod to_pulsar;
 mod topics;
 
 use std::net::SocketAddr;

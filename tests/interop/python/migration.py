@@ -5,7 +5,6 @@ import os
 import shlex
 import signal
 import time
-import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -218,18 +217,3 @@ def test_lost_receipts_and_a_kill_of_folio(servers: Servers, migration: Migratio
     expected = [b"first", *values * (1 if deduplicates else 2), b"last"]
     assert payloads(receive(subscribe(migration), len(expected))) == expected
     wait_until_replicated(migration)
-
-
-def test_folio_does_not_replicate_to_pulsar(servers: Servers, migration: Migration, topic: str) -> None:
-    admin, cluster = migration.new_admin, json.dumps({"brokerServiceUrl": servers.pulsar.url})
-    assert admin.request("PUT", "clusters/standalone", cluster).status == 200
-    assert admin.request("POST", "namespaces/public/default/replication", json.dumps(CLUSTERS)).status == 200
-    migration.new.create_producer(topic).send(b"message")
-
-    def status_page() -> bytes:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(servers.folio.http_url) as response:
-            return bytes(response.read())
-
-    wait_until(lambda: b"replicates only to Folio" in status_page(), "it is reported")
-    assert replication(admin, topic, "standalone")["replicationBacklog"] == 1
-    assert migration.old_admin.request("GET", topic_path(topic, "stats")).status == 404

@@ -85,6 +85,8 @@ pub(super) fn encode_frame(command: &Command, payload_bytes: usize, frame: &mut 
             out.number(4, send.txn_least_bits);
             out.number(5, send.txn_most_bits);
             out.number(6, send.highest_sequence_id);
+            out.number(7, send.is_chunk.map(u64::from));
+            out.number(8, send.marker.map(u64::from));
         }),
         Command::SendReceipt(receipt) => {
             let id = receipt.message_id.as_ref().filter(|id| id.ack_set.is_empty())?;
@@ -211,6 +213,8 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Command> {
                 txn_least_bits: fields.number(4),
                 txn_most_bits: fields.number(5),
                 highest_sequence_id: fields.number(6),
+                is_chunk: None,
+                marker: None,
             })
         })?),
         SEND_RECEIPT => Command::SendReceipt(envelope.nested(SEND_RECEIPT, |fields| {
@@ -287,6 +291,8 @@ mod tests {
                     txn_least_bits: last.filter(|last| last % 2 == 0),
                     txn_most_bits: last.filter(|last| last % 3 == 0),
                     highest_sequence_id: last,
+                    is_chunk: None,
+                    marker: None,
                 }),
                 1 => Command::SendReceipt(SendReceipt {
                     producer_id: first,

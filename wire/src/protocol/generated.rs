@@ -506,6 +506,12 @@ pub struct Send {
     /// The sequence ID of the last message in a batch.
     #[prost(uint64, optional, tag = "6")]
     pub highest_sequence_id: ::core::option::Option<u64>,
+    /// Whether the entry is a chunk of a larger message.
+    #[prost(bool, optional, tag = "7")]
+    pub is_chunk: ::core::option::Option<bool>,
+    /// Whether the entry is a marker.
+    #[prost(bool, optional, tag = "8")]
+    pub marker: ::core::option::Option<bool>,
 }
 /// The response to a `Send` that was stored.
 #[non_exhaustive]
@@ -1102,6 +1108,9 @@ pub struct GetOrCreateSchema {
     /// The schema.
     #[prost(message, required, tag = "3")]
     pub schema: Schema,
+    /// The producer that needs the schema. Pulsar has a separate policy for replicators.
+    #[prost(string, optional, tag = "4")]
+    pub producer_name: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The description of a topic's payloads.
 #[non_exhaustive]

@@ -115,10 +115,12 @@ impl Address {
                 let relay_to = owner.filter(|owner| *owner != format!("{}:{}", self.host, self.port));
                 Ok(Self { relay_to, ..self.clone() })
             }
-            LookupOutcome::Connect if self.has_tls => {
+            LookupOutcome::Connect | LookupOutcome::Redirect if self.has_tls => {
                 Self::parse("brokerServiceUrlTls", response.broker_url_tls(), true)
             }
-            LookupOutcome::Connect => Self::parse("brokerServiceUrl", response.broker_url(), false),
+            LookupOutcome::Connect | LookupOutcome::Redirect => {
+                Self::parse("brokerServiceUrl", response.broker_url(), false)
+            }
             _ => Err(response.message().to_owned()),
         }
     }
@@ -246,6 +248,24 @@ impl Cluster {
     pub fn login(&self) -> Option<Result<Login, String>> {
         let parameters = Secret(self.authentication_parameters.clone()?);
         Some(self.plugin().and_then(|plugin| Login::parse(plugin, &parameters)))
+    }
+
+    /// Returns the cluster's credentials, or else the server's. Each call reads a token's file again.
+    pub(super) fn current_login(&self, settings: &SecuritySettings) -> Result<Login, String> {
+        self.login().unwrap_or_else(|| Login::of_server(settings))
+    }
+
+    /// Returns the URL of each host of the admin API. With `needs_tls`, that must be `serviceUrlTls`.
+    pub(super) fn admin_urls(&self, needs_tls: bool) -> Result<Vec<String>, String> {
+        let url = if needs_tls {
+            self.service_url_tls.as_ref().ok_or("the cluster has no `serviceUrlTls`")?
+        } else {
+            self.service_url
+                .as_ref()
+                .or(self.service_url_tls.as_ref())
+                .ok_or("the cluster has no `serviceUrl`")?
+        };
+        Ok(split_hosts(url).collect())
     }
 
     /// Returns `true` if the cluster's credentials are in files of this server.

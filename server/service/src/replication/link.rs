@@ -6,13 +6,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use folio_broker::Position;
 use folio_sync::Mutex;
 use folio_wire::message;
 use folio_wire::protocol::{Command, FRAME_PADDING, FrameError, MAX_MESSAGE_BYTES, command};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::Cluster;
@@ -29,18 +28,24 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The number of buffers that wait for the socket, at which streams wait too.
 const MAX_QUEUED_WRITES: usize = 16;
+/// The type of Pulsar's `TOPIC_MIGRATED` command, whose first field is the producer's ID.
+const TOPIC_MIGRATED: i32 = 68;
 
-/// What the destination has reported about a stream.
-#[derive(Clone, Default)]
-pub(super) struct Progress {
-    pub(super) acknowledged: Option<Position>,
-    pub(super) error: Option<String>,
+/// What the destination reports about a stream.
+pub(super) enum Report {
+    Receipt(command::SendReceipt),
+    Refused(command::SendError),
+    /// The producer or the connection is closed, for this reason.
+    Closed(String),
 }
 
-impl Progress {
-    /// Records `error`, unless there is an earlier one.
-    fn fail(&mut self, error: String) {
-        self.error.get_or_insert(error);
+/// The reports of one stream, in order. There is one for each entry in flight at most, and then the stream ends.
+pub(super) struct Reports(mpsc::UnboundedReceiver<Report>);
+
+impl Reports {
+    /// Waits for the next report. This is cancel-safe.
+    pub(super) async fn next(&mut self) -> Report {
+        self.0.recv().await.unwrap_or_else(|| Report::Closed("the stream is closed".to_owned()))
     }
 }
 
@@ -49,7 +54,7 @@ impl Progress {
 struct Routes {
     next_id: u64,
     requests: BTreeMap<u64, oneshot::Sender<Command>>,
-    streams: BTreeMap<u64, watch::Sender<Progress>>,
+    streams: BTreeMap<u64, mpsc::UnboundedSender<Report>>,
     /// The reason why the link has ended.
     error: Option<String>,
 }
@@ -57,6 +62,10 @@ struct Routes {
 /// An established connection. It is closed when the last stream drops it.
 pub(super) struct Link {
     pub(super) address: Address,
+    /// Whether a Folio server has answered the handshake, rather than Pulsar's broker or proxy.
+    pub(super) is_folio: bool,
+    pub(super) cluster: Cluster,
+    pub(super) settings: Arc<Settings>,
     output: mpsc::Sender<Vec<u8>>,
     routes: Mutex<Routes>,
     pub(super) max_frame_bytes: usize,
@@ -76,6 +85,10 @@ async fn read(input: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> Re
         match Command::take_frame(buffer, MAX_RESPONSE_BYTES) {
             Ok(Some((command, _))) => return Ok(command),
             Ok(None) => {}
+            Err(FrameError::Unsupported { kind: TOPIC_MIGRATED, request_id: Some(producer_id) }) => {
+                let message = "the topic is marked as migrated there, so it accepts no copies".to_owned();
+                return Ok(Command::SendError(message!(command::SendError { producer_id, message })));
+            }
             Err(FrameError::Unsupported { .. }) => continue,
             Err(error) => return Err(format!("the response is not in Pulsar's binary protocol: {error}")),
         }
@@ -109,33 +122,35 @@ async fn open_socket(
 
 impl Link {
     pub(super) async fn connect(
-        settings: &Settings,
+        settings: &Arc<Settings>,
         cluster: &Cluster,
         address: &Address,
     ) -> Result<Arc<Self>, String> {
-        // Read for each connection: the destination closes one whose token has expired.
-        let login = cluster.login().unwrap_or_else(|| Login::of_server(&settings.security))?;
+        let login = cluster.current_login(&settings.security)?;
         let mut socket = open_socket(settings, cluster, address, &login).await?;
         let mut buffer = BytesMut::new();
 
         let version = format!("{REPLICATOR_NAME} {}", env!("CARGO_PKG_VERSION"));
         let mut connect = command::Connect::new(&version, login.proof);
         connect.proxy_to_broker_url.clone_from(&address.relay_to);
+        connect.features = Some(message!(command::Features {
+            auth_refresh: Some(true),
+            replication_dedup_by_position: Some(true),
+        }));
         write(&mut socket, &frame(&Command::Connect(connect))).await?;
         let connected = match read(&mut socket, &mut buffer).await? {
             Command::Connected(connected) => connected,
             Command::Error(error) => return Err(error.message),
             other => return Err(format!("the handshake was answered with command type {}", other.kind())),
         };
-        if !connected.server_version.starts_with("Folio ") {
-            let version: String = connected.server_version.chars().take(100).collect();
-            return Err(format!("the destination is {version:?}, and Folio replicates only to Folio"));
-        }
 
         let max_message_bytes = connected.max_message_size.and_then(|bytes| usize::try_from(bytes).ok());
         let (output, queued) = mpsc::channel(MAX_QUEUED_WRITES);
         let link = Arc::new(Self {
             address: address.clone(),
+            is_folio: connected.server_version.starts_with("Folio "),
+            cluster: cluster.clone(),
+            settings: Arc::clone(settings),
             output,
             routes: Mutex::default(),
             max_frame_bytes: max_message_bytes.unwrap_or(MAX_MESSAGE_BYTES) + FRAME_PADDING,
@@ -173,9 +188,9 @@ impl Link {
     }
 
     /// Returns a new producer ID, and the receiver of what the destination reports for it.
-    pub(super) fn add_stream(&self) -> Result<(u64, watch::Receiver<Progress>), String> {
-        let (sender, progress) = watch::channel(Progress::default());
-        Ok((self.add_route(|routes, id| drop(routes.streams.insert(id, sender)))?, progress))
+    pub(super) fn add_stream(&self) -> Result<(u64, Reports), String> {
+        let (sender, reports) = mpsc::unbounded_channel();
+        Ok((self.add_route(|routes, id| drop(routes.streams.insert(id, sender)))?, Reports(reports)))
     }
 
     pub(super) async fn close_stream(&self, producer_id: u64) {
@@ -201,27 +216,44 @@ impl Link {
         let _full = self.output.try_send(frame(command));
     }
 
-    fn update_stream(&self, producer_id: u64, update: impl FnOnce(&mut Progress)) {
+    fn report(&self, producer_id: u64, report: Report) {
         if let Some(stream) = self.routes.lock().streams.get(&producer_id) {
-            stream.send_modify(update);
+            let _ended = stream.send(report);
         }
     }
 
+    /// Sends the current credentials, so that the expiry of a token does not interrupt the streams.
+    fn refresh_credentials(&self) {
+        // Without a response, the destination closes the connection. The next attempt then reports the cause.
+        let Ok(Login { proof: Some((method, data)), .. }) =
+            self.cluster.current_login(&self.settings.security)
+        else {
+            return;
+        };
+        let credentials = message!(command::AuthData { method: Some(method.to_owned()), data: Some(data) });
+        let response = Command::AuthResponse(message!(command::AuthResponse { response: Some(credentials) }));
+
+        // The queue may be full, and reading must continue meanwhile.
+        let output = self.output.clone();
+        tokio::spawn(async move { output.send(frame(&response)).await });
+    }
+
     fn on_command(&self, command: Command) {
-        let fail = |id, error| self.update_stream(id, |progress| progress.fail(error));
         let request_id = match &command {
             Command::SendReceipt(receipt) => {
-                let (ledger, entry) = (receipt.sequence_id, receipt.highest_sequence_id());
-                let position = Position { ledger: ledger.cast_signed(), entry: entry.cast_signed() };
-                return self
-                    .update_stream(receipt.producer_id, |stream| stream.acknowledged = Some(position));
+                return self.report(receipt.producer_id, Report::Receipt(receipt.clone()));
             }
-            Command::SendError(error) => return fail(error.producer_id, error.message.clone()),
+            Command::SendError(error) => {
+                return self.report(error.producer_id, Report::Refused(error.clone()));
+            }
             Command::CloseProducer(close) => {
-                return fail(close.producer_id, "the destination closed the stream".to_owned());
+                let cause = "the destination closed the stream".to_owned();
+                return self.report(close.producer_id, Report::Closed(cause));
             }
+            Command::AuthChallenge(_) => return self.refresh_credentials(),
             Command::Ping(empty) => return self.send_sign_of_life(&Command::Pong(*empty)),
             Command::ProducerSuccess(response) => response.request_id,
+            Command::GetSchemaResponse(response) => response.request_id,
             Command::GetOrCreateSchemaResponse(response) => response.request_id,
             Command::LookupResponse(response) => response.request_id,
             Command::PartitionedMetadataResponse(response) => response.request_id,
@@ -238,7 +270,7 @@ impl Link {
         routes.error = Some(error.to_owned());
         routes.requests.clear();
         for stream in routes.streams.values() {
-            stream.send_modify(|progress| progress.fail(error.to_owned()));
+            let _ended = stream.send(Report::Closed(error.to_owned()));
         }
     }
 }

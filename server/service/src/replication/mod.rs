@@ -1,16 +1,21 @@
 //! Geo-replication over TCP. See `docs/server/geo-replication.md`.
 //!
 //! [`remotes`] gives each topic the remotes that its [`clusters`] ask for. Each remote sends one [`stream`]
-//! over the [`link`] to the broker of its [`peer`] that owns the topic.
+//! over the [`link`] to the broker of its [`peer`] that owns the topic. The stream's [`sender`] follows the
+//! conventions of [`folio`] or of [`pulsar`].
+//!
 //! The receiving side is part of the server's connections.
 
 mod cluster;
 mod clusters;
+mod folio;
 mod header;
 mod link;
 mod partitions;
 mod peer;
+mod pulsar;
 mod remotes;
+mod sender;
 mod stream;
 mod supervisor;
 

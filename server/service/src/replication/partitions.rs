@@ -12,7 +12,8 @@ use super::{Cluster, Replication};
 use crate::names::TopicName;
 use crate::util::CONCURRENCY;
 
-async fn ask(link: &Link, topic: &TopicName) -> Result<Option<u32>, String> {
+/// Returns the number of partitions of `topic`, or `None` if it does not exist.
+pub(super) async fn ask(link: &Link, topic: &TopicName) -> Result<Option<u32>, String> {
     let request = |request_id| {
         frame(&Command::PartitionedMetadata(message!(command::PartitionedMetadata {
             topic: topic.to_string(),

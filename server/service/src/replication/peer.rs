@@ -16,6 +16,8 @@ use crate::config::Settings;
 use crate::names::TopicName;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of redirects that a lookup or an admin request follows.
+pub(super) const MAX_REDIRECTS: usize = 20;
 
 /// A cluster, and the links to its brokers.
 pub(super) struct Peer {
@@ -24,6 +26,8 @@ pub(super) struct Peer {
     /// The index of the configured address that last accepted a connection.
     last_reached: Mutex<usize>,
     brokers: Mutex<BTreeMap<Address, Arc<tokio::sync::Mutex<BrokerState>>>>,
+    /// Held while a topic is created or grown through the admin API, so that its partitions share one request.
+    pub(super) creating: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -35,11 +39,17 @@ struct BrokerState {
 
 impl Peer {
     pub(super) fn new(name: &str, cluster: Cluster) -> Self {
-        Self { name: name.to_owned(), cluster, last_reached: Mutex::default(), brokers: Mutex::default() }
+        Self {
+            name: name.to_owned(),
+            cluster,
+            last_reached: Mutex::default(),
+            brokers: Mutex::default(),
+            creating: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Returns the link to one of the cluster's configured addresses.
-    pub(super) async fn link(&self, settings: &Settings) -> Result<Arc<Link>, String> {
+    pub(super) async fn link(&self, settings: &Arc<Settings>) -> Result<Arc<Link>, String> {
         let addresses = self.cluster.addresses(&settings.security)?;
         // Starting at the first address would make each stream wait for a host that is down.
         let first = *self.last_reached.lock();
@@ -60,22 +70,36 @@ impl Peer {
     /// Returns the link to the broker that owns `topic`. `entry` is the link to a configured address.
     pub(super) async fn link_to_owner(
         &self,
-        settings: &Settings,
-        entry: &Link,
+        settings: &Arc<Settings>,
+        entry: &Arc<Link>,
         topic: &TopicName,
     ) -> Result<Arc<Link>, String> {
-        let lookup = |request_id| {
-            frame(&Command::Lookup(message!(command::Lookup { topic: topic.to_string(), request_id })))
-        };
-        let owner = match entry.request(lookup).await? {
-            Command::LookupResponse(response) => entry.address.follow(&response),
-            other => Err(format!("it was answered with command type {}", other.kind())),
-        };
-        self.link_to(settings, &owner.map_err(|cause| format!("the lookup failed: {cause}"))?).await
+        let failed = |cause| format!("the lookup failed: {cause}");
+        let mut link = Arc::clone(entry);
+        let mut authoritative = None;
+
+        for _ in 0..=MAX_REDIRECTS {
+            let lookup = |request_id| {
+                let topic = topic.to_string();
+                frame(&Command::Lookup(message!(command::Lookup { topic, request_id, authoritative })))
+            };
+            let response = match link.request(lookup).await? {
+                Command::LookupResponse(response) => response,
+                Command::Error(error) => return Err(failed(error.message)),
+                other => return Err(failed(format!("it was answered with command type {}", other.kind()))),
+            };
+
+            link = self.link_to(settings, &link.address.follow(&response).map_err(failed)?).await?;
+            if response.outcome() == command::LookupOutcome::Connect {
+                return Ok(link);
+            }
+            authoritative = response.authoritative;
+        }
+        Err(failed(format!("it was redirected more than {MAX_REDIRECTS} times")))
     }
 
     /// Returns the open link to `address`, or connects. Concurrent callers share one attempt.
-    async fn link_to(&self, settings: &Settings, address: &Address) -> Result<Arc<Link>, String> {
+    async fn link_to(&self, settings: &Arc<Settings>, address: &Address) -> Result<Arc<Link>, String> {
         let (asked_at, state) = (Instant::now(), self.state_of(address));
         let mut state = state.lock().await;
         if let Some(link) = state.link.upgrade().filter(|link| link.is_open()) {

@@ -12,7 +12,7 @@ use super::forwarder::Forwarder;
 use super::{
     builder, publish, receive, remotes, replicate, start, text, wait_for_error, wait_until_replicated,
 };
-use crate::client::{Client, frame, send};
+use crate::client::{Client, send};
 
 fn limits(change: impl FnOnce(&mut Limits)) -> Limits {
     let mut limits = Limits::default();
@@ -107,28 +107,21 @@ fn a_destination_with_the_name_of_the_source_is_refused() {
 }
 
 #[test]
-fn nothing_is_published_to_another_kind_of_server() {
-    for (version, cause) in
-        [("Pulsar Server4.0.7", "replicates only to Folio"), ("Folio 0.1.0", "does not support")]
-    {
-        let (us, listener) = (start("us"), TcpListener::bind("127.0.0.1:0").unwrap());
-        replicate(&us, "us", &[("eu", listener.local_addr().unwrap())]);
-        publish(&us, "orders", "a");
-        let mut peer = Client(listener.accept().unwrap().0);
-        assert!(matches!(peer.response(), Command::Connect(_)));
-        let connected = message!(command::Connected { server_version: version.to_owned() });
-        peer.write(&frame(&Command::Connected(connected), &[]));
-        while let Some((command, _)) = peer.read() {
-            match command {
-                Command::Producer(request) if version.starts_with("Folio") => {
-                    let success = message!(command::ProducerSuccess { request_id: request.request_id });
-                    peer.write(&frame(&Command::ProducerSuccess(success), &[]));
-                }
-                Command::CloseProducer(_) => break,
-                other => panic!("{version} was sent {other:?}"),
-            }
-        }
-        wait_for_error(&us, "orders", cause);
-        assert_eq!(remotes(&us, "orders")[0].backlog, 1);
-    }
+fn nothing_is_published_to_a_folio_server_without_replication() {
+    let us = start("us");
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    replicate(&us, "us", &[("eu", listener.local_addr().unwrap())]);
+    publish(&us, "orders", "a");
+
+    let mut peer = Client(listener.accept().unwrap().0);
+    assert!(matches!(peer.response(), Command::Connect(_)));
+    let connected = message!(command::Connected { server_version: "Folio 0.1.0".to_owned() });
+    let Command::Producer(request) = peer.request(&Command::Connected(connected)) else {
+        panic!("expected a producer");
+    };
+    let success = message!(command::ProducerSuccess { request_id: request.request_id });
+    assert!(matches!(peer.request(&Command::ProducerSuccess(success)), Command::CloseProducer(_)));
+
+    wait_for_error(&us, "orders", "does not support");
+    assert_eq!(remotes(&us, "orders")[0].backlog, 1);
 }

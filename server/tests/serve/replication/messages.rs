@@ -19,7 +19,7 @@ pub(super) fn publish_entries(server: &Server, entries: &[Vec<u8>]) {
     }
 }
 
-fn encode(payload: &[u8], change: impl FnOnce(&mut Metadata<'static>)) -> Vec<u8> {
+pub(super) fn encode(payload: &[u8], change: impl FnOnce(&mut Metadata<'static>)) -> Vec<u8> {
     let mut metadata = Metadata::new("producer", 0, 1);
     change(&mut metadata);
     Entry::new(metadata, payload).encode().unwrap()

@@ -11,7 +11,7 @@ use super::{entries, pair, remotes, text, wait_for_error, wait_until_replicated}
 use crate::client::{Client, ID, entry, http, subscribe};
 
 /// Returns an Avro schema whose optional fields have the one-letter names in `fields`.
-fn schema(fields: &str) -> command::Schema {
+pub(super) fn schema(fields: &str) -> command::Schema {
     let field = |name| serde_json::json!({ "name": name, "type": "int", "default": 0 });
     let fields: Vec<_> = fields.chars().map(field).collect();
     let data = serde_json::json!({ "type": "record", "name": "Order", "fields": fields }).to_string();
@@ -25,7 +25,7 @@ fn schema_request(server: &Server, request: &SchemaRequest) -> Command {
     client.response()
 }
 
-fn register(server: &Server, schema: command::Schema) -> Vec<u8> {
+pub(super) fn register(server: &Server, schema: command::Schema) -> Vec<u8> {
     let request = message!(command::GetOrCreateSchema { topic: "orders".to_owned(), schema });
     match schema_request(server, &SchemaRequest::GetOrCreate(request)) {
         Command::GetOrCreateSchemaResponse(response) if response.error.is_none() => {

@@ -1,0 +1,218 @@
+//! The producer of one stream at the destination: creates it, translates schema versions and writes frames.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use folio_broker::{Position, ReplicationStream};
+use folio_wire::protocol::{Command, SchemaRequest, command};
+use folio_wire::{Entry, message, with_schema_version};
+
+use super::link::{Link, Report, Reports, frame};
+use super::{Replication, StreamHeader};
+use crate::names::TopicName;
+use crate::refusal::Refusal;
+
+/// The size at which a stream passes its frames to the link, so that streams take turns.
+const WRITE_BYTES: usize = 64 << 10;
+/// The number of earlier schema versions that are offered to the destination before one that an entry needs.
+const EARLIER_SCHEMAS: u64 = 100;
+
+/// The two ends of a stream.
+#[derive(Clone)]
+pub(super) struct Route<'a> {
+    pub(super) replication: &'a Replication,
+    pub(super) source: TopicName,
+    pub(super) destination: TopicName,
+    pub(super) header: StreamHeader,
+}
+
+/// A producer that the destination has accepted.
+pub(super) struct Opened<'a> {
+    pub(super) sender: Sender<'a>,
+    pub(super) reports: Reports,
+    /// The last position that the destination has, or `EARLIEST` if it has none. Only Folio reports this.
+    pub(super) last_position: Option<Position>,
+}
+
+impl<'a> Route<'a> {
+    pub(super) fn new(replication: &'a Replication, stream: &ReplicationStream) -> Result<Self, String> {
+        let parse = |name: &str| TopicName::parse(name).map_err(|refusal| refusal.message);
+        let source = parse(stream.shadow_of.as_ref().unwrap_or(&stream.topic))?;
+        let destination = parse(&stream.topic)?;
+
+        let parent = source.parent().filter(|_| stream.shadow_of.is_none());
+        let partitions = parent.map(|(parent, index)| (replication.topics.partitions(&parent), index));
+        let header = StreamHeader {
+            id: stream.id,
+            source_cluster: stream.source_cluster.clone(),
+            partitions: partitions.filter(|(count, index)| index < count).map(|(count, _)| count),
+            shadow_of: stream.shadow_of.clone(),
+        };
+        Ok(Self { replication, source, destination, header })
+    }
+
+    /// Creates a producer on `link`. Sets the topic, the IDs and the metadata of `request`.
+    ///
+    /// The error has a code other than `NotAllowed` only if the destination has answered with that.
+    pub(super) async fn open(
+        &self,
+        link: &Arc<Link>,
+        mut request: command::Producer,
+    ) -> Result<Opened<'a>, Refusal> {
+        let (producer_id, mut reports) = link.add_stream().map_err(Refusal::permanent)?;
+        let sender = Sender {
+            route: self.clone(),
+            link: Arc::clone(link),
+            producer_id,
+            producer_name: request.producer_name.clone(),
+            has_schema: request.schema.is_some(),
+            is_encrypted: request.encrypted(),
+            versions: BTreeMap::new(),
+            frames: Vec::new(),
+        };
+
+        let encode = |request_id| {
+            request.topic = self.destination.to_string();
+            request.producer_id = producer_id;
+            request.request_id = request_id;
+            request.metadata = self.header.encode();
+            frame(&Command::Producer(request))
+        };
+        let response = tokio::select! {
+            biased;
+            response = link.request(encode) => response,
+            // For a migrated topic, Pulsar never responds to the request itself.
+            report = reports.next() => Err(match report {
+                Report::Receipt(_) => "a receipt arrived before the producer was created".to_owned(),
+                Report::Refused(error) => error.message,
+                Report::Closed(cause) => cause,
+            }),
+        };
+
+        let refusal = match response {
+            Ok(Command::ProducerSuccess(success)) => {
+                let last = success.last_source_position;
+                let last_position = last.map(|last| Position { ledger: last.ledger, entry: last.entry });
+                return Ok(Opened { sender, reports, last_position });
+            }
+            Ok(Command::Error(error)) => Refusal::new(error.error(), error.message),
+            Ok(other) => {
+                Refusal::permanent(format!("the producer was answered with command type {}", other.kind()))
+            }
+            Err(cause) => Refusal::permanent(cause),
+        };
+        sender.close().await;
+        Err(refusal)
+    }
+}
+
+pub(super) struct Sender<'a> {
+    pub(super) route: Route<'a>,
+    pub(super) link: Arc<Link>,
+    producer_id: u64,
+    producer_name: Option<String>,
+    /// Whether the producer has declared that its entries have a schema.
+    pub(super) has_schema: bool,
+    /// Whether the producer has declared that its entries are encrypted.
+    pub(super) is_encrypted: bool,
+    /// The destination's version of each source schema, or `None` if the source has deleted that schema.
+    versions: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The frames that have not been passed to the link yet.
+    frames: Vec<u8>,
+}
+
+impl Sender<'_> {
+    pub(super) async fn close(&self) {
+        self.link.close_stream(self.producer_id).await;
+    }
+
+    /// Buffers the frame of `entry`, unless it is too large. Sets the producer ID of `send`.
+    pub(super) async fn write(&mut self, mut send: command::Send, entry: &[u8]) -> Result<(), String> {
+        let start = self.frames.len();
+        send.producer_id = self.producer_id;
+        Command::Send(send).encode_frame(entry.len(), &mut self.frames);
+
+        // The destination would close the connection, and with it the streams of other topics.
+        let bytes = self.frames.len() - start + entry.len();
+        let max = self.link.max_frame_bytes;
+        if bytes > max {
+            self.frames.truncate(start);
+            return Err(format!(
+                "its frame has {bytes} bytes, and the destination's `maxMessageSize` allows {max}"
+            ));
+        }
+
+        self.frames.extend_from_slice(entry);
+        if self.frames.len() >= WRITE_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Passes the buffered frames to the link.
+    pub(super) async fn flush(&mut self) -> Result<(), String> {
+        if self.frames.is_empty() {
+            return Ok(());
+        }
+        self.link.send(std::mem::take(&mut self.frames)).await
+    }
+
+    /// Returns `entry` with the version that its schema has at the destination.
+    pub(super) async fn with_remote_schema<'e>(&mut self, entry: &'e [u8]) -> Result<Cow<'e, [u8]>, String> {
+        let version =
+            Entry::parse_trusted(entry).map_err(|error| error.to_string())?.metadata.schema_version();
+        let Some(version) = version.filter(|version| !version.is_empty()) else { return Ok(entry.into()) };
+
+        let translated = self.translate(version).await?;
+        if translated == Some(version) {
+            return Ok(entry.into());
+        }
+        with_schema_version(entry, translated).map(Cow::Owned).map_err(|error| error.to_string())
+    }
+
+    /// Returns the destination's version of the source's schema `version`, registering it if necessary.
+    async fn translate(&mut self, version: &[u8]) -> Result<Option<&[u8]>, String> {
+        if !self.versions.contains_key(version) {
+            // A compatibility check depends on the order of the versions, which entries need not follow.
+            let number = version.try_into().map_or(0, u64::from_be_bytes);
+            for earlier in (number.saturating_sub(EARLIER_SCHEMAS)..number).map(u64::to_be_bytes) {
+                if !self.versions.contains_key(&earlier[..]) {
+                    let _reported_if_an_entry_needs_it = self.register(&earlier).await;
+                }
+            }
+            self.register(version).await?;
+        }
+        Ok(self.versions.get(version).and_then(Option::as_deref))
+    }
+
+    async fn register(&mut self, version: &[u8]) -> Result<(), String> {
+        let found = self.route.replication.schemas.find(&self.route.source, version).await;
+        let mut translated = None;
+        if let Some(schema) = found.map_err(|refusal| refusal.message)? {
+            let request = |request_id| {
+                let mut bytes = Vec::new();
+                SchemaRequest::GetOrCreate(message!(command::GetOrCreateSchema {
+                    request_id,
+                    topic: self.route.destination.to_string(),
+                    schema,
+                    producer_name: self.producer_name.clone(),
+                }))
+                .encode_frame(&mut bytes);
+                bytes
+            };
+            translated = match self.link.request(request).await? {
+                Command::GetOrCreateSchemaResponse(response) if response.error.is_none() => {
+                    response.schema_version.filter(|version| !version.is_empty())
+                }
+                Command::GetOrCreateSchemaResponse(response) => {
+                    return Err(format!("the destination refused its schema: {}", response.message()));
+                }
+                Command::Error(error) => return Err(error.message),
+                other => return Err(format!("its schema was answered with command type {}", other.kind())),
+            };
+        }
+        self.versions.insert(version.to_owned(), translated);
+        Ok(())
+    }
+}
