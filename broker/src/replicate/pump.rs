@@ -187,8 +187,9 @@ impl Pump {
         let Some(last_position) = self.call_producer(|producer| producer.last_position())? else {
             return Ok(());
         };
+        let is_foreign = last_position.is_some_and(|last| self.is_foreign(last));
         let mut progress = self.progress.lock();
-        if let Some(position) = last_position.filter(|last| *last > progress.max_sent) {
+        if let Some(position) = last_position.filter(|last| is_foreign || *last > progress.max_sent) {
             if progress.divergence == Divergence::NewStream {
                 let cause = format!("its `last_position` is {position}, although the stream is new");
                 return Err(ReplicationError::Remote(RemoteError::permanent(cause)));
@@ -201,6 +202,14 @@ impl Pump {
         drop(progress);
         tracing::info!(topic = self.context.topic, remote = self.options.name(), "remote connected");
         Ok(())
+    }
+
+    /// Returns `true` if the remote's position `last` is after unacknowledged entries, in a ledger that is not ours.
+    ///
+    /// Another copy of this store, such as a repaired one, has then continued the stream. It may lack those entries.
+    fn is_foreign(&self, last: Position) -> bool {
+        // In this order, a ledger that is acknowledged and trimmed meanwhile does not count.
+        !self.cursor.contains(Position { entry: 0, ..last }) && self.cursor.first_unacked() < last
     }
 
     /// Calls the producer. Returns `None` if there is none, or if it panics, which fails the connection.

@@ -277,7 +277,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Returns the managed ledger's ID, which is unique on these stores.
     ///
     /// The ID survives restarts. It changes when positions change their meaning: when the name is deleted
-    /// and created again, and in the copy that [`repair`](crate::repair()) makes.
+    /// and created again, and when a [`repair`](crate::repair()) loses or adds entries, or rebuilds the ledger list.
     pub fn id(&self) -> u64 {
         self.core.id
     }

@@ -86,6 +86,7 @@ impl<'a> Destination<'a> {
         unused_id: i64,
     ) -> Result<Vec<Change>, StoreError> {
         let epoch = unused_id.cast_unsigned() + 1;
+        let id = plan.retained_id().unwrap_or(epoch);
         let filler = plan.record.properties.get(FILLER_PROPERTY).and_then(|text| decode_hex(text));
         let mut copied = Vec::new();
         for (&ledger, ledger_plan) in plan.ledgers.iter_mut().filter(|(_, ledger)| ledger.intact() > 0) {
@@ -115,7 +116,7 @@ impl<'a> Destination<'a> {
         let rescued = rescued.filter(|_| is_held || last.is_some());
         let mut record = LedgerRecord {
             epoch,
-            id: epoch,
+            id,
             terminated,
             properties,
             created_at,

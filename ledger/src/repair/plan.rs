@@ -39,6 +39,17 @@ pub(super) struct ManagedPlan {
     pub(super) rescued_from: Option<i64>,
 }
 
+impl ManagedPlan {
+    /// Returns the managed ledger's ID if the copy can keep it, because it has the same entries at the same positions.
+    ///
+    /// Replication derives its stream from the ID, and the destination recognizes duplicates only within a stream.
+    pub(super) fn retained_id(&self) -> Option<u64> {
+        let is_unchanged =
+            self.first_unlisted.is_none() && self.ledgers.values().all(|ledger| ledger.lost.is_empty());
+        Some(self.record.id).filter(|id| *id != 0 && is_unchanged)
+    }
+}
+
 /// Returns `false` for an internal cursor, which advances without delivering anything to a consumer.
 pub(super) fn is_consumer(cursor: &StoredCursor) -> bool {
     cursor.name != DEDUPLICATION_CURSOR && !is_internal_cursor(&cursor.head.properties)

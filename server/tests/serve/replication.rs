@@ -8,6 +8,7 @@ pub(crate) mod forwarder;
 mod messages;
 mod namespaces;
 mod pulsar;
+mod repair;
 mod schemas;
 mod security;
 mod to_pulsar;

@@ -189,7 +189,7 @@ impl Change {
 
     fn start(self, options: RemoteOptions, random: u64) {
         let (ledger, cursor) = (Arc::clone(&self.remotes.ledger), self.cursor.clone());
-        // A repair renumbers entries and changes the ledger's ID, so it begins a new stream.
+        // A repair that renumbers entries changes the ledger's ID, and so begins a new stream.
         let stream_id = random.wrapping_add(ledger.id());
         let mailbox = Mailbox::new(Arc::clone(&self.remotes.executor));
         let listener = Arc::clone(&mailbox);

@@ -203,6 +203,9 @@ fn recover(world: &mut World, is_outdated: bool) -> Option<()> {
     assert!(output.status.success(), "{output:?}");
     world
         .note(format_args!("repair (debris: {has_debris}), after one killed after {kill_after:?}: {report}"));
+    if is_outdated {
+        super::replication::allow_duplicates(world);
+    }
     lifecycle::start(world);
     delete_lost_and_found(world);
     catalog::check(world)

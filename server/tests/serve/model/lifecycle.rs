@@ -142,6 +142,7 @@ pub(super) fn restore(world: &mut World) -> Option<()> {
     world.note("restore the backup");
     copy_store(&world.path("backup"), &world.path("data"));
     world.model = backup;
+    replication::allow_duplicates(world);
     start(world);
     catalog::check(world)
 }

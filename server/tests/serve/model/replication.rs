@@ -1,8 +1,10 @@
 //! The remote cluster, to which namespaces can be replicated.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use folio_test_support::wait_until;
+use folio_wire::Entry;
 use folio_wire::protocol::Command;
 use serde_json::{Value, json};
 
@@ -23,11 +25,18 @@ pub(super) struct Remote {
     /// Keeps the address the same across restarts.
     forwarder: Forwarder,
     directory: PathBuf,
+    /// The messages from this sequence ID on must be copied only once.
+    unique_from: u64,
 }
 
 impl Remote {
     pub(super) fn new(directory: &Path) -> Self {
-        Self { server: None, forwarder: Forwarder::new(None), directory: directory.to_owned() }
+        Self {
+            server: None,
+            forwarder: Forwarder::new(None),
+            directory: directory.to_owned(),
+            unique_from: 0,
+        }
     }
 
     pub(super) fn url(&self) -> String {
@@ -89,7 +98,12 @@ pub(super) fn hide_other_partitions(world: &mut World, scope: &str) {
     }
 }
 
-/// Starts the remote cluster, and checks that it receives the replicated messages in order.
+/// Lets the remote cluster receive the messages so far again, because the server returns to an earlier state.
+pub(super) fn allow_duplicates(world: &mut World) {
+    world.remote.unique_from = world.next_sequence;
+}
+
+/// Starts the remote cluster, and checks that it receives the replicated messages once and in order.
 ///
 /// It may also have other messages: those of deleted topics, and those that a restore has undone or repeated.
 pub(super) fn check_remote(world: &mut World) -> Option<()> {
@@ -106,6 +120,7 @@ pub(super) fn check_remote(world: &mut World) -> Option<()> {
         let request = link::reader(name, "inspector", None);
         wait_until(&format!("the remote cluster has {name}"), || reader.try_request(&request).is_ok());
         reader.send(&link::flow(100_000));
+        let mut copies = BTreeMap::<_, usize>::new();
         for message in &log.replicated {
             wait_until(&format!("the remote cluster has {message:?} of {name}"), || {
                 let received = std::iter::from_fn(|| reader.poll());
@@ -114,11 +129,18 @@ pub(super) fn check_remote(world: &mut World) -> Option<()> {
                         !log.aborted.iter().any(|aborted| aborted.matches(&entry)),
                         "{name} has an aborted copy"
                     );
+                    *copies.entry(Entry::parse(&entry).unwrap().payload.to_vec()).or_default() += 1;
                     message.matches(&entry)
                 })
             });
         }
         reader.try_request(&link::close_consumer()).unwrap();
+
+        for message in log.replicated.iter().filter(|message| message.sequence >= world.remote.unique_from) {
+            // Without deduplication, the log itself can have a message twice.
+            let stored = log.entries.iter().filter(|(_, stored)| stored == message).count();
+            assert!(copies[&message.payload()] <= stored, "{message:?} of {name} was copied twice");
+        }
     }
     Some(())
 }
