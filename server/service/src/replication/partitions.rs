@@ -22,15 +22,20 @@ pub(super) async fn ask(link: &Link, topic: &TopicName) -> Result<Option<u32>, S
         })))
     };
 
-    match link.request(request).await? {
+    let (code, message) = match link.request(request).await? {
         Command::PartitionedMetadataResponse(response) if !response.failed() => {
-            Ok(Some(response.partitions()))
+            return Ok(Some(response.partitions()));
         }
-        Command::PartitionedMetadataResponse(response) if response.error() == ErrorCode::TopicNotFound => {
-            Ok(None)
-        }
-        Command::PartitionedMetadataResponse(response) => Err(response.message().to_owned()),
-        other => Err(format!("the request was answered with command type {}", other.kind())),
+        Command::PartitionedMetadataResponse(response) => (response.error(), response.message),
+        // Pulsar's proxy reports the broker's error as a failed lookup.
+        Command::LookupResponse(response) => (response.error(), response.message),
+        Command::Error(error) => (error.error(), Some(error.message)),
+        other => return Err(format!("the request was answered with command type {}", other.kind())),
+    };
+
+    match code {
+        ErrorCode::TopicNotFound => Ok(None),
+        _ => Err(message.unwrap_or_else(|| format!("{code:?}"))),
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
 use folio_wire::protocol::command::{self, LookupOutcome};
-use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES, SchemaRequest};
+use folio_wire::protocol::{Command, Frame, MAX_FRAME_BYTES};
 use folio_wire::{Entry, message};
 
 use crate::client::frame;
@@ -105,10 +105,10 @@ impl Session {
 
             let (frame, _) = Frame::split(&bytes, MAX_FRAME_BYTES).unwrap().unwrap();
             let state = &mut state.lock().unwrap();
-            match frame.decode() {
-                Ok(Command::Send(send)) => self.on_send(state, send, frame.payload)?,
-                Ok(command) => self.on_command(state, command)?,
-                Err(_) => self.on_schema_request(frame.decode_schema_request().unwrap())?,
+            match frame.decode().unwrap() {
+                Command::Send(send) => self.on_send(state, send, frame.payload)?,
+                Command::GetOrCreateSchema(request) => self.on_schema_request(request.request_id)?,
+                command => self.on_command(state, command)?,
             }
         }
     }
@@ -151,10 +151,9 @@ impl Session {
         self.write(&response)
     }
 
-    fn on_schema_request(&mut self, request: SchemaRequest) -> io::Result<()> {
-        let SchemaRequest::GetOrCreate(request) = request else { panic!("unexpected request for a schema") };
+    fn on_schema_request(&mut self, request_id: u64) -> io::Result<()> {
         self.write(&Command::GetOrCreateSchemaResponse(message!(command::GetOrCreateSchemaResponse {
-            request_id: request.request_id,
+            request_id,
             schema_version: Some(SCHEMA_VERSION.to_vec()),
         })))
     }
