@@ -66,9 +66,11 @@ impl DispatchState {
             expired.extend(is_expired.then_some(message.position));
             is_expired
         }));
-        if !expired.is_empty() {
+        if let Some(last) = expired.iter().max() {
             // If this fails, the entries expire again when they are next read.
-            self.count_expired(self.cursor.delete(&expired).unwrap_or(0), before_due);
+            let deleted =
+                self.exclude_from_replication(last.next()).and_then(|()| self.cursor.delete(&expired));
+            self.count_expired(deleted.unwrap_or(0), before_due);
             let now = self.clock.now();
             if self.expiry_log.lock().is_due(now) {
                 self.log_expired();

@@ -136,6 +136,8 @@ pub(crate) struct DispatchState {
     pub(super) compacted: OnceLock<Box<Mutex<Tracking>>>,
     pub(super) holds: OnceLock<Box<Mutex<Holds>>>,
     pub(super) stall_notes: OnceLock<Box<Mutex<StallNotes>>>,
+    /// Held while the replication state changes. Lock order: this, then `compacted` and the locks of the cursor.
+    pub(crate) replication_lock: Mutex<()>,
     pub(crate) counters: DispatchCounters,
 }
 
@@ -196,6 +198,7 @@ impl DispatchState {
             compacted: OnceLock::new(),
             holds: OnceLock::new(),
             stall_notes: OnceLock::new(),
+            replication_lock: Mutex::default(),
             counters: DispatchCounters::default(),
         }
     }

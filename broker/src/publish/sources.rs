@@ -118,6 +118,11 @@ impl Sources {
         self.table.lock().touch(stream)
     }
 
+    /// Returns the last stored position of each stream, from the least to the most recently connected.
+    pub(crate) fn positions(&self) -> Vec<(u64, Position)> {
+        self.table.lock().0.iter().filter_map(|(stream, stored)| Some((*stream, (*stored.lock())?))).collect()
+    }
+
     /// Counts stored entries of any producer, of which `last` is the last, and takes a snapshot if one is due.
     pub(super) fn on_stored(&self, entries: u64, last: Position) {
         // Relaxed: the count only decides when to take a snapshot.

@@ -37,7 +37,9 @@ impl EntryFilter {
         match self {
             Self::Geo { cluster } => {
                 let mut allowed = metadata.replicate_to().peekable();
+                // Pulsar would take a producer's marker of these types for ours, and move its subscriptions.
                 metadata.replicated_from.is_none()
+                    && !matches!(metadata.marker_type, Some(10..=13))
                     && (allowed.peek().is_none() || allowed.any(|allowed| allowed == cluster))
             }
             Self::Shadow { endpoints, geo_origin } => {

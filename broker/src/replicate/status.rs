@@ -39,6 +39,8 @@ pub struct RemoteStatus {
     pub backlog: u64,
     /// The [estimated](folio_ledger::ManagedLedger::bytes_from) size of the backlog, in bytes.
     pub backlog_bytes: u64,
+    /// The position at which the backlog starts.
+    pub first_unacked: Position,
     /// Number of entries that were sent and are not acknowledged yet.
     pub in_flight: u64,
     /// Number of entries that the remote has acknowledged.
@@ -158,6 +160,7 @@ impl Progress {
             state: if is_paused { RemoteState::Paused } else { self.state },
             backlog: cursor.backlog,
             backlog_bytes,
+            first_unacked: cursor.mark_deleted,
             in_flight: self.in_flight,
             replicated: self.replicated.0,
             replicated_bytes: self.replicated.1,

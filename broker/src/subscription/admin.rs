@@ -52,6 +52,7 @@ impl Subscription {
     /// acknowledgements, for example during a seek.
     pub fn expire_before(&self, end: Position) -> Result<u64, CursorError> {
         let state = &self.0.state;
+        state.exclude_from_replication(end)?;
         let entries = state.skip_with(false, || state.cursor.mark_delete(end))?;
         self.0.demand(ENTRIES | SKIPPED);
         state.count_expired(entries, 0);

@@ -46,7 +46,8 @@ impl Subscription {
             return 0;
         }
         // After a failure, the next maintenance run tries again.
-        let entries = cursor.mark_delete(end).unwrap_or(0);
+        let excluded = self.0.state.exclude_from_replication(end);
+        let entries = excluded.and_then(|()| cursor.mark_delete(end)).unwrap_or(0);
         self.0.state.date_advance();
         self.0.demand(ENTRIES | SKIPPED);
         entries

@@ -10,6 +10,7 @@ mod holds;
 mod key_filter;
 mod position;
 mod properties;
+mod replication;
 mod statistics;
 
 use std::fmt;
@@ -224,7 +225,7 @@ impl Subscription {
     pub fn skip(&self, count: u64) -> Result<u64, CursorError> {
         let state = &self.0.state;
         state
-            .skip_with(count == u64::MAX, || state.cursor.skip(count))
+            .skip_with(count == u64::MAX, || state.skip_locally(count))
             .inspect(|_| self.0.demand(ENTRIES | SKIPPED))
     }
 

@@ -56,9 +56,16 @@ pub(crate) async fn find_time(
 
 /// Resets the cursor and the progress of compacted consumers, and completes `done` once both are persisted.
 pub(super) fn reset(state: &Arc<DispatchState>, position: Position, done: Done<(), CursorError>) {
+    if let Err(error) = state.before_seek(position) {
+        return done.complete(Err(error));
+    }
+
     let moved = Arc::clone(state);
     let on_reset = Done::new(move |result: Result<(), _>| {
         moved.date_advance();
+        if result.is_ok() {
+            moved.after_seek();
+        }
         if result.is_ok() && moved.restart_progress(position) {
             moved.cursor.flush(Done::new(|flushed: Result<_, _>| done.complete(flushed.map(drop))));
         } else {

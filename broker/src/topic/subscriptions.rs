@@ -11,7 +11,7 @@ use folio_ledger::{
 use folio_sync::Arc;
 
 use crate::backlog;
-use crate::dispatch::{DispatchContext, ENTRIES, Notifier, start_property};
+use crate::dispatch::{DispatchContext, ENTRIES, Notifier, SubscriptionReplication, start_property};
 use crate::error::{CloseReason, SubscribeError};
 use crate::memory::{Charge, Purpose, SUBSCRIPTION_BYTES};
 use crate::options::{PayloadFormat, SubscriptionOptions, SubscriptionType};
@@ -66,6 +66,8 @@ pub struct SubscriptionInfo {
     pub statistics: Option<SubscriptionStatistics>,
     /// The subscription's [properties](Subscription::properties).
     pub properties: Properties,
+    /// Whether the subscription is [replicated](Subscription::set_replicated).
+    pub is_replicated: bool,
 }
 
 impl Topic {
@@ -287,7 +289,14 @@ impl Topic {
         let info = |cursor: CursorInfo| {
             let statistics = open.remove(&cursor.name).map(|subscription| subscription.statistics());
             let properties = from_cursor(&cursor.properties);
-            SubscriptionInfo { name: cursor.name, backlog: cursor.backlog, statistics, properties }
+            let is_replicated = SubscriptionReplication::is_enabled_in(&cursor.properties);
+            SubscriptionInfo {
+                name: cursor.name,
+                backlog: cursor.backlog,
+                statistics,
+                properties,
+                is_replicated,
+            }
         };
         cursors.map(info).collect()
     }

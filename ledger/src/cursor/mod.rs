@@ -313,6 +313,11 @@ impl ManagedCursor {
         self.ledger.state()
     }
 
+    /// Returns the position after the last confirmed entry of the managed ledger.
+    pub fn log_end(&self) -> Position {
+        self.ledger.position_of(self.core.tail.confirmed())
+    }
+
     /// Returns `false` if this is a durable cursor that existed before it was opened.
     pub fn is_new(&self) -> bool {
         self.is_new

@@ -15,6 +15,7 @@ mod listing;
 mod memory;
 pub mod partitions;
 pub mod peers;
+mod replicated;
 mod settings;
 pub mod steps;
 pub mod subscriptions;
@@ -248,6 +249,7 @@ pub fn replicate(service: Arc<Service>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         service.replication.register_all().await;
         tokio::spawn(Arc::clone(&service.replication).run_streams());
+        tokio::spawn(Arc::clone(&service).run_controllers());
         let mut supervisor = Supervisor::default();
         loop {
             for partition in supervisor.check(&service.replication).await {

@@ -11,6 +11,7 @@ mod pulsar;
 mod repair;
 mod schemas;
 mod security;
+mod subscriptions;
 mod to_pulsar;
 mod topics;
 

@@ -81,7 +81,6 @@ fn requests_for_the_wrong_kind_of_topic_are_refused_and_create_nothing() {
         ("GET", "persistent/a/b/plain/subscription/s/position/0", 400),
         ("POST", "persistent/a/b/plain/subscription/s/skip_all", 404),
         ("DELETE", "persistent/a/b/plain/subscription/s", 404),
-        ("PUT", "persistent/a/b/plain/subscription/s?replicated=true", 501),
         ("POST", "non-persistent/a/b/memory/terminate", 406),
         ("GET", "non-persistent/a/b/memory/lastMessageId", 405),
         ("PUT", "non-persistent/a/b/memory/subscription/s", 400),

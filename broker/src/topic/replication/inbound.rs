@@ -46,6 +46,16 @@ pub(crate) struct StreamRequest {
 }
 
 impl Topic {
+    /// Returns the ID and the last stored source position of each stream that has been replicated to this topic.
+    ///
+    /// The most recently connected stream is last. Returns `None` while the positions are being recovered.
+    pub fn source_positions(&self) -> Option<Vec<(u64, Position)>> {
+        match self.0.publisher.sources.get() {
+            Some(sources) => Some(sources.positions()),
+            None => (!self.0.has_sources()).then(Vec::new),
+        }
+    }
+
     /// Connects a stream as a producer of this topic.
     pub(crate) fn accept_stream(
         &self,

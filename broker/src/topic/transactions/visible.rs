@@ -3,6 +3,7 @@
 use folio_ledger::{Entry, Position, ReadBounds, ask};
 
 use crate::error::{Error, TransactionError};
+use crate::options::PayloadFormat;
 use crate::topic::Topic;
 use crate::transaction::TransactionState;
 
@@ -21,7 +22,7 @@ impl Topic {
         }
     }
 
-    /// Returns the last retained entry that is neither aborted nor withheld by an open transaction.
+    /// Returns the last retained entry that is not a marker, aborted, or withheld by an open transaction.
     ///
     /// # Errors
     /// Fails if the log cannot be read.
@@ -53,10 +54,10 @@ impl Topic {
     ) -> Result<Option<Entry>, Error> {
         let ledger = &self.0.ledger;
         let participants = self.0.publisher.delivery_limits.participants();
+        let is_raw = self.0.publisher.options.contents == PayloadFormat::Raw;
         let is_visible = |entry: &Entry| {
-            participants.as_ref().is_none_or(|participants| {
-                participants.state_of(&entry.payload) == TransactionState::Committed && !is_marker(entry)
-            })
+            let state = participants.as_ref().map(|participants| participants.state_of(&entry.payload));
+            state.is_none_or(|state| state == TransactionState::Committed) && (is_raw || !is_marker(entry))
         };
 
         // Cursors only read forwards, so the search moves back in growing steps, each within one ledger.

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod entries;
+mod replicated;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -128,6 +129,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{one}/resetcursor/{{number}}")).post(Access::Consume, reset_to_time);
     backlog::add_routes(routes);
     entries::add_routes(routes);
+    replicated::add_routes(routes);
 }
 
 impl From<SubscribeError> for Failure {
@@ -198,10 +200,7 @@ async fn create(
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
     if creation.replicated {
-        return Err(Failure::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "Folio does not have replicated subscriptions",
-        ));
+        admin.service.check_replicated_subscriptions()?;
     }
     let start = target.as_ref().map_or(Position::LATEST, Target::position);
     let properties = target.and_then(|target| target.properties).unwrap_or_default();
@@ -218,6 +217,12 @@ async fn create(
         return Err(
             Failure::new(StatusCode::CONFLICT, reason).with_phrase("Subscription already exists for topic")
         );
+    }
+    if creation.replicated {
+        admin
+            .service
+            .for_each_part::<bool>(&name, Step::SetReplicated { subscription, is_enabled: true })
+            .await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -2,7 +2,6 @@
 //!
 //! Consoles fail if they cannot read these, so each feature reads as unused. Enabling one fails with status 501.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Bytes;
@@ -16,8 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::messages::id_json;
-use super::subscriptions::{SubscriptionPath, missing};
-use super::topics::{require_persistent, require_single};
+use super::topics::require_single;
 use super::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, brokers, clusters, parse_body};
 
 const CLUSTER: &str = "/admin/v2/clusters/{cluster}";
@@ -67,10 +65,6 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .on(Placement::AnyBroker)
         .get(Access::NamespaceAdmin, offload_status)
         .put(Access::NamespaceAdmin, async || refused("offloading"));
-    routes
-        .at(&format!("{TOPIC}/subscription/{{subscription}}/replicatedSubscriptionStatus"))
-        .get(Access::Consume, get_replicated)
-        .post(Access::Consume, set_replicated);
 }
 
 fn add_cluster_routes(routes: &mut Routes) {
@@ -157,36 +151,4 @@ async fn offload_status(
     require_single(&admin, &path.name()?).await?;
     let first = id_json(Position::EARLIEST, None, None);
     Ok(Json(json!({ "status": "NOT_RUN", "lastError": "", "firstUnoffloadedMessage": first })))
-}
-
-/// Responds with `false` for the topic, or for each of its partitions that has the subscription.
-async fn get_replicated(
-    State(admin): State<Admin>,
-    Path(path): Path<TopicPath>,
-    Path(subscription): Path<SubscriptionPath>,
-) -> Result<Json<BTreeMap<String, bool>>, Failure> {
-    let name = path.name()?;
-    let subscription = subscription.name();
-    require_persistent(&admin, &name).await?;
-
-    let mut states = admin.service.inspect(&admin.service.topics.parts(&name)).await?;
-    states.retain(|(_, state)| {
-        state.listed().contains_key(&subscription) || state.transient.contains(&subscription)
-    });
-    if states.is_empty() {
-        return Err(missing(&name, &subscription));
-    }
-    Ok(Json(states.iter().map(|(name, _)| (name.to_string(), false)).collect()))
-}
-
-async fn set_replicated(
-    admin: State<Admin>,
-    path: Path<TopicPath>,
-    subscription: Path<SubscriptionPath>,
-    body: Bytes,
-) -> Result<StatusCode, Failure> {
-    if parse_body(&body, "true or false")? {
-        return Err(refused("replicated subscriptions"));
-    }
-    get_replicated(admin, path, subscription).await.map(|_| StatusCode::NO_CONTENT)
 }

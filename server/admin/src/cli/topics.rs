@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use folio_service::policy::command::Opt;
-use folio_service::policy::command::kinds::{FLAG, INTEGER, Kind, LIST, MILLISECONDS, PAIRS, SECONDS};
+use folio_service::policy::command::kinds::{
+    FLAG, INTEGER, Kind, LIST, MILLISECONDS, NEGATION, PAIRS, SECONDS,
+};
 use serde_json::{Value, json};
 
 use super::call::{Arguments, Call, Failure};
@@ -216,6 +218,15 @@ fn subscriptions() -> Vec<Spec> {
         command("update-subscription-properties", "Replace a subscription's properties").send(
             "PUT {S}/properties",
             &[PROPERTY.one_of(), Opt::new("--clear -c", no_properties, "Remove all").one_of()],
+        ),
+        command("get-replicated-subscription-status", "Print whether a subscription is replicated")
+            .show("GET {S}/replicatedSubscriptionStatus", Show::Lines),
+        command("set-replicated-subscription-status", "Set whether a subscription is replicated").send(
+            "POST {S}/replicatedSubscriptionStatus",
+            &[
+                Opt::new("--enable -e", FLAG, "Replicate its position").one_of(),
+                Opt::new("--disable -d", NEGATION, "Stop replicating it").one_of(),
+            ],
         ),
         command("skip", "Acknowledge the oldest entries of a backlog")
             .options(&[Opt::new("--count -n", INTEGER, "The number of entries").required()])

@@ -18,6 +18,7 @@ use folio_broker::{
 };
 use folio_service::limits::BYTES_PER_UNANSWERED;
 use folio_service::refusal::{self, Refusal};
+use folio_service::replication::markers::is_stamped;
 use folio_service::service::admission::Seat;
 use folio_service::service::transactions::transaction_id;
 use folio_sync::Mutex;
@@ -164,6 +165,12 @@ fn parse(entry: &[u8], transaction: &mut Option<u64>) -> Result<Publish, Refusal
     if metadata.txn_least_bits.is_some() || metadata.txn_most_bits.is_some() {
         let id = transaction_id(metadata.txn_most_bits.unwrap_or(0), metadata.txn_least_bits.unwrap_or(0));
         *transaction = Some(id.map_err(|refusal| Refusal::permanent(refusal.message))?);
+    }
+    // Replication trusts the source position of a copy. A stream ignores this refusal.
+    if is_stamped(&metadata) {
+        return Err(Refusal::permanent(
+            "only a replicator may set both `replicated_from` and `folio.source`",
+        ));
     }
     let is_last_chunk = metadata.chunk_id.unwrap_or(0) + 1 >= metadata.chunks.unwrap_or(1);
     Ok(Publish {

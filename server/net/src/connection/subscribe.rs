@@ -66,7 +66,8 @@ pub(super) struct Joinable {
     subscription: Subscription,
     options: ConsumerOptions,
     details: ConsumerDetails,
-    wants_replication: bool,
+    /// Why the subscription is not replicated, if the consumer has asked for that.
+    why_local: Option<String>,
     is_compacted: bool,
     batch_acks: BatchAcks,
 }
@@ -314,10 +315,13 @@ impl Joinable {
             transient.occupy();
         }
         let stats = stats.add_consumer(&self.source.topic, &self.source.name, &handle, self.details);
-        if self.wants_replication && stats.note_replication_request() {
+        if let Some(cause) = self.why_local
+            && stats.note_replication_request()
+        {
             tracing::warn!(
                 topic = self.source.topic.name(),
                 subscription = self.source.name,
+                cause,
                 "a consumer asked for a replicated subscription, but acknowledgements apply only to this cluster"
             );
         }
@@ -409,6 +413,33 @@ async fn start_position(topic: &Topic, request: &command::Subscribe) -> Result<P
     })
 }
 
+/// Makes the subscription replicated if `request` asks for that. Returns the cause if that is impossible.
+///
+/// As in Pulsar, the consumer is accepted in any case, and one that does not ask leaves the flag unchanged.
+async fn replicate(
+    service: &Service,
+    request: &command::Subscribe,
+    topic: &Topic,
+    durable: Option<&Subscription>,
+) -> Result<Option<String>, Refusal> {
+    if !request.replicate_state() {
+        return Ok(None);
+    }
+
+    match (durable, service.check_replicated_subscriptions()) {
+        (None, _) => {
+            Ok(Some("only a durable subscription of a persistent topic can be replicated".to_owned()))
+        }
+        (_, Err(refusal)) => Ok(Some(refusal.message)),
+        (Some(subscription), Ok(())) if subscription.replication().is_some_and(|state| state.is_enabled) => {
+            Ok(None)
+        }
+        (Some(subscription), Ok(())) => {
+            service.set_replicated(topic, subscription, true).await.map(|()| None)
+        }
+    }
+}
+
 /// Opens the requested subscription. `left` is the one that a seek has removed the same consumer from.
 async fn open(
     service: &Service,
@@ -487,7 +518,8 @@ async fn open(
             ask(|done| topic.subscribe_with_properties(name, options, start, &properties, done)).await?
         }
     };
-    let wants_replication = request.replicate_state();
+    let why_local =
+        replicate(service, &request, &topic, transient.is_none().then_some(&subscription)).await?;
     let details = ConsumerDetails::new(client, &request, transient.is_none());
     let source = Source {
         topic,
@@ -501,13 +533,5 @@ async fn open(
         _seat: seat,
     };
     let batch_acks = dialect::batch_acks(client);
-    Ok(Joinable {
-        source,
-        subscription,
-        options: consumer,
-        details,
-        wants_replication,
-        is_compacted,
-        batch_acks,
-    })
+    Ok(Joinable { source, subscription, options: consumer, details, why_local, is_compacted, batch_acks })
 }

@@ -148,6 +148,14 @@ pub struct Settings {
     pub status_file: Option<PathBuf>,
     /// `replicationMaxReadProcessingStepsPerTurn`
     pub(crate) replication_steps: u32,
+    /// `enableReplicatedSubscriptions`
+    pub(crate) replicates_subscriptions: bool,
+    /// `replicatedSubscriptionsSnapshotFrequencyMillis`
+    pub(crate) snapshot_interval: Duration,
+    /// `replicatedSubscriptionsSnapshotTimeoutSeconds`
+    pub(crate) snapshot_timeout: Duration,
+    /// `replicatedSubscriptionsSnapshotMaxCachedPerSubscription`
+    pub(crate) max_snapshots: u32,
     /// `autoNamespaceCreationEnabled`
     pub creates_namespaces: bool,
     /// Applies to the namespaces without that policy.
@@ -227,6 +235,10 @@ impl Default for Settings {
             completion_depth: None,
             status_file: None,
             replication_steps: 64,
+            replicates_subscriptions: true,
+            snapshot_interval: Duration::from_secs(1),
+            snapshot_timeout: Duration::from_secs(30),
+            max_snapshots: 200,
             creates_namespaces: true,
             topic_creation: TopicCreation::DEFAULT,
             policy_defaults: Defaults::default(),

@@ -314,6 +314,10 @@ const GENERAL: &[Setting] = &[
     field!("loadBalancerEnabled", Flag, storage.balances_load).default_if(""),
     field!("loadBalancerSheddingEnabled", Flag, storage.sheds_load).default_if("").dynamic(),
     field!("replicationMaxReadProcessingStepsPerTurn", Range(1, i32::MAX as u32), replication_steps),
+    field!("enableReplicatedSubscriptions", Flag, replicates_subscriptions),
+    field!("replicatedSubscriptionsSnapshotFrequencyMillis", MILLISECONDS.min(1).max(MAX_INT), snapshot_interval),
+    field!("replicatedSubscriptionsSnapshotTimeoutSeconds", SECONDS.min(1).max(MAX_INT), snapshot_timeout),
+    field!("replicatedSubscriptionsSnapshotMaxCachedPerSubscription", Range(1, i32::MAX as u32), max_snapshots),
 ];
 
 /// The settings that decide who can reach and use the server. A file must not misspell them.

@@ -7,6 +7,7 @@ use folio_wire::message;
 use folio_wire::protocol::command::{self, ErrorCode};
 
 use super::link::{Link, Report, Reports};
+use super::markers::{MARKER_SEQUENCE, Markers};
 use super::peer::Peer;
 use super::sender::{Opened, Route, Sender};
 use super::stream::{Acknowledger, Batches};
@@ -40,12 +41,13 @@ pub(super) async fn send(
     sender: &mut Sender<'_>,
     reports: Reports,
     batches: Batches,
+    markers: Markers,
     acknowledger: &Acknowledger,
 ) -> Result<(), String> {
     tokio::select! {
         biased;
         cause = acknowledge(reports, acknowledger) => Err(cause),
-        sent = send_batches(sender, batches) => sent,
+        sent = send_batches(sender, batches, markers) => sent,
     }
 }
 
@@ -63,8 +65,25 @@ async fn acknowledge(mut reports: Reports, acknowledger: &Acknowledger) -> Strin
     }
 }
 
-async fn send_batches(sender: &mut Sender<'_>, mut batches: Batches) -> Result<(), String> {
-    while let Some(batch) = batches.recv().await {
+async fn send_batches(
+    sender: &mut Sender<'_>,
+    mut batches: Batches,
+    mut markers: Markers,
+) -> Result<(), String> {
+    loop {
+        // Markers go first, because the stream's announcement must precede its entries.
+        let batch = tokio::select! {
+            biased;
+            Some(marker) = markers.next() => {
+                let entry = marker.encode(&sender.route.header.source_cluster).map_err(|error| error.to_string())?;
+                sender.write(message!(command::Send { sequence_id: MARKER_SEQUENCE }), &entry).await?;
+                sender.flush().await?;
+                continue;
+            }
+            batch = batches.recv() => batch,
+        };
+
+        let Some(batch) = batch else { return Ok(()) };
         for entry in batch {
             if let Err(cause) = write(sender, &entry).await {
                 sender.flush().await?;
@@ -73,7 +92,6 @@ async fn send_batches(sender: &mut Sender<'_>, mut batches: Batches) -> Result<(
         }
         sender.flush().await?;
     }
-    Ok(())
 }
 
 async fn write(sender: &mut Sender<'_>, entry: &Message) -> Result<(), String> {

@@ -11,6 +11,7 @@ mod clusters;
 mod folio;
 mod header;
 mod link;
+pub mod markers;
 mod partitions;
 mod peer;
 mod pulsar;
@@ -25,6 +26,7 @@ use std::sync::{Arc, Once};
 use folio_sync::Mutex;
 use tokio::sync::mpsc;
 
+use self::markers::Exchanges;
 use self::stream::{Connector, DeletedCluster, Request};
 use crate::catalog::{Catalog, Key, Kind};
 use crate::config::Settings;
@@ -65,6 +67,7 @@ pub struct Replication {
     pub received_bytes: Total,
     /// Completed once the server has warned that Pulsar may skip large messages.
     pub size_warning: Once,
+    pub exchanges: Arc<Exchanges>,
 }
 
 impl Replication {
@@ -90,6 +93,7 @@ impl Replication {
             replicated: Mutex::default(),
             received_bytes: Total::default(),
             size_warning: Once::new(),
+            exchanges: Exchanges::new(),
         })
     }
 

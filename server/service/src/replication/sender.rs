@@ -9,6 +9,7 @@ use folio_wire::protocol::{Command, SchemaRequest, command};
 use folio_wire::{Entry, message, with_schema_version};
 
 use super::link::{Link, Report, Reports, frame};
+use super::markers::MARKER_SUFFIX;
 use super::{Replication, StreamHeader};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
@@ -33,6 +34,8 @@ pub(super) struct Opened<'a> {
     pub(super) reports: Reports,
     /// The last position that the destination has, or `EARLIEST` if it has none. Only Folio reports this.
     pub(super) last_position: Option<Position>,
+    /// Whether the destination is a Folio server that knows replicated subscriptions.
+    pub(super) accepts_markers: bool,
 }
 
 impl<'a> Route<'a> {
@@ -94,7 +97,8 @@ impl<'a> Route<'a> {
             Ok(Command::ProducerSuccess(success)) => {
                 let last = success.last_source_position;
                 let last_position = last.map(|last| Position { ledger: last.ledger, entry: last.entry });
-                return Ok(Opened { sender, reports, last_position });
+                let accepts_markers = success.producer_name.ends_with(MARKER_SUFFIX);
+                return Ok(Opened { sender, reports, last_position, accepts_markers });
             }
             Ok(Command::Error(error)) => Refusal::new(error.error(), error.message),
             Ok(other) => {

@@ -11,6 +11,7 @@ use folio_sync::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::link::Link;
+use super::markers::{Destination, Markers};
 use super::peer::Peer;
 use super::sender::{Opened, Route};
 use super::{Cluster, ENTRY_OVERHEAD_BYTES, Replication, folio, pulsar};
@@ -127,11 +128,27 @@ impl Acknowledger {
 pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, listener, done }: Request) {
     let failed = |cause| RemoteError::retryable(format!("cluster {}: {cause}", peer.name));
     // Boxed, so that an open stream does not retain the memory that connecting needs.
-    let Opened { mut sender, reports, last_position } =
+    let Opened { mut sender, reports, last_position, accepts_markers } =
         match Box::pin(open(&replication, &peer, &stream)).await {
             Ok(opened) => opened,
             Err(cause) => return done.complete(Err(failed(cause))),
         };
+
+    let destination =
+        last_position.map_or(Destination::Pulsar, |last| Destination::Folio { last, accepts_markers });
+    // The replicator is about to replace such a stream, whose positions are of another history.
+    let has_diverged = last_position > Some(listener.max_sent());
+    let markers = if has_diverged || stream.shadow_of.is_some() {
+        Markers::default()
+    } else {
+        match Box::pin(connect_markers(&sender.route, &peer, destination)).await {
+            Ok(markers) => markers,
+            Err(cause) => {
+                sender.close().await;
+                return done.complete(Err(failed(cause)));
+            }
+        }
+    };
 
     let (batches, queued) = mpsc::unbounded_channel();
     let (closed, is_open) = watch::channel(());
@@ -147,8 +164,8 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
     // The producer's response decides, because a Folio server can be behind Pulsar's proxy.
     let sending = async {
         match last_position {
-            Some(_) => folio::send(&mut sender, reports, queued, &acknowledger).await,
-            None => pulsar::send(&mut sender, reports, queued, &acknowledger).await,
+            Some(_) => folio::send(&mut sender, reports, queued, markers, &acknowledger).await,
+            None => pulsar::send(&mut sender, reports, queued, markers, &acknowledger).await,
         }
     };
     tokio::select! {
@@ -157,6 +174,16 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
         Err(cause) = sending => acknowledger.listener.failed(failed(cause)),
     }
     sender.close().await;
+}
+
+async fn connect_markers(
+    route: &Route<'_>,
+    peer: &Peer,
+    destination: Destination,
+) -> Result<Markers, String> {
+    let topic = route.replication.topics.stored(&route.source).await.map_err(|refusal| refusal.message)?;
+    let topic = topic.ok_or("the topic has been deleted")?;
+    route.replication.exchanges.connect(&topic, &peer.name, route.header.id, destination).await
 }
 
 async fn open<'a>(

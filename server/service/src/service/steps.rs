@@ -62,6 +62,11 @@ pub enum Step {
         subscription: String,
         properties: Properties,
     },
+    /// Sets whether a subscription is replicated, and returns `false` if it is missing.
+    SetReplicated {
+        subscription: String,
+        is_enabled: bool,
+    },
     /// Deletes a subscription if it exists. Without `force`, it must be durable and have no consumers.
     Unsubscribe {
         subscription: String,
@@ -93,6 +98,7 @@ impl Step {
             | Self::Create
             | Self::AddPartition { .. }
             | Self::GetProperties(_)
+            | Self::SetReplicated { .. }
             | Self::Delete => true,
             _ => false,
         }
@@ -140,6 +146,9 @@ pub struct TopicState {
     /// The durable subscriptions that have properties.
     #[serde(default)]
     pub(crate) with_properties: BTreeSet<String>,
+    /// The replicated subscriptions.
+    #[serde(default)]
+    pub replicated: BTreeSet<String>,
     #[serde(default)]
     is_compacted: bool,
 }
@@ -248,6 +257,9 @@ impl Service {
                 persist(&selected, selected.set_properties(properties).map(|()| 0)).await?;
                 return Ok(true.into());
             }
+            Step::SetReplicated { subscription, is_enabled } => {
+                return Ok(self.set_replicated_by_name(name, subscription, *is_enabled).await?.into());
+            }
             Step::Unsubscribe { subscription, force } => self.unsubscribe(name, subscription, *force).await?,
             Step::Move(selection, destination) => {
                 if let Destination::Time(_) = destination {
@@ -266,6 +278,8 @@ impl Service {
         // The cursors of a non-persistent topic have internal names.
         let stored = if name.is_persistent { topic.subscriptions() } else { Vec::new() };
         let (mut durable, mut with_properties) = (BTreeMap::new(), BTreeSet::new());
+        let replicated =
+            stored.iter().filter(|info| info.is_replicated).map(|info| info.name.clone()).collect();
         for info in stored {
             if !info.properties.is_empty() {
                 with_properties.insert(info.name.clone());
@@ -282,6 +296,7 @@ impl Service {
             durable,
             transient: self.transient.names(topic),
             with_properties,
+            replicated,
             is_compacted: topic.compaction_status().is_enabled,
         }
     }

@@ -1,6 +1,6 @@
 //! Finds and creates subscriptions without attaching a consumer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use folio_broker::ledger::{CursorError, Properties, ask};
 use folio_broker::{Position, SubscribeError, Subscription, SubscriptionOptions, SubscriptionType, Topic};
@@ -58,7 +58,7 @@ impl Service {
 
     /// Gives the new partitions `added` the durable subscriptions that any of `existing` has.
     ///
-    /// Each gets the properties that it has in the first of those partitions.
+    /// Each gets the properties that it has in the first of those partitions, and is replicated if it is in any.
     pub(super) async fn copy_subscriptions(
         &self,
         existing: &[TopicName],
@@ -66,7 +66,9 @@ impl Service {
     ) -> Result<(), Refusal> {
         // For each subscription, the partition to read its properties from, if it has any.
         let mut sources = BTreeMap::new();
+        let mut replicated = BTreeSet::new();
         for (partition, state) in self.inspect(existing).await? {
+            replicated.extend(state.replicated);
             for name in state.durable.into_keys() {
                 let has_properties = state.with_properties.contains(&name);
                 sources.entry(name).or_insert_with(|| has_properties.then(|| partition.clone()));
@@ -86,6 +88,9 @@ impl Service {
         }
         for names in plain.chunks(SUBSCRIPTIONS_PER_STEP) {
             self.on_owners::<()>(added, Step::AddPartition { subscriptions: names.to_vec() }).await?;
+        }
+        for subscription in replicated {
+            self.on_owners::<bool>(added, Step::SetReplicated { subscription, is_enabled: true }).await?;
         }
         Ok(())
     }

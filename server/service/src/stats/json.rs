@@ -115,6 +115,8 @@ fn subscription(subscription: &SubscriptionSnapshot, options: JsonOptions) -> Va
         "type": subscription.kind.map_or("None", type_name),
         "isDurable": subscription.is_durable,
         "durable": subscription.is_durable,
+        "isReplicated": subscription.is_replicated,
+        "replicated": subscription.is_replicated,
         "msgBacklog": subscription.backlog,
         "msgBacklogNoDelayed": subscription.backlog.saturating_sub(subscription.delayed),
         "backlogSize": subscription.backlog_bytes,

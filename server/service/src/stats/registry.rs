@@ -382,7 +382,7 @@ impl ConsumerStats {
         self.meter.add(messages, bytes);
     }
 
-    /// Records that the consumer has asked for a replicated subscription. Returns `true` if it is the first.
+    /// Records that the consumer has asked in vain for a replicated subscription. Returns `true` if it is the first.
     pub fn note_replication_request(&self) -> bool {
         let mut topic = self.topic.lock();
         let subscription = topic.subscriptions.get_mut(&self.subscription);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use folio_broker::ledger::{LedgerStatistics, Properties};
 use folio_broker::{
-    CompactionStatus, ConsumerStatistics, Position, RemoteStatus, StoredTopic, SubscriptionStatistics, Topic,
+    CompactionStatus, ConsumerStatistics, Position, RemoteStatus, StoredTopic, SubscriptionReplication,
+    SubscriptionStatistics, Topic,
 };
 use folio_wire::protocol::command::{AccessMode, SubscriptionType};
 
@@ -69,6 +70,7 @@ pub struct SubscriptionSnapshot {
     /// `None` if no client has consumed from the subscription since the topic was opened.
     pub kind: Option<SubscriptionType>,
     pub is_durable: bool,
+    pub(crate) is_replicated: bool,
     /// The number of unacknowledged entries.
     pub backlog: u64,
     pub backlog_bytes: u64,
@@ -228,6 +230,7 @@ impl TopicSnapshot {
             let stalls = stalls::of_unused(&cursor);
             let empty = SubscriptionSnapshot {
                 first_unacked: Some(cursor.mark_deleted),
+                is_replicated: SubscriptionReplication::is_enabled_in(&cursor.properties),
                 ..SubscriptionSnapshot::default()
             };
             (
@@ -298,7 +301,13 @@ impl TopicSnapshot {
                 }
                 let properties = with_properties.then_some(info.properties);
                 let has_failed = cursors[index].error.is_some();
-                let subscription = SubscriptionSnapshot { has_failed, properties, stalls, ..subscription };
+                let subscription = SubscriptionSnapshot {
+                    is_replicated: info.is_replicated,
+                    has_failed,
+                    properties,
+                    stalls,
+                    ..subscription
+                };
                 snapshot.subscriptions.insert(info.name, Box::new(subscription));
             }
         }

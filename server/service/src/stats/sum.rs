@@ -222,6 +222,8 @@ fn add_subscription(sum: &mut Value, other: &Value) {
     fill(sum, other, "type", "None");
     fill(sum, other, "isDurable", false);
     fill(sum, other, "durable", false);
+    fill(sum, other, "isReplicated", false);
+    fill(sum, other, "replicated", false);
     fill(sum, other, "blockedSubscriptionOnUnackedMsgs", false);
     fill(sum, other, "activeConsumerName", Value::Null);
 }

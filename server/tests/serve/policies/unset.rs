@@ -97,7 +97,6 @@ fn an_unsupported_policy_accepts_only_its_unset_value() {
 fn unsupported_features_read_as_unused_and_cannot_be_enabled() {
     let server = server();
     change(&server, "PUT", &format!("{TOPIC}/subscription/s"), "");
-    let replicated = format!("{TOPIC}/subscription/s/replicatedSubscriptionStatus");
 
     for (path, unused, method, suffix) in [
         ("clusters/standalone/failureDomains", json!({}), "POST", "/rack"),
@@ -112,9 +111,6 @@ fn unsupported_features_read_as_unused_and_cannot_be_enabled() {
         assert_eq!(get(&server, path), unused, "{path}");
     }
 
-    assert_refused(&server, ("POST", &replicated, "true"), 501, "replicated subscriptions");
-    change(&server, "POST", &replicated, "false");
-    assert_eq!(get(&server, &replicated), json!({ "persistent://public/default/orders": false }));
     assert_eq!(get(&server, &format!("{TOPIC}/offload"))["status"], "NOT_RUN");
     assert_refused(&server, ("GET", "clusters/mars/migrate", ""), 404, "mars");
 

@@ -173,7 +173,7 @@ fn incomplete_certificate_settings_stop_the_start() {
     let ours = Authority::new();
     let (trust, certificate) = ("tlsTrustCertsFilePath", ("brokerClientCertificateFilePath", "app.pem"));
     let plugin = ("brokerClientAuthenticationPlugin", "org.apache.pulsar.client.impl.auth.AuthenticationTls");
-    for (builder, cause) in [
+    let cases = vec![
         (ours.server(&[PROVIDERS]).set(trust, "").unwrap(), "needs `tlsTrustCertsFilePath`"),
         (ours.server(&[REQUIRED]).set(trust, "").unwrap(), "needs `tlsTrustCertsFilePath`"),
         (ours.with_files(ours.server(&[]), &[(trust, "app.key")]), "does not contain a certificate"),
@@ -184,7 +184,8 @@ fn incomplete_certificate_settings_stop_the_start() {
             "cannot use",
         ),
         (builder(&[plugin, ("brokerClientAuthenticationParameters", "tlsCertFile:a")]), "`tlsKeyFile`"),
-    ] {
+    ];
+    for (builder, cause) in cases {
         let error = builder.in_memory().unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }

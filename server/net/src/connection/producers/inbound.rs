@@ -15,6 +15,7 @@ use folio_broker::{
 use folio_service::limits::Share;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
+use folio_service::replication::markers::{Inlet, MARKER_SEQUENCE, MARKER_SUFFIX, Marker};
 use folio_service::replication::{ENTRY_OVERHEAD_BYTES, StreamHeader};
 use folio_service::service::Service;
 use folio_service::stats::ProducerStats;
@@ -62,6 +63,8 @@ struct Unanswered {
     /// The two sequence IDs of the receipt.
     receipt: (u64, u64),
     bytes: usize,
+    /// Takes effect with the response, when all earlier entries are stored.
+    marker: Option<Box<Marker>>,
     _counted: Share,
 }
 
@@ -70,6 +73,8 @@ pub(in crate::connection) struct Inbound {
     producer: Box<dyn RemoteProducer>,
     /// `None` if the source is a Folio server.
     pulsar: Option<pulsar::Numbering>,
+    /// `None` for a shadow.
+    inlet: Option<Arc<Inlet>>,
     /// The reason why entries without a schema are refused, if they are.
     without_schema: Option<String>,
     success: command::ProducerSuccess,
@@ -161,8 +166,12 @@ pub(super) async fn open(
         .then(|| pulsar::Numbering::new(last, deduplicates, topic.clone()));
     let stats = service.stats.add_producer(topic.name(), &producer_name, client, request);
     stats.set_source_cluster(&stream.source_cluster);
+
+    let exchanges = &service.replication.exchanges;
+    let accept = || exchanges.accept(&topic, &stream.source_cluster, stream.id, pulsar.is_none());
+    let inlet = stream.shadow_of.is_none().then(accept);
     let success = message!(command::ProducerSuccess {
-        producer_name,
+        producer_name: if pulsar.is_none() { producer_name + MARKER_SUFFIX } else { producer_name },
         last_sequence_id: Some(-1),
         schema_version: Some(schema_version),
         last_source_position: pulsar.is_none().then(|| message_id(last)),
@@ -171,6 +180,7 @@ pub(super) async fn open(
         acknowledged: if pulsar.is_some() { last } else { Position::EARLIEST },
         producer,
         pulsar,
+        inlet,
         without_schema,
         success,
         stats,
@@ -179,6 +189,12 @@ pub(super) async fn open(
         unanswered_bytes: 0,
         closing: None,
     })
+}
+
+fn deliver(inlet: Option<&Arc<Inlet>>, marker: Option<Box<Marker>>) {
+    if let Some((inlet, marker)) = inlet.zip(marker) {
+        inlet.deliver(*marker);
+    }
 }
 
 impl Inbound {
@@ -192,11 +208,25 @@ impl Inbound {
         Command::ProducerSuccess(success)
     }
 
-    fn push(&mut self, service: &Service, send: &command::Send, entry: &[u8], metadata: &Metadata<'_>) {
+    /// Returns `true` if an entry is for this broker, and is not to be stored.
+    fn is_marker(&self, send: &command::Send, metadata: &Metadata<'_>) -> bool {
+        metadata.marker_type.is_some() && (self.pulsar.is_some() || send.sequence_id == MARKER_SEQUENCE)
+    }
+
+    fn push(&mut self, service: &Service, send: &command::Send, entry: &[u8], parsed: &Entry<'_>) {
+        let metadata = &parsed.metadata;
+        let is_marker = self.is_marker(send, metadata);
+        let inlet = self.inlet.as_ref().filter(|_| is_marker);
+        let marker = inlet.and_then(|inlet| inlet.decode(parsed)).map(Box::new);
+
         let sequence_ids = (send.sequence_id, send.highest_sequence_id());
         let (position, is_new, receipt) = if let Some(numbering) = &mut self.pulsar {
             let is_new = numbering.advance(metadata);
             (numbering.last(), is_new, pulsar::receipt(metadata).unwrap_or(sequence_ids))
+        } else if is_marker {
+            // A Folio source expects no receipt for a marker, which therefore shares that of the previous entry.
+            let Some(previous) = self.unanswered.back() else { return deliver(inlet, marker) };
+            (previous.position, false, previous.receipt)
         } else {
             let position =
                 Position { ledger: sequence_ids.0.cast_signed(), entry: sequence_ids.1.cast_signed() };
@@ -209,7 +239,7 @@ impl Inbound {
         let bytes = entry.len() + ENTRY_OVERHEAD_BYTES;
         self.unanswered_bytes += bytes;
         let counted = service.replication.received_bytes.add(bytes);
-        self.unanswered.push_back(Unanswered { position, receipt, bytes, _counted: counted });
+        self.unanswered.push_back(Unanswered { position, receipt, bytes, marker, _counted: counted });
     }
 
     fn is_congested(&self, service: &Service) -> bool {
@@ -238,12 +268,13 @@ impl Connection {
             Ok(_) if stream.closing.is_some() => {}
             Ok(parsed)
                 if stream.without_schema.is_some()
+                    && !stream.is_marker(send, &parsed.metadata)
                     && parsed.metadata.schema_version().is_none_or(<[u8]>::is_empty) =>
             {
                 let reason = stream.without_schema.take();
                 self.remove_stream(id, reason);
             }
-            Ok(parsed) => stream.push(&self.service, send, entry, &parsed.metadata),
+            Ok(parsed) => stream.push(&self.service, send, entry, &parsed),
             // Storing a later entry would make the broker discard this one when it is sent again.
             Err(refusal) => self.remove_stream(id, Some(format!("malformed entry: {}", refusal.message))),
         }
@@ -261,6 +292,7 @@ impl Connection {
         let count = stream.unanswered.iter().take_while(|sent| sent.position <= stream.acknowledged).count();
         for (index, sent) in stream.unanswered.drain(..count).enumerate() {
             stream.unanswered_bytes -= sent.bytes;
+            deliver(stream.inlet.as_ref(), sent.marker);
             // For a Folio source, a receipt covers all earlier entries.
             if stream.pulsar.is_some() || index + 1 == count {
                 self.output.push(&Command::SendReceipt(message!(command::SendReceipt {

@@ -41,7 +41,7 @@ pub const TEXT: Kind = Kind::new("TEXT", |text| Ok(text.into()));
 pub const FILE: Kind = Kind { name: "FILE", ..TEXT };
 pub const FLAG: Kind = Kind { arity: Arity::Flag, ..Kind::new("BOOL", |text| flag(text).map(Value::from)) };
 /// A flag that stands for `false`.
-pub(crate) const NEGATION: Kind = Kind { parse: |text| flag(text).map(|is_set| json!(!is_set)), ..FLAG };
+pub const NEGATION: Kind = Kind { parse: |text| flag(text).map(|is_set| json!(!is_set)), ..FLAG };
 pub const INTEGER: Kind = Kind::new("NUMBER", |text| integer(text).map(Value::from));
 pub(crate) const DECIMAL: Kind = Kind::new("NUMBER", |text| match text.trim().parse::<f64>() {
     Ok(number) if number.is_finite() => Ok(number.into()),

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::chunks::{self, Chunk, Chunks};
 use super::copy::{Draft, Extent};
 use crate::replication::link::{Report, Reports};
+use crate::replication::markers::{Marker, Markers};
 use crate::replication::sender::Sender;
 use crate::replication::stream::{Acknowledger, Batches};
 
@@ -69,6 +70,7 @@ pub(in crate::replication) async fn send(
     sender: &mut Sender<'_>,
     reports: Reports,
     batches: Batches,
+    markers: Markers,
     acknowledger: &Acknowledger,
 ) -> Result<(), String> {
     let mut pipeline = Pipeline {
@@ -80,7 +82,7 @@ pub(in crate::replication) async fn send(
         accepted: None,
         chunks: Chunks::new(acknowledger.max_sent()),
     };
-    let Err(failure) = pipeline.run(batches).await else { return Ok(()) };
+    let Err(failure) = pipeline.run(batches, markers).await else { return Ok(()) };
 
     let _elapsed = timeout(LINGER, pipeline.linger()).await;
     Err(failure.to_string())
@@ -93,11 +95,12 @@ fn now() -> u64 {
 }
 
 impl Pipeline<'_, '_> {
-    async fn run(&mut self, mut batches: Batches) -> Result<(), Failure> {
+    async fn run(&mut self, mut batches: Batches, mut markers: Markers) -> Result<(), Failure> {
         loop {
             tokio::select! {
                 biased;
                 report = self.reports.next() => self.on_report(report)?,
+                Some(marker) = markers.next() => self.send_unstored(marker).await?,
                 batch = batches.recv() => match batch {
                     Some(batch) => self.send_batch(batch).await?,
                     None => return Ok(()),
@@ -117,6 +120,15 @@ impl Pipeline<'_, '_> {
         for entry in batch {
             self.send_entry(entry.position, &entry.payload).await?;
         }
+        self.sender.flush().await.map_err(Failure::Stream)
+    }
+
+    /// Sends a marker that is not in the topic, under a position whose receipt acknowledges no entry.
+    async fn send_unstored(&mut self, marker: Marker) -> Result<(), Failure> {
+        let encoded = marker.encode(&self.sender.route.header.source_cluster);
+        let entry = encoded.map_err(|error| Failure::Stream(error.to_string()))?;
+
+        self.send_entry(Position::EARLIEST, &entry).await?;
         self.sender.flush().await.map_err(Failure::Stream)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use folio_broker::ledger::{CursorInfo, HELD_PROPERTY};
-use folio_broker::{Position, StoredTopic, Topic};
+use folio_broker::{Position, StoredTopic, SubscriptionReplication, Topic};
 use tokio::time::Instant;
 
 use crate::names::TopicName;
@@ -35,6 +35,8 @@ struct SubscriptionState {
     consumers: usize,
     /// An unreadable cursor may be that of a remote.
     is_unreadable: bool,
+    /// The consumers of a replicated subscription may be in another cluster.
+    is_replicated: bool,
     has_backlog: bool,
     delivered: Count,
     /// Since when the subscription has been without consumers. A [`Watch`] sets this, if it can expire.
@@ -104,6 +106,7 @@ impl Observed {
             SubscriptionState {
                 consumers,
                 is_unreadable: unreadable.contains(&info.name),
+                is_replicated: info.is_replicated,
                 has_backlog: info.backlog > 0,
                 delivered: Count(ledger.epoch(), delivered),
                 inactive_since: None,
@@ -140,6 +143,7 @@ impl Observed {
         let state = |(cursor, _): (CursorInfo, u64)| SubscriptionState {
             name: cursor.name,
             is_unreadable: cursor.error.is_some(),
+            is_replicated: SubscriptionReplication::is_enabled_in(&cursor.properties),
             has_backlog: cursor.backlog > 0,
             ..SubscriptionState::default()
         };
@@ -193,7 +197,7 @@ impl Watch {
         }
 
         for state in observed.subscriptions.iter_mut() {
-            if state.consumers > 0 || state.is_unreadable {
+            if state.consumers > 0 || state.is_unreadable || state.is_replicated {
                 continue;
             }
             let previous = last.subscriptions.get(&state.name);

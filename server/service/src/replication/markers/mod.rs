@@ -1,0 +1,19 @@
+//! Carries the markers of replicated subscriptions on the replication streams.
+//!
+//! Markers travel between the entries of a stream, and are never stored in a topic. They thus cannot reach a
+//! consumer or add to a backlog, and only a replicator can send one. A marker is lost with its connection, so its
+//! sender repeats its state on each new one.
+//!
+//! The streams of an open topic share an [`Exchange`]. A controller in the service acts on what it holds.
+
+mod coverage;
+mod exchange;
+mod format;
+
+pub(crate) use self::coverage::{Coverage, Span, pair, remote_cursors};
+pub(crate) use self::exchange::{
+    Destination, Exchange, Inbox, Markers, Origin, Outlet, Request, Response, Source,
+};
+pub use self::exchange::{Exchanges, Inlet};
+pub(crate) use self::format::{Claim, Place, Update, pulsar_position, stamp};
+pub use self::format::{MARKER_SEQUENCE, MARKER_SUFFIX, Marker, is_stamped};

@@ -1,0 +1,183 @@
+//! Takes the snapshots that translate local positions into Pulsar's. Topics without a Pulsar remote take none.
+
+mod history;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+
+use folio_broker::{Position, Topic};
+use tokio::time::Instant;
+
+use self::history::{History, Snapshot};
+use super::controller::Context;
+use super::scan::log_end;
+use crate::refusal::Refusal;
+use crate::replication::markers::{Marker, Outlet, Place, Response, Span, remote_cursors};
+
+/// A backlog of more snapshots than this is persisted, at most once per [`STORE_INTERVAL`].
+const STORE_ABOVE: usize = 5;
+const STORE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// All that makes a new snapshot worth taking when it changes.
+#[derive(PartialEq)]
+struct Circumstances {
+    log_end: Position,
+    remotes: BTreeMap<String, Position>,
+    connections: u64,
+}
+
+/// A snapshot that awaits responses.
+struct Pending {
+    outlets: BTreeMap<String, Outlet>,
+    /// The ID of the current round. Each has its own, so that a resent response cannot complete a later round.
+    id: String,
+    missing: BTreeSet<String>,
+    needs_another_round: bool,
+    /// The first response of each Pulsar cluster.
+    responses: BTreeMap<String, Response>,
+}
+
+impl Pending {
+    fn start_round(&mut self) {
+        self.id = format!("{:016x}", RandomState::new().hash_one(()));
+        self.missing = self.outlets.keys().cloned().collect();
+        for outlet in self.outlets.values() {
+            // If this fails, the snapshot times out.
+            outlet.send(Marker::Request { id: self.id.clone(), position: None });
+        }
+    }
+}
+
+pub(super) struct Snapshots {
+    history: History,
+    pending: Option<Pending>,
+    /// When and why the latest snapshot was started.
+    started: Option<(Instant, Circumstances)>,
+    /// The response on each connection in the latest snapshot. A cluster that has reconnected may have been rebuilt.
+    latest: BTreeMap<u64, Response>,
+    must_store: bool,
+    stored_at: Option<Instant>,
+}
+
+impl Snapshots {
+    pub(super) fn load(topic: &Topic) -> Self {
+        Self {
+            history: History::load(topic),
+            pending: None,
+            started: None,
+            latest: BTreeMap::new(),
+            must_store: false,
+            stored_at: None,
+        }
+    }
+
+    /// Starts a snapshot if one is due.
+    pub(super) fn request(&mut self, context: &Context) {
+        let connections = context.exchange.connections();
+        let outlets = context.exchange.outlets();
+        if !outlets.values().any(|outlet| outlet.is_pulsar) {
+            return;
+        }
+
+        let settings = &context.service.settings;
+        let topic = context.topic();
+        let now = Circumstances { log_end: log_end(topic), remotes: remote_cursors(topic), connections };
+        if let Some((started_at, then)) = &self.started
+            && then.connections == connections
+        {
+            if let Some(pending) = self.pending.take_if(|_| started_at.elapsed() >= settings.snapshot_timeout)
+            {
+                tracing::warn!(
+                    topic = topic.name(),
+                    clusters = ?pending.missing,
+                    "subscriptions are not replicated to Pulsar until these clusters respond; each must replicate \
+                     to this one"
+                );
+            }
+            if self.pending.is_some() || *then == now || started_at.elapsed() < settings.snapshot_interval {
+                return;
+            }
+        }
+
+        // A cluster without a connection never responds, and so prevents a snapshot that would omit its messages.
+        let sources = context.exchange.sources().into_iter().filter(|(_, source)| source.is_connected());
+        let clusters: BTreeSet<_> =
+            sources.map(|(name, _)| name).chain(now.remotes.keys().cloned()).collect();
+        let mut pending = Pending {
+            outlets,
+            id: String::new(),
+            missing: BTreeSet::new(),
+            needs_another_round: clusters.len() > 1,
+            responses: BTreeMap::new(),
+        };
+        pending.start_round();
+        pending.missing.extend(clusters);
+
+        self.pending = Some(pending);
+        self.started = Some((Instant::now(), now));
+    }
+
+    pub(super) fn on_response(&mut self, topic: &Topic, response: Response) {
+        let Some(pending) = self.pending.as_mut().filter(|pending| pending.id == response.id) else { return };
+        let cluster = response.place.cluster.clone();
+        pending.missing.remove(&cluster);
+        if pending.outlets.get(&cluster).is_some_and(|outlet| outlet.is_pulsar) {
+            pending.responses.entry(cluster).or_insert(response);
+        }
+
+        if !pending.missing.is_empty() {
+            return;
+        }
+        if std::mem::take(&mut pending.needs_another_round) {
+            return pending.start_round();
+        }
+
+        let responses = std::mem::take(&mut pending.responses).into_iter();
+        self.latest = responses.map(|(cluster, response)| (pending.outlets[&cluster].id, response)).collect();
+        self.pending = None;
+
+        let places = self.latest.values().map(|response| response.place.clone()).collect();
+        if self.history.push(Snapshot { end: log_end(topic), places }) {
+            self.must_store = true;
+            self.stored_at = None;
+        }
+        self.must_store |= self.history.len() > STORE_ABOVE;
+    }
+
+    /// Bounds the history, and persists it if a restart would otherwise leave a long backlog without snapshots.
+    pub(super) async fn maintain(&mut self, context: &Context, slowest: Position) -> Result<(), Refusal> {
+        self.history.thin(context.topic(), slowest, context.service.settings.max_snapshots as usize);
+
+        if self.must_store && self.stored_at.is_none_or(|stored_at| stored_at.elapsed() >= STORE_INTERVAL) {
+            self.stored_at = Some(Instant::now());
+            self.history.store(context.topic()).await?;
+            self.must_store = false;
+        }
+        Ok(())
+    }
+
+    /// Returns the place to send on `outlet` for a subscription whose consumers have advanced it to `end`, if at all.
+    ///
+    /// `copies` are the positions in Pulsar of its acknowledged copies, and must be `None` if there is a third cluster.
+    /// With two, a copy is as good as a response: it too arrives after all that precedes it in Pulsar.
+    pub(super) fn place_for(
+        &self,
+        outlet: &Outlet,
+        end: Option<Position>,
+        copies: Option<Span>,
+    ) -> Option<Place> {
+        let latest = self.latest.get(&outlet.id)?;
+        let cluster = outlet.cluster.clone();
+        // The earliest place only makes Pulsar create the subscription.
+        let Some(end) = end else { return Some(Place { cluster, position: Position::EARLIEST }) };
+
+        let of_snapshot = self.history.passed(end).and_then(|snapshot| snapshot.place_in(&cluster));
+        let of_copy = copies
+            .filter(|span| span.start < span.end && latest.has_positions && !self.history.has_restarted)
+            .map(|span| Position { entry: span.end.entry - 1, ..span.end })
+            .filter(|last| *last <= latest.place.position);
+
+        Some(Place { cluster, position: of_snapshot.max(of_copy).unwrap_or(Position::EARLIEST) })
+    }
+}

@@ -1,0 +1,234 @@
+"""Replicated subscriptions between Apache Pulsar and Folio. Run these tests with `ci/migration`."""
+
+import json
+import os
+import shlex
+import shutil
+import signal
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pulsar
+import pytest
+
+from support.admin import Admin, topic_path
+from support.messages import EARLIEST, QUIET_MS, connect, numbered, payloads, read_available, receive, send, wait_until
+from support.server import Server
+
+pytestmark = pytest.mark.timeout(300)
+
+PERIOD_SECONDS = 0.2
+FREQUENCY = ["--set", f"replicatedSubscriptionsSnapshotFrequencyMillis={round(PERIOD_SECONDS * 1000)}"]
+PULSAR = "standalone"
+
+
+@dataclass(frozen=True)
+class Site:
+    """One cluster's instance of a topic with the subscription `s`."""
+
+    server: Server
+    client: pulsar.Client
+    topic: str
+
+    def report(self, route: str) -> dict[str, Any]:
+        value = Admin(self.server.http_url).get(topic_path(self.topic, route))
+        assert isinstance(value, dict), value
+        return value
+
+    def publish(self, values: Sequence[bytes]) -> None:
+        """Publishes `values`, and waits until the other clusters have them."""
+        producer = self.client.create_producer(self.topic, batching_enabled=False)
+        send(producer, values)
+        producer.close()
+
+        def is_replicated() -> bool:
+            remotes = self.report("stats")["replication"].values()
+            return bool(remotes) and all(each["connected"] and each["replicationBacklog"] == 0 for each in remotes)
+
+        wait_until(is_replicated, "the messages are replicated")
+
+    def subscribe(self) -> pulsar.Consumer:
+        consumer: pulsar.Consumer = self.client.subscribe(
+            self.topic, "s", initial_position=EARLIEST, replicate_subscription_state_enabled=True
+        )
+        return consumer
+
+    def backlog(self) -> list[bytes] | None:
+        """Returns what a consumer would receive, or `None` if the subscription is missing."""
+        if "s" not in self.report("stats")["subscriptions"]:
+            return None
+
+        consumer = self.client.subscribe(self.topic, "s")
+        values = []
+        try:
+            while True:
+                values.append(consumer.receive(QUIET_MS).data())
+        except pulsar.Timeout:
+            return values
+        finally:
+            consumer.close()
+
+    def expect(self, values: Sequence[bytes]) -> None:
+        wait_until(lambda: self.backlog() == list(values), f"the backlog is {values[:5]}")
+
+    def settle(self) -> None:
+        """Waits until no entry is added for several periods. On Pulsar, that includes the markers of all clusters."""
+
+        def is_quiet() -> bool:
+            before = self.report("internalStats")["lastConfirmedEntry"]
+            time.sleep(5 * PERIOD_SECONDS)
+            return bool(self.report("internalStats")["lastConfirmedEntry"] == before)
+
+        wait_until(is_quiet, "no more markers are written")
+
+
+Mesh = Callable[[Sequence[str]], list[Site]]
+
+
+def consume(consumer: pulsar.Consumer, values: Sequence[bytes]) -> None:
+    messages = receive(consumer, len(values))
+    assert payloads(messages) == list(values)
+    for message in messages:
+        consumer.acknowledge(message)
+
+
+@pytest.fixture(scope="module")
+def reference(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    script = Path(__file__).parents[3] / "ci" / "pulsar"
+    server = Server(["bash", str(script), "serve", "--no-sync", *FREQUENCY], tmp_path_factory.mktemp("pulsar"))
+    try:
+        server.ensure_running()
+        yield server
+    finally:
+        server.stop(signal.SIGKILL)
+
+
+@pytest.fixture
+def mesh(reference: Server, tmp_path: Path) -> Iterator[Mesh]:
+    """Returns a function that connects Pulsar with new Folio servers of the given names. Pulsar's site is first."""
+    tenant = f"t{os.urandom(4).hex()}"
+
+    def create(names: Sequence[str]) -> list[Site]:
+        servers = {PULSAR: reference}
+        for name in names:
+            cluster = f"{tenant}-{name}"
+            command = [*shlex.split(os.environ["SERVER_COMMAND"]), *FREQUENCY, "--set", f"clusterName={cluster}"]
+            servers[cluster] = Server(command, tmp_path / name)
+            stack.callback(servers[cluster].stop, signal.SIGKILL)
+            servers[cluster].ensure_running()
+
+        for server in servers.values():
+            admin = Admin(server.http_url)
+            for cluster, other in servers.items():
+                data = json.dumps({"serviceUrl": other.http_url, "brokerServiceUrl": other.url})
+                assert other is server or admin.request("PUT", f"clusters/{cluster}", data).status == 200
+            admin.change("PUT", f"tenants/{tenant}", json.dumps({"allowedClusters": list(servers)}))
+            admin.change("PUT", f"namespaces/{tenant}/shop", json.dumps({"replication_clusters": list(servers)}))
+            admin.change("POST", f"namespaces/{tenant}/shop/deduplication", "true")
+
+        topic = f"persistent://{tenant}/shop/orders"
+        sites = [Site(server, stack.enter_context(connect(server.url)), topic) for server in servers.values()]
+        for site in sites:
+            site.publish([])
+        return sites
+
+    with ExitStack() as stack:
+        yield create
+
+
+@pytest.mark.parametrize("names", [["us"], ["us", "eu"]], ids=["two", "three"])
+def test_a_consumer_moves_to_folio_and_back_while_all_clusters_publish(mesh: Mesh, names: list[str]) -> None:
+    sites = mesh(names)
+    old, new, *others = sites
+    values = numbered(3 * len(sites))
+    first, second, third = (values[start : start + len(sites)] for start in range(0, len(values), len(sites)))
+
+    def publish(batch: Sequence[bytes]) -> None:
+        for site, value in zip(sites, batch, strict=True):
+            site.publish([value])
+        old.settle()
+
+    consumer = old.subscribe()
+    publish(first)
+    publish(second)
+    consume(consumer, first)
+    for site in [new, *others]:
+        site.expect(second)
+    consumer.close()
+
+    assert new.report("stats")["subscriptions"]["s"]["isReplicated"]
+    old.settle()
+    publish(third)
+    consume(new.subscribe(), second)
+    for site in [old, *others]:
+        site.expect(third)
+
+    assert new.report("internalStats")["numberOfEntries"] == len(values)
+    assert read_available(new.client.create_reader(new.topic, pulsar.MessageId.earliest)) == values
+
+
+def test_pulsar_follows_exactly_through_a_backlog_that_it_has_sent(mesh: Mesh) -> None:
+    old, new = mesh(["us"])
+    values = numbered(300)
+    old.publish(values)
+
+    consumer = new.subscribe()
+    old.expect(values)
+    consume(consumer, values[:123])
+    old.expect(values[123:])
+
+
+def test_the_snapshots_of_a_long_backlog_survive_a_restart(mesh: Mesh) -> None:
+    old, new = mesh(["us"])
+    new.subscribe().close()
+    values = numbered(8)
+    for value in values:
+        new.publish([value])
+        old.settle()
+
+    new.server.stop(signal.SIGKILL)
+    new.server.ensure_running()
+    consume(new.subscribe(), values[:2])
+    old.expect(values[2:])
+
+
+def test_folio_spares_a_message_that_pulsar_has_not_received(mesh: Mesh) -> None:
+    old, new = mesh(["us"])
+    consumer = old.subscribe()
+    new.client.create_producer(new.topic, batching_enabled=False).send(b"local", disable_replication=True)
+    new.publish([b"shared"])
+
+    consume(consumer, [b"shared"])
+    new.expect([b"local"])
+
+
+def test_a_place_from_before_a_restore_is_void(mesh: Mesh, tmp_path: Path) -> None:
+    old, new = mesh(["us"])
+    consumer = old.subscribe()
+
+    def copy_store(source: str, destination: str) -> None:
+        new.server.stop(signal.SIGTERM)
+        shutil.rmtree(tmp_path / destination, ignore_errors=True)
+        shutil.copytree(tmp_path / source, tmp_path / destination)
+        new.server.ensure_running()
+
+    copy_store("us", "backup")
+    new.publish([b"lost"])
+    old.publish([])
+    old.settle()
+    position = new.report("internalStats")["lastConfirmedEntry"]
+
+    copy_store("backup", "us")
+    new.publish([b"new"])
+    assert new.report("internalStats")["lastConfirmedEntry"] == position
+    consume(consumer, [b"lost"])
+    old.settle()
+    old.publish([])
+    new.expect([b"new"])
+
+    consume(consumer, [b"new"])
+    new.expect([])
