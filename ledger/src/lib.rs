@@ -114,7 +114,8 @@ pub use managed::{FactoryBuilder, StartError, has_ended, relist};
 pub use position::{Entry, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use repair::{
-    RepairError, RepairReport, SalvagedLedger, release_rescued, repair, repair_with, repair_with_values,
+    ImportConversion, ImportError, ImportSource, ImportSurvey, RepairError, RepairReport, SalvagedLedger,
+    release_rescued, repair, repair_with, repair_with_values,
 };
 #[cfg(not(any(loom, shuttle)))]
 #[doc(inline)]

@@ -37,7 +37,7 @@ impl MetadataLimits {
     }
 
     /// Returns `configured`, or the largest `max_cursor_bytes` that fits in one commit if that is less.
-    pub(super) fn cap_cursor_bytes(self, configured: usize) -> usize {
+    pub(crate) fn cap_cursor_bytes(self, configured: usize) -> usize {
         configured.min(self.max_cursor_pieces().saturating_mul(MAX_VALUE_BYTES))
     }
 
@@ -53,7 +53,7 @@ pub(super) fn key_deletion(key: String) -> Change {
 }
 
 /// The changes of one commit, which grows up to a store's limits.
-pub(super) struct CommitBatch {
+pub(crate) struct CommitBatch {
     pub(super) changes: Vec<Change>,
     bytes: usize,
     limits: MetadataLimits,
@@ -85,7 +85,7 @@ impl CommitBatch {
     }
 
     /// Removes and returns the changes at the front of `pending` that fit in one commit.
-    pub(super) fn take(limits: MetadataLimits, pending: &mut VecDeque<Change>) -> Vec<Change> {
+    pub(crate) fn take(limits: MetadataLimits, pending: &mut VecDeque<Change>) -> Vec<Change> {
         let mut batch = Self::new(limits);
         batch.fill(pending);
         batch.changes

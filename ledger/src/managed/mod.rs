@@ -42,10 +42,12 @@ pub(crate) use self::span::{LedgerSpan, LedgerSpans};
 pub(crate) use self::submit::Appender;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::{
+    batching::CommitBatch,
     ids::NEXT_LEDGER_KEY,
     list::{LedgerList, ListedLedger, PAGE_PREFIX},
     pairing::{PAIRING_KEY, Pairing, RECENT_LEDGER_IDS},
     record::{DecodeError, LedgerRecord, Rescued},
+    relist::ID_MARGIN,
 };
 
 pub use append_statistics::AppendStatistics;

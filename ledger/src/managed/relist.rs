@@ -21,7 +21,7 @@ use crate::storage::{Change, Expected, LedgerInfo, LogStorage, MetadataStore, St
 /// How far the next ledger ID is raised, so that it also passes the IDs of ledgers that have been deleted since.
 ///
 /// This allows for a million of them, even if each had a block of IDs to itself.
-const ID_MARGIN: i64 = 1_000_000_000;
+pub(crate) const ID_MARGIN: i64 = 1_000_000_000;
 
 /// Updates the ledger lists in `metadata` to the ledgers that `log` has, after the metadata has lost changes.
 ///

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use folio_sync::time::SystemClock;
 
 use super::Source;
+use super::appender::Appender;
 use super::plan::{LedgerPlan, ManagedPlan, Plan, is_consumer};
 use super::report::{RepairError, RepairReport};
 use crate::catalog::StoredCursor;
@@ -18,9 +19,12 @@ use crate::position::Position;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
     Append, Change, Durability, ENTRY_OVERHEAD, Expected, FileOptions, FileStorage, LogStorage,
-    METADATA_FILE, MetadataStore, ReadLimits, RedbMetadata, RedbOptions, StoreError,
+    METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions, StoreError,
 };
 use crate::wait::wait;
+
+/// The size of the appends in flight, well below the limits of the new log's queue.
+const WINDOW_BYTES: usize = 2 << 20;
 
 /// The new store.
 pub(super) struct Destination<'a> {
@@ -148,20 +152,20 @@ impl<'a> Destination<'a> {
         filler: Option<&Bytes>,
     ) -> Result<ListedLedger, StoreError> {
         wait(ask(|done| self.log.create(name, ledger, epoch, done)))?;
-        let bytes = (self.log.capabilities().max_batch_bytes / 2).min(1 << 20);
+        let mut appender = Appender::new(&self.log, WINDOW_BYTES);
+        let limits = appender.read_limits();
         let closed_at = if plan.closed_at == 0 { wall_millis(&SystemClock::new()) } else { plan.closed_at };
         let mut listed = ListedLedger { ledger, entries: 0, bytes: 0, closed_at };
-        let append = |listed: &mut ListedLedger, entries: Vec<Bytes>| {
+        let mut append = |listed: &mut ListedLedger, entries: Vec<Bytes>| {
             listed.bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
             let append = Append { ledger, epoch, first: listed.entries, entries };
-            wait(ask(|done| self.log.append(append, done))).map(|appended| listed.entries = appended.last + 1)
+            appender.push(append).map(|next_entry| listed.entries = next_entry)
         };
-        let limits = ReadLimits { entries: bytes / ENTRY_OVERHEAD, bytes };
         self.source.read(ledger, plan.entries, limits, |first, entries| {
             while let Some(filler) = filler
                 && let Ok(missing @ 1..) = usize::try_from(first - listed.entries)
             {
-                let count = missing.min(bytes / (filler.len() + ENTRY_OVERHEAD)).max(1);
+                let count = missing.min(limits.bytes / (filler.len() + ENTRY_OVERHEAD)).max(1);
                 append(&mut listed, vec![filler.clone(); count])?;
             }
             self.report.entries += entries.len() as u64;
@@ -169,6 +173,7 @@ impl<'a> Destination<'a> {
             (self.progress)(self.report.entries);
             Ok(())
         })?;
+        appender.finish()?;
         wait(ask(|done| self.log.close(ledger, epoch, done)))?;
         self.report.bytes += listed.bytes;
         Ok(listed)

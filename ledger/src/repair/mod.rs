@@ -1,6 +1,8 @@
-//! Copies everything intact from a damaged store into a new one.
+//! Copies everything intact from a damaged store into a new one, or [imports](import) a sound one.
 
+mod appender;
 mod copy;
+mod import;
 mod plan;
 mod release;
 mod report;
@@ -13,6 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use bytes::Bytes;
 
 use self::copy::Destination;
+pub use self::import::{ImportConversion, ImportError, ImportSource, ImportSurvey};
 use self::plan::Plan;
 pub use self::release::release_rescued;
 pub use self::report::{RepairError, RepairReport};

@@ -34,9 +34,9 @@ mod redb;
 mod table;
 
 #[cfg(not(any(loom, shuttle)))]
-pub use self::redb::{MetadataReport, RedbMetadata, RedbOptions};
+pub(crate) use self::redb::{MetadataReader, salvage as salvage_metadata, value_damage};
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::redb::{salvage as salvage_metadata, value_damage};
+pub use self::redb::{MetadataReport, RedbMetadata, RedbOptions};
 pub use done::Done;
 pub use error::{Damage, StoreError};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]

@@ -26,6 +26,7 @@ mod error;
 mod format;
 mod headroom;
 mod overlay;
+mod reader;
 mod salvage;
 mod snapshot;
 #[cfg(all(test, not(any(tsan, asan))))]
@@ -65,6 +66,7 @@ use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_chang
 
 pub(super) use copy::{EarlierCopy, MetadataCopy};
 pub(crate) use format::value_damage;
+pub(crate) use reader::MetadataReader;
 pub(crate) use salvage::salvage;
 pub(super) use snapshot::MetadataSnapshots;
 
