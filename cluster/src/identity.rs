@@ -28,6 +28,9 @@ pub(crate) const NAME: &str = "cluster";
 pub(crate) const REPAIRING: &str = "repairing";
 /// The prefix of the keys that show a cluster which is in use.
 pub(crate) const ROWS: &str = "ledger/";
+pub(crate) const ID_FIELD: &str = "id=";
+/// Starts the line that a record has instead of its format while an [import](crate::import) is unfinished.
+pub(crate) const IMPORTING_FIELD: &str = "folio-cluster-import=";
 const FORMAT: u32 = 1;
 const MAX_RECORD_BYTES: u64 = 4096;
 /// The time limit of each request to the bucket.
@@ -101,10 +104,10 @@ pub(crate) async fn of_bucket(kv: &dyn Kv, objects: &dyn Objects, place: Place<'
     }
 }
 
-struct Engines<'a> {
-    kv: &'a dyn Kv,
-    objects: &'a dyn Objects,
-    place: Place<'a>,
+pub(crate) struct Engines<'a> {
+    pub(crate) kv: &'a dyn Kv,
+    pub(crate) objects: &'a dyn Objects,
+    pub(crate) place: Place<'a>,
 }
 
 impl Engines<'_> {
@@ -118,15 +121,20 @@ impl Engines<'_> {
         decode(record, &format!("the etcd key `{NAME}` under {}", self.place.etcd_prefix))
     }
 
-    /// Returns the ID in the marker or in a claim.
-    async fn marked_id(&self, name: &str) -> Result<Option<String>, Error> {
+    /// Returns the record in the marker or in a claim.
+    pub(crate) async fn read_object(&self, name: &str) -> Result<Option<Bytes>, Error> {
         let read = Box::pin(async {
             match self.objects.get(name, 0..MAX_RECORD_BYTES).await {
                 Err(ObjectError::NotFound) => Ok(None),
                 result => result.map(Some),
             }
         });
-        let found = self.bucket("read", read).await?;
+        self.bucket("read", read).await
+    }
+
+    /// Returns the ID in the marker or in a claim.
+    async fn marked_id(&self, name: &str) -> Result<Option<String>, Error> {
+        let found = self.read_object(name).await?;
         found
             .map(|found| decode(&found, &format!("the object `{name}` in {}", self.place.storage)))
             .transpose()
@@ -183,7 +191,7 @@ impl Engines<'_> {
     }
 
     /// Runs a transaction that is safe to repeat.
-    async fn txn(&self, action: &str, txn: Txn) -> Result<Reply, Error> {
+    pub(crate) async fn txn(&self, action: &str, txn: Txn) -> Result<Reply, Error> {
         let mut result = self.kv.txn(txn.clone()).await;
         for _ in 1..MAX_ATTEMPTS {
             if matches!(result, Err(KvError::Unknown(_))) {
@@ -194,7 +202,7 @@ impl Engines<'_> {
         result.map_err(|error| Error::Etcd(format!("cannot {action} the keys under {prefix}: {error}")))
     }
 
-    async fn bucket<T>(&self, action: &str, request: ObjectFuture<'_, T>) -> Result<T, Error> {
+    pub(crate) async fn bucket<T>(&self, action: &str, request: ObjectFuture<'_, T>) -> Result<T, Error> {
         let late = || ObjectError::Failed(format!("the S3 server did not respond within {DEADLINE:?}"));
         let result = timeout(DEADLINE, request).await.unwrap_or_else(|_| Err(late()));
         result.map_err(|error| Error::Storage(format!("cannot {action} {}: {error}", self.place.storage)))
@@ -205,7 +213,7 @@ fn claim(id: &str) -> String {
     format!("{NAME}.{id}")
 }
 
-fn random_id() -> Result<String, Error> {
+pub(crate) fn random_id() -> Result<String, Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
         .map_err(|error| Error::Stopped(format!("cannot get random numbers from the system: {error}")))?;
@@ -216,13 +224,23 @@ pub(crate) fn encode(id: &str) -> Bytes {
     format!("folio-cluster-format={FORMAT}\nid={id}\n").into()
 }
 
+/// Returns the rest of the record's line that starts with `name`.
+pub(crate) fn field(record: &[u8], name: &str) -> Option<String> {
+    String::from_utf8_lossy(record).lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
+}
+
 /// Returns the ID in a record, and ignores unknown lines. `source` names the record in an error.
 fn decode(record: &[u8], source: &str) -> Result<String, Error> {
-    let text = String::from_utf8_lossy(record);
-    let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
-    let id = field("id=").filter(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    match (field("folio-cluster-format=").and_then(|format| format.parse().ok()), id) {
-        (Some(FORMAT), Some(id)) => Ok(id.to_owned()),
+    if field(record, IMPORTING_FIELD).is_some() {
+        return Err(Error::Mismatch(format!(
+            "{source} shows that an import is running or was interrupted; let `folio import` finish, or run it again"
+        )));
+    }
+
+    let id = field(record, ID_FIELD)
+        .filter(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    match (field(record, "folio-cluster-format=").and_then(|format| format.parse().ok()), id) {
+        (Some(FORMAT), Some(id)) => Ok(id),
         (Some(format), _) if format > FORMAT => Err(Error::Mismatch(format!(
             "{source} has cluster format {format}, but this version of Folio supports only format {FORMAT}; \
              upgrade Folio"

@@ -25,7 +25,8 @@ const TRANSIENT_PREFIX: &str = "server/";
 /// in the comparisons and the failure branch: less than 2 KiB for each of 128 changes.
 ///
 /// The budget for cursors keeps a few large ones from using up the [`HistoryBudget`], which would delay all others.
-const LIMITS: MetadataLimits = MetadataLimits::new(MAX_OPERATIONS, 1280 << 10).with_cursor_budget(128 << 10);
+pub(crate) const LIMITS: MetadataLimits =
+    MetadataLimits::new(MAX_OPERATIONS, 1280 << 10).with_cursor_budget(128 << 10);
 
 /// The maximum number of requests in flight. Over TLS, etcd 3.4 allows 250 on a connection, and lease renewals
 /// and log commits must not wait for one.

@@ -29,8 +29,8 @@ use crate::s3::{S3, aws_variables};
 use crate::threads::Threads;
 
 /// How long a repair waits for the leases of stopped brokers, which a snapshot also contains.
-const LEASE_WAIT: Duration = Duration::from_secs(25);
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const LEASE_WAIT: Duration = Duration::from_secs(25);
+pub(crate) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Long enough for every broker to look for the [`ROLL_CALL`] twice.
 const ROLL_CALL_TIME: Duration = Duration::from_secs(5);
 /// The value of [`REPAIRING`] once the repair knows that etcd lacks changes or entries.

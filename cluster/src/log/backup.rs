@@ -75,7 +75,7 @@ pub(super) async fn run(log: &Log) {
 }
 
 /// Returns the time that was spent reading etcd, or `None` if this is not the writer that copies it.
-async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, Failure> {
+pub(super) async fn copy(log: &Log, copied_revision: &mut i64) -> Result<Option<Duration>, Failure> {
     let first = alive_writers(log).await?.into_iter().find(|(_, is_current)| *is_current).map(|(id, _)| id);
     let Some(own) = log.current_writer().filter(|own| Some(own.id) == first) else { return Ok(None) };
     let keys = [own.id.head_key(), crate::identity::NAME.to_owned(), COUNT.to_owned()];

@@ -43,7 +43,7 @@ impl Log {
     }
 
     /// Waits for a registered writer other than `lost`.
-    async fn registered_writer(&self, lost: Option<WriterId>) -> Result<Arc<Writer>, StoreError> {
+    pub(super) async fn registered_writer(&self, lost: Option<WriterId>) -> Result<Arc<Writer>, StoreError> {
         let mut writers = self.writer.subscribe();
         let is_usable =
             |writer: &Option<Arc<Writer>>| writer.as_ref().is_some_and(|new| Some(new.id) != lost);

@@ -11,6 +11,7 @@ mod budget;
 mod collect;
 mod commit;
 mod deleted;
+mod import;
 mod ledgers;
 mod lifecycle;
 mod lookup;

@@ -23,7 +23,7 @@ pub(crate) struct LogOptions {
     pub(crate) etcd_quota_bytes: u64,
     /// Whether recovery skips missing objects instead of failing, as it must after etcd has been restored.
     pub(crate) recover_with_missing_objects: bool,
-    /// Whether etcd may be incomplete, so that nothing is collected or copied.
+    /// Whether etcd may be incomplete, as during a repair or an import, so that nothing is collected or copied.
     pub(crate) is_repairing: bool,
 }
 

@@ -12,6 +12,7 @@
 //! ```
 
 mod dump;
+mod import;
 mod link;
 mod memory_kv;
 mod memory_objects;

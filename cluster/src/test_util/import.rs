@@ -1,0 +1,89 @@
+//! Imports into the in-memory engines, and checks the result as a broker's start and a repair do.
+//!
+//! The cluster's objects are at the top of the bucket, beside its marker.
+
+use std::sync::Arc;
+
+use folio_ledger::{RepairReport, wait};
+
+use super::{Link, MemoryEngines};
+use crate::error::Error;
+use crate::identity::{self, Place};
+use crate::import::{ImportTarget, Site};
+use crate::kv::Kv;
+use crate::log::{LogOptions, check_current};
+use crate::repair;
+use crate::threads::Threads;
+
+fn place() -> Place<'static> {
+    Place { storage: "the bucket".to_owned(), etcd_prefix: "/" }
+}
+
+#[doc(hidden)]
+impl Link {
+    /// Returns the engines as the destination of an import that buffers up to `buffer_bytes`.
+    pub fn import_target(&self, buffer_bytes: usize) -> Result<ImportTarget, Error> {
+        let link = self.clone();
+        let site = Site {
+            kv: Arc::new(self.clone()),
+            bucket: Arc::new(self.clone()),
+            folder: Box::new(move |_| Arc::new(link.clone())),
+            storage: place().storage,
+            etcd_prefix: place().etcd_prefix.to_owned(),
+        };
+        Ok(ImportTarget::new(Threads::start()?, site, &LogOptions::default(), buffer_bytes))
+    }
+
+    /// Makes the checks of a broker's start, which [`connect`](Self::connect) omits. Creates the cluster if necessary.
+    pub fn establish(&self) -> Result<(), Error> {
+        let threads = Threads::start()?;
+        let link = self.clone();
+
+        wait(threads.run(async move {
+            identity::establish(&link, &link, place()).await?;
+            check_current(&link, Arc::new(link.clone()), false).await
+        }))
+    }
+
+    /// Repairs the stores, without waiting for a roll call.
+    pub fn repair(&self) -> Result<RepairReport, Error> {
+        let threads = Threads::start()?;
+        let link = self.clone();
+        let id = wait(threads.run(async move {
+            let id = identity::of_bucket(&link, &link, place()).await?;
+            repair::begin(&link).await?;
+            Ok(id)
+        }))?;
+
+        let cluster = self.connect_with(threads, repair::repair_options());
+        let running = cluster.clone();
+        let report = wait(cluster.threads.run(async move {
+            let report = repair::run(&running, &id, &drop).await?;
+            repair::end(&*running.kv).await?;
+            Ok(report)
+        }));
+        wait(cluster.close()).and(report)
+    }
+}
+
+#[doc(hidden)]
+impl MemoryEngines {
+    /// Returns the number of objects in the bucket.
+    pub fn object_count(&self) -> usize {
+        self.objects.contents().len()
+    }
+
+    /// Returns engines with the same bucket, and an empty etcd.
+    #[must_use]
+    pub fn with_empty_etcd(&self) -> Self {
+        Self { objects: Arc::clone(&self.objects), ..Self::default() }
+    }
+
+    /// Ends the leases of all processes, as if they had been paused for long.
+    pub fn expire_leases(&self) -> Result<(), Error> {
+        for lease in self.kv.contents().into_iter().filter_map(|stored| stored.lease) {
+            wait(self.kv.revoke(lease))?;
+        }
+        Ok(())
+    }
+}
