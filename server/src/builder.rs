@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use folio_broker::BrokerBuilder;
-use folio_cluster::{Cluster, ClusterBuilder};
+use folio_cluster::{Cluster, ClusterBuilder, ImportTarget};
 use folio_service::cluster;
 use folio_service::config::{Config, Settings, Store};
 use folio_service::error::Error;
@@ -159,6 +159,11 @@ impl ServerBuilder {
             .finish(Store::ConfiguredCluster)
             .and_then(|settings| settings.storage.builder())
             .map_err(Error::Config)
+    }
+
+    /// Returns the configured cluster as the destination of an import.
+    pub(crate) fn into_import_target(self) -> Result<ImportTarget, Error> {
+        cluster::import_target(&self.config.finish(Store::ConfiguredCluster).map_err(Error::Config)?)
     }
 
     /// Like [`connect`](Self::connect), for a `cluster` that is already connected. The server closes it.

@@ -21,6 +21,7 @@
 #![allow(clippy::disallowed_types, reason = "the server uses real threads and is not model-checked")]
 
 mod builder;
+mod import;
 mod repair;
 mod server;
 
@@ -33,5 +34,6 @@ pub use folio_service::error::Error;
 pub use folio_service::limits::Limits;
 
 pub use self::builder::ServerBuilder;
+pub use self::import::{ImportReport, import_into};
 pub use self::repair::repair;
 pub use self::server::Server;

@@ -1,13 +1,14 @@
-//! Prepares the state of transactions for a repair.
+//! Prepares the state of transactions for a repair or an import.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use folio_ledger::{FILLER_PROPERTY, SalvagedLedger};
+use folio_ledger::{FILLER_PROPERTY, Properties, SalvagedLedger};
 
 use super::TransactionCoordinator;
 use super::catalog::is_topic;
 use crate::snapshot::filler;
+use crate::topic::predate_journals;
 use crate::transaction::{KEY_PREFIX, NEXT_ID_KEY, USED_PROPERTY};
 
 impl TransactionCoordinator {
@@ -38,5 +39,13 @@ impl TransactionCoordinator {
             .filter_map(|(key, _)| key.strip_prefix(KEY_PREFIX)?.parse().ok())
             .collect();
         (topics, lost_ids)
+    }
+
+    /// Prepares the properties of a cursor for stores on which brokers keep journals.
+    ///
+    /// A [recovery](Self::recover) could otherwise not tell that the topic lacks the commits after the import.
+    #[doc(hidden)]
+    pub fn prepare_import(cursor_properties: &mut Properties) {
+        predate_journals(cursor_properties);
     }
 }

@@ -6,6 +6,7 @@
 //! The records are keys of the metadata store, as [`shared`] describes. A single server is their only writer,
 //! so it never polls. It also leaves a [`marker`] of each record in its log, for `folio repair`.
 
+pub(crate) mod import;
 pub mod lock;
 mod marker;
 mod memory;

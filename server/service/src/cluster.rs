@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 
-pub use self::connect::connect;
+pub use self::connect::{connect, import_target};
 pub use self::urls::Urls;
 
 /// The broker that serves a topic.

@@ -45,4 +45,10 @@ pub enum Error {
     /// The server's threads could not be started, or have panicked.
     #[error("cannot run the server's threads: {0}")]
     Threads(#[source] io::Error),
+    /// The source of an import is open, is damaged or exceeds a limit of the cluster. Nothing was written.
+    #[error("cannot import the source: {0}")]
+    ImportSource(String),
+    /// An import has begun, and has then failed. Brokers cannot start until it has been resumed.
+    #[error("the import was interrupted: {0}; run it again to resume it")]
+    ImportInterrupted(String),
 }

@@ -10,6 +10,7 @@ mod deletion;
 pub mod exclusion;
 mod expiry;
 mod fields;
+pub mod import;
 mod ledgers;
 mod listing;
 mod memory;

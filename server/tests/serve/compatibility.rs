@@ -23,6 +23,7 @@ use folio_wire::protocol::Command;
 use serde_json::Value;
 
 use crate::client::{ID, producer, subscribe};
+use crate::import::{imported, join};
 use crate::security::{connect_as, http_as, secured};
 
 /// Each archive, and the number of settings that it has.
@@ -257,6 +258,13 @@ fn the_stores_of_earlier_releases_open_whole() {
         for _restart in 0..2 {
             verify(&secured(&[]).open(data.path()).unwrap(), settings);
         }
+    }
+}
+
+#[test]
+fn the_stores_of_earlier_releases_are_imported_whole() {
+    for (name, settings) in STORES {
+        verify(&join(secured(&[]), &imported(unpack(name).path())), settings);
     }
 }
 

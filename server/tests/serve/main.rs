@@ -20,6 +20,7 @@ mod configuration;
 mod console;
 mod consume;
 mod http;
+mod import;
 mod input;
 mod layouts;
 mod lifecycle;

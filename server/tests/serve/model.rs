@@ -36,6 +36,7 @@ mod delivery;
 mod disasters;
 mod dynamic;
 mod expiry;
+mod import;
 mod key_ranges;
 mod lifecycle;
 mod link;
@@ -171,16 +172,27 @@ const CONCURRENT_SEEDS: usize = 4;
 /// How often each operation was applied.
 type Counts = BTreeMap<&'static str, u64>;
 
-fn run(world: &mut World, operations: &[(&'static str, usize, Operation)], counts: &Mutex<Counts>) {
+fn run(
+    world: &mut World,
+    operations: &[(&'static str, usize, Operation)],
+    counts: &Mutex<Counts>,
+    imports: bool,
+) {
     // Each seed omits some of the rarer operations, so that states which they would reset can build up.
     let enabled = operations.iter().filter(|(_, weight, _)| *weight > 5 || !world.random.one_in(5));
     let enabled: Vec<_> = enabled.flat_map(|operation| vec![operation; operation.1]).collect();
     let omitted = std::env::var("FOLIO_OMIT").unwrap_or_default();
     cluster::start_peer(world);
     catalog::set_up(world);
-    for _ in 0..STEPS {
+    for step in 0..STEPS {
         world.next_step();
+        if imports && step == STEPS / 2 {
+            import::import(world);
+        }
         let (name, _, operation) = world.random.pick(&enabled).unwrap();
+        if world.cluster.is_none() && CLUSTER_OPERATIONS.iter().any(|(listed, ..)| listed == name) {
+            continue;
+        }
         if !omitted.split(',').any(|omitted| omitted == *name) && operation(world).is_some() {
             *counts.lock().unwrap().entry(name).or_default() += 1;
         }
@@ -220,8 +232,9 @@ fn run_seeds(is_cluster: bool) {
 
     let counts = Mutex::new(Counts::new());
     let fails = |&seed: &u64| {
-        let mut world = World::new(seed, is_cluster);
-        let result = catch_unwind(AssertUnwindSafe(|| run(&mut world, &operations, &counts)));
+        let imports = is_cluster && import::begins_on_one_server(seed);
+        let mut world = World::new(seed, is_cluster && !imports);
+        let result = catch_unwind(AssertUnwindSafe(|| run(&mut world, &operations, &counts, imports)));
         if result.is_err() {
             println!("{}\nreplay it with FOLIO_SEED={seed}\n", world.report());
         }

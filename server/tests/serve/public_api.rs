@@ -37,6 +37,8 @@ const _: fn(folio_broker::Error) -> Error = Error::Broker;
 const _: fn(LedgerOpenError) -> Error = Error::Catalog;
 const _: fn(folio_cluster::Error) -> Error = Error::Cluster;
 const _: fn(io::Error) -> Error = Error::Threads;
+const _: fn(String) -> Error = Error::ImportSource;
+const _: fn(String) -> Error = Error::ImportInterrupted;
 
 // This variant is non-exhaustive, so callers can only match it.
 const _: fn(Error) -> Option<(String, String)> = |error| match error {

@@ -1,7 +1,7 @@
-//! Reads and changes the stored transactions of a topic that no broker has open, for a repair.
+//! Reads and changes the stored transactions of a topic that no broker has open, for a repair or an import.
 
 use folio_ledger::{
-    CursorError, CursorInfo, CursorOptions, LedgerSummary, ManagedLedger, Position, Promise, ask,
+    CursorError, CursorInfo, CursorOptions, LedgerSummary, ManagedLedger, Position, Promise, Properties, ask,
 };
 
 use super::rows;
@@ -31,6 +31,13 @@ impl LastWrite {
             time_ms: main.properties.get(TIME).and_then(|time| time.parse().ok()),
             log_end: main.mark_deleted,
         }
+    }
+}
+
+/// If `properties` are those of a main cursor without a time, records that it knows no commit of any journal.
+pub(crate) fn predate_journals(properties: &mut Properties) {
+    if CursorKind::Transactions.matches(properties) && properties.contains_key(WRITERS) {
+        properties.entry(TIME.to_owned()).or_insert_with(|| "0".to_owned());
     }
 }
 

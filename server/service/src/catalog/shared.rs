@@ -24,7 +24,7 @@ use super::{Catalog, FieldCheck, Key, Record};
 use crate::refusal::Refusal;
 use crate::util::concurrently;
 
-const HEAD: &str = "catalog/head";
+pub(super) const HEAD: &str = "catalog/head";
 const RECORDS: &str = "catalog/record/";
 const FORMAT: u32 = 1;
 

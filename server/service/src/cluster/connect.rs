@@ -1,6 +1,6 @@
 //! Connects a server to the stores of its cluster.
 
-use folio_cluster::Cluster;
+use folio_cluster::{Cluster, ImportTarget};
 
 use super::Urls;
 use crate::config::Settings;
@@ -9,6 +9,8 @@ use crate::limits::{self, SMALL_FRAME_BYTES};
 
 /// The size of the cache of what was read from the bucket, if the memory budget allows it.
 const MAX_CACHE_BYTES: usize = 128 << 20;
+/// The size of the log's buffer during an import, if the memory budget allows it.
+const MAX_IMPORT_BUFFER_BYTES: usize = 128 << 20;
 
 /// Connects to the etcd servers and the bucket that `settings` name.
 pub fn connect(settings: &Settings) -> Result<Cluster, Error> {
@@ -30,4 +32,10 @@ pub fn connect(settings: &Settings) -> Result<Cluster, Error> {
     let buffer_bytes =
         admitted.saturating_add(settings.storage.object_bytes).max(limits::max_entry_bytes(&limits));
     Ok(builder.buffer_bytes(buffer_bytes).max_entry_bytes(limits::max_entry_bytes(&limits)).connect()?)
+}
+
+/// Returns the etcd servers and the bucket that `settings` name, as the destination of an import.
+pub fn import_target(settings: &Settings) -> Result<ImportTarget, Error> {
+    let buffer_bytes = settings.budget_share(4).min(MAX_IMPORT_BUFFER_BYTES);
+    Ok(settings.storage.builder().map_err(Error::Config)?.import_target(buffer_bytes)?)
 }

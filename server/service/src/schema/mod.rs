@@ -5,6 +5,7 @@ mod decode;
 mod definition;
 mod error;
 mod history;
+pub(crate) mod import;
 mod json;
 mod key_value;
 mod shared;

@@ -11,6 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use folio_broker::ledger::storage::{Change, Expected, MAX_VALUE_BYTES, MetadataStore, StoreError};
 use folio_broker::ledger::{ask, wait};
 use serde::{Deserialize, Serialize};
@@ -193,6 +194,34 @@ impl SharedStore {
 
 fn put(key: String, value: &[u8]) -> Change {
     Change { key, expected: Expected::Any, value: Some(value.to_vec().into()) }
+}
+
+/// Returns the keys and values of a whole history, or `None` if a head cannot describe it. `id` must be unique.
+///
+/// Those of the first `versions` that are not among `entries` have no key, and so count as lost.
+pub(super) fn history_values(
+    topic: &str,
+    id: u64,
+    entries: &[Entry],
+    versions: u64,
+) -> Option<Vec<(String, Bytes)>> {
+    let chunks = vec![1; u16::try_from(versions).ok()?.into()];
+    let mut head = Head { format: FORMAT, id: format!("{id:016x}"), chunks, ..Head::default() };
+
+    let mut values = Vec::new();
+    for entry in entries {
+        let version = usize::try_from(entry.version).ok()?;
+        let bytes = entry.encode();
+        let chunks = bytes.chunks(MAX_VALUE_BYTES);
+
+        *head.chunks.get_mut(version)? = chunks.len().try_into().ok()?;
+        for (index, chunk) in chunks.enumerate() {
+            values.push((head.chunk_key(version, index), bytes.slice_ref(chunk)));
+        }
+    }
+
+    values.push((format!("{HEADS}{topic}"), serde_json::json!(head).to_string().into()));
+    Some(values)
 }
 
 /// Returns the full names of the topics that have stored schemas, and start with `prefix`.

@@ -13,7 +13,7 @@ use super::definition::{Definition, Type};
 /// The start of the name of each ledger. The topic's full name follows.
 pub(super) const PREFIX: &str = "folio://schema/";
 /// The property that counts the versions, so that the loss of the last entry is detected.
-const NEXT_VERSION: &str = "nextVersion";
+pub(super) const NEXT_VERSION: &str = "nextVersion";
 
 const FORMAT: u8 = 1;
 const SCHEMA: u8 = 0;
@@ -30,6 +30,13 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Adds this entry after the earlier `entries` of its ledger, which stay sorted by version.
+    pub(super) fn add_to(self, entries: &mut Vec<Self>) {
+        // A repair can bring back an entry whose append failed, and whose version was used again.
+        entries.truncate(entries.partition_point(|earlier| earlier.version < self.version));
+        entries.push(self);
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut bytes = vec![FORMAT, if self.definition.is_some() { SCHEMA } else { DELETION }];
         bytes.put_u64(self.version);
@@ -130,9 +137,7 @@ impl Store<'_> {
                     let entry = Entry::decode(&stored.payload).ok_or_else(|| {
                         self.damaged(format!("entry {} is malformed or has a newer format", stored.position))
                     })?;
-                    // A repair can bring back an entry whose append failed, and whose version was used again.
-                    entries.truncate(entries.partition_point(|earlier| earlier.version < entry.version));
-                    entries.push(entry);
+                    entry.add_to(&mut entries);
                 }
             }
             // Without the count, the number of a lost version could be given to another schema.

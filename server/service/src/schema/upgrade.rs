@@ -1,7 +1,7 @@
 //! Recognizes messages that were published before the store had a schema registry.
 //!
 //! They may have been written with a schema that was never registered, so their consumers cannot be checked.
-//! A cluster has none, because it has had a registry from the start.
+//! A cluster has had a registry from the start, so it has such messages only if they were imported.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use folio_broker::Topic;
 use folio_broker::ledger::{Position, ask, wait};
 
 use super::{Registry, Storage, now_ms};
-use crate::catalog::{Key, Kind};
+use crate::catalog::{Key, Kind, Record};
 use crate::refusal::Refusal;
 
 /// The field that holds when the registry saw its first producer, in milliseconds since the Unix epoch.
@@ -17,6 +17,13 @@ const SINCE: &str = "since";
 
 fn key() -> Key {
     Key::new(Kind::Server, "schemas")
+}
+
+/// Returns the record that an import stores if its source has none, and so has only messages from before the registry.
+pub(crate) fn default_record() -> (Key, Record) {
+    let mut record = Record::default();
+    record.set(SINCE, now_ms());
+    (key(), record)
 }
 
 impl Registry {
@@ -37,11 +44,9 @@ impl Registry {
 
     /// Returns `true` if `topic` retains a message from before the registry.
     pub(super) async fn has_older_messages(&self, topic: &Topic) -> Result<bool, Refusal> {
-        if matches!(self.storage, Storage::Shared(_)) {
-            return Ok(false);
-        }
         let end = match self.catalog.get(&key(), SINCE) {
             Some(since) => ask(|done| topic.position_at_time(since, done)).await?,
+            None if matches!(self.storage, Storage::Shared(_)) => return Ok(false),
             None => Position::LATEST,
         };
         Ok(topic.ledger().entries_between(Position::EARLIEST, end) > 0)

@@ -5,6 +5,7 @@
 mod compare;
 mod consume;
 mod credentials;
+mod import;
 mod output;
 mod owner;
 mod perf;
@@ -97,6 +98,8 @@ enum Command {
     ///
     /// Exits with code 1 if a named topic or managed ledger holds no rescued entries.
     Release(repair::Release),
+    /// Copy a stopped server's store, or a backup, into an empty cluster.
+    Import(import::Import),
     /// Print a script that completes the commands and options of `folio` in a shell.
     Completions {
         /// The shell. For bash, add `source <(folio completions bash)` to ~/.bashrc.
@@ -135,6 +138,7 @@ fn main() -> ExitCode {
         Command::Inspect { dir, json } => inspect_store(&dir, json, &mut good),
         Command::Release(command) => command.run(),
         Command::Repair(command) => command.run(&mut good),
+        Command::Import(command) => command.run(),
         Command::Completions { shell } => print_completions(shell),
     };
     match result {

@@ -59,14 +59,18 @@ pub(crate) fn check_local(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints warnings. A cluster's stores retry during an outage, and only their warnings say why nothing progresses.
+pub(crate) fn log_warnings() {
+    tracing_subscriber::fmt()
+        .with_writer(crate::output::log_writer)
+        .with_max_level(tracing::Level::WARN)
+        .init();
+}
+
 /// Returns the settings of the cluster that `store` names, or `None` if it is a directory.
 fn cluster_settings(store: &Path, sources: &Sources) -> Result<Option<ServerBuilder>, Failure> {
     if is_url(store) {
-        // The stores retry during an outage, and only their warnings say why nothing progresses.
-        tracing_subscriber::fmt()
-            .with_writer(crate::output::log_writer)
-            .with_max_level(tracing::Level::WARN)
-            .init();
+        log_warnings();
         return sources.apply(Server::builder(), store.to_str(), false).map(Some).map_err(Failure::begin);
     }
 
@@ -97,15 +101,17 @@ pub(crate) struct Repair {
 impl Repair {
     /// Repairs the store and prints the report. Sets `is_lossless` first, because printing can fail.
     pub(crate) fn run(&self, is_lossless: &mut bool) -> Result<(), Failure> {
+        let progress = progress_printer("repairing", self.quiet);
+
         match (cluster_settings(&self.dir, &self.sources)?, &self.into) {
             (None, Some(into)) => {
                 check_local(into)?;
-                let report = repair(&self.dir, into, self.progress_printer()).map_err(Failure::begin)?;
+                let report = repair(&self.dir, into, progress).map_err(Failure::begin)?;
                 *is_lossless = report.is_lossless();
                 print_for_directory(&report, into)
             }
             (Some(cluster), None) => {
-                let report = cluster.repair_cluster(self.progress_printer()).map_err(Failure::begin)?;
+                let report = cluster.repair_cluster(progress).map_err(Failure::begin)?;
                 *is_lossless = report.is_lossless();
                 print_for_cluster(&report)
             }
@@ -113,18 +119,18 @@ impl Repair {
             (Some(_), Some(_)) => Err(Failure::begin("a cluster is repaired in place; omit --into")),
         }
     }
+}
 
-    /// Returns a callback that prints the first percentage, 100%, and one increase per [`PROGRESS_INTERVAL`].
-    fn progress_printer(&self) -> impl FnMut(u64) {
-        let mut last_printed: Option<(Instant, u64)> = None;
+/// Returns a callback that prints the first percentage, 100%, and one increase per [`PROGRESS_INTERVAL`].
+pub(crate) fn progress_printer(activity: &'static str, is_quiet: bool) -> impl FnMut(u64) {
+    let mut last_printed: Option<(Instant, u64)> = None;
 
-        move |percent| {
-            let is_due = last_printed
-                .is_none_or(|(at, printed)| printed < percent && at.elapsed() >= PROGRESS_INTERVAL);
-            if !self.quiet && (is_due || percent == 100) {
-                tell(format_args!("repairing: {percent}%"));
-                last_printed = Some((Instant::now(), percent));
-            }
+    move |percent| {
+        let is_due =
+            last_printed.is_none_or(|(at, printed)| printed < percent && at.elapsed() >= PROGRESS_INTERVAL);
+        if !is_quiet && (is_due || percent == 100) {
+            tell(format_args!("{activity}: {percent}%"));
+            last_printed = Some((Instant::now(), percent));
         }
     }
 }

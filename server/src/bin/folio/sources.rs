@@ -1,4 +1,4 @@
-//! The options that supply a server's settings, which `folio serve`, `folio repair` and `folio release` share.
+//! The options that supply a server's settings, which `folio serve` shares with `repair`, `release` and `import`.
 
 use std::path::PathBuf;
 

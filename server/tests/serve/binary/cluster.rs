@@ -22,6 +22,8 @@ fn incomplete_and_conflicting_stores_are_refused_and_create_nothing() {
         ("release s3://bucket --all", "also needs `etcdEndpoints`"),
         ("repair s3://bucket --into new", "repaired in place"),
         ("repair . --into new --etcd http://127.0.0.1:1", "apply only to a cluster"),
+        ("import .", "a cluster needs `storageUrl`"),
+        ("import s3://bucket --etcd http://127.0.0.1:1", "name the cluster with --storage"),
         ("repair .", "pass --into"),
         ("repair . --into s3://bucket", "only on a local data directory"),
     ] {

@@ -52,7 +52,7 @@ pub(super) struct World {
     pub(super) step: u64,
     pub(super) next_sequence: u64,
     pub(super) settings: Vec<String>,
-    seed: u64,
+    pub(super) seed: u64,
     history: Vec<String>,
     /// Declared last, so that it is removed after the servers have been killed.
     directory: TempDir,

@@ -1,4 +1,4 @@
-//! Repairs and upgrades stores that have transactions.
+//! Repairs, upgrades and imports stores that have transactions.
 
 use std::fs;
 use std::path::Path;
@@ -7,6 +7,7 @@ use folio::{Server, ServerBuilder};
 
 use crate::client::Client;
 use crate::compatibility::unpack;
+use crate::import::{imported, join};
 
 /// The file of the archive that has the ID of its open transaction.
 const ID_FILE: &str = "open-transaction";
@@ -37,17 +38,16 @@ fn fill(path: &Path) -> u64 {
 }
 
 /// Checks what is delivered before and after the commit of `open`. `first` is what remains of the first message.
-fn verify(path: &Path, open: u64, first: &[&str]) {
-    let server = builder().open(path).unwrap();
-    let mut consumer = Client::consumer(&server, "orders", "billing");
+fn verify(server: &Server, open: u64, first: &[&str]) {
+    let mut consumer = Client::consumer(server, "orders", "billing");
     assert_eq!(consumer.last_message_id().entry, 2);
     let expected = [first, &["committed"]].concat();
     assert_eq!(consumer.texts(expected.len().try_into().unwrap()), expected.join(" "));
     consumer.end(open, true).unwrap();
     assert_eq!(consumer.texts(2), "open last");
-    crate::client::change(&server, "PUT", "persistent/public/default/orders/unload", "");
+    crate::client::change(server, "PUT", "persistent/public/default/orders/unload", "");
     let expected = [&expected[..], &["open", "last"]].concat();
-    let mut consumer = Client::consumer(&server, "orders", "billing");
+    let mut consumer = Client::consumer(server, "orders", "billing");
     assert_eq!(consumer.texts(expected.len().try_into().unwrap()), expected.join(" "));
 }
 
@@ -61,7 +61,7 @@ fn a_repair_keeps_transactions_although_an_earlier_entry_is_lost() {
     fs::write(segment, bytes).unwrap();
     let report = folio::repair(store.path(), copy.path(), drop).unwrap();
     assert_eq!((report.lost_entries.len(), &report.other_losses), (1, &Vec::new()));
-    verify(copy.path(), open, &[]);
+    verify(&builder().open(copy.path()).unwrap(), open, &[]);
 }
 
 #[test]
@@ -74,10 +74,11 @@ fn a_repair_reports_that_the_state_of_transactions_is_lost() {
 }
 
 #[test]
-fn the_transactions_of_the_first_format_open_whole() {
+fn the_transactions_of_the_first_format_open_and_are_imported_whole() {
     let archive = unpack("transaction-format-1");
     let open = fs::read_to_string(archive.path().join(ID_FILE)).unwrap().parse().unwrap();
-    verify(&archive.path().join("data"), open, &["first"]);
+    verify(&join(builder(), &imported(archive.path())), open, &["first"]);
+    verify(&builder().open(archive.path().join("data")).unwrap(), open, &["first"]);
 }
 
 #[test]

@@ -96,8 +96,8 @@ class Cluster:
     def __init__(self, servers: Servers, prefix: str, hosts: Sequence[Host], settings: tuple[str, ...]) -> None:
         self.servers = servers
         self.prefix = prefix
-        self._store = [f"s3://{servers.bucket}/{prefix}", "--etcd", servers.etcd, f"--set=etcdPrefix=/{prefix}/"]
-        arguments = ["--storage", *self._store, "--log", "info", *(f"--set={setting}" for setting in settings)]
+        self.store = [f"s3://{servers.bucket}/{prefix}", "--etcd", servers.etcd, f"--set=etcdPrefix=/{prefix}/"]
+        arguments = ["--storage", *self.store, "--log", "info", *(f"--set={setting}" for setting in settings)]
         ports = free_ports()
         self.brokers = [
             Broker(f"{prefix}-{index}", arguments, ports, servers.directory, host) for index, host in enumerate(hosts)
@@ -112,7 +112,7 @@ class Cluster:
 
     def run_tool(self, command: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Runs `folio repair` or `folio release` on the cluster."""
-        line = [os.environ["FOLIO_BIN"], command, *self._store, *arguments]
+        line = [os.environ["FOLIO_BIN"], command, *self.store, *arguments]
         return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
 
     def copies(self) -> set[str]:

@@ -1,5 +1,6 @@
 //! Reads and rewrites the values of a cluster's catalogue, which may be too damaged to load.
 
+use bytes::Bytes;
 use folio_broker::ledger::storage::{Change, Expected, MetadataStore, StoreError};
 use folio_broker::ledger::{ask, wait};
 use serde_json::Value;
@@ -58,14 +59,19 @@ impl RawCatalog {
         if self.needs_new_head {
             // Only running brokers need the list of changes, so nothing is lost.
             tracing::warn!(key = HEAD, "replacing the damaged or missing head of the catalogue");
-            let head = Head { format: FORMAT, sequence: 1, ..Head::default() };
-            overwrite(HEAD.to_owned(), Some(serde_json::json!(head).to_string().into()))?;
+            overwrite(HEAD.to_owned(), Some(new_head()))?;
         }
         Ok(())
     }
 }
 
-fn is_head_intact(stored: &[u8]) -> Result<bool, StoreError> {
+/// Returns a head on which a cluster with any records can start.
+pub(in crate::catalog) fn new_head() -> Bytes {
+    let head = Head { format: FORMAT, sequence: 1, ..Head::default() };
+    serde_json::json!(head).to_string().into()
+}
+
+pub(in crate::catalog) fn is_head_intact(stored: &[u8]) -> Result<bool, StoreError> {
     // A later format may have other fields, so the number is read on its own.
     let fields: Value = serde_json::from_slice(stored).unwrap_or_default();
     if let Some(format) = fields["format"].as_u64().filter(|format| *format > u64::from(FORMAT)) {
