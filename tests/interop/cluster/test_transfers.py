@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from support.cluster.brokers import Broker, free_ports, request, run_cluster
+from support.cluster.java import start_java
 from support.cluster.network import Host
-from support.cluster.servers import ROOT, Servers
+from support.cluster.servers import Servers
 from support.cluster.waiting import wait_for
 
 KILLS = int(os.environ.get("FOLIO_KILLS", "50"))
@@ -52,29 +53,17 @@ class Transfers:
         return summary
 
 
-@pytest.fixture(scope="module")
-def class_path(tmp_path_factory: pytest.TempPathFactory) -> str:
-    file = tmp_path_factory.mktemp("java") / "class-path"
-    command = ["mvn", "-B", "-q", "dependency:build-classpath", f"-Dmdep.outputFile={file}"]
-    subprocess.run(command, cwd=ROOT / "tests/interop/java", check=True)
-    return file.read_text()
-
-
 def backlog(broker: Broker, topic: str) -> int | None:
     status, body = request("GET", f"{broker.http_url}/admin/v2/persistent/public/default/{topic}/stats")
     return int(json.loads(body)["subscriptions"]["workers"]["msgBacklog"]) if status == 200 else None
 
 
 @contextmanager
-def run_transfers(class_path: str, brokers: Sequence[Broker], log: Path) -> Iterator[Transfers]:
+def run_transfers(brokers: Sequence[Broker], log: Path) -> Iterator[Transfers]:
     """Runs the program for the duration of a `with` block, and then checks the result."""
-    command = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", class_path]
-    command += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in ("java.util.zip", "sun.net")]
-    command += [f"-Dorg.slf4j.simpleLogger.{option}" for option in (f"logFile={log}", "showDateTime=true")]
-    command += [str(ROOT / "tests/interop/java/src/test/java/folio/interop/Transfers.java")]
-    command += ["pulsar://" + ",".join(broker.address for broker in brokers)]
-    began = time.monotonic()
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    url = "pulsar://" + ",".join(broker.address for broker in brokers)
+    with start_java("Transfers", log, url) as process:
+        began = time.monotonic()
         try:
             transfers = Transfers(process)
             transfers.wait_for_commits()
@@ -90,13 +79,13 @@ def announce(number: int, victim: Broker, transfers: Transfers) -> None:
     print(f"{time.strftime('%H:%M:%S', time.gmtime())} kill {number}: {victim.name}, {transfers.commits()} commits")
 
 
-def test_single_server(servers: Servers, class_path: str, pytestconfig: pytest.Config) -> None:
+def test_single_server(servers: Servers, pytestconfig: pytest.Config) -> None:
     rng = random.Random(pytestconfig.getoption("seed"))
     arguments = ["--data", str(servers.directory / "single"), "--log", "info", f"--set={DEDUPLICATION}"]
     server = Broker("single", arguments, free_ports(), servers.directory, Host())
     try:
         server.start()
-        with run_transfers(class_path, [server], servers.directory / "single-client.log") as transfers:
+        with run_transfers([server], servers.directory / "single-client.log") as transfers:
             for number in range(1, KILLS + 1):
                 time.sleep(rng.uniform(0, 0.5))
                 announce(number, server, transfers)
@@ -113,11 +102,11 @@ def test_single_server(servers: Servers, class_path: str, pytestconfig: pytest.C
     assert "panicked" not in server.log_text()
 
 
-def test_cluster(servers: Servers, class_path: str, pytestconfig: pytest.Config) -> None:
+def test_cluster(servers: Servers, pytestconfig: pytest.Config) -> None:
     rng = random.Random(pytestconfig.getoption("seed"))
     with (
         run_cluster(servers, "transfers", 3, DEDUPLICATION) as cluster,
-        run_transfers(class_path, cluster.brokers, servers.directory / "transfers-client.log") as transfers,
+        run_transfers(cluster.brokers, servers.directory / "transfers-client.log") as transfers,
     ):
         for number in range(1, KILLS + 1):
             victim = cluster.owner(*TOPICS[number % len(TOPICS)])
@@ -134,12 +123,12 @@ def test_cluster(servers: Servers, class_path: str, pytestconfig: pytest.Config)
             transfers.wait_for_commits()
 
 
-def test_rolling_upgrade(servers: Servers, class_path: str) -> None:
+def test_rolling_upgrade(servers: Servers) -> None:
     """Replaces each broker of the last release, then one of them back, and then that one again."""
     old, new = os.environ["FOLIO_OLD_BIN"], os.environ["FOLIO_BIN"]
     with (
         run_cluster(servers, "transfers-upgrade", 3, DEDUPLICATION, binary=old) as cluster,
-        run_transfers(class_path, cluster.brokers, servers.directory / "upgrade-client.log") as transfers,
+        run_transfers(cluster.brokers, servers.directory / "upgrade-client.log") as transfers,
     ):
         for number, (index, binary) in enumerate([(0, new), (1, new), (2, new), (0, old), (0, new)], start=1):
             victim = cluster.brokers[index]
