@@ -55,6 +55,7 @@ use overlay::OverlayBackend;
 use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 use snapshot::Snapshot;
 
+use super::backup::Lease;
 use super::done::Done;
 use super::error::{Damage, StoreError};
 use super::file::{OpenError, peek_store_id};
@@ -112,6 +113,8 @@ struct Shared {
     opener: Opener,
     /// The snapshot of a backup. It is locked, and dropped, before `database`.
     snapshot: Mutex<Option<Snapshot>>,
+    /// The lease of the latest backup, which outlasts `snapshot`.
+    backup_lease: Mutex<Option<Arc<Lease>>>,
     database: Mutex<DatabaseSlot>,
     file_name: String,
     inbox: Inbox<CommitRequest>,
@@ -234,6 +237,7 @@ impl RedbMetadata {
         let shared = Arc::new(Shared {
             opener,
             snapshot: Mutex::new(None),
+            backup_lease: Mutex::new(None),
             database,
             file_name,
             inbox: Inbox::new(limits),

@@ -56,10 +56,12 @@ impl Backup<'_, '_> {
             return Err(self.destination.refuse(reason));
         }
         self.inventory.0.insert(STORE_ID.to_owned(), contents.store_id);
-        self.remove_outdated_files(&contents)?;
 
         // The metadata goes first, because the store holds old values in memory until then.
         self.copy_metadata(&contents)?;
+        self.session.request(&Request::ReleaseMetadata, |_| Some(()))?;
+
+        self.remove_outdated_files(&contents)?;
         self.copy_log(&contents.files)?;
         self.session.release();
 

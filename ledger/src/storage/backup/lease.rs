@@ -17,8 +17,12 @@ pub(crate) enum LeaseEnd {
     Expired,
     #[error("the store ended the backup, because its disk is full and it needs the space of the snapshot")]
     DiskFull,
-    #[error("the store ended the backup, because it could not write or read its metadata")]
+    #[error("the store ended the backup, because it could not write or read its metadata, as on a full disk")]
     MetadataFailed,
+    #[error(
+        "the store ended the backup, because too much metadata changed meanwhile; repeat it under less load"
+    )]
+    TooManyChanges,
 }
 
 /// The right to read a snapshot.

@@ -1,7 +1,7 @@
 //! The requests of a backup, and their responses.
 //!
 //! A message consists of [`VERSION`], its fields as [varints and strings](crate::encoding), and a [`digest`]. Every
-//! request can be repeated.
+//! request can be repeated until the next one is sent.
 
 use std::fs::Metadata;
 use std::time::UNIX_EPOCH;
@@ -79,7 +79,9 @@ pub(super) enum Request {
     Start { destination: u64 },
     /// Returns the [`Values`] that follow the key `after`. `known` has the digests of those in the destination.
     Values { after: String, known: Vec<u64> },
-    /// Returns a chunk of the file with this index, or nothing if its digest is `known`. No `Values` may follow.
+    /// Ends the snapshot of the metadata. No `Values` may follow.
+    ReleaseMetadata,
+    /// Returns a chunk of the file with this index, or nothing if its digest is `known`.
     Chunk { file: usize, offset: u64, known: u64 },
     /// Ends the snapshot.
     Release,
@@ -106,6 +108,7 @@ impl Request {
                 }
             }
             Self::Release => out.push(4),
+            Self::ReleaseMetadata => out.push(5),
         }
     }
 
@@ -122,6 +125,7 @@ impl Request {
                 known: read_varint(input)?,
             },
             4 => Self::Release,
+            5 => Self::ReleaseMetadata,
             _ => return None,
         };
         Some((snapshot, request))

@@ -56,8 +56,11 @@ impl BackupSource {
         match request {
             Request::Start { destination } => state.start(destination),
             Request::Values { after, known } => state.read(snapshot, |_| state.read_values(&after, &known)),
-            Request::Chunk { file, offset, known } => state.read(snapshot, |contents| {
+            Request::ReleaseMetadata => state.read(snapshot, |_| {
                 state.metadata.release();
+                Ok(seal(|_| ()))
+            }),
+            Request::Chunk { file, offset, known } => state.read(snapshot, |contents| {
                 let file =
                     contents.files.get(file).ok_or(StoreError::Invalid("the snapshot has no such file"))?;
                 state
@@ -104,13 +107,11 @@ impl State {
 
     fn take_snapshot(&self, lease: &Arc<Lease>) -> Result<Contents, StoreError> {
         let (sender, receiver) = mpsc::channel();
-        let metadata = self.metadata.clone();
-        let metadata_lease = Arc::clone(lease);
+        let metadata = self.metadata.prepare(Arc::clone(lease))?;
 
         // The log cannot change while its callback runs, so the two snapshots are of the same moment.
         let on_pinned = move |log: Result<PinnedLog, StoreError>| {
-            let both = log.and_then(|log| Ok((log, metadata.begin(metadata_lease)?)));
-            drop(metadata);
+            let both = log.and_then(|log| Ok((log, metadata.begin()?)));
             drop(sender.send(both));
         };
         self.log.pin(Arc::clone(lease), Done::new(on_pinned));

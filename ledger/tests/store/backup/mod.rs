@@ -60,7 +60,7 @@ fn files_that_are_freed_during_a_backup_are_still_copied() {
 
 #[test]
 fn metadata_commits_during_a_backup_are_left_out() {
-    // The large values exceed the memory that a snapshot has for originals.
+    // The originals of the large values end pages early.
     for (keys, bytes) in [(5_000, 8), (600, 60_000)] {
         let (_root, mut store, backup) = set_up();
         store.set((0..keys).step_by(2), Some(&vec![1; bytes]));
@@ -99,7 +99,7 @@ fn a_repetition_copies_only_the_changes() {
     assert_eq!(first.copied_bytes, first.total_bytes);
 
     // Two pages of metadata and the active segment are compared, and no other file is read.
-    assert_eq!(store.back_up_until(&backup, STARTED + 4).unwrap().copied_bytes, 0);
+    assert_eq!(store.back_up_until(&backup, STARTED + 5).unwrap().copied_bytes, 0);
 
     store.set((0..2_500).step_by(500), Some(&[2; 100]));
     assert!((500..1_000).contains(&store.back_up(&backup).unwrap().copied_bytes));
@@ -137,7 +137,7 @@ fn an_interrupted_backup_leaves_the_earlier_one_and_is_continued() {
 
     // Each attempt gets the metadata and one file, so they end only if they build on each other.
     let mut attempts = 0;
-    while store.back_up_until(&backup, STARTED + 2).is_err() {
+    while store.back_up_until(&backup, STARTED + 3).is_err() {
         assert_restores(&backup, &earlier);
         attempts += 1;
         assert!(attempts < 30);
