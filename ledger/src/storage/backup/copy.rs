@@ -16,6 +16,9 @@ use crate::storage::inspect::METADATA_FILE;
 use crate::storage::layer::{Directory, Mode, RealDirectory, RealFile, StoreFile};
 use crate::storage::redb::{EarlierCopy, MetadataCopy};
 
+/// The space that a backup leaves free on its disk, in segments of the store.
+const MARGIN_SEGMENTS: u64 = 4;
+
 /// Backs up the store that `exchange` reaches to `directory`. Calls `progress` after each small step.
 ///
 /// # Errors
@@ -56,6 +59,12 @@ impl Backup<'_, '_> {
             return Err(self.destination.refuse(reason));
         }
         self.inventory.0.insert(STORE_ID.to_owned(), contents.store_id);
+
+        let segments = contents.files.iter().filter(|file| has_records(&file.name));
+        self.destination.margin_bytes = MARGIN_SEGMENTS * segments.map(|file| file.size).max().unwrap_or(0);
+        if self.destination.check_space(0).is_err() {
+            self.remove_outdated_files(&contents)?;
+        }
 
         // The metadata goes first, because the store holds old values in memory until then.
         self.copy_metadata(&contents)?;
@@ -129,8 +138,10 @@ impl Backup<'_, '_> {
 
             let unchanged = response.unchanged.iter().map(|&index| local[index].clone());
             let values: BTreeMap<_, _> = unchanged.chain(response.changed).collect();
+            let bytes: u64 = values.iter().map(|(key, stored)| size(key, stored)).sum();
+            self.destination.check_space(bytes)?;
             copy.insert(&values).map_err(io_error)?;
-            self.report.total_bytes += values.iter().map(|(key, stored)| size(key, stored)).sum::<u64>();
+            self.report.total_bytes += bytes;
 
             count += values.len() as u64;
             (self.progress)(Progress::Metadata { values: count });
@@ -159,11 +170,10 @@ impl Backup<'_, '_> {
             self.session.pace()?;
         }
 
-        let total_bytes = missing.iter().map(|(_, file)| file.used_bytes).sum();
-        self.destination.check_space(total_bytes)?;
-
-        let mut done_bytes = 0;
+        let total_bytes: u64 = missing.iter().map(|(_, file)| file.used_bytes).sum();
+        let mut done_bytes = 0_u64;
         for (index, file) in missing {
+            self.destination.check_space(total_bytes - done_bytes)?;
             self.copy_file(index, file, |bytes| Progress::Log {
                 done_bytes: done_bytes + bytes,
                 total_bytes,

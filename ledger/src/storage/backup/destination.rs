@@ -74,6 +74,8 @@ pub(super) struct Destination {
     pub(super) data: PathBuf,
     /// The backup that is being made.
     pub(super) staging: PathBuf,
+    /// The space to leave free, because the store may be writing to the same disk.
+    pub(super) margin_bytes: u64,
     root_lock: Option<RealLock>,
     /// Keeps a server from starting on `data`, whose files are linked into `staging`.
     data_lock: Option<RealLock>,
@@ -88,6 +90,7 @@ impl Destination {
             data: root.join("data"),
             staging: root.join("staging"),
             root,
+            margin_bytes: 0,
             root_lock: None,
             data_lock: None,
         };
@@ -160,13 +163,15 @@ impl Destination {
         }
     }
 
-    /// Fails if the disk has no space for `bytes` more. Filling it could stop a store on the same disk.
+    /// Fails if writing `bytes` more would leave less than the margin free.
     pub(super) fn check_space(&self, bytes: u64) -> Result<(), BackupError> {
+        let needed = bytes.saturating_add(self.margin_bytes);
         match platform::available_bytes(&self.staging) {
-            Some(available) if available < bytes => Err(self.refuse(format!(
-                "its disk has {} MiB of free space, but the backup needs {} MiB",
+            Some(available) if available < needed => Err(self.refuse(format!(
+                "its disk has {} MiB of free space, but the backup needs {} MiB, including a margin; the \
+                 unfinished copy in `staging` may be deleted",
                 available >> 20,
-                bytes.div_ceil(1 << 20)
+                needed.div_ceil(1 << 20)
             ))),
             _ => Ok(()),
         }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use folio_ledger::storage::backup::back_up;
+use folio_ledger::storage::backup::{Progress, back_up};
 use folio_ledger::storage::{LogStorage, METADATA_FILE};
 use folio_ledger::{BackupError, BackupReport};
 use folio_sync::time::Instant;
@@ -340,6 +340,17 @@ fn real_full_disk_fails_the_backup_but_not_the_store() {
     filler.set_len(filler.metadata().unwrap().len() - (3 << 20)).unwrap();
     assert_fails(outside.back_up(&backup_inside), "but the backup needs");
     assert_restores(&backup_inside, &earlier);
+
+    // Another writer takes the space after the copy of the log has begun.
+    filler.set_len(0).unwrap();
+    let mut take_space = |progress: Progress| {
+        if matches!(progress, Progress::Log { .. }) && filler.metadata().unwrap().len() == 0 {
+            let length = fill_volume().metadata().unwrap().len();
+            filler.set_len(length - (2 << 20)).unwrap();
+        }
+    };
+    let result = back_up(&backup_inside, &mut |request| outside.answer(request), &mut take_space);
+    assert_fails(result, "but the backup needs");
 
     filler.set_len(0).unwrap();
     outside.back_up(&backup_inside).unwrap();
