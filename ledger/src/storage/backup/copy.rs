@@ -161,7 +161,9 @@ impl Backup<'_, '_> {
 
         let mut missing = Vec::new();
         for (index, file) in files.iter().enumerate() {
-            if interrupted.has_copy(&staging, file) || self.try_link(file) {
+            // A staged link may belong to a backup that has been moved away, and on which a server now runs.
+            let is_staged = interrupted.has_copy(&staging, file) && has_one_link(&staging.join(&file.name));
+            if is_staged || self.try_link(file) {
                 self.inventory.add(&staging, file).map_err(io_error)?;
             } else {
                 missing.push((index, file));
@@ -311,6 +313,19 @@ impl Backup<'_, '_> {
 
 fn open(directory: &Path, name: &str) -> io::Result<RealFile> {
     RealDirectory::new(directory).open(name, Mode::Read).inspect(RealFile::advise_single_pass)
+}
+
+/// Returns `true` if `path` is known to be the only name of a regular file.
+#[cfg(unix)]
+fn has_one_link(path: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+
+    path.symlink_metadata().is_ok_and(|found| found.is_file() && found.nlink() == 1)
+}
+
+#[cfg(not(unix))]
+fn has_one_link(_path: &Path) -> bool {
+    false
 }
 
 fn verification_error(path: &Path, error: OpenError) -> BackupError {

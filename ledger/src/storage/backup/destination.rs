@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
 
 use super::BackupError;
+use super::inventory::INVENTORY_FILE;
 use super::protocol::{digest, file_stamp};
 use crate::storage::file::{LOCK_FILE, is_ignored_file};
 use crate::storage::inspect::METADATA_FILE;
@@ -95,10 +96,11 @@ impl Destination {
             data_lock: None,
         };
         destination.check_location()?;
+        destination.check_links()?;
 
         create_private_directory(&destination.root).map_err(io_error)?;
         destination.root_lock =
-            destination.lock(&destination.root, Hold::Alone, "another backup is writing to it")?;
+            destination.lock(&destination.root, Hold::Alone, "another backup or an import is using it")?;
         destination.check_or_write_marker()?;
 
         destination.finish_renames().map_err(io_error)?;
@@ -132,6 +134,20 @@ impl Destination {
             Some(name) if !self.root.join(MARKER_FILE).exists() => Err(self
                 .refuse(format!("it is not a backup, and contains {name:?}; use a new or empty directory"))),
             _ => Ok(()),
+        }
+    }
+
+    /// Fails if a symbolic link would make the backup write or delete files outside its directory.
+    fn check_links(&self) -> Result<(), BackupError> {
+        // All other files are unlinked before they are written.
+        let mut paths = vec![self.root.join(MARKER_FILE), self.root.join(LOCK_FILE)];
+        for directory in [&self.data, &self.staging, &self.root.join(PREVIOUS)] {
+            paths.extend([directory.clone(), directory.join(LOCK_FILE), directory.join(INVENTORY_FILE)]);
+        }
+
+        match paths.iter().find(|path| path.is_symlink()) {
+            Some(link) => Err(self.refuse(format!("{} is a symbolic link; remove it", link.display()))),
+            None => Ok(()),
         }
     }
 

@@ -126,6 +126,7 @@ fn a_restored_store_that_has_diverged_replaces_the_backup() {
 }
 
 #[test]
+#[cfg(unix)]
 fn an_interrupted_backup_leaves_the_earlier_one_and_is_continued() {
     let (_root, mut store, backup) = set_up();
     store.back_up(&backup).unwrap();
@@ -145,6 +146,23 @@ fn an_interrupted_backup_leaves_the_earlier_one_and_is_continued() {
     assert!(attempts >= 4);
     assert_restores(&backup, &store.contents());
     assert!(!backup.join("staging").exists());
+}
+
+#[test]
+fn a_backup_shares_no_file_with_one_that_was_moved_away() {
+    let (root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+    store.back_up_until(&backup, STARTED + 2).unwrap_err();
+    assert!(count_files(&backup.join("staging")) > 5);
+
+    let moved = root.path().join("moved");
+    fs::rename(backup.join("data"), &moved).unwrap();
+    store.back_up(&backup).unwrap();
+
+    for file in fs::read_dir(&moved).unwrap() {
+        fs::write(file.unwrap().path(), "overwritten in place").unwrap();
+    }
+    assert_restores(&backup, &store.contents());
 }
 
 #[test]
@@ -281,10 +299,33 @@ fn unsuitable_directories_are_refused() {
     assert!(!root.path().join("store/new").exists());
 
     store
-        .back_up_while(&backup, |store| assert_fails(store.back_up(&backup), "another backup is writing"))
+        .back_up_while(&backup, |store| assert_fails(store.back_up(&backup), "another backup or an import"))
         .unwrap();
     assert_fails(Store::open(&root.path().join("other")).back_up(&backup), "another store");
     assert_restores(&backup, &store.contents());
+}
+
+#[test]
+#[cfg(unix)]
+fn symbolic_links_in_the_directory_are_refused() {
+    let (root, mut store, backup) = set_up();
+    store.back_up_until(&backup, 1).unwrap_err();
+    fs::remove_dir_all(backup.join("staging")).unwrap();
+
+    let target = root.path().join("target");
+    fs::create_dir(&target).unwrap();
+    fs::write(target.join("file"), "unrelated").unwrap();
+
+    for name in ["data", "staging", "previous", "LOCK", "staging/.inventory"] {
+        let link = backup.join(name);
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        drop(fs::remove_file(&link));
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+
+        assert_fails(store.back_up(&backup), &format!("{name} is a symbolic link"));
+        fs::remove_file(&link).unwrap();
+    }
+    assert_eq!(fs::read_to_string(target.join("file")).unwrap(), "unrelated");
 }
 
 #[test]
