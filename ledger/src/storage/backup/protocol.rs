@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use twox_hash::XxHash64;
 
 use crate::encoding::{put_string, put_varint, read_string, read_varint};
-use crate::storage::file::is_log_file;
+use crate::storage::file::{has_records, is_log_file};
 
 const VERSION: u8 = 1;
 
@@ -158,13 +158,17 @@ impl SourceFile {
     }
 
     fn decode(input: &mut &[u8]) -> Option<Self> {
-        Some(Self {
+        let file = Self {
             // Any other name could lead out of the backup's directory.
             name: read_string(input).filter(|name| is_log_file(name))?,
             size: read_varint(input)?,
             used_bytes: read_varint(input)?,
             stamp: read_varint(input)?,
-        })
+        };
+
+        // A segment has 32-bit offsets, and is verified in memory.
+        let max_size = if has_records(&file.name) { u64::from(u32::MAX) } else { u64::MAX };
+        (file.used_bytes..=max_size).contains(&file.size).then_some(file)
     }
 }
 
@@ -229,5 +233,21 @@ impl Values {
             })?,
             resume_after: Some(read_string(input)?).filter(|key| !key.is_empty()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Contents, SourceFile};
+
+    #[test]
+    fn impossible_sizes_of_a_segment_are_rejected() {
+        for (size, used_bytes, is_valid) in [(100, 100, true), (100, 101, false), (1 << 32, 100, false)] {
+            let files = vec![SourceFile { name: "segment-00000000".to_owned(), size, used_bytes, stamp: 1 }];
+            let mut encoded = Vec::new();
+            Contents { snapshot: 1, store_id: 1, metadata_fields: Vec::new(), files }.encode(&mut encoded);
+
+            assert_eq!(Contents::decode(&encoded).is_some(), is_valid, "{used_bytes} of {size}");
+        }
     }
 }
