@@ -10,6 +10,7 @@ impl LedgerFactory {
     ///
     /// `directory/data` then has the store as a crash at the start of this call would have left it, with every
     /// completed append and every [flushed](crate::ManagedCursor::flush) acknowledgement. To restore it, open a copy.
+    /// Each backup sets its own metadata key `restored` to a new random `u64` in decimal text, so a restore shows.
     ///
     /// The directory must be new, empty, or a backup of this store, in which case only the changes are copied. Do not
     /// call this from a callback, whose thread the backup may need.

@@ -149,6 +149,8 @@ impl Backup<'_, '_> {
             resume_after = response.resume_after;
         }
 
+        copy.mark_restored().map_err(io_error)?;
+
         // Closing the database writes to its file, and reports no error.
         drop(copy);
         file.sync_all().map_err(io_error)

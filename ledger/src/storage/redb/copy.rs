@@ -6,14 +6,17 @@ use std::io;
 use std::path::Path;
 
 use redb::backends::FileBackend;
-use redb::{Builder, ReadableDatabase};
+use redb::{Builder, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
-use super::format::{STORE_TABLE, VALUES_TABLE, begin_write, file_damage};
+use super::format::{
+    DIGEST_SUM_KEY, LAST_VERSION_KEY, RESTORED_KEY, STORE_TABLE, VALUES_TABLE, begin_write, encode_value,
+    file_damage, key_digest,
+};
 use super::overlay::OverlayBackend;
 use super::snapshot::Page;
 use super::{RedbMetadata, open_database_with};
-use crate::storage::file::OpenError;
+use crate::storage::file::{OpenError, random_id};
 use crate::storage::inspect::METADATA_FILE;
 
 /// Both files are accessed in key order, so a small cache is enough.
@@ -71,6 +74,27 @@ impl MetadataCopy {
             Ok(write.commit()?)
         });
         inserted.map_err(into_io_error)
+    }
+
+    /// Sets [`RESTORED_KEY`] to a new random number, as a commit would. Call this after the last `insert`.
+    pub(crate) fn mark_restored(&self) -> io::Result<()> {
+        let marked = catch_redb_panic(|| {
+            let write = begin_write(&self.0)?;
+            {
+                let mut values = write.open_table(VALUES_TABLE)?;
+                let mut store = write.open_table(STORE_TABLE)?;
+                let version: u64 = store.get(LAST_VERSION_KEY)?.map_or(0, |last| last.value()) + 1;
+                let digest_sum: u64 = store.get(DIGEST_SUM_KEY)?.map_or(0, |sum| sum.value());
+
+                let encoded = encode_value(RESTORED_KEY, version, random_id().to_string().as_bytes());
+                if values.insert(RESTORED_KEY, encoded.as_slice())?.is_none() {
+                    store.insert(DIGEST_SUM_KEY, digest_sum.wrapping_add(key_digest(RESTORED_KEY)))?;
+                }
+                store.insert(LAST_VERSION_KEY, version)?;
+            }
+            Ok(write.commit()?)
+        });
+        marked.map_err(into_io_error)
     }
 
     /// Checks each value of a closed copy, and that its keys match the source's digest of them.

@@ -16,6 +16,8 @@ pub(super) const LAST_VERSION_KEY: &str = "version";
 /// The key of the wrapping sum of every [`key_digest`]. Format 1 does not have it.
 pub(super) const DIGEST_SUM_KEY: &str = "keys";
 pub(super) const FORMAT_KEY: &str = "format";
+/// The key in [`VALUES_TABLE`] by which an application can tell that its store was restored, and from which backup.
+pub(super) const RESTORED_KEY: &str = "restored";
 /// The newest version of Folio's metadata format, which is independent of redb's file format.
 ///
 /// A file has it only once a caller has [asked for it](crate::storage::Change::raise_format).

@@ -15,7 +15,7 @@ use folio_sync::Arc;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
-use super::format::{STORE_TABLE, VALUES_TABLE};
+use super::format::{RESTORED_KEY, STORE_TABLE, VALUES_TABLE};
 use super::{CommitRequest, RedbMetadata, Shared};
 use crate::storage::backup::{Lease, LeaseEnd};
 use crate::storage::error::StoreError;
@@ -46,15 +46,21 @@ impl Page {
     pub(super) fn read(table: &ValuesTable, after: &str) -> Result<Self, RedbError> {
         let mut page = Self::default();
         let mut bytes = 0;
+        let mut count = 0;
         for pair in table.range(after..)? {
             let (key, stored) = pair?;
             if key.value() == after {
                 continue;
             }
 
-            bytes += key.value().len() + stored.value().len();
+            // A store and its backup differ in this key, but their pages must end alike to be compared.
+            if key.value() != RESTORED_KEY {
+                bytes += key.value().len() + stored.value().len();
+                count += 1;
+            }
+
             page.values.insert(key.value().to_owned(), stored.value().to_vec());
-            if bytes >= MAX_PAGE_BYTES || page.values.len() >= MAX_PAGE_VALUES {
+            if bytes >= MAX_PAGE_BYTES || count >= MAX_PAGE_VALUES {
                 page.resume_after = Some(key.value().to_owned());
                 break;
             }

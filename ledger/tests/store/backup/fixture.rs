@@ -22,6 +22,8 @@ pub(super) const STARTED: usize = 2;
 pub(super) struct Contents {
     ledgers: BTreeMap<i64, Vec<Bytes>>,
     values: BTreeMap<String, Versioned>,
+    /// The value that a backup adds, which is not among `values`.
+    pub(super) restored: Option<Versioned>,
 }
 
 pub(super) struct Store {
@@ -66,8 +68,9 @@ impl Store {
 
     pub(super) fn set(&self, keys: impl Iterator<Item = u32>, value: Option<&[u8]>) {
         let value = value.map(Bytes::copy_from_slice);
+        // These keys follow `restored`, so a backup has one more value in its first page than the store.
         let change =
-            |key| Change { key: format!("key/{key:06}"), expected: Expected::Any, value: value.clone() };
+            |key| Change { key: format!("set/{key:06}"), expected: Expected::Any, value: value.clone() };
         wait(ask(|done| self.metadata.commit(keys.map(change).collect(), done))).unwrap();
     }
 
@@ -82,6 +85,7 @@ impl Store {
             let value = wait(ask(|done| self.metadata.get(&key, done))).unwrap().unwrap();
             contents.values.insert(key, value);
         }
+        contents.restored = contents.values.remove("restored");
         contents
     }
 

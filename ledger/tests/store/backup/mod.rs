@@ -2,13 +2,14 @@
 
 mod fixture;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use folio_ledger::storage::backup::{Progress, back_up};
-use folio_ledger::storage::{LogStorage, METADATA_FILE};
-use folio_ledger::{BackupError, BackupReport};
+use folio_ledger::storage::{LogStorage, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions};
+use folio_ledger::{BackupError, BackupReport, LedgerFactory, ask, repair, wait};
 use folio_sync::time::Instant;
 use tempfile::TempDir;
 
@@ -107,6 +108,42 @@ fn a_repetition_copies_only_the_changes() {
     store.fill(19..20, 2);
     assert!(store.back_up(&backup).unwrap().copied_bytes <= SEGMENT_BYTES.into());
     assert_restores(&backup, &store.contents());
+}
+
+#[test]
+fn each_backup_has_a_new_number_under_the_key_restored() {
+    let (root, mut store, backup) = set_up();
+    let back_up_and_restore = |source: &mut Store, name: &str| {
+        source.back_up(&backup).unwrap();
+        restore(&backup, &root.path().join(name))
+    };
+    let mut first = back_up_and_restore(&mut store, "first");
+    let second = back_up_and_restore(&mut store, "second");
+    let of_first = back_up_and_restore(&mut first, "of-first");
+    assert!(store.contents().restored.is_none());
+
+    let values = [first, second, of_first].map(|copy| copy.contents().restored.unwrap());
+    assert_eq!(values.each_ref().map(|stored| stored.version), [11, 11, 12]);
+
+    let numbers = values.map(|stored| str::from_utf8(&stored.value).unwrap().parse::<u64>().unwrap());
+    assert_eq!(BTreeSet::from(numbers).len(), 3);
+}
+
+#[test]
+fn a_repair_preserves_the_key_restored() {
+    let root = tempfile::tempdir().unwrap();
+    let path = |name: &str| root.path().join(name);
+    let factory = LedgerFactory::builder().open(path("store")).unwrap();
+    drop(wait(factory.ledger("orders")).unwrap());
+    factory.backup(path("backup")).unwrap();
+    wait(factory.close()).unwrap();
+
+    repair(path("backup/data"), path("repaired"), drop).unwrap();
+    let read = |name: &str| {
+        let metadata = RedbMetadata::open(path(name).join(METADATA_FILE), &RedbOptions::default()).unwrap();
+        wait(ask(|done| metadata.get("restored", done))).unwrap().unwrap().value
+    };
+    assert_eq!(read("repaired"), read("backup/data"));
 }
 
 #[test]
