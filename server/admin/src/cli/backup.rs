@@ -90,11 +90,17 @@ fn copy(
         return Err("DIR must be a local directory, not a URL; name the server with --url".to_owned());
     }
 
-    let client = Client::new(Profile::load(&collect(OPTIONS, arguments))?)?;
-    let mut connection = None;
+    let client = Client::new(Profile::load(&collect(OPTIONS, arguments))?)?.reusing_connections();
     let mut exchange = |request: &[u8]| {
-        let response = client.post_on(&mut connection, ROUTE, &STANDARD.encode(request).into());
-        response.map(Vec::from).map_err(|failure| BackupError::Source(explain(failure)))
+        let post = || client.send("POST", ROUTE, "text/plain", STANDARD.encode(request));
+        let result = match post() {
+            // The server may have closed the idle connection, and every request is safe to repeat.
+            Err(Failure::Other(_)) => post(),
+            answered => answered,
+        };
+        result
+            .map(|response| Vec::from(response.body))
+            .map_err(|failure| BackupError::Source(explain(failure)))
     };
     back_up(directory, &mut exchange, progress).map_err(|error| error.to_string())
 }

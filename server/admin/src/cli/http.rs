@@ -151,34 +151,6 @@ impl Client {
         }
     }
 
-    /// Posts a request that is safe to repeat, and leaves its connection in `idle` for the next one to `path`.
-    pub(super) fn post_on(
-        &self,
-        idle: &mut Option<Connection>,
-        path: &str,
-        body: &Bytes,
-    ) -> Result<Bytes, Failure> {
-        let post = async {
-            // The server closes a connection that has been idle.
-            if let Some(connection) = idle
-                && let Ok(response) = self.exchange(connection, "POST", "text/plain", body.clone()).await
-            {
-                return Ok(response);
-            }
-            let connection = idle.insert(self.connect_to_any(path).await?);
-            let response = self.exchange(connection, "POST", "text/plain", body.clone()).await;
-            response.map_err(|cause| describe("no response from", connection.url(), &*cause))
-        };
-
-        let limit = self.profile.timeout;
-        match self.runtime.block_on(async { timeout(limit, post).await }) {
-            Ok(Ok(response)) if response.status.is_success() => Ok(response.body),
-            Ok(Ok(response)) => Err(Failure::Refused(response.status, response.reason())),
-            Ok(Err(cause)) => Err(cause.into()),
-            Err(_) => Err(format!("no response within {} s; see --request-timeout", limit.as_secs()).into()),
-        }
-    }
-
     /// Connects to the first server that accepts, for a request to `path`.
     async fn connect_to_any(&self, path: &str) -> Result<Connection, String> {
         let mut causes = Vec::new();
