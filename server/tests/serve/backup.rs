@@ -5,10 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
+use std::time::Duration;
 use std::{fs, thread};
 
 use folio::{BackupError, Server};
-use folio_broker::{Broker, FileOptions, wait};
+use folio_broker::{Broker, BrokerOptions, FileOptions, wait};
 use folio_cluster::test_util::MemoryEngines;
 use folio_ledger::storage::backup::back_up;
 use folio_test_support::{TempDir, wait_until};
@@ -165,17 +166,25 @@ async fn drain(broker: &Broker, topic: &str) -> BTreeSet<u64> {
 
 #[test]
 fn transactions_in_progress_have_one_outcome_in_a_backup() {
+    // The number of messages by which the consumer of `jobs` lags. Its earlier ledgers are trimmed.
+    const LAG: u64 = 3;
+
     let root = TempDir::new("backup-transactions");
     let backup = root.path().join("backup");
     let open = |path: &Path| {
         let files = FileOptions { segment_bytes: 64 << 10, ..FileOptions::default() };
-        Broker::builder().files(files).open(path).unwrap()
+        let mut options = BrokerOptions::default();
+        options.topic.ledger.max_entries_per_ledger = 4;
+        options.topic.ledger.min_roll_age = Duration::ZERO;
+        options.topic.ledger.cursor_interval = Duration::ZERO;
+        Broker::builder().options(options).files(files).open(path).unwrap()
     };
     let broker = open(&root.path().join("data"));
-    let producers = ["debits", "credits"].map(|topic| {
+    for topic in ["debits", "credits"] {
         wait(broker.consumer(topic, "audit")).unwrap();
-        wait(broker.producer(topic)).unwrap()
-    });
+    }
+    let worker = wait(broker.consumer("jobs", "audit")).unwrap();
+    let producers = ["debits", "credits", "jobs"].map(|topic| wait(broker.producer(topic)).unwrap());
 
     let committed = AtomicU64::new(0);
     let transfer = async || {
@@ -185,7 +194,11 @@ fn transactions_in_progress_have_one_outcome_in_a_backup() {
             producer.message(payload).transaction(&transaction).enqueue().await.unwrap();
         }
         transaction.commit().await.unwrap();
-        committed.fetch_add(1, Ordering::Relaxed);
+
+        if committed.fetch_add(1, Ordering::Relaxed) >= LAG {
+            let message = worker.receive_timeout(folio_test_support::HANG_TIMEOUT).await.unwrap().unwrap();
+            worker.acknowledge(&message).unwrap();
+        }
     };
 
     let copies = thread::scope(|scope| {
@@ -211,6 +224,11 @@ fn transactions_in_progress_have_one_outcome_in_a_backup() {
         let debits = wait(drain(&restored, "debits"));
         assert!((0..before).all(|number| debits.contains(&number)), "{before}: {debits:?}");
         assert_eq!(wait(drain(&restored, "credits")), debits);
+
+        let jobs = wait(drain(&restored, "jobs"));
+        assert!(jobs.len() as u64 >= LAG, "{jobs:?}");
+        let first = *jobs.first().unwrap();
+        assert!(jobs.iter().eq(debits.range(first..)), "{jobs:?} of {debits:?}");
         wait(restored.close()).unwrap();
     }
 }

@@ -1,12 +1,13 @@
 //! Backs up the running server, always to the same directory, so that each backup builds on the last.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use super::process::folio;
 use super::world::World;
-use super::{consuming, lifecycle};
+use super::{consuming, lifecycle, publishing};
 use crate::process::Process;
 
 const DIRECTORY: &str = "online-backup";
@@ -17,11 +18,28 @@ fn command(world: &World) -> Command {
     command
 }
 
+fn assert_sound(data: &Path) {
+    let inspection = folio("inspect").arg(data).output().unwrap();
+    assert!(inspection.status.success(), "{inspection:?}");
+}
+
 pub(super) fn back_up(world: &mut World) -> Option<()> {
+    let data = world.path(DIRECTORY).join("data");
     if world.random.one_in(3) {
-        world.note("start `folio backup`, and kill it");
-        let _killed = Process::spawn(&mut command(world));
-        std::thread::sleep(Duration::from_millis(world.random.pick(0..200)?));
+        world.note("start `folio backup`");
+        let mut running = Process::spawn(&mut command(world));
+        for _ in 0..2 {
+            std::thread::sleep(Duration::from_millis(world.random.pick(0..100)?));
+            publishing::publish(world);
+            consuming::acknowledge(world);
+        }
+
+        world.note("kill `folio backup`");
+        running.kill();
+        // The next backup would replace damaged files.
+        if data.exists() {
+            assert_sound(&data);
+        }
     }
 
     world.note("back up the running server");
@@ -32,10 +50,7 @@ pub(super) fn back_up(world: &mut World) -> Option<()> {
         output = command(world).output().unwrap();
     }
     assert!(output.status.success(), "{output:?}");
-
-    let data = world.path(DIRECTORY).join("data");
-    let inspection = folio("inspect").arg(&data).output().unwrap();
-    assert!(inspection.status.success(), "{inspection:?}");
+    assert_sound(&data);
 
     // The backup is the store as after a crash. Any later step may restore it.
     lifecycle::copy_store(&data, &world.path("backup"));
