@@ -103,7 +103,9 @@ def test_retention_frees_topics_that_no_client_opens(servers: Servers, tmp_path:
     imported = run(import_command(new, source))
     assert imported.returncode == 0 and new.bucket_bytes() > 10_000_000, imported
 
-    with run_cluster(servers, new.prefix, 1, *SETTINGS) as cluster:
-        wait_until_smaller(cluster, 100_000)
+    # The broker's first sweep comes after a minute. The ledger that was open at the kill expires in a later one.
+    retention = ("defaultRetentionTimeInMinutes=1", "defaultRetentionSizeInMB=-1")
+    with run_cluster(servers, new.prefix, 1, *SETTINGS, *retention) as cluster:
+        wait_until_smaller(cluster, 1_000_000)
         with cluster.client() as client:
             consume(client, small, "all")
