@@ -26,8 +26,15 @@ use crate::metadata::LIMITS;
 use crate::s3::{S3, aws_variables};
 use crate::threads::Threads;
 
-/// A lower bound on what etcd stores for the three copies of a ledger's row.
-const MIN_LEDGER_BYTES: u64 = 300;
+/// Creating and closing a ledger each write three copies of its row, and one more key.
+const REVISIONS_PER_LEDGER: u64 = 8;
+/// An estimate of what etcd stores for one of those revisions, apart from the group's name.
+const LEDGER_REVISION_BYTES: u64 = 150;
+/// An estimate of what etcd stores for a metadata value, apart from its key and contents.
+const VALUE_OVERHEAD_BYTES: u64 = 100;
+/// The share of etcd's quota that an import may fill. The rest is for the brokers' history.
+const QUOTA_PERCENT: u64 = 60;
+
 /// The append window is half of the buffer, and has space for four uploads.
 const OBJECTS_PER_BUFFER: usize = 8;
 /// An import reads no entries from the bucket.
@@ -86,12 +93,12 @@ impl ImportTarget {
 
     /// Checks that `source` can be imported, without writing. Returns `true` if that would resume an import.
     pub fn check(&self, source: &str, survey: &ImportSurvey) -> Result<bool, Error> {
-        let needed = survey.metadata_bytes + survey.ledgers * MIN_LEDGER_BYTES;
+        let needed = etcd_bytes(survey) * 100 / QUOTA_PERCENT;
         let quota = self.options.etcd_quota_bytes;
         if needed > quota {
             return Err(Error::Config(format!(
-                "the metadata needs more than {needed} bytes in etcd, whose quota is {quota}; raise etcd's \
-                 --quota-backend-bytes, and `etcdQuotaBytes`"
+                "the import needs an etcd quota of {needed} bytes, but `etcdQuotaBytes` is {quota}; raise both that \
+                 and etcd's --quota-backend-bytes"
             )));
         }
 
@@ -129,6 +136,12 @@ impl fmt::Debug for ImportTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ImportTarget").finish_non_exhaustive()
     }
+}
+
+/// Estimates what an import writes to etcd. All revisions count, because etcd may not compact any of them in time.
+const fn etcd_bytes(survey: &ImportSurvey) -> u64 {
+    let rows = REVISIONS_PER_LEDGER * (survey.ledgers * LEDGER_REVISION_BYTES + survey.group_bytes);
+    rows + survey.metadata_bytes + survey.values * VALUE_OVERHEAD_BYTES
 }
 
 /// An import that has claimed its cluster. All methods block.

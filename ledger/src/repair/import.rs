@@ -101,10 +101,14 @@ pub struct ImportSurvey {
     pub topics: u64,
     /// The number of ledgers.
     pub ledgers: u64,
+    /// The total size of the ledgers' group names, in bytes.
+    pub group_bytes: u64,
     /// The number of entries.
     pub entries: u64,
     /// The total payload size of the entries, in bytes.
     pub bytes: u64,
+    /// The number of metadata values.
+    pub values: u64,
     /// The total size of the metadata's keys and values, in bytes.
     pub metadata_bytes: u64,
     /// The *work* of all items, which is the unit of progress. It is greater than 0.
@@ -152,6 +156,7 @@ impl ImportSource {
             match item {
                 Item::Ledger(ledger) => {
                     survey.ledgers += 1;
+                    survey.group_bytes += ledger.group.len() as u64;
                     survey.entries += ledger.entries.cast_unsigned();
                     survey.bytes += ledger.bytes;
                     digest(&ledger.entries.to_le_bytes());
@@ -160,6 +165,7 @@ impl ImportSource {
                 Item::Value(key, value) => {
                     let is_topic = parse_record_key(&key).is_some_and(|name| self.conversion.is_topic(name));
                     survey.topics += u64::from(is_topic);
+                    survey.values += 1;
                     survey.metadata_bytes += (key.len() + value.len()) as u64;
                     digest(key.as_bytes());
                     digest(&value);
@@ -173,6 +179,9 @@ impl ImportSource {
             }
             Ok(())
         })?;
+
+        // A release that measures work differently would resume at the wrong item.
+        digest(&survey.work.to_le_bytes());
         Ok(survey)
     }
 

@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 
 use folio::{Error, ImportReport, Server, ServerBuilder, import_into};
 use folio_cluster::test_util::MemoryEngines;
-use folio_ledger::storage::FileOptions;
-use folio_ledger::{FactoryBuilder, LedgerFactory, LedgerOptions, wait};
+use folio_ledger::storage::{
+    Change, Expected, FileOptions, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions,
+};
+use folio_ledger::{FactoryBuilder, LedgerFactory, LedgerOptions, ask, wait};
 use tempfile::TempDir;
 
 /// Small enough that a batch has 256 KiB of entries.
@@ -75,4 +77,20 @@ fn damage(store: &Path, text: &[u8]) {
     let offset = bytes.windows(text.len()).position(|window| window == text).unwrap();
     bytes[offset] ^= 1;
     fs::write(segment, bytes).unwrap();
+}
+
+/// Changes the metadata value `key` of `store`. A missing value starts empty.
+fn edit_value(store: &Path, key: &str, edit: impl FnOnce(&mut Vec<u8>)) {
+    let metadata = RedbMetadata::open(store.join(METADATA_FILE), &RedbOptions::default()).unwrap();
+    let stored = wait(ask(|done| metadata.get(key, done))).unwrap();
+    let mut value = stored.map(|stored| stored.value.to_vec()).unwrap_or_default();
+    edit(&mut value);
+
+    let change = Change { key: key.to_owned(), expected: Expected::Any, value: Some(value.into()) };
+    wait(ask(|done| metadata.commit(vec![change], done))).unwrap();
+}
+
+/// Returns the size of the first `count` varints in `value`.
+fn varints_size(value: &[u8], count: usize) -> usize {
+    value.split_inclusive(|byte| *byte < 0x80).take(count).map(<[u8]>::len).sum()
 }

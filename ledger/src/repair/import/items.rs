@@ -51,7 +51,7 @@ pub(super) struct SourceLedger {
 impl ImportSource {
     /// Checks that the metadata belongs to the log, and knows its recent ledgers. Returns the store ID.
     pub(super) fn check_pairing(&self) -> Result<Option<u64>, ImportError> {
-        let pairing = self.metadata.get(PAIRING_KEY)?.and_then(|value| Pairing::decode(&value));
+        let pairing = self.pairing()?;
 
         // Outdated metadata lacks only recent ledgers, but any ledger that predates the pairing can be unlisted.
         let first_ledger = match pairing {
@@ -71,6 +71,10 @@ impl ImportSource {
             }
         }
         Ok(summary.store_id)
+    }
+
+    fn pairing(&self) -> Result<Option<Pairing>, ImportError> {
+        Ok(self.metadata.get(PAIRING_KEY)?.and_then(|value| Pairing::decode(&value)))
     }
 
     fn next_ledger_id(&self) -> Result<i64, ImportError> {
@@ -151,10 +155,19 @@ impl ImportSource {
     fn stored_ledgers(&self, name: &str, record: &LedgerRecord) -> Result<Vec<LedgerInfo>, ImportError> {
         let stored = wait(ask(|done| self.log.list(name, done)))?;
 
-        match stored.iter().find(|info| info.last >= 0 && !record.references(info.ledger)) {
-            Some(info) => Err(Mismatch::OlderMetadata { name: name.to_owned(), ledger: info.ledger }.into()),
-            None => Ok(stored),
+        let unlisted = stored.iter().rfind(|info| info.last >= 0 && !record.references(info.ledger));
+        let Some(ledger) = unlisted.map(|info| info.ledger) else { return Ok(stored) };
+
+        let unlisted_below = self.pairing()?.map_or(i64::MAX, |pairing| pairing.unlisted_below);
+        if ledger >= unlisted_below.max(record.unlisted_below) {
+            return Err(Mismatch::OlderMetadata { name: name.to_owned(), ledger }.into());
         }
+
+        // A server retains such a ledger, because nothing proves that its entries were consumed.
+        Err(ImportError::Unsupported(format!(
+            "an earlier release has left ledger {ledger} of {name:?} unlisted, probably while deleting it; run \
+             `folio repair`, which makes its entries readable again, and import its copy"
+        )))
     }
 
     /// Returns the ledgers that `record` lists. Fails unless all their entries are among the `stored` ones.

@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use folio_cluster::test_util::MemoryEngines;
+use folio_ledger::storage::METADATA_FILE;
 use folio_ledger::storage::layer::{Directory, Hold, RealDirectory};
-use folio_ledger::storage::{Change, Expected, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions};
-use folio_ledger::{ask, wait};
+use folio_ledger::{ImportSurvey, wait};
 
-use super::{append_to, damage, factory, imported, join, store, try_import};
+use super::{
+    BUFFER_BYTES, append_to, damage, edit_value, factory, imported, join, store, try_import, varints_size,
+};
 
 /// Checks that the import fails with `cause`, and changes neither engine.
 #[track_caller]
@@ -72,6 +74,14 @@ fn outdated_foreign_and_missing_metadata_is_refused() {
 
     fs::write(&file, outdated).unwrap();
     assert_source_refused(data.path(), "the metadata is older than the log");
+
+    // With this `unlisted_below`, the same ledger predates the pairing.
+    edit_value(data.path(), "folio-store-id", |pairing| {
+        pairing.truncate(varints_size(pairing, 1));
+        pairing.extend([0xff, 0xff, 0xff, 0xff, 0x7f, 1]);
+    });
+    assert_source_refused(data.path(), "an earlier release has left ledger");
+
     fs::copy(store(1, 1).path().join(METADATA_FILE), &file).unwrap();
     assert_source_refused(data.path(), "belongs to another store");
     fs::remove_file(&file).unwrap();
@@ -86,10 +96,7 @@ fn values_on_which_no_broker_would_start_are_refused() {
         ("ledgers/0", "\x7f", "upgrade Folio"),
     ] {
         let data = store(1, 1);
-        let metadata = RedbMetadata::open(data.path().join(METADATA_FILE), &RedbOptions::default()).unwrap();
-        let change = Change { key: key.to_owned(), expected: Expected::Any, value: Some(value.into()) };
-        wait(ask(|done| metadata.commit(vec![change], done))).unwrap();
-        drop(metadata);
+        edit_value(data.path(), key, |stored| *stored = value.into());
 
         assert_source_refused(data.path(), cause);
     }
@@ -140,4 +147,16 @@ fn a_cluster_that_is_running_or_has_data_is_refused() {
     assert_refused(data.path(), &engines, "the import of this source is already complete");
     assert_refused(store(1, 1).path(), &engines, "it has stored topics or settings");
     assert_refused(data.path(), &engines.with_empty_etcd(), "the bucket is not empty");
+}
+
+#[test]
+fn ledgers_whose_history_could_fill_etcd_are_refused() {
+    let target = MemoryEngines::new().link().import_target(BUFFER_BYTES).unwrap();
+    let mut survey = ImportSurvey::default();
+    survey.ledgers = 1_000_000;
+    assert_eq!(target.check("source", &survey), Ok(false));
+
+    survey.group_bytes = 40 * survey.ledgers;
+    let error = target.check("source", &survey).unwrap_err();
+    assert!(error.to_string().contains("needs an etcd quota of 2533333333 bytes"), "{error}");
 }
