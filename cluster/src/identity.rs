@@ -186,7 +186,7 @@ impl Engines<'_> {
     }
 
     /// Deletes a key that does not exist, which needs write permission but no space.
-    async fn check_etcd_access(&self) -> Result<(), Error> {
+    pub(crate) async fn check_etcd_access(&self) -> Result<(), Error> {
         self.txn("write", Txn::always(vec![Op::Delete("probe".to_owned())])).await.map(drop)
     }
 

@@ -21,6 +21,7 @@ use crate::builder::{ClusterBuilder, MAX_OBJECT_BYTES, validate};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::etcd::Etcd;
+use crate::kv::KvError;
 use crate::log::LogOptions;
 use crate::metadata::LIMITS;
 use crate::s3::{S3, aws_variables};
@@ -91,7 +92,7 @@ impl ImportTarget {
         Self { threads, site: Arc::new(site), options }
     }
 
-    /// Checks that `source` can be imported, without writing. Returns `true` if that would resume an import.
+    /// Checks that `source` can be imported, and stores nothing. Returns `true` if that would resume an import.
     pub fn check(&self, source: &str, survey: &ImportSurvey) -> Result<bool, Error> {
         let needed = etcd_bytes(survey) * 100 / QUOTA_PERCENT;
         let quota = self.options.etcd_quota_bytes;
@@ -104,21 +105,28 @@ impl ImportTarget {
 
         let site = Arc::clone(&self.site);
         let source = source.to_owned();
-        let found = wait(self.threads.run(async move { site.examine(&source).await }))?;
-        Ok(found.state == State::Importing)
+        wait(self.threads.run(async move {
+            let found = site.examine(&source).await?;
+            site.check_access().await?;
+            Ok(found.state == State::Importing)
+        }))
     }
 
-    /// Claims the cluster for `source`, and creates it if necessary.
-    pub fn begin(self, source: &str) -> Result<Import, Error> {
-        let Self { threads, site, options } = self;
+    /// Claims the cluster for `source`, and creates it if necessary. Each call fences the earlier attempts.
+    ///
+    /// After [`Error::Etcd`] or [`Error::Storage`], the cluster may be claimed.
+    pub fn begin(&self, source: &str) -> Result<Import<'_>, Error> {
+        let threads = Threads::borrowed(self.threads.handle.clone());
+        let site = &self.site;
         let claim = {
-            let site = Arc::clone(&site);
+            let site = Arc::clone(site);
             let source = source.to_owned();
             wait(threads.run(async move { site.claim(source).await }))?
         };
 
         let kv = Arc::new(Fenced::new(Arc::clone(&site.kv), claim.revision));
-        let cluster = Cluster::start(threads, Arc::clone(&kv) as _, (site.folder)(&claim.id), options);
+        let cluster =
+            Cluster::start(threads, Arc::clone(&kv) as _, (site.folder)(&claim.id), self.options.clone());
 
         // The log would otherwise repeat a fenced commit forever.
         let fenced = Arc::clone(&kv);
@@ -128,7 +136,7 @@ impl ImportTarget {
             log.close().await
         });
 
-        Ok(Import { cluster, kv, site, claim })
+        Ok(Import { cluster, kv, target: self, claim })
     }
 }
 
@@ -146,15 +154,16 @@ const fn etcd_bytes(survey: &ImportSurvey) -> u64 {
 
 /// An import that has claimed its cluster. All methods block.
 #[doc(hidden)]
-pub struct Import {
+pub struct Import<'a> {
     cluster: Cluster,
     kv: Arc<Fenced>,
-    site: Arc<Site>,
+    /// Owns the threads on which `cluster` runs.
+    target: &'a ImportTarget,
     claim: claim::Claim,
 }
 
 #[doc(hidden)]
-impl Import {
+impl Import<'_> {
     /// Returns the cluster, whose stores the caller fills.
     pub const fn cluster(&self) -> &Cluster {
         &self.cluster
@@ -167,7 +176,8 @@ impl Import {
 
     /// Lets brokers start. All ledgers must be closed. After an error, the import must be resumed.
     pub fn finish(self) -> Result<(), Error> {
-        let Self { cluster, site, claim, .. } = self;
+        let Self { cluster, target, claim, .. } = self;
+        let site = Arc::clone(&target.site);
         let log = Arc::clone(&cluster.log);
 
         wait(cluster.threads.run(async move {
@@ -180,6 +190,11 @@ impl Import {
         }))
     }
 
+    /// Returns `true` if etcd has refused the credentials, or another attempt has taken over.
+    pub fn is_denied(&self) -> bool {
+        matches!(self.kv.last_error(), Some(KvError::Denied(_)))
+    }
+
     /// Stops writing, so that the import can be resumed at once. Returns the last error of etcd, if there was one.
     ///
     /// The stores report only that a request has failed, not why.
@@ -190,7 +205,7 @@ impl Import {
     }
 }
 
-impl fmt::Debug for Import {
+impl fmt::Debug for Import<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Import").finish_non_exhaustive()
     }

@@ -6,7 +6,7 @@ use crate::error::Error;
 
 /// The runtime of a cluster's requests and background tasks. Unlike a plain one, it may be dropped anywhere.
 pub(crate) struct Threads {
-    /// `None` if the runtime belongs to a test.
+    /// `None` if the runtime has another owner.
     runtime: Option<Runtime>,
     pub(crate) handle: Handle,
 }
@@ -23,7 +23,6 @@ impl Threads {
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 
-    #[cfg(test)]
     pub(crate) fn borrowed(handle: Handle) -> Self {
         Self { runtime: None, handle }
     }

@@ -1,11 +1,13 @@
 //! Imports a data directory or a backup into an empty cluster.
 
+mod attempts;
+
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
-use folio_cluster::{Import, ImportTarget};
+use folio_cluster::ImportTarget;
 use folio_ledger::storage::METADATA_FILE;
 use folio_ledger::storage::layer::{Directory, Hold, RealDirectory, RealLock};
 use folio_ledger::{ImportError, ImportSource, ImportSurvey};
@@ -59,7 +61,7 @@ impl ServerBuilder {
         source: impl AsRef<Path>,
         mut progress: impl FnMut(u64),
     ) -> Result<ImportReport, Error> {
-        import_into(source.as_ref(), self.into_import_target()?, &mut progress)
+        import_into(source.as_ref(), &self.into_import_target()?, &mut progress)
     }
 }
 
@@ -67,7 +69,7 @@ impl ServerBuilder {
 #[doc(hidden)]
 pub fn import_into(
     path: &Path,
-    target: ImportTarget,
+    target: &ImportTarget,
     progress: &mut dyn FnMut(u64),
 ) -> Result<ImportReport, Error> {
     let refused = |error: ImportError| Error::ImportSource(error.to_string());
@@ -87,18 +89,9 @@ pub fn import_into(
         source.verify(&mut |done| progress(percent(0, VERIFIED_PERCENT, done))).map_err(refused)?;
     }
 
-    let import = target.begin(&fingerprint)?;
-    let copied = source.copy_to(
-        &import.cluster().log(),
-        &import.cluster().metadata(),
-        &Import::position_key(),
-        &mut |done| progress(percent(VERIFIED_PERCENT, COPIED_PERCENT, done)),
-    );
-    if let Err(error) = copied {
-        let cause = import.abandon().map(|cause| format!(" ({cause})")).unwrap_or_default();
-        return Err(Error::ImportInterrupted(format!("{error}{cause}")));
-    }
-    import.finish().map_err(|error| Error::ImportInterrupted(error.to_string()))?;
+    attempts::run(&source, &fingerprint, target, &mut |done| {
+        progress(percent(VERIFIED_PERCENT, COPIED_PERCENT, done));
+    })?;
 
     progress(100);
     Ok(ImportReport { topics: survey.topics, entries: survey.entries, bytes: survey.bytes, was_resumed })

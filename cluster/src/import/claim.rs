@@ -45,6 +45,8 @@ pub(super) enum State {
     Unused,
     /// An import of the same source has begun.
     Importing,
+    /// An import of another source has claimed the cluster, but has stored nothing.
+    Abandoned,
 }
 
 /// A cluster that can be claimed.
@@ -93,11 +95,10 @@ impl Site {
         let is_unchanged = Compare::Revision(NAME.to_owned(), stored.revision);
 
         let found = match field(&stored.value, IMPORTING_FIELD).zip(field(&stored.value, ID_FIELD)) {
-            Some((begun, _)) if begun != source => {
-                return Err(Error::Mismatch(format!(
-                    "the cluster has an unfinished import of another source, or the source has changed since; resume \
-                     it with the original source, or {OTHER_PREFIXES}"
-                )));
+            Some((begun, id)) if begun != source => {
+                self.check_abandoned().await?;
+                self.check_interrupted(&id, marker).await?;
+                Found { state: State::Abandoned, id, is_unchanged }
             }
             Some((_, id)) => {
                 self.check_interrupted(&id, marker).await?;
@@ -117,6 +118,29 @@ impl Site {
         // An etcd that was restored from an early snapshot only looks empty or unfinished.
         check_current(&*self.kv, (self.folder)(&found.id), false).await?;
         Ok(found)
+    }
+
+    /// Checks that both engines can be written, so that a missing permission does not leave the cluster claimed.
+    pub(super) async fn check_access(&self) -> Result<(), Error> {
+        let engines = self.engines();
+        engines.check_etcd_access().await?;
+
+        let probe = format!("probe.{}", identity::random_id()?);
+        engines.bucket("write to", self.bucket.put(&probe, Bytes::new())).await?;
+        engines.bucket("delete from", self.bucket.delete(vec![probe])).await?;
+        engines.bucket("list", self.bucket.list("")).await.map(drop)
+    }
+
+    async fn check_abandoned(&self) -> Result<(), Error> {
+        let txn = Txn { when: is_empty(), ..Txn::default() };
+        if self.engines().txn("read", txn).await?.succeeded {
+            return Ok(());
+        }
+
+        Err(Error::Mismatch(format!(
+            "the cluster has an unfinished import of another source, or the source has changed since; resume it with \
+             the original source and release, or {OTHER_PREFIXES}"
+        )))
     }
 
     async fn check_missing(&self, has_marker: bool) -> Result<(), Error> {
@@ -177,7 +201,10 @@ impl Site {
         let Found { state, id, is_unchanged } = self.examine(&source).await?;
         let record = Bytes::from(format!("{IMPORTING_FIELD}{source}\n{ID_FIELD}{id}\n"));
 
-        let when = vec![is_unchanged, Compare::NoKeys(ALIVE.to_owned())];
+        let mut when = vec![is_unchanged, Compare::NoKeys(ALIVE.to_owned())];
+        if state == State::Abandoned {
+            when.extend(is_empty());
+        }
         let revision = self.write_if(when, vec![put_identity(record.clone())]).await?;
 
         if state == State::Unused
@@ -189,7 +216,21 @@ impl Site {
         }
 
         self.engines().bucket("write to", self.bucket.put(NAME, record)).await?;
+        self.undo_late_marker(&id).await?;
         Ok(Claim { id, revision, source })
+    }
+
+    /// Restores the ordinary marker, and fails, if another attempt has finished. The bucket cannot fence a late PUT.
+    async fn undo_late_marker(&self, id: &str) -> Result<(), Error> {
+        let engines = self.engines();
+        let stored = engines.txn("read", Txn::always(vec![Op::Get(NAME.to_owned())])).await?.take_one(0);
+
+        let record = identity::encode(id);
+        if stored.is_some_and(|stored| stored.value.starts_with(&record)) {
+            engines.bucket("write to", self.bucket.put(NAME, record)).await?;
+            return Err(Error::Config("another import has taken over, and is complete".to_owned()));
+        }
+        Ok(())
     }
 
     /// Fails if a broker has read the identity just before the claim, and has registered just after it.
@@ -219,6 +260,11 @@ impl Site {
         }
         Ok(reply.revision)
     }
+}
+
+/// Returns the comparisons that hold while the cluster has no ledger and no metadata.
+fn is_empty() -> Vec<Compare> {
+    vec![Compare::NoKeys(ROWS.to_owned()), Compare::NoKeys(metadata::PREFIX.to_owned())]
 }
 
 fn put_identity(record: Bytes) -> Op {

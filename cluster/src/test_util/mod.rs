@@ -16,6 +16,7 @@ mod import;
 mod link;
 mod memory_kv;
 mod memory_objects;
+mod observed;
 
 use std::fmt;
 use std::sync::Arc;

@@ -49,6 +49,6 @@ pub enum Error {
     #[error("cannot import the source: {0}")]
     ImportSource(String),
     /// An import has begun, and has then failed. Brokers cannot start until it has been resumed.
-    #[error("the import was interrupted: {0}; run it again to resume it")]
+    #[error("the import was interrupted: {0}")]
     ImportInterrupted(String),
 }

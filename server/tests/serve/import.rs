@@ -20,7 +20,7 @@ use tempfile::TempDir;
 const BUFFER_BYTES: usize = 128 << 10;
 
 fn try_import(source: &Path, engines: &MemoryEngines) -> Result<ImportReport, Error> {
-    import_into(source, engines.link().import_target(BUFFER_BYTES).unwrap(), &mut drop)
+    import_into(source, &engines.link().import_target(BUFFER_BYTES).unwrap(), &mut drop)
 }
 
 /// Imports `source` into a new cluster.
