@@ -9,15 +9,13 @@ use aws_lc_rs::digest::{Context, SHA256};
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use folio_cluster::ImportTarget;
 use folio_ledger::storage::METADATA_FILE;
+use folio_ledger::storage::backup::{LOCK_FILE, MARKER_FILE, PREVIOUS};
 use folio_ledger::storage::layer::{Directory, Hold, RealDirectory, RealLock};
 use folio_ledger::{ImportError, ImportSource, ImportSurvey};
 use folio_service::error::Error;
 use folio_service::service::import::ToCluster;
 
 use crate::builder::ServerBuilder;
-
-/// The file that `folio backup` keeps beside the data directory.
-const BACKUP_MARKER: &str = "FOLIO-BACKUP";
 
 /// The progress at which all entries have been verified, and at which they have been copied.
 const VERIFIED_PERCENT: u64 = 20;
@@ -74,8 +72,8 @@ pub fn import_into(
 ) -> Result<ImportReport, Error> {
     let refused = |error: ImportError| Error::ImportSource(error.to_string());
 
+    let _backup_lock = lock_backup(path)?;
     let directory = data_directory(path);
-    let _backup_lock = lock_backup(&directory)?;
 
     progress(0);
     let source =
@@ -99,18 +97,16 @@ pub fn import_into(
 
 /// Returns `path`, or the data directory in it if it is a backup.
 fn data_directory(path: &Path) -> PathBuf {
-    let nested = path.join("data");
-    if nested.is_dir() && !path.join(METADATA_FILE).exists() { nested } else { path.to_owned() }
+    let nested = ["data", PREVIOUS].into_iter().map(|name| path.join(name)).find(|nested| nested.is_dir());
+    nested.filter(|_| !path.join(METADATA_FILE).exists()).unwrap_or_else(|| path.to_owned())
 }
 
-/// If `directory` belongs to a backup, returns a lock that keeps `folio backup` from replacing it.
-fn lock_backup(directory: &Path) -> Result<Option<RealLock>, Error> {
-    let root = directory.join("..");
-    if !root.join(BACKUP_MARKER).exists() {
-        return Ok(None);
-    }
+/// If `path` is a backup or its data directory, returns a lock that keeps `folio backup` from replacing it.
+fn lock_backup(path: &Path) -> Result<Option<RealLock>, Error> {
+    let root = [path.to_owned(), path.join("..")].into_iter().find(|root| root.join(MARKER_FILE).exists());
+    let Some(root) = root else { return Ok(None) };
 
-    let problem = match RealDirectory::new(root).lock("LOCK", Hold::Shared) {
+    let problem = match RealDirectory::new(root).lock(LOCK_FILE, Hold::Shared) {
         Ok(lock) => return Ok(Some(lock)),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == ErrorKind::WouldBlock => "`folio backup` is writing to it".to_owned(),

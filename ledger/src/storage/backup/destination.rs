@@ -12,14 +12,14 @@ use crate::storage::inspect::METADATA_FILE;
 use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock, create_directory, platform};
 
 /// The file that identifies a backup's directory.
-pub(crate) const MARKER_FILE: &str = "FOLIO-BACKUP";
+pub const MARKER_FILE: &str = "FOLIO-BACKUP";
 const FORMAT_PREFIX: &str = "folio-backup-format=";
 const FORMAT: &str = "1";
 const INSTRUCTIONS: &str =
     "To restore this backup, copy the directory `data`, and run `folio serve --data COPY`.";
 
 /// The name of the last backup between two renames, on a file system that cannot exchange directories.
-const PREVIOUS: &str = "previous";
+pub const PREVIOUS: &str = "previous";
 
 /// Returns the options to open or create a file that only its owner can read. A store has messages and credentials.
 pub(super) fn private_file() -> OpenOptions {

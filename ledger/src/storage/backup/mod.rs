@@ -23,11 +23,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use self::copy::back_up;
-pub(super) use self::destination::MARKER_FILE;
+pub use self::destination::{MARKER_FILE, PREVIOUS};
 pub(super) use self::lease::{Lease, LeaseEnd};
 pub use self::session::Exchange;
 pub use self::source::BackupSource;
 use super::error::{Damage, StoreError};
+pub use super::file::LOCK_FILE;
 
 /// The sizes of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -148,7 +148,7 @@ pub(super) use verify::{has_records, is_log_file, verify_log, verify_records};
 pub(crate) use writer::capacity_error;
 
 /// The name of the store's lock file.
-pub(super) const LOCK_FILE: &str = "LOCK";
+pub const LOCK_FILE: &str = "LOCK";
 
 /// A [`LogStorage`] that stores ledgers in segment files in one directory.
 ///

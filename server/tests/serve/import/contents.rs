@@ -6,14 +6,16 @@ use std::process::Stdio;
 use folio::Server;
 use folio_broker::TransactionCoordinator;
 use folio_cluster::test_util::MemoryEngines;
-use folio_ledger::wait;
+use folio_ledger::storage::backup::PREVIOUS;
+use folio_ledger::storage::{METADATA_FILE, MetadataStore};
+use folio_ledger::{ask, wait};
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::{Entry, Metadata, message};
 use serde_json::json;
 
-use super::{damage, factory, files, imported, join, try_import};
+use super::{damage, edit_value, factory, files, imported, join, store, try_import, varints_size};
 use crate::client::{Client, ID, change, http, producer, send_entry, subscribe};
 use crate::process::Process;
 use crate::replication::forwarder::Forwarder;
@@ -112,6 +114,67 @@ fn delays_terminations_and_deletions_survive() {
     client.succeed(&Command::Subscribe(shared));
     assert_eq!(client.texts(1), "now");
     assert_eq!(Client::consumer(&server, "ended", "exclusive").texts(2), "later now");
+}
+
+#[test]
+fn unfinished_deletions_are_omitted() {
+    let data = store(2, 1);
+    let file = data.path().join(METADATA_FILE);
+    let outdated = fs::read(&file).unwrap();
+    let unlisted = {
+        let factory = factory().open(data.path()).unwrap();
+        let ledger = wait(factory.ledger("0")).unwrap();
+        let position = wait(ledger.append_future("garbage".into())).unwrap();
+        wait(factory.close()).unwrap();
+        position.ledger
+    };
+    fs::write(&file, outdated).unwrap();
+
+    // A record ends with its garbage, `unlisted_below` and the flag for rescued entries.
+    edit_value(data.path(), "ledgers/0", |record| {
+        let end = record.split_off(record.len() - 3);
+        assert_eq!(end, [0, 0, 0]);
+
+        record.push(1);
+        let mut rest = unlisted;
+        while rest >= 0x80 {
+            record.push(rest.to_le_bytes()[0] | 0x80);
+            rest >>= 7;
+        }
+        record.extend([rest.to_le_bytes()[0], 0, 0]);
+    });
+    // The flag for a deletion follows the version, the epoch, the ID and the revision.
+    edit_value(data.path(), "ledgers/1", |record| {
+        let flag = varints_size(record, 4);
+        record[flag] = 1;
+    });
+
+    let engines = MemoryEngines::new();
+    let report = try_import(data.path(), &engines).unwrap();
+    assert_eq!((report.topics, report.entries), (1, 1));
+    super::interruptions::verify(&engines, 1, 1);
+}
+
+#[test]
+fn the_backup_of_a_running_server_is_imported_with_its_restored_key() {
+    let root = tempfile::tempdir().unwrap();
+    let backup = root.path().join("backup");
+    let server = Server::builder().open(root.path().join("store")).unwrap();
+    let _retaining = Client::consumer(&server, "orders", "billing");
+    Client::producer(&server, "orders").publish(0, b"saved");
+    server.backup(&backup).unwrap();
+
+    let engines = imported(&backup);
+    let cluster = engines.link().connect().unwrap();
+    assert!(wait(ask(|done| cluster.metadata().get("restored", done))).unwrap().is_some());
+    wait(cluster.close()).unwrap();
+
+    let broker = join(Server::builder(), &engines);
+    assert_eq!(Client::consumer(&broker, "orders", "billing").texts(1), "saved");
+
+    // A later backup was interrupted between its two renames.
+    fs::rename(backup.join("data"), backup.join(PREVIOUS)).unwrap();
+    assert_eq!(try_import(&backup, &MemoryEngines::new()).unwrap().entries, 1);
 }
 
 #[test]

@@ -22,7 +22,7 @@ const MIDWAY_PERCENT: u64 = 59;
 const CLAIM: &str = "folio-cluster-import=";
 
 /// Checks that the cluster has exactly the topics of a [`store`].
-fn verify(engines: &MemoryEngines, topics: usize, repetitions: usize) {
+pub(super) fn verify(engines: &MemoryEngines, topics: usize, repetitions: usize) {
     engines.link().establish().unwrap();
     let cluster = engines.link().connect().unwrap();
     let factory = factory().with_stores(cluster.log(), cluster.metadata()).unwrap();

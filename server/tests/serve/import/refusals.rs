@@ -5,6 +5,7 @@ use std::path::Path;
 
 use folio_cluster::test_util::MemoryEngines;
 use folio_ledger::storage::METADATA_FILE;
+use folio_ledger::storage::backup::{LOCK_FILE, MARKER_FILE};
 use folio_ledger::storage::layer::{Directory, Hold, RealDirectory};
 use folio_ledger::{ImportSurvey, wait};
 
@@ -41,9 +42,9 @@ fn a_backup_that_is_being_replaced_is_refused() {
     let backup = tempfile::tempdir().unwrap();
     let data = backup.path().join("data");
     append_to(&data, 1, 1);
-    fs::write(backup.path().join("FOLIO-BACKUP"), "").unwrap();
+    fs::write(backup.path().join(MARKER_FILE), "").unwrap();
 
-    let lock = RealDirectory::new(backup.path()).lock("LOCK", Hold::Alone).unwrap();
+    let lock = RealDirectory::new(backup.path()).lock(LOCK_FILE, Hold::Alone).unwrap();
     assert_source_refused(backup.path(), "`folio backup` is writing to it");
     assert_source_refused(&data, "`folio backup` is writing to it");
 
