@@ -26,6 +26,8 @@ pub struct SubscriptionReplication {
     pub replay_end: Position,
     /// The transport's [notes](crate::Subscription::set_replication_notes).
     pub notes: String,
+    /// The transport's [approval](crate::Subscription::set_replication_approval).
+    pub approval: String,
 }
 
 impl SubscriptionReplication {
@@ -44,6 +46,7 @@ impl SubscriptionReplication {
             start: position("start")?,
             replay_end: position("replay-end")?,
             notes: get("notes").cloned().unwrap_or_default(),
+            approval: get("approval").cloned().unwrap_or_default(),
         })
     }
 
@@ -53,6 +56,7 @@ impl SubscriptionReplication {
             ("start", self.start.to_string()),
             ("replay-end", self.replay_end.to_string()),
             ("notes", self.notes),
+            ("approval", self.approval),
         ];
         values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
@@ -75,6 +79,7 @@ impl DispatchState {
             start: self.cursor.first_unacked(),
             replay_end: Position::EARLIEST,
             notes: String::new(),
+            approval: String::new(),
         };
         self.cursor.set_properties_under(PREFIX, &state.encode())
     }

@@ -40,6 +40,7 @@
 
 mod clusters;
 mod filter;
+mod gaps;
 mod mailbox;
 mod priority;
 mod pump;

@@ -10,6 +10,7 @@ use folio_sync::{Arc, Mutex};
 use folio_turn::Next;
 
 use super::filter::{EntryFilter, without_transaction};
+use super::gaps::Gaps;
 use super::mailbox::Events;
 use super::priority::Priority;
 use super::throttle::Throttle;
@@ -59,6 +60,7 @@ pub(super) struct Pump {
     check: Check,
     connection: Connection,
     window: Window,
+    gaps: Gaps,
     throttle: Throttle,
     priority: Priority,
     read: Option<PendingRead>,
@@ -87,6 +89,7 @@ impl Pump {
             throttle: Throttle::new(options.rate, context.clock.now()),
             connection: Connection::Closed,
             window: Window::default(),
+            gaps: Gaps::default(),
             priority: Priority::CatchingUp,
             read: None,
             must_rewind: false,
@@ -135,6 +138,9 @@ impl Pump {
                 }
                 Ok(Some(Next::Idle))
             }
+            Connection::Open { .. } if self.gaps.must_reconnect() => {
+                self.reconnect_after_gap().map(|()| Some(Next::Idle))
+            }
             Connection::Open { .. } if self.timer.is_none() || self.may_retry_early => {
                 self.read_more().map(Some)
             }
@@ -166,6 +172,21 @@ impl Pump {
         Ok(())
     }
 
+    /// Replaces the connection once nothing is in flight, which is when the cursor passes the gap.
+    fn reconnect_after_gap(&mut self) -> Fatal {
+        if self.window.len() > 0 {
+            // Writes must not stay paused while the replicator waits for the remote.
+            self.priority = Priority::CatchingUp;
+            return Ok(());
+        }
+
+        self.cancel_timer();
+        self.close_connection();
+        self.progress.lock().state = RemoteState::Connecting;
+        self.cursor.rewind();
+        self.connect()
+    }
+
     fn update_connection(&mut self, events: &mut Events) -> Fatal {
         if let Some(error) = events.failed.take() {
             return self.on_failed(error);
@@ -187,6 +208,9 @@ impl Pump {
         let Some(last_position) = self.call_producer(|producer| producer.last_position())? else {
             return Ok(());
         };
+        let Some(tracks_gaps) = self.call_producer(|producer| producer.tracks_gaps())? else { return Ok(()) };
+        self.gaps.on_connected(tracks_gaps, self.context.clock.now());
+
         let is_foreign = last_position.is_some_and(|last| self.is_foreign(last));
         let mut progress = self.progress.lock();
         if let Some(position) = last_position.filter(|last| is_foreign || *last > progress.max_sent) {
@@ -371,9 +395,12 @@ impl Pump {
     fn send(&mut self, mut entries: Vec<Message>) -> Fatal {
         let aborted = self.context.delivery_limits.remove_uncommitted(&self.cursor, &mut entries);
         let last = entries.last().map(|entry| entry.position).max(aborted.last().copied());
-        let Some(last) = last else { return Ok(()) };
+        let Some(mut last) = last else { return Ok(()) };
         let expiry = self.context.delivery_limits.expiry(&*self.context.clock);
-        let expired_before_ms = expiry.map_or(0, |expiry| expiry.cutoff_ms);
+        let cutoff_ms = expiry.map_or(0, |expiry| expiry.cutoff_ms);
+        let now = self.context.clock.now();
+        let expired_before_ms = self.gaps.limit(&mut entries, &mut last, &self.filter, cutoff_ms, now);
+
         let (mut messages, mut malformed, bytes_before) = (0, 0_u64, self.window.bytes());
         let select = |entry: Message| {
             match folio_wire::Entry::parse_trusted(&entry.payload).map(|parsed| parsed.metadata) {
@@ -407,7 +434,7 @@ impl Pump {
         }
         let mut progress = self.progress.lock();
         if progress.in_flight == 0 {
-            progress.waiting_since = self.context.clock.now();
+            progress.waiting_since = now;
         }
         (progress.max_sent, progress.in_flight) = (progress.max_sent.max(last), self.window.len() as u64);
         drop(progress);

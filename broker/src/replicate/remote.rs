@@ -63,6 +63,14 @@ pub trait RemoteProducer: Send + 'static {
         None
     }
 
+    /// Returns `true` if the transport records, when it connects, which entries the destination will never get.
+    ///
+    /// The replicator then reconnects after it has skipped expired entries. It does so at most once a minute, and
+    /// sends the other expired entries. The default returns `false`.
+    fn tracks_gaps(&self) -> bool {
+        false
+    }
+
     /// Returns `false` while the transport is congested. The default always returns `true`.
     ///
     /// The replicator then sends one entry at a time, each after all earlier ones are acknowledged.

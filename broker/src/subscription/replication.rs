@@ -40,6 +40,16 @@ impl Subscription {
         self.0.state.update_replication(|state| state.notes = notes)
     }
 
+    /// Stores the transport's record of which unconsumed entries other clusters may pass.
+    ///
+    /// It is separate from the notes, so that an operator's request can replace it while those are being updated.
+    ///
+    /// # Errors
+    /// The same as for [`set_replication_notes`](Self::set_replication_notes).
+    pub fn set_replication_approval(&self, approval: String) -> Result<(), CursorError> {
+        self.0.state.update_replication(|state| state.approval = approval)
+    }
+
     /// Raises the [`start`](SubscriptionReplication::start) to `end`, before entries up to there are discarded.
     ///
     /// # Errors

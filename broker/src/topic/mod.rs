@@ -98,11 +98,12 @@ impl Topic {
         let (time, bytes) = (options.ledger.retention_time, options.ledger.retention_bytes);
         let threshold = compaction::threshold(&policies.or(defaults.policies), options.contents);
         let uses_compaction = threshold > 0 || Manifest::stored(&ledger.properties()).is_some();
+        let last_entry = ledger.last_confirmed();
         if !uses_compaction {
             ledger.set_retention(time, bytes);
         }
         let recovered = async {
-            replication::unchecked::mark(&ledger).await.map_err(TopicError::Ledger)?;
+            replication::unchecked::mark(&ledger, last_entry).await.map_err(TopicError::Ledger)?;
             let transactions = Transactions::load(&ledger, &context.records)?;
             let Some(deduplication) = options.deduplication else { return Ok((None, transactions)) };
             Ok((Some(Dedup::recover(deduplication, &ledger, context.clock.now()).await?), transactions))

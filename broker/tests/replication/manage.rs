@@ -234,6 +234,24 @@ fn repaired_remote_sends_its_backlog_and_nothing_twice() {
 }
 
 #[test]
+fn last_entry_at_open_is_stored_until_the_remote_connects() {
+    let us = TestNode::new(retain_all());
+    let eu = TestNode::new(retain_all());
+    link(&us, &eu, to_eu());
+    let (topic, _producer) = us.topic_with(2);
+    run(&[&us, &eu]);
+    let last = topic.ledger().last_confirmed();
+
+    let restarted = us.successor();
+    let topic = restarted.topic();
+    assert_eq!(topic.ledger().properties()["folio.unchecked-after.eu"], format!("{}:1", last.ledger));
+    assert_eq!(topic.last_entry_at_open("eu"), Some(last));
+
+    link(&restarted, &eu, to_eu());
+    assert_eq!(topic.last_entry_at_open("eu"), None);
+}
+
+#[test]
 fn reopened_topic_sends_nothing_until_the_check_of_its_remote_is_persisted() {
     let (us, eu) = (TestNode::new(retain_all()), TestNode::new(retain_all()));
     link(&us, &eu, to_eu());

@@ -7,7 +7,7 @@ mod remotes;
 mod stamper;
 pub(super) mod unchecked;
 
-use folio_ledger::Done;
+use folio_ledger::{Done, Position};
 use folio_sync::Arc;
 
 use self::remotes::Operation;
@@ -96,6 +96,14 @@ impl Topic {
     /// Returns the status of every remote, sorted by name.
     pub fn remotes(&self) -> Vec<RemoteStatus> {
         self.0.remotes.get().map(|remotes| remotes.statuses()).unwrap_or_default()
+    }
+
+    /// Returns the last entry that the topic had at its first open since the remote `name` was connected.
+    ///
+    /// If the destination has a later entry, this topic has lost it, for example in a restore. The result is
+    /// [`Position::EARLIEST`] if the topic retained no entry, and `None` once the remote has connected again.
+    pub fn last_entry_at_open(&self, name: &str) -> Option<Position> {
+        unchecked::last_entry(&self.0.ledger, name)
     }
 
     fn change_remote(&self, name: &str, operation: Operation, done: Done<(), ReplicationError>) {

@@ -17,6 +17,19 @@ fn property(remote: &str) -> String {
     format!("folio.unchecked.{remote}")
 }
 
+/// Returns the name of the ledger property that holds the last entry before the unchecked ledgers.
+fn last_entry_property(remote: &str) -> String {
+    format!("folio.unchecked-after.{remote}")
+}
+
+/// Returns the last entry before the unchecked ledgers of the stream to `remote`, if it has any such ledgers.
+pub(super) fn last_entry(ledger: &Ledger, remote: &str) -> Option<Position> {
+    first(ledger, remote)?;
+    let properties = ledger.properties();
+    let last = properties.get(&last_entry_property(remote))?.parse::<Position>().ok();
+    Some(last.filter(|last| last.entry >= 0).unwrap_or(Position::EARLIEST))
+}
+
 /// Returns the first unchecked ledger of the stream to `remote`, if it has one.
 pub(super) fn first(ledger: &Ledger, remote: &str) -> Option<i64> {
     let properties = ledger.properties();
@@ -37,10 +50,15 @@ pub(super) fn max_sent(ledger: &Ledger, remote: &str) -> Position {
 }
 
 /// Marks the ledgers of a newly opened topic as unchecked, also for the streams of removed remotes.
-pub(in crate::topic) async fn mark(ledger: &Ledger) -> Result<(), LedgerError> {
+///
+/// `last` is the last entry that the topic had before anything could be trimmed.
+pub(in crate::topic) async fn mark(ledger: &Ledger, last: Position) -> Result<(), LedgerError> {
     let properties = ledger.properties();
     for remote in properties.keys().filter_map(|name| name.strip_prefix(STREAM_PROPERTY)) {
         if first(ledger, remote).is_none() {
+            let last = last.to_string();
+            ask(|done| ledger.set_property(&last_entry_property(remote), &last, done)).await?;
+
             let id = first_of_owner(ledger).to_string();
             ask(|done| ledger.set_property(&property(remote), &id, done)).await?;
         }
