@@ -156,7 +156,11 @@ impl<'a> PublishRun<'a> {
 
 /// Checks an entry, and returns its message without the payload. Sets `transaction` if it has one.
 #[inline]
-fn parse(entry: &[u8], transaction: &mut Option<u64>) -> Result<Publish, Refusal> {
+fn parse(
+    entry: &[u8],
+    transaction: &mut Option<u64>,
+    is_persistent: impl FnOnce() -> bool,
+) -> Result<Publish, Refusal> {
     let metadata = match Entry::parse(entry) {
         Ok(entry) => entry.metadata,
         Err(error @ EntryError::Checksum { .. }) => return Err(Refusal::new(ErrorCode::Checksum, error)),
@@ -166,8 +170,9 @@ fn parse(entry: &[u8], transaction: &mut Option<u64>) -> Result<Publish, Refusal
         let id = transaction_id(metadata.txn_most_bits.unwrap_or(0), metadata.txn_least_bits.unwrap_or(0));
         *transaction = Some(id.map_err(|refusal| Refusal::permanent(refusal.message))?);
     }
-    // Replication trusts the source position of a copy. A stream ignores this refusal.
-    if is_stamped(&metadata) {
+    // Replication trusts the source position of a copy. A stream ignores this refusal, and on a non-persistent topic,
+    // Pulsar's replicator is an ordinary producer.
+    if is_stamped(&metadata) && is_persistent() {
         return Err(Refusal::permanent(
             "only a replicator may set both `replicated_from` and `folio.source`",
         ));
@@ -194,7 +199,7 @@ impl Connection {
         if send.txn_least_bits() | send.txn_most_bits() != 0 {
             entry = with_transaction(send, entry);
         }
-        let message = parse(&entry, &mut transaction);
+        let message = parse(&entry, &mut transaction, || self.has_persistent_topic(producer_id));
         let continues_run = run.producer_id == producer_id
             && run.transaction.as_ref().map(|(id, _)| *id) == transaction
             && matches!((run.messages.last(), &message), (Some(last), Ok(next)) if next.sequence > last.sequence);
@@ -246,6 +251,14 @@ impl Connection {
             Err(refusal) => self.reject(producer_id, pending, refusal),
         }
         Ok(())
+    }
+
+    #[cold]
+    fn has_persistent_topic(&self, producer_id: u64) -> bool {
+        match self.producers.get(&producer_id).map(|slot| &slot.state) {
+            Some(ProducerState::Open(created)) => created.is_persistent,
+            _ => true,
+        }
     }
 
     #[inline(never)]

@@ -8,7 +8,7 @@ use folio_wire::{Entry, Metadata, Properties, message};
 use super::{NAMESPACE, builder, pair, publish, start, text, wait_until_replicated};
 use crate::client::{Client, ID, change, send, send_entry};
 
-fn replicator(server: &Server) -> Client {
+pub(super) fn replicator(server: &Server) -> Client {
     let mut client = Client::connect(server.address());
     let response = client.request(&Command::Producer(message!(command::Producer {
         topic: "persistent://public/default/orders".to_owned(),
@@ -29,7 +29,7 @@ fn receipt(client: &mut Client) -> (u64, u64) {
 /// Sends the letters as the entries 7:0 for `a`, 7:1 for `b` and so on, and checks their receipts.
 ///
 /// An uppercase letter is a marker.
-fn replicate_letters(client: &mut Client, letters: &str) {
+pub(super) fn replicate_letters(client: &mut Client, letters: &str) {
     let (mut frames, mut expected) = (Vec::new(), Vec::new());
     for letter in letters.bytes() {
         let entry_id = u64::from(letter.to_ascii_lowercase() - b'a');
@@ -98,4 +98,16 @@ fn it_reconnects_after_its_receipts_when_deduplication_is_enabled() {
     assert!(matches!(client.response(), Command::CloseProducer(close) if close.producer_id == ID));
     replicate_letters(&mut replicator(&server), "bbc");
     assert_eq!(text(&server, "orders"), "abc");
+}
+
+#[test]
+fn a_non_persistent_topic_accepts_a_copy_with_an_inherited_stamp() {
+    let server = start("us");
+    let mut producer = Client::producer(&server, "non-persistent://public/default/orders");
+    let mut metadata = Metadata::new("application", 0, 1);
+    metadata.replicated_from = Some("old");
+    metadata.properties = Properties::from(&[("folio.source", "1:9:9")]);
+
+    producer.write(&send_entry(0, &Entry::new(metadata, b"x").encode().unwrap()));
+    assert_eq!(receipt(&mut producer).0, 0);
 }
