@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use folio_test_support::wait_until;
-use folio_wire::Entry;
-use folio_wire::protocol::Command;
+use folio_wire::protocol::{Command, command};
+use folio_wire::{Entry, message};
 use serde_json::{Value, json};
 
 use super::link::{self, Link};
 use super::process::serve;
 use super::state::is_within;
 use super::world::World;
-use crate::client::http_at;
+use crate::client::{ID, http_at};
 use crate::process::Process;
 use crate::replication::forwarder::Forwarder;
 
@@ -120,20 +120,39 @@ pub(super) fn check_remote(world: &mut World) -> Option<()> {
         let request = link::reader(name, "inspector", None);
         wait_until(&format!("the remote cluster has {name}"), || reader.try_request(&request).is_ok());
         reader.send(&link::flow(100_000));
+
         let mut copies = BTreeMap::<_, usize>::new();
+        let mut receive = |reader: &mut Link| loop {
+            let (Command::Message(delivery), entry) = reader.poll()? else { continue };
+            assert!(!log.aborted.iter().any(|aborted| aborted.matches(&entry)), "{name} has an aborted copy");
+            *copies.entry(Entry::parse(&entry).unwrap().payload.to_vec()).or_default() += 1;
+            break Some(((delivery.message_id.ledger, delivery.message_id.entry), entry));
+        };
+
+        let mut last_read = (-1, -1);
         for message in &log.replicated {
             wait_until(&format!("the remote cluster has {message:?} of {name}"), || {
-                let received = std::iter::from_fn(|| reader.poll());
-                received.filter(|(command, _)| matches!(command, Command::Message(_))).any(|(_, entry)| {
-                    assert!(
-                        !log.aborted.iter().any(|aborted| aborted.matches(&entry)),
-                        "{name} has an aborted copy"
-                    );
-                    *copies.entry(Entry::parse(&entry).unwrap().payload.to_vec()).or_default() += 1;
+                std::iter::from_fn(|| receive(&mut reader)).any(|(id, entry)| {
+                    last_read = id;
                     message.matches(&entry)
                 })
             });
         }
+
+        // A backlog that is sent again follows the first copy of the last message. An open transaction can block it.
+        if !log.has_transactions {
+            wait_until(&format!("{name} has no replication backlog"), || {
+                world.get(&format!("persistent/{name}/stats"))["replication"]["remote"]["replicationBacklog"]
+                    == 0
+            });
+        }
+        let request = Command::GetLastMessageId(message!(command::ConsumerRequest { consumer_id: ID }));
+        let response = reader.request(&request);
+        let Command::GetLastMessageIdResponse(response) = response else { panic!("{response:?}") };
+        let last = (response.last_message_id.ledger, response.last_message_id.entry);
+        wait_until(&format!("all copies of {name} are read"), || {
+            last_read >= last || std::iter::from_fn(|| receive(&mut reader)).any(|(id, _)| id >= last)
+        });
         reader.try_request(&link::close_consumer()).unwrap();
 
         for message in log.replicated.iter().filter(|message| message.sequence >= world.remote.unique_from) {
