@@ -72,6 +72,8 @@ pub struct Service {
     pub topics: Arc<Topics>,
     pub schemas: Arc<Registry>,
     pub replication: Arc<Replication>,
+    /// Identifies the backup that the store was last restored from.
+    restore_mark: Option<String>,
     pub stats: Arc<Stats>,
     pub peers: Peers,
     pub blocks: Blocks,
@@ -117,13 +119,14 @@ impl Service {
         let topics =
             Arc::new(Topics::start(Arc::clone(&settings), Arc::clone(&catalog), Arc::clone(&member), open)?);
         topics.broker.ledger_factory().set_reopen_grace(settings.reopen_grace);
-        if let Err(error) = folio_broker::wait(catalog.load(&topics.broker)) {
-            // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
-            if member.is_single() {
-                let _nothing_to_persist = folio_broker::wait(topics.broker.close());
-            }
-            return Err(error);
-        }
+        let loaded = folio_broker::wait(catalog.load(&topics.broker));
+        let restore_mark =
+            loaded.and_then(|()| replicated::read_restore_mark(&topics)).inspect_err(|_| {
+                // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
+                if member.is_single() {
+                    let _nothing_to_persist = folio_broker::wait(topics.broker.close());
+                }
+            })?;
         let policies = Arc::clone(&topics.policies);
         let schemas = Arc::new(Registry::new(
             member.cluster(),
@@ -159,6 +162,7 @@ impl Service {
             topics,
             schemas,
             replication: Arc::new(replication),
+            restore_mark,
             stats: Arc::default(),
             blocks: Blocks::default(),
             creations: Creations::default(),

@@ -5,6 +5,7 @@ import os
 import shlex
 import shutil
 import signal
+import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -232,3 +233,66 @@ def test_a_place_from_before_a_restore_is_void(mesh: Mesh, tmp_path: Path) -> No
 
     consume(consumer, [b"new"])
     new.expect([])
+
+
+def assert_held_until_enabled(old: Site, new: Site, unconsumed: bytes) -> None:
+    """Checks that a consumer on Folio moves Pulsar past `unconsumed` only once an operator has approved."""
+    consumer = new.subscribe()
+    new.publish([b"later"])
+    consume(consumer, [b"later"])
+    wait_until(lambda: "set-replicated-subscription-status" in new.server.log_text(), "the hold is logged")
+    old.publish([])
+    old.settle()
+    assert old.backlog() == [unconsumed, b"later"]
+
+    status = topic_path(new.topic, "subscription/s/replicatedSubscriptionStatus")
+    Admin(new.server.http_url).change("POST", status, "true")
+    old.expect([])
+
+
+@pytest.mark.parametrize("cause", ["late", "skipped"])
+def test_pulsar_keeps_a_message_that_folio_has_passed_unconsumed(mesh: Mesh, cause: str) -> None:
+    old, new = mesh(["us"])
+    old.client.subscribe(old.topic, "s").close()
+    old.publish([b"unconsumed"])
+
+    if cause == "late":
+        new.client.subscribe(new.topic, "s", replicate_subscription_state_enabled=True).close()
+    else:
+        new.subscribe().close()
+        Admin(new.server.http_url).change("POST", topic_path(new.topic, "subscription/s/skip_all"), "")
+    assert_held_until_enabled(old, new, b"unconsumed")
+
+
+@pytest.mark.parametrize("method", ["backup", "copy"])
+def test_pulsar_keeps_a_message_that_folio_has_lost_in_a_restore(mesh: Mesh, tmp_path: Path, method: str) -> None:
+    old, new = mesh(["us"])
+    old.client.subscribe(old.topic, "s").close()
+    consumer = new.subscribe()
+    new.publish([b"consumed"])
+    consume(consumer, [b"consumed"])
+    old.expect([])
+    consumer.close()
+
+    data = tmp_path / "us" / "data"
+    backup = tmp_path / "backup"
+    new.server.stop(signal.SIGTERM)
+    if method == "copy":
+        shutil.copytree(data, backup / "data")
+    new.server.ensure_running()
+    if method == "backup":
+        folio = shlex.split(os.environ["SERVER_COMMAND"])[0]
+        subprocess.run([folio, "backup", str(backup), "--url", new.server.http_url], check=True)
+    new.publish([b"lost"])
+
+    new.server.stop(signal.SIGKILL)
+    shutil.rmtree(data)
+    shutil.copytree(backup / "data", data)
+    new.server.ensure_running()
+    new.publish([])
+    old.publish([])
+    old.settle()
+    assert old.backlog() == [b"lost"]
+
+    if method == "backup":
+        assert_held_until_enabled(old, new, b"lost")

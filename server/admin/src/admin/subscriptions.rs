@@ -219,10 +219,8 @@ async fn create(
         );
     }
     if creation.replicated {
-        admin
-            .service
-            .for_each_part::<bool>(&name, Step::SetReplicated { subscription, is_enabled: true })
-            .await?;
+        let step = Step::SetReplicated { subscription, is_enabled: true, releases_hold: false };
+        admin.service.for_each_part::<bool>(&name, step).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -77,6 +77,7 @@ struct Producer {
     batches: mpsc::UnboundedSender<Vec<Message>>,
     in_flight: InFlight,
     last_position: Option<Position>,
+    tracks_gaps: bool,
     /// Ends the stream when it is dropped, even if batches are queued.
     _is_open: watch::Receiver<()>,
 }
@@ -91,6 +92,10 @@ impl RemoteProducer for Producer {
 
     fn last_position(&self) -> Option<Position> {
         self.last_position
+    }
+
+    fn tracks_gaps(&self) -> bool {
+        self.tracks_gaps
     }
 
     fn is_writable(&self) -> bool {
@@ -158,6 +163,7 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
         batches,
         in_flight: Arc::clone(&acknowledger.in_flight),
         last_position: last_position.filter(|last| *last != Position::EARLIEST),
+        tracks_gaps: last_position.is_some() && stream.shadow_of.is_none(),
         _is_open: is_open,
     })));
 

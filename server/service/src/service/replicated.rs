@@ -16,8 +16,9 @@
 //! 2. A stream keeps its order, so each origin's messages among those entries form one span of positions: a *claim*.
 //!    It does not matter how clusters interleave the origins, or how many clusters there are.
 //! 3. The sender has every message of the span, except those that their producers withheld from it and those outside
-//!    the stream's *coverage*, which predate the stream or were lost in a restore. The receiver tests each entry for
-//!    both, and acknowledges entries individually.
+//!    the stream's *coverage*, which predate the stream, expired unsent or were lost in a restore. The receiver tests
+//!    each entry for both, and acknowledges entries individually. No span begins before a lossy repair. Pulsar's
+//!    streams have no coverage, so each of their connections has a span of its own.
 //! 4. A topic that reuses positions, after a restore, a repair or a deletion, gets a new stream before it sends them.
 //!    A claim applies only to entries of its own stream, or of one from the same session of the origin, and never to
 //!    entries that the receiver has yet to send.
@@ -28,19 +29,19 @@
 //!    own, before the end of its log at that moment. With more clusters, a second round of requests flushes the
 //!    messages of third origins. Once a subscription has passed that end, the places of the first round are sent.
 //! 2. Folio's [`place`] includes a hash of the entry, so it is void if the position has come to name another entry.
-//! 3. Folio again spares the entries that Pulsar cannot have received. Pulsar spares nothing, and does not reveal
-//!    what it has lost, so the manual lists exceptions for it.
+//! 3. Folio again spares the entries that Pulsar cannot have received. Pulsar spares nothing, so a subscription that
+//!    may have passed an unconsumed message is on [`hold`]. The manual lists the losses that Folio cannot detect.
 //!
 //! **A seek backwards** makes old facts unwelcome. It records the end of the log, and updates leave the entries before
-//! that alone until one covers a later entry while the subscription has no consumers here. Such an update was made
-//! after the seek, and shows that the consumers are elsewhere.
+//! that alone until one covers a later entry after the subscription has had no consumers here for a while. Such an
+//! update was made after the seek, and shows that the consumers are elsewhere.
 
 mod controller;
 mod follow;
+mod hold;
 mod notes;
 mod place;
 mod report;
-mod scan;
 mod snapshots;
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use std::sync::Arc;
 use folio_broker::ledger::CursorError;
 use folio_broker::{SubscribeError, Subscription, Topic};
 
+pub(super) use self::hold::read_restore_mark;
 use super::Service;
 use super::steps::persist;
 use crate::names::TopicName;
@@ -75,6 +77,9 @@ impl Service {
         subscription: &Subscription,
         is_enabled: bool,
     ) -> Result<(), Refusal> {
+        if is_enabled {
+            hold::join(self, topic, subscription, None)?;
+        }
         subscription.set_replicated(is_enabled).map_err(refusal)?;
         self.replication.exchanges.of(topic).wake();
         persist(subscription, Ok(0)).await
@@ -86,11 +91,16 @@ impl Service {
         topic: &TopicName,
         name: &str,
         is_enabled: bool,
+        releases_hold: bool,
     ) -> Result<bool, Refusal> {
         let Some(topic) = self.topics.stored(topic).await? else { return Ok(false) };
         let Some(subscription) = self.subscription(&topic, name).await? else { return Ok(false) };
 
         if !self.transient.contains(&topic, name) {
+            if releases_hold {
+                subscription.join_replication().map_err(refusal)?;
+                hold::release(self, &topic, &subscription)?;
+            }
             self.set_replicated(&topic, &subscription, is_enabled).await?;
         } else if is_enabled {
             return Err(Refusal::permanent(format!(

@@ -66,6 +66,8 @@ pub enum Step {
     SetReplicated {
         subscription: String,
         is_enabled: bool,
+        /// Whether Pulsar may pass the messages that the subscription has missed so far.
+        releases_hold: bool,
     },
     /// Deletes a subscription if it exists. Without `force`, it must be durable and have no consumers.
     Unsubscribe {
@@ -257,8 +259,10 @@ impl Service {
                 persist(&selected, selected.set_properties(properties).map(|()| 0)).await?;
                 return Ok(true.into());
             }
-            Step::SetReplicated { subscription, is_enabled } => {
-                return Ok(self.set_replicated_by_name(name, subscription, *is_enabled).await?.into());
+            Step::SetReplicated { subscription, is_enabled, releases_hold } => {
+                let is_found =
+                    self.set_replicated_by_name(name, subscription, *is_enabled, *releases_hold).await?;
+                return Ok(is_found.into());
             }
             Step::Unsubscribe { subscription, force } => self.unsubscribe(name, subscription, *force).await?,
             Step::Move(selection, destination) => {

@@ -90,7 +90,8 @@ impl Service {
             self.on_owners::<()>(added, Step::AddPartition { subscriptions: names.to_vec() }).await?;
         }
         for subscription in replicated {
-            self.on_owners::<bool>(added, Step::SetReplicated { subscription, is_enabled: true }).await?;
+            let step = Step::SetReplicated { subscription, is_enabled: true, releases_hold: false };
+            self.on_owners::<bool>(added, step).await?;
         }
         Ok(())
     }

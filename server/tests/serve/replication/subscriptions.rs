@@ -3,6 +3,7 @@
 //! An origin's messages are acknowledged in order. So a test shows that one is spared by waiting for a later one.
 
 mod flag;
+mod gaps;
 mod seeded;
 mod site;
 
@@ -178,6 +179,13 @@ fn a_replay_lasts_until_the_consumers_have_moved_to_another_cluster() {
     close(replaying);
     us.share("d");
     eu.consume("d");
+    us.expect("ab");
+
+    wait_until("an update ends the idle replay", || {
+        us.share("e");
+        eu.consume("e");
+        !us.backlog().contains('a')
+    });
     us.expect("");
 }
 

@@ -56,7 +56,8 @@ async fn set(
         admin.service.check_replicated_subscriptions()?;
     }
 
-    let step = Step::SetReplicated { subscription: subscription.clone(), is_enabled };
+    let step =
+        Step::SetReplicated { subscription: subscription.clone(), is_enabled, releases_hold: is_enabled };
     let found = admin.service.for_each_part(&name, step).await?;
     if found.contains(&true) { Ok(StatusCode::NO_CONTENT) } else { Err(missing(&name, &subscription)) }
 }

@@ -15,7 +15,7 @@ use folio_broker::{
 use folio_service::limits::Share;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
-use folio_service::replication::markers::{Inlet, MARKER_SEQUENCE, MARKER_SUFFIX, Marker};
+use folio_service::replication::markers::{Inlet, MARKER_SEQUENCE, MARKER_SUFFIX, Marker, PulsarConnections};
 use folio_service::replication::{ENTRY_OVERHEAD_BYTES, StreamHeader};
 use folio_service::service::Service;
 use folio_service::stats::ProducerStats;
@@ -164,6 +164,10 @@ pub(super) async fn open(
     let last = producer.last_position().unwrap_or(Position::EARLIEST);
     let pulsar = matches!(source, Source::Pulsar { .. })
         .then(|| pulsar::Numbering::new(last, deduplicates, topic.clone()));
+    if pulsar.is_some() {
+        PulsarConnections::record(&topic, stream.id, last).await.map_err(Refusal::temporary)?;
+    }
+
     let stats = service.stats.add_producer(topic.name(), &producer_name, client, request);
     stats.set_source_cluster(&stream.source_cluster);
 

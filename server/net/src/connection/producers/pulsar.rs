@@ -2,13 +2,12 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use folio_broker::{Position, Topic};
+use folio_service::replication::markers::SOURCE_POSITION;
 use folio_service::replication::validate_cluster_name;
 use folio_service::service::Service;
 use folio_wire::Metadata;
 use folio_wire::protocol::{MAX_MESSAGE_BYTES, command};
 
-/// The property that holds an entry's position at the source, as `ledger:entry`.
-const SOURCE_POSITION: &[u8] = b"__MSG_PROP_REPL_SOURCE_POSITION";
 /// The `highest_sequence_id` of a marker's receipt.
 const MARKER_RECEIPT: u64 = i64::MIN.cast_unsigned();
 
@@ -44,7 +43,7 @@ pub(super) fn stream_id(cluster: &str, deduplicates: bool) -> u64 {
 
 /// Returns the source positions of an entry. If an application has republished a copy, it has several.
 fn source_positions<'a>(metadata: &Metadata<'a>) -> impl Iterator<Item = Position> + use<'a> {
-    let values = metadata.properties.iter().filter(|(name, _)| *name == SOURCE_POSITION);
+    let values = metadata.properties.iter().filter(|(name, _)| *name == SOURCE_POSITION.as_bytes());
     values.filter_map(|(_, value)| std::str::from_utf8(value).ok()?.parse().ok())
 }
 

@@ -4,10 +4,15 @@ use std::collections::BTreeMap;
 
 use folio_broker::ledger::ask;
 use folio_broker::{Position, Topic};
+use folio_wire::{Entry, Metadata};
 use serde::{Deserialize, Serialize};
+
+use super::Scan;
 
 /// The number of gaps above which the oldest two are joined.
 const MAX_GAPS: usize = 32;
+/// The number of unsent entries above which a connection records a gap without reading them.
+const MAX_SCANNED_ENTRIES: u64 = 10_000;
 
 /// Serializes a position as `[ledger, entry]`.
 pub(crate) mod pair {
@@ -87,12 +92,14 @@ impl Coverage {
 
         if let Some(last) = last {
             // The destination lacks these entries, and they will not be sent.
-            if !ledger.contains(last) || ledger.entries_between(last.next(), next) > 0 {
+            if may_have_omitted(topic, cluster, last, next).await {
                 coverage.add_gap(Span { start: last.next().max(coverage.start), end: next });
             }
 
             // The destination has these entries, and this topic has lost them, possibly with the record of a gap.
-            let missing = Span { start: ledger.before(last.next()).next(), end: last.next() };
+            // The log shows that only until it is trimmed.
+            let at_open = topic.last_entry_at_open(cluster).unwrap_or(Position::LATEST);
+            let missing = Span { start: ledger.before(last.next()).min(at_open).next(), end: last.next() };
             if missing.start < missing.end {
                 coverage.add_gap(missing);
                 coverage.start = coverage.start.max(missing.end);
@@ -127,6 +134,32 @@ impl Coverage {
             self.gaps[0].start = oldest.start;
         }
     }
+}
+
+/// Returns `false` if no entry after `last` and before `next` was meant for `cluster`.
+async fn may_have_omitted(topic: &Topic, cluster: &str, last: Position, next: Position) -> bool {
+    let ledger = topic.ledger();
+    if !ledger.contains(last) || ledger.entries_between(last.next(), next) > MAX_SCANNED_ENTRIES {
+        return true;
+    }
+
+    let scan = Scan::new(topic, last.next(), next);
+    loop {
+        let Ok(entries) = scan.next().await else { return true };
+        // Entries may have been trimmed during the scan.
+        let Some(entries) = entries else { return !ledger.contains(last) };
+
+        let mut parsed = entries.iter().filter_map(|entry| Entry::parse_trusted(&entry.payload).ok());
+        if parsed.any(|entry| entry.metadata.replicated_from.is_none() && may_go_to(&entry.metadata, cluster))
+        {
+            return true;
+        }
+    }
+}
+
+/// Returns `false` if the message's producer has withheld it from `cluster`.
+pub(crate) fn may_go_to(metadata: &Metadata<'_>, cluster: &str) -> bool {
+    metadata.replicate_to().next().is_none() || metadata.replicate_to().any(|allowed| allowed == cluster)
 }
 
 /// Returns, for each cluster that `topic` is geo-replicated to, the first entry that it has not acknowledged.

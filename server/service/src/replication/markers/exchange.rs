@@ -10,7 +10,7 @@ use folio_wire::Entry;
 use tokio::sync::{Notify, mpsc};
 
 use super::format::Announcement;
-use super::{Coverage, Marker, Place, Update};
+use super::{Coverage, Marker, Place, Update, log_end, remote_cursors};
 
 /// The markers that may wait for one connection. The controller sends the others once there is capacity.
 const MAX_QUEUED: usize = 1_024;
@@ -58,8 +58,10 @@ impl Exchanges {
     pub fn accept(self: &Arc<Self>, topic: &Topic, cluster: &str, stream: u64, is_folio: bool) -> Arc<Inlet> {
         let inlet = Arc::new(Inlet { exchange: self.of(topic), cluster: cluster.to_owned(), is_folio });
         let origin = if is_folio { Origin::Unannounced } else { Origin::Pulsar };
+        let connected_at = (!is_folio).then(|| first_unshared(topic, cluster));
 
         inlet.exchange.change(|state| {
+            state.pulsar_connected_at = state.pulsar_connected_at.max(connected_at);
             state.connections += 1;
             state
                 .sources
@@ -94,7 +96,9 @@ impl Exchanges {
             Destination::Pulsar => {}
         }
 
+        let connected_at = last.is_none().then(|| first_unshared(topic, cluster));
         exchange.change(|state| {
+            state.pulsar_connected_at = state.pulsar_connected_at.max(connected_at);
             state.connections += 1;
             let outlet = Outlet {
                 id: state.connections,
@@ -107,6 +111,11 @@ impl Exchanges {
         });
         Ok(markers)
     }
+}
+
+/// Returns the first entry that has yet to be stored, or to be sent to `cluster`.
+fn first_unshared(topic: &Topic, cluster: &str) -> Position {
+    remote_cursors(topic).remove(cluster).unwrap_or_else(|| log_end(topic))
 }
 
 /// The broker at the other end of an outgoing connection.
@@ -194,6 +203,7 @@ pub(crate) struct Inbox {
 struct State {
     /// The number of connections so far, in both directions.
     connections: u64,
+    pulsar_connected_at: Option<Position>,
     outlets: Vec<Outlet>,
     sources: BTreeMap<String, Source>,
     inbox: Inbox,
@@ -247,6 +257,11 @@ impl Exchange {
 
     pub(crate) fn connections(&self) -> u64 {
         self.state.lock().connections
+    }
+
+    /// Returns the first entry that was stored or sent since the latest connection to or from Pulsar began.
+    pub(crate) fn pulsar_connected_at(&self) -> Position {
+        self.state.lock().pulsar_connected_at.unwrap_or(Position::LATEST)
     }
 
     /// Returns the open connection to each cluster that accepts markers.

@@ -13,6 +13,8 @@ use super::{Coverage, Span, pair};
 pub const MARKER_SEQUENCE: u64 = u64::MAX;
 /// The end of the producer name with which a Folio server shows that it accepts markers on a stream.
 pub const MARKER_SUFFIX: &str = "+markers";
+/// The property that holds a copy's position at its source, as `ledger:entry`. Pulsar deduplicates copies by it.
+pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 
 const REQUEST: i32 = 10;
 const RESPONSE: i32 = 11;
@@ -47,6 +49,8 @@ pub enum Update {
     /// To or from Pulsar: the entries up to each cluster's place.
     Places(Vec<Place>),
     /// Between Folio servers. `start` changes when the sender discards entries that nobody has consumed.
+    ///
+    /// It is [`Position::EARLIEST`] if a subscription that the update creates must retain the earlier messages.
     Claims { start: Position, claims: Vec<Claim> },
 }
 
@@ -205,5 +209,5 @@ pub fn is_stamped(metadata: &Metadata<'_>) -> bool {
 
 /// Returns the position that an entry from Pulsar has there.
 pub(crate) fn pulsar_position(metadata: &Metadata<'_>) -> Option<Position> {
-    last_property(metadata, "__MSG_PROP_REPL_SOURCE_POSITION")?.parse().ok()
+    last_property(metadata, SOURCE_POSITION)?.parse().ok()
 }

@@ -6,14 +6,18 @@
 //!
 //! The streams of an open topic share an [`Exchange`]. A controller in the service acts on what it holds.
 
+mod connections;
 mod coverage;
 mod exchange;
 mod format;
+mod scan;
 
-pub(crate) use self::coverage::{Coverage, Span, pair, remote_cursors};
+pub use self::connections::PulsarConnections;
+pub(crate) use self::coverage::{Coverage, Span, may_go_to, pair, remote_cursors};
 pub(crate) use self::exchange::{
     Destination, Exchange, Inbox, Markers, Origin, Outlet, Request, Response, Source,
 };
 pub use self::exchange::{Exchanges, Inlet};
 pub(crate) use self::format::{Claim, Place, Update, pulsar_position, stamp};
-pub use self::format::{MARKER_SEQUENCE, MARKER_SUFFIX, Marker, is_stamped};
+pub use self::format::{MARKER_SEQUENCE, MARKER_SUFFIX, Marker, SOURCE_POSITION, is_stamped};
+pub(crate) use self::scan::{Scan, has_advanced, log_end};

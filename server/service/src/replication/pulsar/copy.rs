@@ -6,10 +6,8 @@ use folio_wire::protocol::command;
 use folio_wire::{Entry, ReplicaBuffer, message, without_property};
 
 use super::chunks::Chunk;
+use crate::replication::markers::SOURCE_POSITION;
 use crate::replication::sender::Sender;
-
-/// The property by which Pulsar deduplicates copies. Its value is `ledger:entry`.
-const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 
 /// The quantities for which a topic's policies can make Pulsar refuse a single entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -19,6 +19,8 @@ use crate::service::Service;
 
 /// The responses that may wait for the replication backlog. The oldest is dropped first.
 const MAX_ANSWERS: usize = 64;
+/// The pairs of a subscription and a sender whose updates are retained. Those of further pairs are dropped.
+const MAX_FOLLOWERS: usize = 100_000;
 
 pub(super) struct Context {
     pub(super) service: Arc<Service>,
@@ -101,10 +103,12 @@ impl Controller {
 
     async fn step(&mut self, context: &Context, inbox: Inbox, must_report: bool) {
         for response in inbox.responses {
-            self.snapshots.on_response(context.topic(), response);
+            self.snapshots.on_response(context, response);
         }
         for (key, update) in inbox.updates {
-            self.followers.entry(key).or_default().receive(update, context.cluster());
+            if self.followers.len() < MAX_FOLLOWERS || self.followers.contains_key(&key) {
+                self.followers.entry(key).or_default().receive(update, context.cluster());
+            }
         }
         for request in inbox.requests {
             if self.answers.len() == MAX_ANSWERS {

@@ -5,15 +5,23 @@ mod rule;
 use folio_broker::ledger::Properties;
 use folio_broker::{Position, Subscription};
 use folio_wire::Entry;
+use folio_wire::protocol::command::ErrorCode;
+use tokio::time::Instant;
 
 use self::rule::{Rule, Verdict};
 use super::controller::Context;
 use super::notes::Notes;
-use super::refusal;
-use super::scan::{Scan, has_advanced};
+use super::{hold, place, refusal};
 use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use crate::refusal::Refusal;
-use crate::replication::markers::{Claim, Place, Span, Update};
+use crate::replication::markers::{Claim, Place, Scan, Span, Update, has_advanced};
+
+/// The snapshot intervals without consumers after which updates may end a replay. A seek itself disconnects them.
+const REPLAY_GRACE_INTERVALS: u32 = 60;
+/// The number of subscriptions at which a place that the topic does not recognize creates no further one.
+///
+/// Pulsar forwards updates that its producers have forged. A genuine one looks the same once its entry is trimmed.
+const MAX_UNVERIFIED_SUBSCRIPTIONS: usize = 100;
 
 /// A part of an update that one pass over the backlog applies.
 #[derive(PartialEq)]
@@ -57,6 +65,8 @@ pub(super) struct Follower {
     is_new: bool,
     /// The entries that updates must leave alone because of a seek. Empty once the sender has overtaken it.
     replay: Option<Span>,
+    /// Since when updates have found the replay without consumers, and its position in that time.
+    idle_since: Option<(Instant, Position)>,
 }
 
 impl Follower {
@@ -64,7 +74,7 @@ impl Follower {
     pub(super) fn receive(&mut self, update: Update, cluster: &str) {
         let parts = match update {
             Update::Claims { start, claims } => {
-                self.start = Some(start);
+                self.start = (start != Position::EARLIEST).then_some(start);
                 claims.into_iter().map(Part::Claim).collect()
             }
             Update::Places(places) => {
@@ -74,7 +84,7 @@ impl Follower {
         };
 
         let pass = |part: Part| {
-            let earlier = self.passes.iter().find(|pass| part.continues(&pass.part));
+            let earlier = self.passes.iter().rfind(|pass| part.continues(&pass.part));
             Pass {
                 next: earlier.map_or(Position::EARLIEST, |pass| pass.next),
                 is_finished: earlier.is_some_and(|pass| pass.is_finished && pass.part == part),
@@ -104,9 +114,14 @@ impl Follower {
         sender: &str,
         reported: Option<Position>,
     ) -> Result<(), Refusal> {
-        let Some(subscription) = self.open(context, name, sender).await? else {
-            *self = Self::default();
-            return Ok(());
+        let subscription = match self.open(context, name, sender).await {
+            Ok(Some(subscription)) => subscription,
+            Err(failure) if failure.code != ErrorCode::NotAllowed => return Err(failure),
+            // Only the next update tries again.
+            missing => {
+                *self = Self::default();
+                return missing.map(drop);
+            }
         };
         let Some(state) = subscription.replication() else { return Ok(()) };
         let topic = context.topic();
@@ -115,6 +130,7 @@ impl Follower {
 
         if self.replay.is_none_or(|replay| replay.end != state.replay_end) {
             self.replay = Some(Span { start: Position::EARLIEST, end: state.replay_end });
+            self.idle_since = None;
             self.restart();
         }
         let is_replaying = self.replay.is_some_and(|replay| replay.contains(before));
@@ -127,7 +143,7 @@ impl Follower {
         };
 
         let acked = self.run_passes(context, sender, &target).await?;
-        if is_replaying && acked > 0 && subscription.statistics().consumers.is_empty() {
+        if is_replaying && self.track_idleness(context, &subscription) && acked > 0 {
             self.replay = Some(Span::empty_at(state.replay_end));
             self.restart();
             target.first = Position::EARLIEST;
@@ -145,6 +161,28 @@ impl Follower {
         Ok(())
     }
 
+    /// Records whether the replay is idle. Returns `true` once it has been for [`REPLAY_GRACE_INTERVALS`].
+    fn track_idleness(&mut self, context: &Context, subscription: &Subscription) -> bool {
+        if !subscription.statistics().consumers.is_empty() {
+            self.idle_since = None;
+            return false;
+        }
+
+        let position = subscription.first_unconsumed();
+        let unmoved = self.idle_since.filter(|(_, earlier)| *earlier == position);
+        let since = unmoved.map_or_else(Instant::now, |(since, _)| since);
+        self.idle_since = Some((since, position));
+        since.elapsed() >= context.service.settings.snapshot_interval.saturating_mul(REPLAY_GRACE_INTERVALS)
+    }
+
+    /// Returns the place of this cluster in the update, if that is from Pulsar.
+    fn own_place(&self) -> Option<Position> {
+        match &self.passes.first()?.part {
+            Part::Snapshot { own, .. } => Some(*own),
+            Part::Claim(_) => None,
+        }
+    }
+
     /// Returns the subscription. Only a new update creates a missing one.
     async fn open(
         &mut self,
@@ -158,8 +196,21 @@ impl Follower {
             return Err(Refusal::permanent("compaction or a non-durable subscription has this name"));
         }
 
+        let own_place = self.own_place();
+        let passed_by_pulsar = match own_place {
+            Some(own) => place::end(topic, own).await?,
+            None => None,
+        };
+
         let mut is_created = false;
         if self.is_new && service.subscription(topic, name).await?.is_none() {
+            let is_unverified = own_place.is_some() && passed_by_pulsar.is_none();
+            if is_unverified && topic.subscriptions().len() >= MAX_UNVERIFIED_SUBSCRIPTIONS {
+                return Err(Refusal::permanent(
+                    "Pulsar's update names no retained entry, and the topic has many subscriptions; create it here",
+                ));
+            }
+
             let topic_name = TopicName::parse(topic.name())?;
             let _reserved = service.reserve_subscription((&topic_name, topic), name).await?;
             is_created =
@@ -168,7 +219,7 @@ impl Follower {
         let Some(subscription) = service.subscription(topic, name).await? else { return Ok(None) };
 
         if subscription.replication().is_none() {
-            subscription.join_replication().map_err(refusal)?;
+            hold::join(service, topic, &subscription, passed_by_pulsar)?;
             self.restart();
         }
         if is_created && let Some(state) = subscription.replication() {

@@ -1,16 +1,32 @@
 //! The progress of a replicated subscription, which is stored with its cursor.
 
+use std::collections::BTreeMap;
+
 use folio_broker::{Position, Subscription, SubscriptionReplication, Topic};
 use folio_wire::{Entry, Metadata};
 use serde::{Deserialize, Serialize};
 
+use super::hold::intact_from;
 use super::refusal;
-use super::scan::{Scan, has_advanced, log_end};
 use crate::refusal::Refusal;
-use crate::replication::markers::{Place, Span, pair, pulsar_position, stamp};
+use crate::replication::markers::{
+    Place, PulsarConnections, Scan, Span, has_advanced, log_end, pair, pulsar_position, stamp,
+};
 
 /// The number of streams whose copies are tracked, which keeps the notes within the cursor's properties.
 const MAX_STREAMS: usize = 16;
+/// The number of connections from one Pulsar cluster whose acknowledged copies are claimed.
+const MAX_RUNS: usize = 8;
+
+/// The acknowledged copies of one connection from Pulsar.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Run {
+    /// The position of the stream after which the connection has begun.
+    #[serde(with = "pair")]
+    connection: Position,
+    /// Their positions in Pulsar.
+    pub(super) span: Span,
+}
 
 /// The acknowledged copies of one stream.
 #[derive(Serialize, Deserialize)]
@@ -20,12 +36,13 @@ pub(super) struct Copies {
     pub(super) span: Span,
     /// Their positions in Pulsar. This is meaningless if the stream is from Folio.
     pub(super) in_pulsar: Option<Span>,
+    /// The parts of `in_pulsar` of which this topic has received every message.
+    #[serde(default)]
+    pub(super) runs: Vec<Run>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Notes {
-    /// The ID of the topic's managed ledger, which changes when a repair loses entries.
-    pub(super) ledger: u64,
     /// The acknowledged entries of this topic that `copies` describes.
     pub(super) acked: Span,
     /// Whether `acked` has had any entry. Its ends also differ across an empty ledger.
@@ -41,17 +58,18 @@ pub(super) struct Notes {
 impl Notes {
     /// Returns the stored notes. Missing or damaged ones are rebuilt from the retained entries.
     pub(super) fn load(topic: &Topic, state: &SubscriptionReplication) -> Self {
+        // A span across the entries that a repair has lost would include them.
+        let start = state.start.max(intact_from(topic));
         let mut notes = serde_json::from_str(&state.notes).unwrap_or(Self {
-            acked: Span::empty_at(state.start),
-            ledger: topic.ledger().id(),
+            acked: Span::empty_at(start),
             has_acks: false,
             copies: Vec::new(),
             followed_to: Position::EARLIEST,
             creator: None,
         });
 
-        if notes.acked.start != state.start {
-            notes.acked = Span::empty_at(state.start);
+        if notes.acked.start != start {
+            notes.acked = Span::empty_at(start);
             notes.has_acks = false;
             notes.copies.clear();
         }
@@ -86,6 +104,9 @@ impl Notes {
             for copies in &mut self.copies {
                 copies.span.end = Position::EARLIEST;
                 copies.in_pulsar = copies.in_pulsar.map(|span| Span::empty_at(span.start));
+                for run in &mut copies.runs {
+                    run.span.end = run.span.start;
+                }
             }
         }
 
@@ -103,10 +124,14 @@ impl Notes {
             })
         };
         if self.acked.end < end && !streams.iter().all(is_known) {
+            let tracked: BTreeMap<_, _> = streams
+                .iter()
+                .map(|&(stream, _)| (stream, PulsarConnections::stored(topic, stream)))
+                .collect();
             let scan = Scan::new(topic, self.acked.end, end);
             while let Some(entries) = scan.next().await? {
                 for entry in entries.iter().filter_map(|entry| Entry::parse_trusted(&entry.payload).ok()) {
-                    self.record(&entry.metadata, &streams);
+                    self.record(&entry.metadata, &tracked);
                 }
             }
         }
@@ -121,22 +146,34 @@ impl Notes {
         Ok(())
     }
 
-    fn record(&mut self, metadata: &Metadata<'_>, streams: &[(u64, Position)]) {
+    fn record(&mut self, metadata: &Metadata<'_>, tracked: &BTreeMap<u64, PulsarConnections>) {
         let Some((stream, position)) = stamp(metadata) else { return };
-        if streams.iter().all(|(tracked, _)| *tracked != stream) {
-            return;
-        }
+        let Some(connections) = tracked.get(&stream) else { return };
 
         let copies = self.copies_or_insert(stream, position);
         copies.span.end = position.next();
-        if let Some(position) = pulsar_position(metadata) {
-            copies.in_pulsar.get_or_insert(Span::empty_at(position)).end = position.next();
+        let Some(in_pulsar) = pulsar_position(metadata) else { return };
+        copies.in_pulsar.get_or_insert(Span::empty_at(in_pulsar)).end = in_pulsar.next();
+
+        let Some(connection) = connections.start_of(position) else { return };
+        if let Some(run) = copies.runs.iter_mut().find(|run| run.connection == connection) {
+            run.span.end = in_pulsar.next();
+        } else {
+            if copies.runs.len() >= MAX_RUNS {
+                copies.runs.remove(0);
+            }
+            copies.runs.push(Run { connection, span: Span { start: in_pulsar, end: in_pulsar.next() } });
         }
     }
 
     fn copies_or_insert(&mut self, stream: u64, start: Position) -> &mut Copies {
         let index = self.copies.iter().position(|copies| copies.stream == stream).unwrap_or_else(|| {
-            self.copies.push(Copies { stream, span: Span::empty_at(start), in_pulsar: None });
+            self.copies.push(Copies {
+                stream,
+                span: Span::empty_at(start),
+                in_pulsar: None,
+                runs: Vec::new(),
+            });
             self.copies.len() - 1
         });
         &mut self.copies[index]

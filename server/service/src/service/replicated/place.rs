@@ -6,8 +6,8 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use folio_broker::{Position, Topic};
 
-use super::scan::Scan;
 use crate::refusal::Refusal;
+use crate::replication::markers::Scan;
 
 const ENTRY_MASK: i64 = 0xffff_ffff;
 

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use folio_broker::{Position, Subscription};
 
 use super::controller::Context;
+use super::hold;
 use super::notes::Notes;
-use super::refusal;
-use super::scan::has_advanced;
 use super::snapshots::Snapshots;
 use crate::refusal::Refusal;
-use crate::replication::markers::{Claim, Marker, Origin, Source, Span, Update, remote_cursors};
+use crate::replication::markers::{
+    Claim, Marker, Origin, Source, Span, Update, has_advanced, remote_cursors,
+};
 
 #[derive(Default)]
 pub(super) struct Reporter {
@@ -18,6 +19,8 @@ pub(super) struct Reporter {
     sent: BTreeMap<u64, Update>,
     /// The position of the subscription when every cluster was last up to date.
     pub(super) reported: Option<Position>,
+    /// The cause of the hold that was last logged.
+    logged_hold: Option<&'static str>,
 }
 
 impl Reporter {
@@ -39,12 +42,6 @@ impl Reporter {
 
         let topic = context.topic();
         let mut notes = Notes::load(topic, &state);
-        if notes.ledger != topic.ledger().id() {
-            // A span across the entries that a repair has lost would include them.
-            subscription.exclude_from_replication(Position::LATEST).map_err(refusal)?;
-            notes.ledger = topic.ledger().id();
-            return notes.store(subscription);
-        }
         notes.advance(topic, first_unacked).await?;
         notes.store(subscription)?;
 
@@ -59,6 +56,10 @@ impl Reporter {
         let outlets = context.exchange.outlets();
         self.sent.retain(|id, _| outlets.values().any(|outlet| outlet.id == *id));
 
+        let has_pulsar = outlets.values().any(|outlet| outlet.is_pulsar);
+        let held = if has_pulsar { hold::cause(&context.service, topic, &state) } else { None };
+        self.log_hold(topic.name(), name, held);
+
         let mut is_complete = true;
         for (cluster, &first_unsent) in &remotes {
             let Some(outlet) = outlets.get(cluster) else {
@@ -70,7 +71,8 @@ impl Reporter {
                 let is_only_peer = remotes.keys().chain(sources.keys()).all(|other| other == cluster);
                 let source = sources.get(cluster).filter(|_| is_only_peer);
                 let copies = source.and_then(|source| notes.copies_of(source.stream)?.in_pulsar);
-                let end = Some(first_unacked).filter(|end| notes.has_acks && *end > state.start);
+                let end = Some(first_unacked)
+                    .filter(|end| held.is_none() && notes.has_acks && *end > notes.acked.start);
                 let Some(place) = snapshots.place_for(outlet, end, copies) else {
                     is_complete = false;
                     continue;
@@ -79,10 +81,13 @@ impl Reporter {
             } else {
                 // The marker may overtake the entries that the destination has not acknowledged.
                 is_complete &= !has_advanced(topic, first_unsent, first_unacked);
-                let span = Span { start: state.start, end: first_unacked.min(first_unsent) };
+                let span = Span { start: notes.acked.start, end: first_unacked.min(first_unsent) };
                 let own = Claim { origin: context.cluster().to_owned(), span, via: None };
-                let copies = sources.iter().filter_map(|(origin, source)| claim(&notes, origin, source));
-                Update::Claims { start: state.start, claims: std::iter::once(own).chain(copies).collect() }
+                let copies = sources.iter().flat_map(|(origin, source)| claims(&notes, origin, source));
+
+                // If a repair has moved the start, the subscription still wants the messages before it.
+                let start = if span.start == state.start { state.start } else { Position::EARLIEST };
+                Update::Claims { start, claims: std::iter::once(own).chain(copies).collect() }
             };
 
             if self.sent.get(&outlet.id) == Some(&update) {
@@ -100,17 +105,29 @@ impl Reporter {
         }
         Ok(())
     }
+
+    fn log_hold(&mut self, topic: &str, subscription: &str, held: Option<&'static str>) {
+        if let Some(cause) = held.filter(|_| held != self.logged_hold) {
+            tracing::warn!(
+                topic,
+                subscription,
+                cause,
+                "the subscription's position is withheld from Pulsar, which could skip unconsumed messages; consume \
+                 those there, and then run `folio admin topics set-replicated-subscription-status --enable`"
+            );
+        }
+        self.logged_hold = held;
+    }
 }
 
-/// Returns the claim to the acknowledged copies from `origin`.
-fn claim(notes: &Notes, origin: &str, source: &Source) -> Option<Claim> {
-    let copies = notes.copies_of(source.stream)?;
-    let origin = origin.to_owned();
+/// Returns the claims to the acknowledged copies from `origin`.
+fn claims(notes: &Notes, origin: &str, source: &Source) -> Vec<Claim> {
+    let Some(copies) = notes.copies_of(source.stream) else { return Vec::new() };
+    let claim = |span, via| Claim { origin: origin.to_owned(), span, via };
+
     match &source.origin {
-        Origin::Folio(announcement) => {
-            Some(Claim { origin, span: copies.span, via: Some(announcement.clone()) })
-        }
-        Origin::Pulsar => Some(Claim { origin, span: copies.in_pulsar?, via: None }),
-        Origin::Unannounced => None,
+        Origin::Folio(announcement) => vec![claim(copies.span, Some(announcement.clone()))],
+        Origin::Pulsar => copies.runs.iter().map(|run| claim(run.span, None)).collect(),
+        Origin::Unannounced => Vec::new(),
     }
 }

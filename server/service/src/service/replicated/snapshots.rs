@@ -11,9 +11,10 @@ use tokio::time::Instant;
 
 use self::history::{History, Snapshot};
 use super::controller::Context;
-use super::scan::log_end;
 use crate::refusal::Refusal;
-use crate::replication::markers::{Marker, Outlet, Place, Response, Span, remote_cursors};
+use crate::replication::markers::{
+    Marker, Outlet, Place, Response, Span, has_advanced, log_end, remote_cursors,
+};
 
 /// A backlog of more snapshots than this is persisted, at most once per [`STORE_INTERVAL`].
 const STORE_ABOVE: usize = 5;
@@ -118,11 +119,20 @@ impl Snapshots {
         self.started = Some((Instant::now(), now));
     }
 
-    pub(super) fn on_response(&mut self, topic: &Topic, response: Response) {
+    pub(super) fn on_response(&mut self, context: &Context, response: Response) {
+        let topic = context.topic();
         let Some(pending) = self.pending.as_mut().filter(|pending| pending.id == response.id) else { return };
         let cluster = response.place.cluster.clone();
         pending.missing.remove(&cluster);
-        if pending.outlets.get(&cluster).is_some_and(|outlet| outlet.is_pulsar) {
+        if let Some(outlet) = pending.outlets.get(&cluster).filter(|outlet| outlet.is_pulsar) {
+            if !response.has_positions && !self.latest.contains_key(&outlet.id) {
+                tracing::warn!(
+                    topic = topic.name(),
+                    cluster = cluster.as_str(),
+                    "subscriptions are not replicated to this release of Pulsar, which may create them at the \
+                     latest message; upgrade it"
+                );
+            }
             pending.responses.entry(cluster).or_insert(response);
         }
 
@@ -137,10 +147,17 @@ impl Snapshots {
         self.latest = responses.map(|(cluster, response)| (pending.outlets[&cluster].id, response)).collect();
         self.pending = None;
 
-        let places = self.latest.values().map(|response| response.place.clone()).collect();
-        if self.history.push(Snapshot { end: log_end(topic), places }) {
+        let places: Vec<_> = self.latest.values().map(|response| response.place.clone()).collect();
+        if self.history.clear_if_restarted(&places) {
             self.must_store = true;
             self.stored_at = None;
+        }
+
+        // Pulsar may have messages from before its connection that this topic lacks. A subscription without a backlog
+        // would pass them at once, before anyone could consume them there.
+        let end = log_end(topic);
+        if has_advanced(topic, context.exchange.pulsar_connected_at(), end) {
+            self.history.push(Snapshot { end, places });
         }
         self.must_store |= self.history.len() > STORE_ABOVE;
     }
@@ -167,14 +184,15 @@ impl Snapshots {
         end: Option<Position>,
         copies: Option<Span>,
     ) -> Option<Place> {
-        let latest = self.latest.get(&outlet.id)?;
+        // An early release creates a missing subscription at the latest message, whatever the place.
+        let latest = self.latest.get(&outlet.id).filter(|latest| latest.has_positions)?;
         let cluster = outlet.cluster.clone();
         // The earliest place only makes Pulsar create the subscription.
         let Some(end) = end else { return Some(Place { cluster, position: Position::EARLIEST }) };
 
         let of_snapshot = self.history.passed(end).and_then(|snapshot| snapshot.place_in(&cluster));
         let of_copy = copies
-            .filter(|span| span.start < span.end && latest.has_positions && !self.history.has_restarted)
+            .filter(|span| span.start < span.end && !self.history.has_restarted)
             .map(|span| Position { entry: span.end.entry - 1, ..span.end })
             .filter(|last| *last <= latest.place.position);
 

@@ -77,7 +77,6 @@ fn the_stored_state_keeps_its_meaning() {
 
     // Notes that were rebuilt from the log would also cover `A`.
     let notes = json!({
-        "ledger": topic.ledger().id(),
         "acked": { "start": [ours, 0], "end": [ours, 4] },
         "has_acks": true,
         "copies": [{ "stream": stream, "span": { "start": [theirs, 1], "end": [theirs, 4] }, "in_pulsar": null }],
@@ -97,4 +96,21 @@ fn the_stored_state_keeps_its_meaning() {
 
     us.back_up();
     eu.expect("ACE");
+}
+
+#[test]
+fn only_enabling_the_flag_approves_a_late_start() {
+    let [us, _eu] = mesh(["us", "eu"]);
+    us.share("a");
+    us.admin("PUT", "?replicated=true", r#""latest""#);
+    close(us.consumer());
+    let approval = || us.subscription().unwrap().replication().unwrap().approval;
+    assert_eq!(approval(), "");
+
+    change(us.server(), "POST", STATUS, "true");
+    let ledger = us.messages()[0].position.ledger;
+    assert_eq!(
+        serde_json::from_str::<Value>(&approval()).unwrap(),
+        json!({ "start": [ledger, 1], "ledger": us.topic().ledger().id(), "restored": null })
+    );
 }

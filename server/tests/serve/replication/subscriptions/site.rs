@@ -116,6 +116,18 @@ impl Site {
         self.start();
     }
 
+    /// Stops the server, and damages the entry that contains `text`.
+    pub(super) fn damage(&mut self, text: &[u8]) {
+        self.stop();
+        for file in fs::read_dir(self.path("data")).unwrap().map(|file| file.unwrap().path()) {
+            let mut bytes = fs::read(&file).unwrap();
+            if let Some(at) = bytes.windows(text.len()).take(1 << 20).position(|window| window == text) {
+                bytes[at] ^= 1;
+                fs::write(file, bytes).unwrap();
+            }
+        }
+    }
+
     pub(super) fn repair(&mut self) {
         self.stop();
         folio::repair(self.path("data"), self.path("repaired"), drop).unwrap();

@@ -5,19 +5,15 @@ use std::time::Duration;
 
 use folio_broker::ledger::Entry;
 use folio_broker::{Position, Subscription, Topic};
-use folio_wire::Metadata;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{MAX_READ_ENTRIES, read_entries};
 use crate::names::TopicName;
 use crate::refusal::Refusal;
+use crate::replication::markers::{is_stamped, pulsar_position};
 use crate::service::Service;
 
-/// The property that holds an entry's position in Pulsar, as `ledger:entry`.
-const SOURCE_POSITION: &[u8] = b"__MSG_PROP_REPL_SOURCE_POSITION";
-/// The property that a topic adds to each entry from a replicator, as `stream:ledger:entry`.
-const STAMP: &[u8] = b"folio.source";
 /// The number of entries, and the time, after which a request starts no further read.
 const MAX_ENTRIES: usize = 50_000;
 const MAX_TIME: Duration = Duration::from_millis(500);
@@ -82,15 +78,6 @@ pub struct Copies {
     pub complete: bool,
 }
 
-/// Returns `true` if an entry has a valid `folio.source`, which only a replicator may combine with `replicated_from`.
-fn has_stamp(metadata: &Metadata<'_>) -> bool {
-    let property = metadata.properties.iter().filter(|(name, _)| *name == STAMP).last();
-    let stamp = property.and_then(|(_, value)| std::str::from_utf8(value).ok()?.split_once(':'));
-    stamp.is_some_and(|(stream, position)| {
-        u64::from_str_radix(stream, 16).is_ok() && position.parse::<Position>().is_ok()
-    })
-}
-
 impl Copies {
     fn add(&mut self, entry: &Entry, cluster: &str) {
         let Ok(folio_wire::Entry { metadata, .. }) = folio_wire::Entry::parse_trusted(&entry.payload) else {
@@ -99,15 +86,13 @@ impl Copies {
         // An application that republishes a copy passes on its properties, but not `replicated_from`.
         if metadata.replicated_from != Some(cluster)
             || metadata.marker_type.is_some()
-            || !has_stamp(&metadata)
+            || !is_stamped(&metadata)
         {
             return;
         }
 
         // The replicator appends its own position after any such inherited one.
-        let property = metadata.properties.iter().filter(|(name, _)| *name == SOURCE_POSITION).last();
-        let source =
-            property.and_then(|(_, value)| std::str::from_utf8(value).ok()?.parse::<Position>().ok());
+        let source = pulsar_position(&metadata);
         let Some(source) = source.filter(|source| (0..i64::MAX).contains(&source.entry)) else {
             self.without_position += 1;
             return;

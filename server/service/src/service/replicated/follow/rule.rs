@@ -6,7 +6,7 @@ use folio_wire::Metadata;
 use super::Part;
 use crate::refusal::Refusal;
 use crate::replication::markers::{
-    Claim, Coverage, Origin, Place, Span, pulsar_position, remote_cursors, stamp,
+    Claim, Coverage, Origin, Place, Span, may_go_to, pulsar_position, remote_cursors, stamp,
 };
 use crate::service::replicated::controller::Context;
 use crate::service::replicated::place;
@@ -159,8 +159,6 @@ impl<'a> Rule<'a> {
 
     /// Returns `false` if the message's producer has kept it from the sender's cluster.
     fn is_addressed_to_sender(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.replicated_from == Some(self.sender)
-            || metadata.replicate_to().next().is_none()
-            || metadata.replicate_to().any(|cluster| cluster == self.sender)
+        metadata.replicated_from == Some(self.sender) || may_go_to(metadata, self.sender)
     }
 }

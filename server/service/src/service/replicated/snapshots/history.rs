@@ -57,16 +57,22 @@ impl History {
         self.snapshots.iter().rfind(|snapshot| snapshot.end <= first_unacked)
     }
 
-    /// Adds `snapshot`. Returns `true` if it voids the earlier ones, because a cluster's positions have decreased.
-    pub(super) fn push(&mut self, snapshot: Snapshot) -> bool {
+    /// Drops all snapshots and returns `true` if the new `places` show that a cluster's positions have decreased.
+    pub(super) fn clear_if_restarted(&mut self, places: &[Place]) -> bool {
         let has_decreased = self.snapshots.last().is_some_and(|last| {
-            snapshot.places.iter().any(|place| last.place_in(&place.cluster) > Some(place.position))
+            places.iter().any(|place| last.place_in(&place.cluster) > Some(place.position))
         });
-        self.has_restarted |= has_decreased;
 
-        self.snapshots.retain(|earlier| !has_decreased && earlier.end < snapshot.end);
-        self.snapshots.push(snapshot);
+        if has_decreased {
+            self.has_restarted = true;
+            self.snapshots.clear();
+        }
         has_decreased
+    }
+
+    pub(super) fn push(&mut self, snapshot: Snapshot) {
+        self.snapshots.retain(|earlier| earlier.end < snapshot.end);
+        self.snapshots.push(snapshot);
     }
 
     /// Drops the snapshots that no subscription at or after `slowest` needs, and leaves at most `max` of the others.

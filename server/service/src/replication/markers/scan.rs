@@ -9,28 +9,28 @@ const READ_ENTRIES: usize = 1_000;
 const READ_BYTES: u64 = 1 << 20;
 
 /// Returns the position after the last entry.
-pub(super) fn log_end(topic: &Topic) -> Position {
+pub(crate) fn log_end(topic: &Topic) -> Position {
     topic.ledger().before(Position::LATEST).next()
 }
 
 /// Returns `true` if a cursor has passed any retained entry. Its position also changes when a ledger is added.
-pub(super) fn has_advanced(topic: &Topic, from: Position, to: Position) -> bool {
+pub(crate) fn has_advanced(topic: &Topic, from: Position, to: Position) -> bool {
     topic.ledger().entries_between(from, to) > 0
 }
 
-pub(super) struct Scan {
+pub(crate) struct Scan {
     cursor: ManagedCursor,
     last: Position,
 }
 
 impl Scan {
     /// Starts reading the entries from `start` (inclusive) to `end` (exclusive) that the topic has now.
-    pub(super) fn new(topic: &Topic, start: Position, end: Position) -> Self {
+    pub(crate) fn new(topic: &Topic, start: Position, end: Position) -> Self {
         Self { last: topic.ledger().before(end), cursor: topic.ledger().cursor(start, || ()) }
     }
 
     /// Returns the next entries, or `None` at the end.
-    pub(super) async fn next(&self) -> Result<Option<Vec<Entry>>, Refusal> {
+    pub(crate) async fn next(&self) -> Result<Option<Vec<Entry>>, Refusal> {
         if self.cursor.position() > self.last {
             return Ok(None);
         }

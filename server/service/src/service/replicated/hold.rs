@@ -1,0 +1,105 @@
+//! Decides whether a subscription may move its counterpart in Pulsar.
+//!
+//! Pulsar acknowledges everything before a place. A subscription is therefore *held* if it may have passed a message
+//! that nobody has consumed, until an operator approves of that.
+
+use folio_broker::ledger::{LedgerOpenError, ask};
+use folio_broker::{Position, Subscription, SubscriptionReplication, Topic};
+use serde::{Deserialize, Serialize};
+
+use super::refusal;
+use crate::error::Error;
+use crate::refusal::Refusal;
+use crate::replication::markers::{has_advanced, pair};
+use crate::service::Service;
+use crate::topics::Topics;
+
+/// The key in the metadata store under which each backup has a different value.
+const RESTORED_KEY: &str = "restored";
+
+/// The circumstances in which Pulsar may follow a subscription.
+#[derive(Serialize, Deserialize)]
+struct Approval {
+    /// Pulsar may pass the unconsumed entries before this position.
+    #[serde(with = "pair")]
+    start: Position,
+    /// The ID of the topic's managed ledger, which changes when a repair loses entries.
+    ledger: u64,
+    restored: Option<String>,
+}
+
+/// Returns the mark of the backup that the store was last restored from, if any.
+pub(in crate::service) fn read_restore_mark(topics: &Topics) -> Result<Option<String>, Error> {
+    let found = folio_broker::wait(ask(|done| topics.metadata().get(RESTORED_KEY, done)));
+    let found = found.map_err(|error| Error::Catalog(LedgerOpenError::Storage(error)))?;
+    Ok(found.map(|found| String::from_utf8_lossy(&found.value).into_owned()))
+}
+
+/// Returns the position from which no repair has lost an entry.
+///
+/// The ID of a managed ledger is one more than a ledger ID that was new at its creation, or at its last lossy repair.
+pub(super) fn intact_from(topic: &Topic) -> Position {
+    Position { ledger: topic.ledger().id().cast_signed() - 1, entry: 0 }
+}
+
+/// Returns why the subscription is held, if it is.
+pub(super) fn cause(
+    service: &Service,
+    topic: &Topic,
+    state: &SubscriptionReplication,
+) -> Option<&'static str> {
+    let Ok(approval) = serde_json::from_str::<Approval>(&state.approval) else {
+        return Some("its replication may have begun after the topic's first message");
+    };
+
+    if approval.restored != service.restore_mark {
+        Some("the store has been restored from a backup")
+    } else if approval.ledger != topic.ledger().id() {
+        Some("a repair may have lost messages")
+    } else {
+        (state.start > approval.start).then_some("a policy, a skip or a seek has discarded messages")
+    }
+}
+
+/// Lets Pulsar pass all that the subscription has not consumed before its present start.
+pub(super) fn release(service: &Service, topic: &Topic, subscription: &Subscription) -> Result<(), Refusal> {
+    let Some(state) = subscription.replication() else { return Ok(()) };
+    approve(topic, subscription, state.start, service.restore_mark.clone())
+}
+
+/// Gives the subscription a replication state, unless it has one. It is held unless it has missed nothing.
+///
+/// `passed_by_pulsar` is the position that the subscription is known to have reached in Pulsar.
+pub(super) fn join(
+    service: &Service,
+    topic: &Topic,
+    subscription: &Subscription,
+    passed_by_pulsar: Option<Position>,
+) -> Result<(), Refusal> {
+    if subscription.replication().is_some() {
+        return Ok(());
+    }
+    subscription.join_replication().map_err(refusal)?;
+    let Some(state) = subscription.replication() else { return Ok(()) };
+
+    let ledger = topic.ledger();
+    let is_at_first_entry =
+        ledger.has_first_ledger() && !has_advanced(topic, Position::EARLIEST, state.start);
+    if !is_at_first_entry && passed_by_pulsar < Some(state.start.max(intact_from(topic))) {
+        return Ok(());
+    }
+
+    // A topic that has been opened before may be from the backup.
+    let restored = service.restore_mark.clone().filter(|_| ledger.id() == ledger.epoch());
+    approve(topic, subscription, state.start, restored)
+}
+
+fn approve(
+    topic: &Topic,
+    subscription: &Subscription,
+    start: Position,
+    restored: Option<String>,
+) -> Result<(), Refusal> {
+    let approval = Approval { start, ledger: topic.ledger().id(), restored };
+    subscription.set_replication_approval(serde_json::json!(approval).to_string()).map_err(refusal)
+}
