@@ -71,11 +71,14 @@ struct Fixture {
 impl Fixture {
     /// Starts both sides. The mock has no replicator, so Folio gets the copies of `letters` in advance.
     fn new(letters: &str) -> Self {
+        Self::with_folio(start("new"), letters)
+    }
+
+    fn with_folio(folio: Server, letters: &str) -> Self {
         let directory = TempDir::new("migrate");
         std::fs::write(directory.path().join("pulsar.jwt"), mock::TOKEN).unwrap();
         std::fs::write(directory.path().join("replicator.jwt"), "token-for-folio").unwrap();
 
-        let folio = start("new");
         if !letters.is_empty() {
             store(&folio, Some("old"), letters);
         }

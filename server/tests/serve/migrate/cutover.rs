@@ -1,5 +1,6 @@
 //! The final run, and the differences that prevent it.
 
+use folio::Server;
 use serde_json::{Value, json};
 
 use super::mock::SETTINGS;
@@ -99,6 +100,16 @@ fn a_subscription_is_replicated_only_after_a_final_run_that_misses_nothing() {
     fixture.pulsar.state().set_cursor("s", "7:-1", "[(7:0..7:3]]");
     fixture.finish(1, &["lacks Pulsar's entry 7:0"]);
     assert_eq!(get(&fixture.folio, &status)[TOPIC_NAME], false);
+}
+
+#[test]
+fn a_server_without_replicated_subscriptions_can_finish() {
+    let builder = Server::builder().set("clusterName", "new").unwrap();
+    let folio = builder.set("enableReplicatedSubscriptions", "false").unwrap().in_memory().unwrap();
+    let fixture = Fixture::with_folio(folio, "abcdefgh");
+    fixture.pulsar.state().at(&format!("{TOPIC}/stats"))["subscriptions"]["s"]["isReplicated"] = json!(true);
+
+    fixture.finish(0, &["needs `enableReplicatedSubscriptions`", "may move"]);
 }
 
 #[test]

@@ -70,6 +70,12 @@ impl Migration<'_> {
 
     /// Sets whether a subscription on Folio sends its position to other clusters.
     pub(super) async fn set_replicated(&self, part: &TopicName, name: &str, is_enabled: bool) -> Result<()> {
+        if is_enabled && self.folio.setting("enableReplicatedSubscriptions").as_deref() == Some("false") {
+            let text = "it is not replicated on Folio, which needs `enableReplicatedSubscriptions` for that";
+            self.report.warn(subject(part, name), text);
+            return Ok(());
+        }
+
         let path = status_path(part, name);
         let text = if is_enabled { "make it replicated" } else { "stop replicating it" };
         let change = Change::new(subject(part, name), text, "POST", &path).body(is_enabled.into());
