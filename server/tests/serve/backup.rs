@@ -15,6 +15,7 @@ use folio_ledger::storage::backup::back_up;
 use folio_test_support::{TempDir, wait_until};
 
 use crate::client::{Client, change, http, server};
+use crate::compatibility::unpack;
 use crate::process::Process;
 
 /// Runs `folio backup`, and returns its exit code and its standard error.
@@ -84,6 +85,27 @@ fn the_command_backs_up_messages_subscriptions_schemas_and_settings() {
         let path = file.unwrap().path();
         let mode = std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap());
         assert_eq!(mode & 0o077, 0, "{}", path.display());
+    }
+}
+
+/// The stored backup has three messages, and a replicated subscription that has skipped the first.
+#[test]
+fn a_backup_in_format_1_is_restored_and_repeated() {
+    let backup = unpack("backup-format-1");
+
+    for _repetition in 0..2 {
+        let copy = restore(backup.path());
+        let server = Server::builder().open(copy.path()).unwrap();
+        let (_, stats) = http(&server, "GET", "persistent/public/default/orders/stats", "");
+        let stats: serde_json::Value = serde_json::from_str(&stats).unwrap();
+        assert_eq!(stats["subscriptions"]["billing"]["isReplicated"], true);
+
+        let mut consumer = Client::consumer(&server, "orders", "billing");
+        consumer.flow(2);
+        assert!(consumer.message().2.ends_with(b"first"));
+        assert!(consumer.message().2.ends_with(b"second"));
+
+        server.backup(backup.path()).unwrap();
     }
 }
 
