@@ -20,6 +20,7 @@ use folio_wire::protocol::Command;
 use folio_wire::{Entry, Metadata};
 
 use crate::client::{Client, http, send_entry, server};
+use crate::replication::to_pulsar;
 use crate::security;
 
 /// The topic of all cases, and its route.
@@ -177,7 +178,14 @@ fn ranges() -> BTreeMap<String, Range> {
 
 #[test]
 fn every_setting_with_a_range_has_a_case() {
-    let cases = [admission::CASES, cluster::CASES, delivery::CASES, storage::CASES, security::ranges::CASES];
+    let cases = [
+        admission::CASES,
+        cluster::CASES,
+        delivery::CASES,
+        storage::CASES,
+        security::ranges::CASES,
+        to_pulsar::ranges::CASES,
+    ];
     let covered: BTreeSet<_> = cases.concat().into_iter().map(|(name, _)| name.to_owned()).collect();
     let ranged: BTreeSet<_> = ranges().into_keys().collect();
     assert_eq!(ranged.symmetric_difference(&covered).collect::<Vec<_>>(), [""; 0]);

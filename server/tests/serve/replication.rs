@@ -12,7 +12,7 @@ mod repair;
 mod schemas;
 mod security;
 mod subscriptions;
-mod to_pulsar;
+pub(crate) mod to_pulsar;
 mod topics;
 
 use std::net::SocketAddr;

@@ -1,6 +1,7 @@
 //! Sending to a mock of Pulsar's broker. `ci/migration` runs the real one.
 
 mod mock;
+pub(crate) mod ranges;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
