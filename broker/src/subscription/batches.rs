@@ -3,9 +3,11 @@
 use folio_ledger::Position;
 use folio_sync::Arc;
 
-use super::ConsumerHandle;
+use super::{ConsumerHandle, Inner};
 use crate::consumer::BatchAcks;
-use crate::dispatch::{Acknowledgement, ClientId, Coverage, HoldEvents, Indexes, Returned, Selection};
+use crate::dispatch::{
+    Acknowledgement, ClientId, ConsumerState, Coverage, HoldEvents, Indexes, Returned, Selection,
+};
 use crate::error::AckError;
 use crate::util::mask;
 
@@ -44,8 +46,9 @@ impl ConsumerHandle {
     /// Redelivers the messages of `acks` after a [transaction](crate::Topic::acknowledge_in) has refused them.
     ///
     /// Unlike [`redeliver_only`](Self::redeliver_only), this does nothing for a message that is acknowledged or held.
-    /// It also does nothing in Exclusive and Failover subscriptions, which cannot redeliver single entries.
+    /// Exclusive and Failover subscriptions cannot redeliver single entries, so they leave refused messages pending.
     pub fn redeliver_refused(&self, acks: &[Acknowledgement]) {
+        self.subscription.0.return_doubtful(&self.consumer, acks.iter().map(|ack| ack.position));
         if !self.consumer.is_shared {
             return;
         }
@@ -84,14 +87,7 @@ impl ConsumerHandle {
     }
 
     fn return_messages(&self, messages: Vec<(Position, Option<Indexes>)>) {
-        if messages.is_empty() {
-            return;
-        }
-        let mut events = HoldEvents::default();
-        for (position, indexes) in messages {
-            events.returned.push(Returned { position, indexes, consumer: Some(Arc::clone(&self.consumer)) });
-        }
-        self.subscription.0.report(events);
+        self.subscription.0.return_messages(&self.consumer, messages);
     }
 
     /// Acknowledges whole entries. Of those that are `tracked`, the client may have received only a part.
@@ -149,8 +145,9 @@ impl ConsumerHandle {
         let coverage = state.interpret_ack(&self.consumer, position, ack_set);
         let is_acked = self.delete_except(position, &coverage.spared)?;
         state.settle_copies(tracked, self.consumer.is_compacted);
+        self.subscription.0.return_doubtful(&self.consumer, std::iter::once(position));
 
-        // Java ends each copy with an acknowledgement of the entry. For other clients, an ack set can be the last.
+        // For clients other than Java, any ack set can be the last of its copy.
         if coverage.is_ambiguous
             && !self.consumer.acks_omitted()
             && state
@@ -168,5 +165,36 @@ impl ConsumerHandle {
             Selection::All => Ok(false),
             Selection::Only(ack_set) => self.delete_indexes(position, ack_set),
         }
+    }
+}
+
+impl Inner {
+    /// Redelivers the batches at `positions` in which a Java client has left only ambiguously acknowledged messages.
+    ///
+    /// Java ends a copy with an acknowledgement of the entry, unless it acknowledges any message in a transaction.
+    /// Redelivering after each ambiguous ack set would repeat the messages that the client has yet to process.
+    pub(super) fn return_doubtful(
+        &self,
+        consumer: &Arc<ConsumerState>,
+        positions: impl Iterator<Item = Position>,
+    ) {
+        if consumer.acks_omitted() {
+            let doubtful = self.state.doubtful_batches(consumer, positions).into_iter();
+            self.return_messages(
+                consumer,
+                doubtful.map(|position| (position, Some(Indexes::default()))).collect(),
+            );
+        }
+    }
+
+    fn return_messages(&self, consumer: &Arc<ConsumerState>, messages: Vec<(Position, Option<Indexes>)>) {
+        if messages.is_empty() {
+            return;
+        }
+        let mut events = HoldEvents::default();
+        for (position, indexes) in messages {
+            events.returned.push(Returned { position, indexes, consumer: Some(Arc::clone(consumer)) });
+        }
+        self.report(events);
     }
 }

@@ -60,6 +60,7 @@ impl Holder {
         if self.consumer.is_shared && inner.state.push_hold_events(events) {
             inner.demand(ACKED);
         }
+        inner.return_doubtful(&self.consumer, acks.iter().map(|ack| ack.position));
 
         // An earlier release that took the topic over would ignore the additions.
         if participants.records.are_writes_costly()

@@ -39,6 +39,8 @@ use crate::util::mask;
 
 /// The number of clients of one batch beyond which those whose copies omit nothing are forgotten.
 const MAX_CLIENTS: usize = 8;
+/// The number of ack sets that cover nothing which are counted for each client and batch.
+const MAX_FRUITLESS: usize = 4;
 
 /// Identifies a consumer across its connections. Consumers with equal IDs only see more duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,12 +68,26 @@ struct Received {
     copies: BTreeMap<Vec<u64>, u32>,
     /// The number of acknowledgements of the whole entry. At most one for each copy counts.
     whole_acks: u32,
-    /// The last ack set that covered nothing, and how often it has arrived. This is not stored.
-    fruitless: Option<(Vec<u64>, u32)>,
+    /// Some ack sets that covered nothing, and how often each has arrived. This is not stored.
+    fruitless: BTreeMap<Vec<u64>, u32>,
+    /// The indexes that ack sets have cleared since the latest copy, and that were spared. This is not stored.
+    doubtful: Vec<u64>,
 }
 
 impl Received {
+    fn new(client: ClientId, batch_size: u32) -> Self {
+        Self {
+            client,
+            batch_size,
+            copies: BTreeMap::new(),
+            whole_acks: 0,
+            fruitless: BTreeMap::new(),
+            doubtful: Vec::new(),
+        }
+    }
+
     fn add_copy(&mut self, given: Vec<u64>) {
+        self.doubtful.clear();
         self.copies.retain(|_, count| *count > 0);
         let count = self.copies.entry(given).or_default();
         *count = count.saturating_add(1);
@@ -88,8 +104,15 @@ impl Received {
 
     /// Records an `ack_set` that covers nothing, and returns how often it has arrived.
     fn count_fruitless(&mut self, ack_set: &[u64]) -> u32 {
-        self.fruitless.take_if(|(last, _)| last != ack_set);
-        let (_, count) = self.fruitless.get_or_insert_with(|| (ack_set.to_vec(), 0));
+        // The smallest are kept, because each copy ends with the same ack set, however the client groups the others.
+        if self.fruitless.len() >= MAX_FRUITLESS
+            && !self.fruitless.contains_key(ack_set)
+            && let Some(largest) = self.fruitless.keys().max_by_key(|counted| mask::count(counted)).cloned()
+        {
+            self.fruitless.remove(&largest);
+        }
+
+        let count = self.fruitless.entry(ack_set.to_vec()).or_default();
         *count = count.saturating_add(1);
         *count
     }
@@ -222,7 +245,7 @@ impl Copies {
         let records = self.by_position.entry(position).or_default();
         let mut own = match records.iter().position(|record| record.client == client) {
             Some(index) => records.remove(index),
-            None => Received { client, batch_size, copies: BTreeMap::new(), whole_acks: 0, fruitless: None },
+            None => Received::new(client, batch_size),
         };
         if own.copies.is_empty() && has_unknown_copy {
             own.add_copy(Vec::new());
@@ -269,6 +292,10 @@ impl Copies {
                     spared.clear();
                 }
                 is_ambiguous = own.copies.keys().any(|given| mask::overlap(given, &spared));
+                if is_ambiguous {
+                    mask::subtract(&mut spared, ack_set);
+                    own.doubtful = mask::union(&own.doubtful, &spared);
+                }
                 spared
             }
             None if has_unknown_copy => return Coverage { spared: Selection::All, is_ambiguous },
@@ -279,6 +306,15 @@ impl Copies {
             }),
         };
         Coverage { spared: Selection::Only(mask::union(ack_set, &spared)), is_ambiguous }
+    }
+
+    /// Returns `true` if a batch has `deliverable` messages, and `client` may have meant to acknowledge them all.
+    ///
+    /// Such a client may send nothing further, so the caller must redeliver them.
+    pub(crate) fn is_doubtful(&self, position: Position, client: ClientId, deliverable: &Selection) -> bool {
+        let mut records = self.by_position.get(&position).into_iter().flatten();
+        let Some(own) = records.find(|record| record.client == client) else { return false };
+        !deliverable.is_empty() && mask::is_subset(&deliverable.to_mask(own.batch_size), &own.doubtful)
     }
 
     /// Forgets the copies of a batch if none of them omits any of its `unacked` messages.
@@ -369,7 +405,7 @@ impl Copies {
             }
 
             parsed.clients |= client.filter_bit();
-            let record = Received { client, batch_size, copies, whole_acks, fruitless: None };
+            let record = Received { copies, whole_acks, ..Received::new(client, batch_size) };
             parsed.by_position.entry(position).or_default().push(record);
         }
         Some(parsed)

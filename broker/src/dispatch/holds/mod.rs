@@ -186,6 +186,23 @@ impl DispatchState {
         self.lock_holds().copies.interpret(position, ClientId::of(consumer), ack_set)
     }
 
+    /// Returns the `positions` at which only messages are left that `consumer` may have meant to acknowledge.
+    pub(crate) fn doubtful_batches(
+        &self,
+        consumer: &ConsumerState,
+        positions: impl Iterator<Item = Position>,
+    ) -> Vec<Position> {
+        let holds = self.holds.get().map(|holds| holds.lock());
+        let Some(holds) = holds.filter(|holds| holds.copies.last().is_some()) else { return Vec::new() };
+
+        let client = ClientId::of(consumer);
+        let is_doubtful = |&position: &Position| {
+            let deliverable = holds.without_held(position, self.unacked(position, consumer.is_compacted));
+            holds.copies.is_doubtful(position, client, &deliverable)
+        };
+        positions.filter(is_doubtful).collect()
+    }
+
     /// Records the indexes that remain in a copy after its client has acknowledged a message in a transaction.
     pub(crate) fn record_running(
         &self,

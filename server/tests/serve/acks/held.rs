@@ -2,7 +2,7 @@
 
 use folio::Server;
 use folio_wire::protocol::command::ErrorCode;
-use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, KeyShared, Shared};
+use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, Failover, KeyShared, Shared};
 
 use super::peer::{Dialect, Peer, Received, values};
 use super::{TOPIC, backlog, java, publish, publish_with, unload};
@@ -89,6 +89,63 @@ fn message_that_an_ambiguous_acknowledgement_spares_is_redelivered() {
         assert_eq!(values(&held), "held");
         second.ack(&held);
         assert_eq!(backlog(&server), 0);
+    }
+}
+
+#[test]
+fn ambiguous_message_is_redelivered_if_its_copy_has_transactional_acknowledgements() {
+    #[derive(Clone, Copy, Debug)]
+    enum LastAck {
+        Plain,
+        Held,
+        Refused,
+    }
+
+    for (kind, last) in [
+        (Shared, LastAck::Held),
+        (KeyShared, LastAck::Plain),
+        (Failover, LastAck::Held),
+        (Exclusive, LastAck::Plain),
+        (Shared, LastAck::Refused),
+    ] {
+        let server = server();
+        let mut consumer = java(&server, "only", kind);
+        publish(&server, &["a b c d"]);
+
+        let aborted = begin(&server);
+        let first = consumer.receive(4);
+        consumer.hold(aborted, &first[..1]);
+        consumer.redeliver();
+        assert_eq!(values(&consumer.receive(3)), "b c d");
+        end(&server, aborted, false);
+        let copy = consumer.receive(4);
+
+        // The ack set for `a` could also be the one for `b` in the copy that omits `a`.
+        let committed = begin(&server);
+        if matches!(last, LastAck::Plain) {
+            consumer.hold(committed, &copy[2..]);
+        }
+        consumer.ack(&copy[1..2]);
+        consumer.ack(&copy[..1]);
+        match last {
+            LastAck::Plain => {}
+            LastAck::Held => consumer.hold(committed, &copy[2..]),
+            LastAck::Refused => {
+                // Another consumer with the same name shares the record of the copies.
+                java(&server, "only", kind).hold(committed, &first[2..]);
+                let refused = consumer.try_ack(Some(begin(&server)), &copy[2..], false);
+                assert_eq!(refused, Err(ErrorCode::TransactionConflict));
+            }
+        }
+        end(&server, committed, true);
+
+        // The first acknowledgement of the entry may still be for the copy that omits `a`.
+        for _ in 0..2 {
+            let again = consumer.receive(1);
+            assert_eq!(values(&again), "a", "{kind:?}, {last:?}");
+            consumer.ack(&again);
+        }
+        assert_eq!(backlog(&server), 0, "{kind:?}, {last:?}");
     }
 }
 

@@ -48,7 +48,7 @@ impl Copies {
     ) {
         self.clients |= client.filter_bit();
         let own = self.record_of(position, client, batch_size, unacked);
-        own.fruitless = None;
+        own.fruitless.clear();
 
         let Some(remaining) = remaining else {
             // Such a copy's ack sets are refused, so only its last acknowledgement matters. A copy with a single index

@@ -180,3 +180,42 @@ fn stored_form_is_stable() {
     assert_eq!(Copies::parse(text).map(|copies| copies.encode(100)).as_deref(), Some(text));
     assert!(["1:0", "1:0,7,2,0,1", "?1:0,x,1"].map(Copies::parse).iter().all(Option::is_none));
 }
+
+#[test]
+fn batch_is_doubtful_when_only_spared_messages_are_deliverable() {
+    let client = ClientId(1);
+    let mut copies = Copies::default();
+    copies.record(BATCH, client, SIZE, &only(0b1110), &Selection::All);
+    copies.record(BATCH, client, SIZE, &Selection::All, &Selection::All);
+    assert!(!copies.is_doubtful(BATCH, client, &only(0b0001)), "nothing was acknowledged");
+
+    copies.interpret(BATCH, client, &[0b1100]);
+    assert!(copies.is_doubtful(BATCH, client, &only(0b0001)));
+    assert!(!copies.is_doubtful(BATCH, client, &only(0b0101)), "the client has yet to process index 2");
+    assert!(!copies.is_doubtful(BATCH, client, &only(0)));
+    assert!(!copies.is_doubtful(BATCH, ClientId(2), &only(0b0001)));
+
+    copies.record(BATCH, client, SIZE, &only(0b1001), &only(0b1001));
+    assert!(!copies.is_doubtful(BATCH, client, &only(0b0001)), "the new copy has index 0");
+}
+
+#[test]
+fn unknown_copy_costs_one_redelivery_of_a_copy_with_placeholders() {
+    const HELD: u64 = 1 << 15;
+    let client = ClientId(1);
+    let given = only(HELD - 2);
+    let mut copies = Copies::unknown_through(BATCH);
+
+    for is_redelivery in [false, true] {
+        copies.record(BATCH, client, 16, &given, &only(0xfffe));
+        copies.mark_placeholders(BATCH, &given);
+        for acked in 2..15 {
+            copies.interpret(BATCH, client, &[0xffff >> acked << acked]);
+            assert!(!copies.is_doubtful(BATCH, client, &given));
+        }
+
+        let last = copies.interpret(BATCH, client, &[HELD]);
+        assert_eq!(last.spared, only(if is_redelivery { HELD } else { 0xffff }));
+        assert_eq!(copies.is_doubtful(BATCH, client, &given), !is_redelivery);
+    }
+}
