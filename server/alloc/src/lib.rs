@@ -66,9 +66,19 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // Not padded, because mimalloc would write to the whole block.
+        if padded(layout.size()) == layout.size() {
+            // SAFETY: as in `alloc`.
+            return unsafe { MiMalloc.alloc_zeroed(layout) };
+        }
+
+        // mimalloc would also zero the padding, which would make it resident.
         // SAFETY: as in `alloc`.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        let block = unsafe { self.alloc(layout) };
+        if !block.is_null() {
+            // SAFETY: the block has at least this size.
+            unsafe { block.write_bytes(0, layout.size()) };
+        }
+        block
     }
 
     #[inline]
@@ -124,5 +134,12 @@ mod tests {
         growing.truncate(100_000);
         growing.shrink_to_fit();
         assert!(growing[..1_000] == [7_u8; 1_000] && growing[1_000..].iter().all(|byte| *byte == 8));
+
+        // This is likely to reuse a block that has other bytes.
+        drop(growing);
+        let zeroed = std::hint::black_box(vec![0_u8; 100_000]);
+        // SAFETY: as in `block_size`.
+        assert!(unsafe { mi_usable_size(zeroed.as_ptr().cast()) } > largest_shared);
+        assert!(zeroed.iter().all(|byte| *byte == 0));
     }
 }

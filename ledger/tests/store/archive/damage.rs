@@ -124,6 +124,32 @@ fn segment_with_a_damaged_record_is_archived_in_place() {
 }
 
 #[test]
+fn large_segment_is_sorted_run_by_run_unless_a_record_is_damaged() {
+    const LEDGERS: i64 = 100;
+    const LENGTH: i64 = 230;
+
+    for is_damaged in [false, true] {
+        let mut store = Store::new(with_segments(5 << 10));
+        store.interleave(0..LEDGERS, LENGTH);
+        if is_damaged {
+            flip(&store.directory, "segment-00000000", offset_of("<7:3>"));
+        }
+        store.settle();
+
+        let sorted = files(&store.directory, "sorted-");
+        let sorted_bytes: usize = sorted.iter().map(|name| store.directory.bytes(name).len()).sum();
+        assert_eq!(sorted_bytes > 3 << 20, !is_damaged, "{sorted_bytes} bytes are sorted");
+
+        store.restart();
+        assert_eq!(matches!(read(&store.log, 7, 3), Err(StoreError::Damaged(_))), is_damaged);
+        assert_eq!(read(&store.log, 7, 4), Ok(messages(7, 4..LENGTH).entries));
+        for ledger in (0..LEDGERS).filter(|&ledger| ledger != 7) {
+            store.assert_messages(ledger, LENGTH);
+        }
+    }
+}
+
+#[test]
 fn repair_copies_evicted_ledgers_but_not_deleted_ones() {
     assert!(repair(&archived_store()) == all_entries());
 }

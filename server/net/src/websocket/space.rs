@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use super::closure::Closure;
 use crate::socket::{MIN_PROGRESS_BYTES, STALL_TIMEOUT};
 
-/// The space that an entry needs for each of its bytes: the entry, its payload as Base64, and that in JSON.
+/// The space that an entry needs for each of its bytes: the entry, and the growing buffer with its payload as Base64.
 const SPACE_PER_BYTE: usize = 3;
 
 /// A place in the queue for one of the pools.

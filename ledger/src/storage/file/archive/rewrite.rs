@@ -1,5 +1,7 @@
 //! Copying the live entries of segments to sorted segments.
 
+use folio_sync::Arc;
+
 use super::ArchiveFiles;
 use super::job::{JobFailure, RecentSegment};
 use super::output::{Output, STEP_BYTES};
@@ -17,6 +19,11 @@ use crate::storage::file::segment::candidate_offsets;
 use crate::storage::log::ReadLimits;
 use crate::storage::table::LedgerTable;
 
+/// A segment up to this size is always sorted in memory.
+const SMALL_SEGMENT_BYTES: usize = 4 << 20;
+/// So is a larger one with more seek points than this, because each of them would take a system call.
+const MAX_SEPARATE_READS: usize = 32_768;
+
 /// The place of a verified record of entries in its segment.
 #[derive(Clone)]
 struct FoundRecord {
@@ -27,7 +34,8 @@ struct FoundRecord {
 
 /// Copies the runs of a log segment in ledger order.
 ///
-/// The segment is read into memory in one pass, because the records of each run can be anywhere in it.
+/// The segment is read in one pass, because the records of each run can be anywhere in it. If few reads can fetch the
+/// runs, that pass only fills the page cache, so that the process's memory does not rise by the size of a segment.
 pub(super) fn sort_segment(
     source: &RecentSegment,
     table: &LedgerTable,
@@ -35,16 +43,43 @@ pub(super) fn sort_segment(
     output: &Output<'_>,
     writer: &mut SortedWriter<'_>,
 ) -> Result<(), JobFailure> {
-    let unreadable = |error| JobFailure::of_source(source.generation, error);
-    let end = source.runs.iter().map(|(_, run)| run.end_offset).max().unwrap_or(0);
-    let mut bytes = vec![0; end as usize];
-    for (step, offset) in bytes.chunks_mut(STEP_BYTES).zip((0..).step_by(STEP_BYTES)) {
-        let read = files.read_at(&source.file, offset, step);
-        read.map_err(|error| unreadable(read_error(&source.file.name, &error)))?;
+    let end = source.runs.iter().map(|(_, run)| run.end_offset).max().unwrap_or(0) as usize;
+    let seek_points: usize = source.runs.iter().map(|(_, run)| run.seek_point_count()).sum();
+    let is_in_memory = end <= SMALL_SEGMENT_BYTES || seek_points > MAX_SEPARATE_READS;
+
+    let mut bytes = vec![0; if is_in_memory { end } else { STEP_BYTES }];
+    for offset in (0..end).step_by(STEP_BYTES) {
+        let start = if is_in_memory { offset } else { 0 };
+        let step = &mut bytes[start..][..STEP_BYTES.min(end - offset)];
+        let read = files.read_at(&source.file, offset as u64, step);
+        read.map_err(|error| {
+            JobFailure::of_source(source.generation, read_error(&source.file.name, &error))
+        })?;
         output.pace()?;
     }
+    if is_in_memory {
+        return copy_from_memory(source, &bytes, table, output, writer);
+    }
 
-    for ((ledger, run), records) in source.runs.iter().zip(find_records(source, &bytes, output)?) {
+    for (ledger, run) in &source.runs {
+        writer.start_ledger(*ledger, table.ledgers.get(ledger).ok_or_else(inconsistent)?.clone())?;
+        let segment = Arc::clone(&source.file);
+        let location = RunLocation { segment, generation: source.generation, run: run.clone() };
+        copy_run(*ledger, &location, files, writer)?;
+    }
+    Ok(())
+}
+
+/// Copies the runs of a log segment from its `bytes`.
+fn copy_from_memory(
+    source: &RecentSegment,
+    bytes: &[u8],
+    table: &LedgerTable,
+    output: &Output<'_>,
+    writer: &mut SortedWriter<'_>,
+) -> Result<(), JobFailure> {
+    let unreadable = |error| JobFailure::of_source(source.generation, error);
+    for ((ledger, run), records) in source.runs.iter().zip(find_records(source, bytes, output)?) {
         writer.start_ledger(*ledger, table.ledgers.get(ledger).ok_or_else(inconsistent)?.clone())?;
 
         let mut next_entry = run.first_entry;
@@ -107,7 +142,7 @@ fn find_records(
     Ok(found)
 }
 
-/// Copies an archived run of the writer's current ledger.
+/// Copies a run of the writer's current ledger.
 pub(super) fn copy_run(
     ledger: i64,
     location: &RunLocation,

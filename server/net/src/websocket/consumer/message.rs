@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
+use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use folio_broker::Position;
@@ -28,7 +29,8 @@ pub(super) struct Message {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Json<'a> {
     message_id: String,
-    payload: String,
+    #[serde(serialize_with = "serialize_base64")]
+    payload: &'a [u8],
     properties: Cow<'a, BTreeMap<String, String>>,
     publish_time: String,
     redelivery_count: u32,
@@ -38,6 +40,11 @@ pub(super) struct Json<'a> {
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption_context: Option<Value>,
+}
+
+/// Encodes `bytes` straight into the output, which saves a copy of a large payload.
+fn serialize_base64<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&Base64Display::new(bytes, &STANDARD))
 }
 
 impl Message {
@@ -50,7 +57,7 @@ impl Message {
 
         Json {
             message_id: self.id.to_base64(),
-            payload: STANDARD.encode(&draft.payload),
+            payload: &draft.payload,
             properties,
             publish_time: format_time(self.publish_time_ms),
             redelivery_count: self.redelivery_count,
