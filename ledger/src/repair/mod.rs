@@ -10,7 +10,7 @@ mod salvaged;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub use self::report::{RepairError, RepairReport};
 use self::salvaged::Adjust;
 pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
-use crate::storage::layer::{Directory, RealDirectory};
+use crate::storage::layer::{Directory, RealDirectory, resolve};
 use crate::storage::{OpenError, SalvageReader, is_ignored_file};
 
 type Source = SalvageReader<RealDirectory>;
@@ -124,21 +124,6 @@ fn copy_intact(
         .write(plan)?;
     progress(100);
     Ok(report)
-}
-
-/// Like [`Path::canonicalize`], for a path that need not exist.
-fn resolve(path: &Path) -> io::Result<PathBuf> {
-    let mut resolved = PathBuf::new();
-    for component in std::path::absolute(path)?.components() {
-        match component {
-            Component::ParentDir => _ = resolved.pop(),
-            Component::Normal(name) => {
-                resolved = resolved.join(name).canonicalize().unwrap_or(resolved.join(name));
-            }
-            root => resolved.push(root),
-        }
-    }
-    Ok(resolved)
 }
 
 /// Creates a directory and its missing parents so that they survive a power loss.

@@ -19,6 +19,9 @@ use crate::storage::redb::{EarlierCopy, MetadataCopy};
 /// The space that a backup leaves free on its disk, in segments of the store.
 const MARGIN_SEGMENTS: u64 = 4;
 
+/// The bytes that are written, read or verified between two pauses. A commit of the store may wait for one such step.
+const STEP_BYTES: usize = 128 << 10;
+
 /// Backs up the store that `exchange` reaches to `directory`. Calls `progress` after each small step.
 ///
 /// # Errors
@@ -33,8 +36,9 @@ pub fn back_up(
     let destination = Destination::open(directory)?;
 
     let earlier = Inventory::read(&destination.data).map_err(BackupError::at(&destination.data))?;
+    let inventory = Inventory::default();
     let report = BackupReport::default();
-    Backup { session, destination, earlier, inventory: Inventory::default(), report, progress }.run()
+    Backup { session, destination, earlier, inventory, segment: Vec::new(), report, progress }.run()
 }
 
 struct Backup<'a, 'b> {
@@ -44,6 +48,8 @@ struct Backup<'a, 'b> {
     earlier: Inventory,
     /// The files of this backup so far.
     inventory: Inventory,
+    /// The buffer in which segments are verified. It is reused, because faulting its pages in delays other processes.
+    segment: Vec<u8>,
     report: BackupReport,
     progress: &'b mut dyn FnMut(Progress),
 }
@@ -185,6 +191,7 @@ impl Backup<'_, '_> {
             self.inventory.add(&staging, file).map_err(io_error)?;
             done_bytes += file.used_bytes;
         }
+        self.segment = Vec::new();
         Ok(())
     }
 
@@ -216,23 +223,40 @@ impl Backup<'_, '_> {
                 chunk.fill(0);
             }
             self.update_chunk(index, offset, &mut chunk)?;
+            self.session.pace()?;
 
             // On a shared disk, a sync of the log would queue behind one large sync of this file.
-            if !is_zeros(&chunk) {
-                copy.write_at(offset, &chunk).and_then(|()| copy.sync()).map_err(io_error)?;
+            let steps = (offset..).step_by(STEP_BYTES).zip(chunk.chunks(STEP_BYTES));
+            for (start, step) in steps.filter(|(_, step)| !is_zeros(step)) {
+                copy.write_at(start, step).and_then(|()| copy.sync()).map_err(io_error)?;
                 copy.drop_cache();
+                self.session.pace()?;
             }
             (self.progress)(progress_at(offset + chunk.len() as u64));
-            self.session.pace()?;
         }
         copy.finish(file.size).map_err(io_error)?;
 
-        if has_records(&file.name) {
-            let mut bytes = Vec::with_capacity(usize::try_from(file.used_bytes).unwrap_or(0));
-            self.read_back(&staging, &file.name, file.used_bytes, |chunk| bytes.extend_from_slice(chunk))?;
-            verify_records(&file.name, &copy, &bytes).map_err(|error| verification_error(&path, error))?;
-        }
-        Ok(())
+        if has_records(&file.name) { self.verify_segment(file, &copy) } else { Ok(()) }
+    }
+
+    /// Reads the staged `copy` of a segment back from the disk, and checks its records.
+    fn verify_segment(&mut self, file: &SourceFile, copy: &RealFile) -> Result<(), BackupError> {
+        let staging = self.destination.staging.clone();
+        let mut bytes = std::mem::take(&mut self.segment);
+        bytes.clear();
+        bytes.reserve_exact(usize::try_from(file.used_bytes).unwrap_or(0));
+        self.read_back(&staging, &file.name, file.used_bytes, |chunk| bytes.extend_from_slice(chunk))?;
+
+        let mut paused_at = 0;
+        let mut paced = Ok(());
+        let verified = verify_records(&file.name, copy, &bytes, |end| {
+            if end - paused_at >= STEP_BYTES && paced.is_ok() {
+                paced = self.session.pace();
+                paused_at = end;
+            }
+        });
+        self.segment = bytes;
+        verified.map_err(|error| verification_error(&staging.join(&file.name), error)).and(paced)
     }
 
     /// Makes `chunk` equal to the snapshot's chunk at `offset`.
@@ -265,14 +289,17 @@ impl Backup<'_, '_> {
         let mut chunk = vec![0; CHUNK_BYTES];
         for offset in (0..end).step_by(CHUNK_BYTES) {
             chunk.truncate(usize::try_from(end - offset).unwrap_or(usize::MAX));
-            file.read_at(offset, &mut chunk).map_err(io_error)?;
+            for (start, step) in (offset..).step_by(STEP_BYTES).zip(chunk.chunks_mut(STEP_BYTES)) {
+                file.read_at(start, step).map_err(io_error)?;
+                self.session.pace()?;
+            }
             file.drop_cached_range(offset..offset + CHUNK_BYTES as u64);
             visit(&chunk);
-            self.session.pace()?;
         }
         Ok(())
     }
 
+    /// Returns the digest that the inventory stores, which depends on [`CHUNK_BYTES`].
     fn digest_metadata(&mut self, directory: &Path) -> Result<u64, BackupError> {
         let mut sum = 0;
         self.read_back(directory, METADATA_FILE, u64::MAX, |chunk| sum = digest(sum, chunk))?;

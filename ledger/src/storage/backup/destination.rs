@@ -2,14 +2,14 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use super::BackupError;
 use super::inventory::INVENTORY_FILE;
 use super::protocol::{digest, file_stamp};
 use crate::storage::file::{LOCK_FILE, is_ignored_file};
 use crate::storage::inspect::METADATA_FILE;
-use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock, create_directory, platform};
+use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock, create_directory, platform, resolve};
 
 /// The file that identifies a backup's directory.
 pub const MARKER_FILE: &str = "FOLIO-BACKUP";
@@ -42,20 +42,6 @@ fn create_private_directory(path: &Path) -> io::Result<()> {
         RealDirectory::new(parent).sync()?;
     }
     private_file().open(path.join(LOCK_FILE)).map(drop)
-}
-
-/// Returns the absolute form of `path` without links and `..`, even if its last parts do not exist yet.
-fn resolve(path: &Path) -> io::Result<PathBuf> {
-    let mut resolved = PathBuf::new();
-    for component in std::path::absolute(path)?.components() {
-        if component == Component::ParentDir {
-            resolved.pop();
-        } else {
-            resolved.push(component);
-            resolved = resolved.canonicalize().unwrap_or(resolved);
-        }
-    }
-    Ok(resolved)
 }
 
 /// Returns the names in a directory, except its lock and the files that stores ignore. A missing one has none.

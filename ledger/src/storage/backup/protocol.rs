@@ -13,7 +13,7 @@ use crate::storage::file::{has_records, is_log_file};
 
 const VERSION: u8 = 1;
 
-/// The unit in which files are compared, transferred and synced.
+/// The unit in which files are compared and transferred.
 pub(super) const CHUNK_BYTES: usize = 512 << 10;
 
 pub(super) fn is_zeros(bytes: &[u8]) -> bool {

@@ -26,7 +26,14 @@ pub(crate) fn has_records(name: &str) -> bool {
 }
 
 /// Checks every record of a segment. `bytes` is the whole `file`, or the active segment up to the end of the log.
-pub(crate) fn verify_records(name: &str, file: &impl StoreFile, bytes: &[u8]) -> Result<(), OpenError> {
+///
+/// Calls `progress` with the end of each sound record.
+pub(crate) fn verify_records(
+    name: &str,
+    file: &impl StoreFile,
+    bytes: &[u8],
+    mut progress: impl FnMut(usize),
+) -> Result<(), OpenError> {
     let damage = |offset: u64, what| OpenError::Damaged(vec![Damage { offset, ..Damage::new(name, what) }]);
     let length = file.size()?;
     let generation = match read_header(file)? {
@@ -43,6 +50,7 @@ pub(crate) fn verify_records(name: &str, file: &impl StoreFile, bytes: &[u8]) ->
     let mut end = DATA_OFFSET as usize;
     while let Ok((_, size)) = Record::decode(bytes.get(end..).unwrap_or_default(), generation) {
         end += size;
+        progress(end);
     }
 
     // A sealed segment ends with zeros, or with the records of earlier generations.

@@ -7,7 +7,7 @@ mod sim;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use folio_sync::thread;
@@ -49,6 +49,21 @@ pub(crate) fn reject_non_regular_file(path: &Path) -> io::Result<()> {
         // Opening the file reports any other problem.
         _ => Ok(()),
     }
+}
+
+/// Like [`Path::canonicalize`], for a path that need not exist.
+pub(crate) fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        match component {
+            Component::ParentDir => _ = resolved.pop(),
+            Component::Normal(name) => {
+                resolved = resolved.join(name).canonicalize().unwrap_or(resolved.join(name));
+            }
+            root => resolved.push(root),
+        }
+    }
+    Ok(resolved)
 }
 
 /// Creates `path` and its missing ancestors, and syncs their parents so that they survive a power loss.
