@@ -117,8 +117,11 @@ def websockets(this: Round) -> int:
         ]
         with ThreadPoolExecutor(15) as pool:
             published = pool.map(lambda number: producers[number].publish(numbered(number, size)), range(sessions))
-            received = [number_of(consumer.take(), size) for _ in range(sessions)]
-            list(published)
+            try:
+                received = [number_of(consumer.take(), size) for _ in range(sessions)]
+            finally:
+                # A producer that fails leaves the consumer waiting, so its error takes precedence.
+                list(published)
     expect(sorted(received), range(sessions))
     this.delete([this.topic])
     return sessions

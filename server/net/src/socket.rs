@@ -303,7 +303,8 @@ impl Driver {
             stream.poll_write_vectored(context, &slices[..count])
         };
         let Poll::Ready(bytes) = written? else {
-            let unwritten = output.len();
+            // Pipes often share a payload, and have a limit of their own in which it counts once.
+            let unwritten = if self.stream.socket().is_some() { output.len() } else { 0 };
             self.blocked = Some(self.connection.service().buffers.blocked_output.add(unwritten));
             return Ok(false);
         };
@@ -344,7 +345,9 @@ impl Driver {
         self.stall_timer = None;
 
         let has_waiters = self.connection.service().buffers.frames.waiters() > 0;
-        if is_receiving && has_waiters && self.progress < MIN_PROGRESS_BYTES {
+        // A session has the whole frame before it writes to its pipe, so only a busy server can delay the rest.
+        let is_delayed_by_server = self.stream.socket().is_none() && self.connection.wants_input();
+        if is_receiving && !is_delayed_by_server && has_waiters && self.progress < MIN_PROGRESS_BYTES {
             return Err(End::Stalled);
         }
         if self.blocked.is_some() {

@@ -19,9 +19,13 @@ use folio_service::topics::partitions::PARTITIONS;
 use folio_test_support::{env_number, quick_or_long, wait_until};
 use folio_wire::message;
 use folio_wire::protocol::{Command, command};
+use tokio::io::AsyncWriteExt;
 
 use self::peer::Peer;
 use super::generate::Random;
+use super::{Client, Connection};
+use crate::pipe::Pipe;
+use crate::socket::{STALL_TIMEOUT, serve};
 
 /// The number of times that each kind of action or response has occurred.
 #[derive(Debug, Default)]
@@ -123,4 +127,31 @@ fn one_read_of_requests_cannot_queue_unbounded_output() {
     });
     let queued = connection.output().len();
     assert!(queued <= limits.max_buffered_bytes, "{queued} bytes are queued");
+}
+
+#[test]
+fn a_pipe_that_pauses_within_a_large_frame_is_not_closed() {
+    let service = service(Limits::default(), "parts", 1);
+    let address = (std::net::Ipv4Addr::LOCALHOST, 0).into();
+    let connection = Connection::new(Arc::clone(&service), Client::new(address, address, false));
+    let Ok(admitted) = service.admit_connection(false) else { panic!("the connection is refused") };
+    // A request counts as waiting until it is polled.
+    let _waiter = service.buffers.frames.acquire(1);
+
+    let mut start = Vec::new();
+    Command::Connect(command::Connect::default()).encode_frame(0, &mut start);
+    Command::Send(command::Send::default()).encode_frame(1 << 20, &mut start);
+
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let [near, mut far] = Pipe::pair();
+    runtime.spawn(serve(Box::new(near), connection, admitted, runtime.handle().clone()));
+    runtime.block_on(async {
+        far.write_all(&start).await.unwrap();
+        tokio::time::sleep(3 * STALL_TIMEOUT).await;
+
+        // This exceeds the pipe's capacity, so it completes only if the connection still reads.
+        let written = far.write_all(&vec![0; 512 << 10]).await;
+        assert!(written.is_ok(), "{written:?}");
+    });
 }
