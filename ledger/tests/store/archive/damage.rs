@@ -134,6 +134,7 @@ fn large_segment_is_sorted_run_by_run_unless_a_record_is_damaged() {
         if is_damaged {
             flip(&store.directory, "segment-00000000", offset_of("<7:3>"));
         }
+        store.restart();
         store.settle();
 
         let sorted = files(&store.directory, "sorted-");
