@@ -14,7 +14,8 @@ CHART = Path(__file__).with_name("headline.svg")
 WIDTH = 860
 MARGIN = 20
 BAR_LEFT = 330
-BASELINE_WIDTH = 280
+BASELINE_WIDTH = 200
+VALUE_LEFT = 650
 ROW_HEIGHT = 26
 
 STYLE = """
@@ -107,13 +108,12 @@ def text(x: int, y: int, content: str, style: str = "label") -> str:
 
 def draw_bar(bar: Bar, y: int) -> list[str]:
     """Returns the elements of a row whose text stands on the line `y`."""
-    value_left = BAR_LEFT + BASELINE_WIDTH + 40
     elements = [
         text(MARGIN, y, bar.label),
         f'<rect x="{BAR_LEFT}" y="{y - 13}" width="{BASELINE_WIDTH}" height="16" fill="#e1e5ea"/>',
         f'<rect x="{BAR_LEFT}" y="{y - 13}" width="{bar.ratio * BASELINE_WIDTH:.1f}" height="16" fill="#4c9aed"/>',
-        text(value_left, y, f"{bar.ratio:.2f}", "strong"),
-        text(value_left + 37, y, f"of {bar.baseline}", "note"),
+        text(VALUE_LEFT, y, f"{bar.ratio:.2f}", "strong"),
+        text(VALUE_LEFT + 37, y, f"of {bar.baseline}", "note"),
     ]
 
     if bar.spread:
@@ -134,7 +134,7 @@ def draw(groups: dict[str, list[Bar]]) -> str:
             elements += draw_bar(bar, y)
 
     y += ROW_HEIGHT + 10
-    note = "Medians on two virtual AMD EPYC cores. Lines span all rounds. Cache bars show the worse of two sizes."
+    note = "Medians on two virtual Intel Xeon cores. Lines span all rounds. Cache bars show the worse of two sizes."
     elements.append(text(MARGIN, y, note, "note"))
 
     height = y + MARGIN
