@@ -21,7 +21,7 @@
 //!    streams have no coverage, so each of their connections has a span of its own.
 //! 4. A topic that reuses positions, after a restore, a repair or a deletion, gets a new stream before it sends them.
 //!    A claim applies only to entries of its own stream, or of one from the same session of the origin, and never to
-//!    entries that the receiver has yet to send.
+//!    entries that the receiver has yet to send. A lossy repair renumbers sent entries, so it ends the stream at once.
 //!
 //! **With Pulsar**, an update names a *place*: the last entry that the receiver had when it answered a request.
 //!

@@ -51,6 +51,9 @@ impl Span {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     pub(crate) stream: u64,
+    /// The ID of the source's managed ledger, which changes when a repair renumbers entries. 0 if it is unknown.
+    #[serde(default)]
+    log: u64,
     /// The destination may lack earlier messages.
     #[serde(with = "pair")]
     pub(crate) start: Position,
@@ -63,8 +66,14 @@ fn property(cluster: &str) -> String {
 }
 
 impl Coverage {
-    /// Returns the coverage of the stream to `cluster`, unless it has never connected.
+    /// Returns the coverage of the stream to `cluster`, unless it has yet to connect.
+    ///
+    /// After a lossy repair, the property still describes the previous stream, whose positions name other entries now.
     pub(crate) fn stored(topic: &Topic, cluster: &str) -> Option<Self> {
+        Self::read(topic, cluster).filter(|stored| stored.log == topic.ledger().id())
+    }
+
+    fn read(topic: &Topic, cluster: &str) -> Option<Self> {
         serde_json::from_str(topic.ledger().properties().get(&property(cluster))?).ok()
     }
 
@@ -87,8 +96,9 @@ impl Coverage {
     ) -> Result<Self, String> {
         let ledger = topic.ledger();
         let next = *remote_cursors(topic).get(cluster).ok_or("the remote has been removed")?;
-        let stored = Self::stored(topic, cluster).filter(|stored| stored.stream == stream);
-        let mut coverage = stored.clone().unwrap_or(Self { stream, start: next, gaps: Vec::new() });
+        let stored = Self::read(topic, cluster).filter(|stored| stored.stream == stream);
+        let mut coverage = stored.clone().unwrap_or(Self { stream, log: 0, start: next, gaps: Vec::new() });
+        coverage.log = ledger.id();
 
         if let Some(last) = last {
             // The destination lacks these entries, and they will not be sent.

@@ -81,3 +81,26 @@ fn a_reconnect_after_the_destinations_own_messages_leaves_no_gap() {
     let coverage: Value = serde_json::from_str(&properties["folio.coverage.eu"]).unwrap();
     assert_eq!(coverage["gaps"], json!([]));
 }
+
+#[test]
+fn a_repaired_origin_ignores_its_old_positions_before_it_reconnects() {
+    let [us, mut eu] = mesh(["us", "eu"]);
+    close(us.consumer());
+    close(eu.consumer());
+    us.share("x");
+    eu.publish_with("a", |metadata| metadata.partition_key = Some(b"(damaged)"));
+    eu.share("bc");
+
+    // The repair moves `c` to the position of `b`.
+    eu.damage(b"(damaged)");
+    us.consume("xab");
+    us.set_reachable(false);
+    eu.repair();
+    eu.expect("bc");
+
+    us.set_reachable(true);
+    eu.share("d");
+    assert_eq!(eu.backlog(), "bcd");
+    us.consume("cd");
+    eu.expect("bc");
+}

@@ -100,6 +100,11 @@ impl Site {
         }
     }
 
+    /// Sets whether other sites can make new connections to this one.
+    pub(super) fn set_reachable(&self, is_reachable: bool) {
+        self.forwarder.state().target = is_reachable.then(|| self.server().address());
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.server.is_some()
     }
