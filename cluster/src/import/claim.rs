@@ -1,6 +1,6 @@
 //! Reserves an empty cluster for the import of one source, and releases it to the brokers.
 //!
-//! Meanwhile, the [identity](crate::identity) names the source instead of a format, so brokers and repairs of all
+//! Meanwhile, the [identity] names the source instead of a format, so brokers and repairs of all
 //! releases refuse it. The marker has the same record, in case etcd is lost. etcd is claimed first and released last.
 
 use std::sync::Arc;
