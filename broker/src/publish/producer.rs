@@ -230,6 +230,16 @@ impl Producer {
         }
     }
 
+    /// Tells deduplication that this is a client's first producer, so that no batch is a resend of an earlier one.
+    ///
+    /// Encrypted batches and batches by key otherwise count as resent if they start with a duplicate and are no
+    /// newer than the name's last batch. Call this before publishing. Does nothing if deduplication is disabled.
+    pub fn expect_no_resends(&mut self) {
+        if let Some(sequences) = self.0.tracked_sequences() {
+            sequences.forget_publish_time();
+        }
+    }
+
     /// Returns the topic epoch, which is incremented each time a producer gains exclusive access.
     ///
     /// An exclusive producer passes it as [`ProducerOptions::topic_epoch`] when it reconnects.

@@ -17,7 +17,8 @@ pub(super) struct BatchSummary {
     count: u32,
     /// Covers only the payload, so that it also matches if the application sends the same messages again.
     checksum: u32,
-    publish_time_ms: u64,
+    /// 0 once the client that could resend the earlier batches has been replaced.
+    pub(super) publish_time_ms: u64,
 }
 
 impl BatchSummary {

@@ -208,6 +208,15 @@ impl Sequences {
         self.details.lock().is_own_batch = false;
     }
 
+    /// Records that the name has a new client, which has nothing to resend. No entry may be in flight.
+    ///
+    /// Its clock may be behind that of the previous client, so that its batches would otherwise seem to be resent.
+    pub(in crate::publish) fn forget_publish_time(&self) {
+        if let Some(Detail::Batch(last)) = &mut self.details.lock().stored {
+            last.publish_time_ms = 0;
+        }
+    }
+
     /// Makes the sequence IDs from `first` on new again. The stored ID follows with the next entry.
     pub(in crate::publish) fn rewind(&self, first: u64) {
         self.pushed.store(self.next_pushed().min(first), Ordering::Relaxed);

@@ -313,10 +313,16 @@ async fn create(
     let name = request.producer_name.clone().filter(|name| !name.is_empty()).or_else(generate);
     let options = ProducerOptions { name, access, epoch, topic_epoch };
     let admitted = ask(|done| topic.producer(options, SharedListener(Arc::clone(&listener)), done)).await;
-    let producer = admitted.map_err(|error| match error {
+    let mut producer = admitted.map_err(|error| match error {
         ProducerError::Busy => busy(&topic, &request),
         error => error.into(),
     })?;
+
+    // A client that states no epoch may be reconnecting.
+    if request.epoch == Some(0) {
+        producer.expect_no_resends();
+    }
+
     let stats = service.stats.add_producer(topic.name(), producer.name(), client, &request);
     listener.confirm_seat(producer.name());
     let (is_persistent, rules) = (topic_name.is_persistent, MessageRules::new(service, topic_name));

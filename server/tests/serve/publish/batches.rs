@@ -29,11 +29,20 @@ fn batch(ids: &[u64], time_ms: u64) -> Vec<u8> {
 
 /// Sends `entries` together with a new producer of the same name, and returns whether each was stored.
 fn publish<const N: usize>(address: SocketAddr, entries: &[Vec<u8>; N]) -> [bool; N] {
+    publish_at_epoch(address, None, entries)
+}
+
+fn publish_at_epoch<const N: usize>(
+    address: SocketAddr,
+    epoch: Option<u64>,
+    entries: &[Vec<u8>; N],
+) -> [bool; N] {
     let mut client = Client::connect(address);
     let response = client.request(&Command::Producer(message!(command::Producer {
         topic: "topic".to_owned(),
         producer_id: ID,
         producer_name: Some("writer".to_owned()),
+        epoch,
     })));
     assert!(matches!(response, Command::ProducerSuccess(_)), "{response:?}");
 
@@ -80,6 +89,21 @@ fn an_encrypted_batch_is_a_duplicate_only_if_it_is_resent() {
     assert_eq!(publish(server.address(), &sent), [true; 2]);
     assert_eq!(publish(server.address(), &sent), [false; 2]);
     assert_eq!(publish(server.address(), &[encrypted(&[10, 20, 30, 40], 3)]), [true]);
+}
+
+#[test]
+fn a_restarted_client_loses_nothing_if_its_clock_is_behind() {
+    for reconnects in [false, true] {
+        let server = deduplicating_server();
+        assert_eq!(publish(server.address(), &[batch(&[0, 2], 9), batch(&[1, 3], 9)]), [true; 2]);
+
+        if reconnects {
+            publish_at_epoch(server.address(), Some(0), &[]);
+        }
+        let refilled = [batch(&[0, 2, 4], 5), batch(&[1, 3, 5], 5)];
+        assert_eq!(publish_at_epoch(server.address(), Some(reconnects.into()), &refilled), [true; 2]);
+        assert_eq!(publish_at_epoch(server.address(), Some(2), &refilled), [false; 2]);
+    }
 }
 
 #[test]

@@ -62,6 +62,8 @@ fn a_named_producer_without_a_receipt_may_restart_its_count_once() {
     // Only the application can have repeated these IDs.
     assert_eq!(after(&[], CPP, 0, &[0, 0]), [0]);
     assert_eq!(after(&[], CPP, 1, &[0, 1, 1]), [0, 1]);
-    assert_eq!(after(&[0], CPP, 1, &[1, 1]), [1]);
     assert_eq!(after(&[], "Pulsar-Java-v5.0.1", 1, &[0, 0]), [0]);
+
+    // This is an application's retry. A client whose first send has timed out sends the same bytes for a new message.
+    assert_eq!(after(&[0], CPP, 1, &[1, 1]), [1]);
 }
