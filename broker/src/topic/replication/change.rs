@@ -20,7 +20,7 @@ pub(super) const STREAM_PROPERTY: &str = "folio.stream.";
 
 /// The identity of a remote's stream. It outlives the remote, so that adding it again copies nothing twice.
 #[derive(Clone, Copy)]
-struct StoredStream {
+pub(super) struct StoredStream {
     /// The random part of the stream ID.
     random: u64,
     /// Whether the stream began at the earliest entry. Only then can a new remote continue it, because the
@@ -29,6 +29,16 @@ struct StoredStream {
 }
 
 impl StoredStream {
+    /// Returns the stream of the remote `name` from the `properties` of its topic.
+    pub(super) fn read(properties: &Properties, name: &str) -> Option<Self> {
+        Self::decode(properties.get(&format!("{STREAM_PROPERTY}{name}"))?)
+    }
+
+    /// Returns the stream ID. A repair that renumbers entries changes the managed ledger's ID, and so this one too.
+    pub(super) fn id(self, managed_ledger: u64) -> u64 {
+        self.random.wrapping_add(managed_ledger)
+    }
+
     /// Ignores unknown words. They are never lost, because the property changes only for a new stream.
     fn decode(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
@@ -157,40 +167,33 @@ impl Change {
     }
 
     fn stored_stream(&self) -> Option<StoredStream> {
-        StoredStream::decode(
-            self.remotes.ledger.properties().get(&format!("{STREAM_PROPERTY}{}", self.name))?,
-        )
+        StoredStream::read(&self.remotes.ledger.properties(), &self.name)
     }
 
-    /// Persists a new stream, and passes its random number to `next`.
-    fn new_stream(self, is_complete: bool, next: impl FnOnce(Self, u64) + Send + 'static) {
+    /// Persists a new stream, and passes it to `next`.
+    fn new_stream(self, is_complete: bool, next: impl FnOnce(Self, StoredStream) + Send + 'static) {
         let (ledger, property) =
             (Arc::clone(&self.remotes.ledger), format!("{STREAM_PROPERTY}{}", self.name));
         // The standard library seeds its hashers from the operating system.
         let stream = StoredStream { random: RandomState::new().hash_one(&property), is_complete };
-        ledger.set_property(
-            &property,
-            &stream.encode(),
-            self.then(move |change, ()| next(change, stream.random)),
-        );
+        ledger.set_property(&property, &stream.encode(), self.then(move |change, ()| next(change, stream)));
     }
 
     /// Starts the replicator, with a new stream if the stored one is missing or has diverged.
     fn identify_stream(self, options: RemoteOptions) {
         let (stored, divergence) = (self.stored_stream(), self.progress.lock().divergence);
         if let Some(stream) = stored.filter(|_| divergence != Divergence::Detected) {
-            return self.start(options, stream.random);
+            return self.start(options, stream);
         }
-        self.new_stream(stored.is_some_and(|stream| stream.is_complete), |change, random| {
+        self.new_stream(stored.is_some_and(|stream| stream.is_complete), |change, stream| {
             change.progress.lock().divergence = Divergence::NewStream;
-            change.start(options, random);
+            change.start(options, stream);
         });
     }
 
-    fn start(self, options: RemoteOptions, random: u64) {
+    fn start(self, options: RemoteOptions, stream: StoredStream) {
         let (ledger, cursor) = (Arc::clone(&self.remotes.ledger), self.cursor.clone());
-        // A repair that renumbers entries changes the ledger's ID, and so begins a new stream.
-        let stream_id = random.wrapping_add(ledger.id());
+        let stream_id = stream.id(ledger.id());
         let mailbox = Mailbox::new(Arc::clone(&self.remotes.executor));
         let listener = Arc::clone(&mailbox);
         let on_opened = self.then(move |change, cursor| {

@@ -10,6 +10,7 @@ pub(super) mod unchecked;
 use folio_ledger::{Done, Position};
 use folio_sync::Arc;
 
+use self::change::StoredStream;
 use self::remotes::Operation;
 use super::{Topic, TopicState};
 use crate::backlog::CursorKind;
@@ -104,6 +105,14 @@ impl Topic {
     /// [`Position::EARLIEST`] if the topic retained no entry, and `None` once the remote has connected again.
     pub fn last_entry_at_open(&self, name: &str) -> Option<Position> {
         unchecked::last_entry(&self.0.ledger, name)
+    }
+
+    /// Returns the ID of the latest stream to the remote `name`, even if it has not connected yet.
+    ///
+    /// The positions of an earlier stream may name other entries now. Returns `None` if there has been no stream.
+    pub fn remote_stream_id(&self, name: &str) -> Option<u64> {
+        let ledger = &self.0.ledger;
+        StoredStream::read(&ledger.properties(), name).map(|stream| stream.id(ledger.id()))
     }
 
     fn change_remote(&self, name: &str, operation: Operation, done: Done<(), ReplicationError>) {

@@ -51,9 +51,6 @@ impl Span {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     pub(crate) stream: u64,
-    /// The ID of the source's managed ledger, which changes when a repair renumbers entries. 0 if it is unknown.
-    #[serde(default)]
-    log: u64,
     /// The destination may lack earlier messages.
     #[serde(with = "pair")]
     pub(crate) start: Position,
@@ -68,9 +65,9 @@ fn property(cluster: &str) -> String {
 impl Coverage {
     /// Returns the coverage of the stream to `cluster`, unless it has yet to connect.
     ///
-    /// After a lossy repair, the property still describes the previous stream, whose positions name other entries now.
+    /// Until then, the property describes the previous stream, whose positions may name other entries now.
     pub(crate) fn stored(topic: &Topic, cluster: &str) -> Option<Self> {
-        Self::read(topic, cluster).filter(|stored| stored.log == topic.ledger().id())
+        Self::read(topic, cluster).filter(|stored| Some(stored.stream) == topic.remote_stream_id(cluster))
     }
 
     fn read(topic: &Topic, cluster: &str) -> Option<Self> {
@@ -97,8 +94,7 @@ impl Coverage {
         let ledger = topic.ledger();
         let next = *remote_cursors(topic).get(cluster).ok_or("the remote has been removed")?;
         let stored = Self::read(topic, cluster).filter(|stored| stored.stream == stream);
-        let mut coverage = stored.clone().unwrap_or(Self { stream, log: 0, start: next, gaps: Vec::new() });
-        coverage.log = ledger.id();
+        let mut coverage = stored.clone().unwrap_or(Self { stream, start: next, gaps: Vec::new() });
 
         if let Some(last) = last {
             // The destination lacks these entries, and they will not be sent.
