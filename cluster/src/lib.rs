@@ -38,6 +38,7 @@ mod import;
 mod kv;
 mod lock;
 mod log;
+mod losses;
 mod metadata;
 mod objects;
 mod options;
@@ -57,6 +58,7 @@ pub use cluster::Cluster;
 pub use error::Error;
 pub use import::{Import, ImportTarget};
 pub use lock::{Lock, LockGuard};
+pub use losses::INTACT_FROM_KEY;
 pub use metadata::transient_key;
 pub use ownership::{JoinOptions, Membership, Owner, Ownership, TopicHost};
 

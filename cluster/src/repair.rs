@@ -24,6 +24,7 @@ use crate::etcd::Etcd;
 use crate::identity::{self, Place, REPAIRING};
 use crate::kv::{Compare, Kv, Op, Txn};
 use crate::log::{ACCEPTED, ALIVE, LogOptions, NOTES};
+use crate::losses;
 use crate::objects::{ObjectError, Objects, ROLL_CALL};
 use crate::s3::{S3, aws_variables};
 use crate::threads::Threads;
@@ -202,6 +203,11 @@ pub(crate) async fn run(
         report
             .other_losses
             .push(format!("any changes to subscriptions, settings and schemas since {baseline}"));
+    }
+
+    // The report also has the losses of earlier attempts.
+    if !report.is_lossless() {
+        losses::mark(&**kv).await?;
     }
 
     Ok(report)

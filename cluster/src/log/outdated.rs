@@ -19,6 +19,7 @@ use super::upload::MAX_UPLOADS;
 use super::{backup, registration};
 use crate::error::Error;
 use crate::kv::{Compare, KeyValue, Kv, Op, Txn};
+use crate::losses;
 use crate::objects::Objects;
 
 /// The key that exists from the first start on an outdated etcd until the next repair.
@@ -39,6 +40,11 @@ pub(crate) async fn check_current(
     objects: Arc<dyn Objects>,
     is_allowed: bool,
 ) -> Result<(), Error> {
+    // Even on a current etcd, such a broker opens ledgers without their missing objects.
+    if is_allowed {
+        losses::mark(kv).await?;
+    }
+
     if kv.get(ACCEPTED).await?.is_none() && !is_outdated(kv, objects).await? {
         return Ok(());
     }

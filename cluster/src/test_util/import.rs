@@ -3,15 +3,18 @@
 //! The cluster's objects are at the top of the bucket, beside its marker.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use folio_ledger::{RepairReport, wait};
 
 use super::{Link, MemoryEngines};
+use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::identity::{self, Place};
 use crate::import::{ImportTarget, Site};
 use crate::kv::Kv;
 use crate::log::{LogOptions, check_current};
+use crate::objects::Objects;
 use crate::repair;
 use crate::threads::Threads;
 
@@ -45,6 +48,12 @@ impl Link {
         }))
     }
 
+    /// Like [`connect`](Self::connect), but leaves each upload in an object of its own for a day.
+    pub fn connect_without_packing(&self) -> Result<Cluster, Error> {
+        let options = LogOptions { collect_interval: Duration::from_secs(86_400), ..LogOptions::default() };
+        Ok(self.connect_with(Threads::start()?, options))
+    }
+
     /// Repairs the stores, without waiting for a roll call.
     pub fn repair(&self) -> Result<RepairReport, Error> {
         let threads = Threads::start()?;
@@ -71,6 +80,14 @@ impl MemoryEngines {
     /// Returns the number of objects in the bucket.
     pub fn object_count(&self) -> usize {
         self.objects.contents().len()
+    }
+
+    /// Deletes the objects that contain `text`.
+    pub fn lose_objects_with(&self, text: &[u8]) -> Result<(), Error> {
+        let mut lost = self.objects.contents();
+        lost.retain(|_, object| object.windows(text.len()).any(|window| window == text));
+        wait(self.objects.delete(lost.into_keys().collect()))
+            .map_err(|error| Error::Storage(error.to_string()))
     }
 
     /// Returns engines with the same bucket, and an empty etcd.

@@ -72,8 +72,7 @@ pub struct Service {
     pub topics: Arc<Topics>,
     pub schemas: Arc<Registry>,
     pub replication: Arc<Replication>,
-    /// Identifies the backup that the store was last restored from.
-    restore_mark: Option<String>,
+    losses: replicated::Losses,
     pub stats: Arc<Stats>,
     pub peers: Peers,
     pub blocks: Blocks,
@@ -120,13 +119,12 @@ impl Service {
             Arc::new(Topics::start(Arc::clone(&settings), Arc::clone(&catalog), Arc::clone(&member), open)?);
         topics.broker.ledger_factory().set_reopen_grace(settings.reopen_grace);
         let loaded = folio_broker::wait(catalog.load(&topics.broker));
-        let restore_mark =
-            loaded.and_then(|()| replicated::read_restore_mark(&topics)).inspect_err(|_| {
-                // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
-                if member.is_single() {
-                    let _nothing_to_persist = folio_broker::wait(topics.broker.close());
-                }
-            })?;
+        let losses = loaded.and_then(|()| replicated::Losses::read(&topics)).inspect_err(|_| {
+            // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
+            if member.is_single() {
+                let _nothing_to_persist = folio_broker::wait(topics.broker.close());
+            }
+        })?;
         let policies = Arc::clone(&topics.policies);
         let schemas = Arc::new(Registry::new(
             member.cluster(),
@@ -162,7 +160,7 @@ impl Service {
             topics,
             schemas,
             replication: Arc::new(replication),
-            restore_mark,
+            losses,
             stats: Arc::default(),
             blocks: Blocks::default(),
             creations: Creations::default(),

@@ -60,6 +60,33 @@ async fn an_etcd_that_lacks_a_recorded_commit_is_refused_until_it_is_repaired() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_possible_loss_marks_the_existing_ledgers() {
+    let engines = identified().await;
+    let kv: &dyn Kv = &*engines.kv;
+    let reserve = async |next: i64| {
+        let value = Bytes::copy_from_slice(&next.to_le_bytes());
+        kv.apply([Op::Put("m/next-ledger".to_owned(), value, None)]).await.unwrap();
+    };
+    let intact_from = async || {
+        let found = kv.get("m/intact-from").await.unwrap();
+        found.map(|found| i64::from_le_bytes(found.value[..].try_into().unwrap()))
+    };
+
+    reserve(1_000).await;
+    check(&engines, false).await.unwrap();
+    assert_eq!(intact_from().await, None);
+    check(&engines, true).await.unwrap();
+    assert_eq!(intact_from().await, Some(1_000));
+
+    reserve(2_000).await;
+    restore_older_metadata(&engines).await;
+    assert!(!repaired(&engines).await.is_lossless());
+    reserve(3_000).await;
+    assert!(repaired(&engines).await.is_lossless());
+    assert_eq!(intact_from().await, Some(2_000));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_from_the_end_of_a_span_is_refused() {
     // The next span is still open, or has been packed.
     for later_collections in [0, 3] {

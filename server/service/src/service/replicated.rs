@@ -21,7 +21,7 @@
 //!    streams have no coverage, so each of their connections has a span of its own.
 //! 4. A topic that reuses positions, after a restore, a repair or a deletion, gets a new stream before it sends them.
 //!    A claim applies only to entries of its own stream, or of one from the same session of the origin, and never to
-//!    entries that the receiver has yet to send. A lossy repair renumbers sent entries, so it ends the stream at once.
+//!    entries that the receiver has yet to send. It is void once its stream has been replaced, connected or not.
 //!
 //! **With Pulsar**, an update names a *place*: the last entry that the receiver had when it answered a request.
 //!
@@ -41,6 +41,7 @@ mod audit;
 mod controller;
 mod follow;
 mod hold;
+mod losses;
 mod notes;
 mod place;
 mod report;
@@ -51,7 +52,7 @@ use std::sync::Arc;
 use folio_broker::ledger::CursorError;
 use folio_broker::{SubscribeError, Subscription, Topic};
 
-pub(super) use self::hold::read_restore_mark;
+pub(super) use self::losses::Losses;
 use super::Service;
 use super::steps::persist;
 use crate::names::TopicName;

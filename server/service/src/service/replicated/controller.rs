@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use folio_broker::ledger::LedgerState;
-use folio_broker::{Position, SubscriptionReplication, Topic};
+use folio_broker::{Position, Subscription, SubscriptionReplication, Topic};
 use tokio::time::{Instant, timeout};
 
 use super::follow::Follower;
@@ -58,6 +58,8 @@ struct Controller {
     answers: VecDeque<Answer>,
     /// When the subscriptions were last reported.
     reported_at: Option<Instant>,
+    /// Whether the store's marks have been read since the topic was opened.
+    has_read_losses: bool,
     /// The last failure, which is not logged again.
     logged: String,
 }
@@ -70,6 +72,7 @@ pub(super) async fn run(service: Arc<Service>, exchange: Arc<Exchange>) {
         snapshots: Snapshots::load(context.topic()),
         answers: VecDeque::new(),
         reported_at: None,
+        has_read_losses: false,
         logged: String::new(),
     };
 
@@ -166,6 +169,21 @@ impl Controller {
         result
     }
 
+    /// Returns the subscription `name`, once it is known which entries the topic may have lost.
+    async fn prepare_report(
+        &mut self,
+        context: &Context,
+        name: &str,
+    ) -> Result<Option<Subscription>, Refusal> {
+        let service = &context.service;
+        if !self.has_read_losses {
+            service.losses.refresh(&service.topics).await.map_err(Refusal::temporary)?;
+            self.has_read_losses = true;
+        }
+
+        service.subscription(context.topic(), name).await
+    }
+
     async fn report(&mut self, context: &Context) -> Result<(), Refusal> {
         let mut earlier = std::mem::take(&mut self.reporters);
         let mut slowest = Position::LATEST;
@@ -184,7 +202,7 @@ impl Controller {
 
             let name = cursor.name;
             let mut reporter = earlier.remove(&name).unwrap_or_default();
-            let sent = match context.service.subscription(context.topic(), &name).await {
+            let sent = match self.prepare_report(context, &name).await {
                 Ok(Some(subscription)) => {
                     reporter.report(context, &name, &subscription, &self.snapshots).await
                 }

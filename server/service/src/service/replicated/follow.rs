@@ -125,7 +125,7 @@ impl Follower {
         };
         let Some(state) = subscription.replication() else { return Ok(()) };
         let topic = context.topic();
-        let mut notes = Notes::load(topic, &state);
+        let mut notes = Notes::load(context, &state);
         let before = subscription.first_unconsumed();
 
         if self.replay.is_none_or(|replay| replay.end != state.replay_end) {
@@ -223,7 +223,7 @@ impl Follower {
             self.restart();
         }
         if is_created && let Some(state) = subscription.replication() {
-            let mut notes = Notes::load(topic, &state);
+            let mut notes = Notes::load(context, &state);
             notes.followed_to = state.start;
             notes.creator = self.start.map(|position| Place { cluster: sender.to_owned(), position });
             notes.store(&subscription)?;

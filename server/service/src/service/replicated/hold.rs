@@ -3,22 +3,17 @@
 //! Pulsar acknowledges everything before a place. A subscription is therefore *held* if it may have passed a message
 //! that nobody has consumed, until an operator approves of that.
 
-use folio_broker::ledger::{LedgerOpenError, ask};
 use folio_broker::{Position, Subscription, SubscriptionReplication, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::refusal;
 use crate::catalog::Key;
-use crate::error::Error;
 use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::replication::StoreIdentity;
 use crate::replication::markers::{has_advanced, pair};
 use crate::service::Service;
-use crate::topics::Topics;
 
-/// The key in the metadata store under which each backup has a different value.
-const RESTORED_KEY: &str = "restored";
 /// The property that `folio migrate` leaves on a namespace.
 const MIGRATED_PROPERTY: &str = "folio.migrate.stage";
 
@@ -28,7 +23,7 @@ struct Approval {
     /// Pulsar may pass the unconsumed entries before this position.
     #[serde(with = "pair")]
     start: Position,
-    /// The ID of the topic's managed ledger, which changes when a repair loses entries.
+    /// The topic's [generation](super::Losses::generation), which increases when a repair loses entries.
     ledger: u64,
     restored: Option<String>,
     #[serde(default)]
@@ -44,20 +39,6 @@ impl Approval {
     }
 }
 
-/// Returns the mark of the backup that the store was last restored from, if any.
-pub(in crate::service) fn read_restore_mark(topics: &Topics) -> Result<Option<String>, Error> {
-    let found = folio_broker::wait(ask(|done| topics.metadata().get(RESTORED_KEY, done)));
-    let found = found.map_err(|error| Error::Catalog(LedgerOpenError::Storage(error)))?;
-    Ok(found.map(|found| String::from_utf8_lossy(&found.value).into_owned()))
-}
-
-/// Returns the position from which no repair has lost an entry.
-///
-/// The ID of a managed ledger is one more than a ledger ID that was new at its creation, or at its last lossy repair.
-pub(super) fn intact_from(topic: &Topic) -> Position {
-    Position { ledger: topic.ledger().id().cast_signed() - 1, entry: 0 }
-}
-
 /// Returns why the subscription is held, if it is.
 pub(super) fn cause(
     service: &Service,
@@ -68,11 +49,11 @@ pub(super) fn cause(
         return Some("its replication may have begun after the topic's first message");
     };
 
-    if approval.restored != service.restore_mark {
+    if approval.restored != service.losses.restored {
         Some("the store has been restored from a backup")
     } else if service.replication.store.is_copy_of(approval.store) {
         Some("the store is a copy or an import, which may lack later messages")
-    } else if approval.ledger != topic.ledger().id() {
+    } else if approval.ledger < service.losses.generation(topic) {
         Some("a repair may have lost messages")
     } else {
         (state.start > approval.start).then_some("a policy, a skip or a seek has discarded messages")
@@ -107,7 +88,7 @@ pub(super) fn release(service: &Service, topic: &Topic, subscription: &Subscript
         .catalog
         .inspect(&namespace, "properties", |properties| properties.get(MIGRATED_PROPERTY).is_some());
     let must_audit = !state.is_enabled && !is_migrated && needs_audit(&state);
-    approve(service, topic, subscription, state.start, service.restore_mark.clone(), must_audit)
+    approve(service, topic, subscription, state.start, service.losses.restored.clone(), must_audit)
 }
 
 /// Gives the subscription a replication state, unless it has one. It is held unless it has missed nothing.
@@ -126,14 +107,14 @@ pub(super) fn join(
     let Some(state) = subscription.replication() else { return Ok(()) };
 
     let ledger = topic.ledger();
-    let is_at_first_entry =
-        ledger.has_first_ledger() && !has_advanced(topic, Position::EARLIEST, state.start);
-    if !is_at_first_entry && passed_by_pulsar < Some(state.start.max(intact_from(topic))) {
+    let is_complete = ledger.has_first_ledger() && service.losses.generation(topic) == ledger.id();
+    let is_at_first_entry = is_complete && !has_advanced(topic, Position::EARLIEST, state.start);
+    if !is_at_first_entry && passed_by_pulsar < Some(state.start.max(service.losses.intact_from(topic))) {
         return Ok(());
     }
 
     // A topic that has been opened before may be from the backup.
-    let restored = service.restore_mark.clone().filter(|_| ledger.id() == ledger.epoch());
+    let restored = service.losses.restored.clone().filter(|_| ledger.id() == ledger.epoch());
     approve(service, topic, subscription, state.start, restored, true)
 }
 
@@ -147,7 +128,7 @@ fn approve(
 ) -> Result<(), Refusal> {
     let approval = Approval {
         start,
-        ledger: topic.ledger().id(),
+        ledger: service.losses.generation(topic),
         restored,
         store: service.replication.store,
         needs_audit,

@@ -6,7 +6,7 @@ use folio_broker::{Position, Subscription, SubscriptionReplication, Topic};
 use folio_wire::{Entry, Metadata};
 use serde::{Deserialize, Serialize};
 
-use super::hold::intact_from;
+use super::controller::Context;
 use super::refusal;
 use crate::refusal::Refusal;
 use crate::replication::markers::{
@@ -81,9 +81,9 @@ pub(super) struct Notes {
 
 impl Notes {
     /// Returns the stored notes. Missing or damaged ones are rebuilt from the retained entries.
-    pub(super) fn load(topic: &Topic, state: &SubscriptionReplication) -> Self {
+    pub(super) fn load(context: &Context, state: &SubscriptionReplication) -> Self {
         // A span across the entries that a repair has lost would include them.
-        let start = state.start.max(intact_from(topic));
+        let start = state.start.max(context.service.losses.intact_from(context.topic()));
         let mut notes = serde_json::from_str(&state.notes).unwrap_or(Self {
             acked: Span::empty_at(start),
             has_acks: false,

@@ -48,7 +48,7 @@ impl Reporter {
         };
 
         let topic = context.topic();
-        let mut notes = Notes::load(topic, &state);
+        let mut notes = Notes::load(context, &state);
         notes.advance(topic, first_unacked).await?;
         self.record_receipts(&mut notes);
         notes.store(subscription)?;

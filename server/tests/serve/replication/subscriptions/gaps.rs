@@ -1,13 +1,16 @@
 //! Messages that the consumer's cluster lacks, between others that it has.
 
 use folio_broker::ledger::ask;
+use folio_broker::ledger::storage::{Change, Expected, MetadataStore};
 use folio_broker::wait;
+use folio_cluster::test_util::MemoryEngines;
 use folio_test_support::wait_until;
 use serde_json::{Value, json};
 
-use super::site::{TOPIC, close, mesh};
+use super::site::{Site, TOPIC, close, mesh};
 use crate::client::change;
 use crate::replication::pulsar::{replicate_letters, replicator};
+use crate::replication::set_clusters;
 
 #[test]
 fn a_message_that_a_repair_has_lost_is_spared() {
@@ -31,6 +34,68 @@ fn a_message_that_a_repair_has_lost_is_spared() {
         us.consume("ACD");
         eu.expect("ABC");
     }
+}
+
+#[test]
+fn a_message_that_a_cluster_has_lost_is_spared() {
+    for is_copy in [false, true] {
+        let engines = MemoryEngines::new();
+        let mut us = Site::with_engines("us", Some(engines.clone()));
+        let eu = Site::new("eu");
+        us.replicate_to(&[&eu]);
+        eu.replicate_to(&[&us]);
+        close(us.consumer());
+        close(eu.consumer());
+
+        let origin = if is_copy { &eu } else { &us };
+        origin.share("a");
+        origin.publish_with("b", |metadata| metadata.partition_key = Some(b"(lost)"));
+        origin.share("");
+        change(us.server(), "PUT", &format!("{TOPIC}/unload"), "");
+        origin.share("c");
+
+        us.stop();
+        engines.lose_objects_with(b"(lost)").unwrap();
+        assert_eq!(engines.link().repair().unwrap().lost_entries.len(), 1);
+        us.start();
+
+        let origin = if is_copy { &eu } else { &us };
+        origin.share("d");
+        us.consume("acd");
+        eu.expect("abc");
+
+        // Pulsar would pass the lost message, so the earlier approval no longer matches.
+        let approved = || {
+            let state = us.subscription().unwrap().replication().unwrap();
+            serde_json::from_str::<Value>(&state.approval).unwrap()["ledger"].as_u64().unwrap()
+        };
+        let before = approved();
+        us.admin("POST", "/replicatedSubscriptionStatus", "true");
+        assert!(approved() > before);
+    }
+}
+
+#[test]
+fn a_running_broker_learns_of_a_loss_when_it_opens_a_topic() {
+    let engines = MemoryEngines::new();
+    let us = Site::with_engines("us", Some(engines.clone()));
+    let eu = Site::new("eu");
+    us.replicate_to(&[&eu]);
+    close(us.consumer());
+    close(eu.consumer());
+    us.share("a");
+
+    let next_ledger = us.topic().ledger().last_confirmed().ledger + 1;
+    let value = Some(next_ledger.to_le_bytes().to_vec().into());
+    let mark = Change { key: "intact-from".to_owned(), expected: Expected::Any, value };
+    let other = engines.link().connect().unwrap();
+    wait(ask(|done| other.metadata().commit(vec![mark], done))).unwrap();
+    wait(other.close()).unwrap();
+
+    change(us.server(), "PUT", &format!("{TOPIC}/unload"), "");
+    us.share("b");
+    us.consume("ab");
+    eu.expect("a");
 }
 
 #[test]
@@ -103,4 +168,29 @@ fn a_repaired_origin_ignores_its_old_positions_before_it_reconnects() {
     assert_eq!(eu.backlog(), "bcd");
     us.consume("cd");
     eu.expect("bc");
+}
+
+#[test]
+fn a_restored_origin_ignores_its_old_positions_after_the_sender_is_added_again() {
+    let [us, mut eu] = mesh(["us", "eu"]);
+    close(us.consumer());
+    close(eu.consumer());
+    eu.share("0");
+    eu.back_up();
+    eu.share("ab");
+
+    // `x` and `y` get the positions of `a` and `b`, and the new remote starts after them.
+    us.set_reachable(false);
+    eu.restore();
+    eu.publish("xy");
+    set_clusters(eu.server(), r#"["eu"]"#);
+    set_clusters(eu.server(), r#"["eu","us"]"#);
+
+    us.share("A");
+    us.consume("0abA");
+    eu.expect("0xy");
+
+    us.share("B");
+    us.consume("B");
+    eu.expect("0xy");
 }

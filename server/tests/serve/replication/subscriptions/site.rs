@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use folio::Server;
 use folio_broker::ledger::ask;
 use folio_broker::{Position, Subscription, Topic, wait};
+use folio_cluster::test_util::MemoryEngines;
 use folio_test_support::{TempDir, wait_until};
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, Metadata, message};
@@ -55,6 +56,8 @@ pub(super) struct Site {
     server: Option<Server>,
     forwarder: Forwarder,
     directory: TempDir,
+    /// The stores of a site that is a cluster of one broker. It does not use the directory.
+    engines: Option<MemoryEngines>,
 }
 
 /// Starts sites that all replicate to each other.
@@ -76,8 +79,12 @@ fn copy_store(from: &Path, to: &Path) {
 
 impl Site {
     pub(super) fn new(name: &'static str) -> Self {
+        Self::with_engines(name, None)
+    }
+
+    pub(super) fn with_engines(name: &'static str, engines: Option<MemoryEngines>) -> Self {
         let directory = TempDir::new("replicated-subscriptions");
-        let mut site = Self { name, server: None, forwarder: Forwarder::new(None), directory };
+        let mut site = Self { name, server: None, forwarder: Forwarder::new(None), directory, engines };
         site.start();
         change(site.server(), "PUT", TOPIC, "");
         site
@@ -88,7 +95,15 @@ impl Site {
     }
 
     pub(super) fn start(&mut self) {
-        let server = builder(self.name).set(FREQUENCY, "20").unwrap().open(self.path("data")).unwrap();
+        let builder = builder(self.name).set(FREQUENCY, "20").unwrap();
+        let server = match &self.engines {
+            Some(engines) => {
+                engines.link().establish().unwrap();
+                builder.with_cluster(engines.link().connect_without_packing().unwrap()).unwrap()
+            }
+            None => builder.open(self.path("data")).unwrap(),
+        };
+
         self.forwarder.state().target = Some(server.address());
         self.server = Some(server);
     }
