@@ -16,8 +16,8 @@ const SERVICE: &str = "error refusal limits transport util < memory names transi
 const NET: &str = "connection linger pipe < relay < socket < accept < websocket < lib";
 const ADMIN: &str = "admin cli < lib";
 const SERVER: &str = "server+builder < import repair < lib";
-const CLUSTER: &str = "kv objects < error < census threads options < etcd s3 identity metadata < log \
-                       < cluster+builder < lock ownership repair < import < test_util < server_tests \
+const CLUSTER: &str = "kv objects < error < census threads options < etcd s3 identity metadata < losses \
+                       < log < cluster+builder < lock ownership repair < import < test_util < server_tests \
                        < simulation < lib";
 
 /// Returns the level and the unit of a top-level module.
