@@ -15,7 +15,7 @@ use folio_wire::protocol::{Command, PROTOCOL_VERSION};
 
 use super::admin::{metric, settled};
 use super::{Brokers, lookup};
-use crate::client::{Client, ID, change, frame, http, producer, send, subscribe};
+use crate::client::{Client, ID, frame, http, producer, send, subscribe};
 use crate::replication::{publish, receive, replicate, start};
 
 /// The broker that clients reach.
@@ -230,17 +230,9 @@ fn a_stopping_owner_closes_its_relayed_clients_and_is_no_longer_dialled() {
     let mut client = attach(&brokers, &producer(&topic, ID));
     let url = brokers.server(OWNER).url();
 
-    change(brokers.server(OWNER), "PUT", &format!("persistent/public/default/{topic}/unload"), "");
-    assert!(matches!(client.response(), Command::CloseProducer(_)));
-    assert!(matches!(client.request(&producer(&topic, ID)), Command::ProducerSuccess(_)));
-
     brokers.stop(OWNER).unwrap();
-    // The owner omits this command if the connection has begun to close by the time that the producer has drained.
-    if let Some((command, _)) = client.read() {
-        assert!(matches!(command, Command::CloseProducer(_)), "{command:?}");
-        client.assert_closed();
-    }
-
+    assert!(matches!(client.response(), Command::CloseProducer(_)));
+    client.assert_closed();
     wait_until("the entry's list of members has expired", || {
         let response = Client::open(brokers.server(ENTRY).address()).request(&connect_to(&url));
         matches!(response, Command::Error(error) if error.message.contains("not a live member"))
