@@ -230,9 +230,23 @@ fn a_stopping_owner_closes_its_relayed_clients_and_is_no_longer_dialled() {
     let mut client = attach(&brokers, &producer(&topic, ID));
     let url = brokers.server(OWNER).url();
 
-    brokers.stop(OWNER).unwrap();
-    assert!(matches!(client.response(), Command::CloseProducer(_)));
+    // After its handover, the owner closes the connection without a command for each producer. A message in
+    // flight on another topic keeps the handover from ending before the command is sent.
+    let mut other = attach(&brokers, &producer(&brokers.topic_on(OWNER, "other"), ID));
+    let link = brokers.link(OWNER).clone();
+    link.set_bucket_reachable(false);
+    other.write(&send(0, b"in flight"));
+    other.assert_open();
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| brokers.stop(OWNER).unwrap());
+        assert!(matches!(client.response(), Command::CloseProducer(_)));
+
+        link.set_bucket_reachable(true);
+        other.receipt(0);
+    });
     client.assert_closed();
+
     wait_until("the entry's list of members has expired", || {
         let response = Client::open(brokers.server(ENTRY).address()).request(&connect_to(&url));
         matches!(response, Command::Error(error) if error.message.contains("not a live member"))
