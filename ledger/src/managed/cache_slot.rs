@@ -10,8 +10,13 @@ use bytes::Bytes;
 use folio_cache::EntryCache;
 use folio_sync::{Mutex, OnceLock};
 
+#[cfg(not(tsan))]
 #[allow(clippy::disallowed_types, reason = "the count protects no data that loom's models check")]
 pub(crate) type SharedCache = std::sync::Arc<EntryCache<Bytes>>;
+
+// ThreadSanitizer does not see the fence in the last drop of a standard `Arc`.
+#[cfg(tsan)]
+pub(crate) type SharedCache = folio_sync::Arc<EntryCache<Bytes>>;
 
 #[derive(Default)]
 struct State {
