@@ -46,8 +46,22 @@ async fn interrupted_purge_past_the_last_entry_is_applied_whole_or_not_at_all() 
     check_power_losses_during_purge(id(2, 20)).await;
 }
 
-/// Cuts the power after each disk operation of a purge in turn, and checks the recovered storage.
+/// Checks the recovery from power losses during a purge, including one between its two steps.
 async fn check_power_losses_during_purge(purged: LogIdOf<Types>) {
+    let mut crashes_between_steps = 0;
+
+    // The store's background writes count as operations too, so a single round can miss a point of the purge.
+    for round in 0..16 {
+        crashes_between_steps += cut_power_at_each_operation(purged, &mut Seed::new(round)).await;
+    }
+
+    assert!(crashes_between_steps > 0, "no power loss fell between the value and the truncation");
+}
+
+/// Cuts the power after each disk operation of a purge in turn, and checks the recovered storage.
+///
+/// Returns the number of power losses that left the value stored and the log not yet truncated.
+async fn cut_power_at_each_operation(purged: LogIdOf<Types>, seed: &mut Seed) -> usize {
     let mut crashes_between_steps = 0;
 
     for operations in 0.. {
@@ -58,7 +72,7 @@ async fn check_power_losses_during_purge(purged: LogIdOf<Types>) {
         disk.power_off_after(operations);
         let has_succeeded = storage.purge(purged).await.is_ok();
         drop(storage);
-        disk.crash(&mut Seed::new(operations));
+        disk.crash(seed);
 
         let log = open_simulated(&disk).await;
         if !log.value().is_empty() && log.indexes() == (0..10) {
@@ -83,7 +97,7 @@ async fn check_power_losses_during_purge(purged: LogIdOf<Types>) {
         }
     }
 
-    assert!(crashes_between_steps > 0, "no power loss fell between the value and the truncation");
+    crashes_between_steps
 }
 
 async fn open_simulated(disk: &SimDirectory) -> Log {
