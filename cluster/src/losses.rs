@@ -4,8 +4,9 @@
 //! of positions is incomplete. A replicated subscription would then report the lost messages as consumed. One mark
 //! covers all managed ledgers, because the topic of a lost object can be unknown.
 
-use crate::error::Error;
-use crate::kv::{Kv, Op};
+use bytes::Bytes;
+
+use crate::kv::{Compare, KeyValue, Kv, KvError, Op, Txn};
 use crate::metadata::PREFIX;
 
 /// The key in the metadata store of the first ledger ID that is newer than every loss, as a little-endian `i64`.
@@ -15,9 +16,47 @@ pub const INTACT_FROM_KEY: &str = "intact-from";
 /// The key in the metadata store of the first ledger ID that no factory has reserved, in the same encoding.
 const NEXT_LEDGER_KEY: &str = "next-ledger";
 
-/// Stores the mark, unless no ledger has existed.
-pub(crate) async fn mark(kv: &dyn Kv) -> Result<(), Error> {
-    let next = kv.get(&format!("{PREFIX}{NEXT_LEDGER_KEY}")).await?;
-    let put = next.map(|next| Op::Put(format!("{PREFIX}{INTACT_FROM_KEY}"), next.value, None));
-    Ok(kv.apply(put).await?)
+/// Raises the mark, unless no ledger has existed.
+///
+/// Each mark uses up a ledger ID, so that an operator's approval of one loss does not cover the next.
+pub(crate) async fn mark(kv: &dyn Kv) -> Result<(), KvError> {
+    let next_key = format!("{PREFIX}{NEXT_LEDGER_KEY}");
+    let mark_key = format!("{PREFIX}{INTACT_FROM_KEY}");
+    let reads = vec![Op::Get(next_key.clone()), Op::Get(mark_key.clone())];
+
+    let mut reply = kv.txn(Txn::always(reads.clone())).await?;
+    let earlier_mark = reply.take_one(1);
+
+    while let Some(next) = reply.take_one(0) {
+        // A damaged ID becomes a damaged mark, with which a server reports no positions.
+        let value = match ledger_id(&next) {
+            Some(id) => Bytes::copy_from_slice(&id.saturating_add(1).to_le_bytes()),
+            None => next.value,
+        };
+        let raise = Txn {
+            when: vec![Compare::Revision(next.key, next.revision)],
+            then: vec![
+                Op::Put(next_key.clone(), value.clone(), None),
+                Op::Put(mark_key.clone(), value, None),
+            ],
+            otherwise: reads.clone(),
+        };
+
+        // A concurrent mark covers this loss too. All ledgers of a lost object can be recovered at once.
+        reply = kv.txn(raise).await?;
+        if reply.succeeded || reply.take_one(1) != earlier_mark {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns `true` if the stored mark is not a ledger ID.
+pub(crate) async fn is_mark_damaged(kv: &dyn Kv) -> Result<bool, KvError> {
+    let stored = kv.get(&format!("{PREFIX}{INTACT_FROM_KEY}")).await?;
+    Ok(stored.is_some_and(|stored| ledger_id(&stored).is_none()))
+}
+
+fn ledger_id(stored: &KeyValue) -> Option<i64> {
+    stored.value[..].try_into().ok().map(i64::from_le_bytes).filter(|id| *id >= 0)
 }

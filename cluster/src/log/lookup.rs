@@ -14,7 +14,8 @@ use super::reader::{Fault, View};
 use super::row::{Row, StoredRow, damaged_key, head_of};
 use super::table::Extent;
 use crate::kv::{KeyValue, Op, Reply, Txn};
-use crate::metadata::read_error;
+use crate::losses;
+use crate::metadata::{read_error, write_error};
 
 /// How long a ledger can still be read here after another broker has deleted it.
 const VIEW_TIME: Duration = Duration::from_secs(5);
@@ -78,6 +79,9 @@ impl Log {
         match found {
             Err(Fault::Missing(object)) if may_skip => {
                 let extent = self.reader.remaining_extent(row, cut).await?;
+                // Once the ledger is closed at this extent, nothing else shows the loss.
+                losses::mark(&*self.kv).await.map_err(|error| write_error(&error))?;
+
                 tracing::error!(
                     group = row.group,
                     ledger = row.ledger,

@@ -7,6 +7,7 @@ mod debris;
 mod format;
 mod garbage;
 mod latency;
+mod loss_mark;
 mod lost_spans;
 mod outdated;
 mod repair;

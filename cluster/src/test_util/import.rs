@@ -22,6 +22,10 @@ fn place() -> Place<'static> {
     Place { storage: "the bucket".to_owned(), etcd_prefix: "/" }
 }
 
+fn without_packing() -> LogOptions {
+    LogOptions { collect_interval: Duration::from_secs(86_400), ..LogOptions::default() }
+}
+
 #[doc(hidden)]
 impl Link {
     /// Returns the engines as the destination of an import that buffers up to `buffer_bytes`.
@@ -50,7 +54,12 @@ impl Link {
 
     /// Like [`connect`](Self::connect), but leaves each upload in an object of its own for a day.
     pub fn connect_without_packing(&self) -> Result<Cluster, Error> {
-        let options = LogOptions { collect_interval: Duration::from_secs(86_400), ..LogOptions::default() };
+        Ok(self.connect_with(Threads::start()?, without_packing()))
+    }
+
+    /// Like [`connect_without_packing`](Self::connect_without_packing), but recovers ledgers that lack objects.
+    pub fn connect_despite_losses(&self) -> Result<Cluster, Error> {
+        let options = LogOptions { recover_with_missing_objects: true, ..without_packing() };
         Ok(self.connect_with(Threads::start()?, options))
     }
 

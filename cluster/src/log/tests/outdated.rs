@@ -7,7 +7,7 @@ use crate::kv::{Kv, Op};
 use crate::log::check_current;
 use crate::test_util::{Faults, MemoryKv};
 
-async fn check(engines: &MemoryEngines, is_allowed: bool) -> Result<(), Error> {
+pub(super) async fn check(engines: &MemoryEngines, is_allowed: bool) -> Result<(), Error> {
     check_current(&*engines.kv, engines.objects.clone(), is_allowed).await
 }
 
@@ -24,7 +24,7 @@ async fn write_keys(engines: &MemoryEngines, count: usize) {
 }
 
 /// Restores a snapshot that lacks only metadata.
-async fn restore_older_metadata(engines: &MemoryEngines) {
+pub(super) async fn restore_older_metadata(engines: &MemoryEngines) {
     let node = Node::start(engines);
     collections(1).await;
     let snapshot = engines.kv.snapshot();
@@ -57,33 +57,6 @@ async fn an_etcd_that_lacks_a_recorded_commit_is_refused_until_it_is_repaired() 
         assert!(!repaired(&engines).await.held.is_empty());
         assert_eq!(check(&engines, false).await, Ok(()));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_a_possible_loss_marks_the_existing_ledgers() {
-    let engines = identified().await;
-    let kv: &dyn Kv = &*engines.kv;
-    let reserve = async |next: i64| {
-        let value = Bytes::copy_from_slice(&next.to_le_bytes());
-        kv.apply([Op::Put("m/next-ledger".to_owned(), value, None)]).await.unwrap();
-    };
-    let intact_from = async || {
-        let found = kv.get("m/intact-from").await.unwrap();
-        found.map(|found| i64::from_le_bytes(found.value[..].try_into().unwrap()))
-    };
-
-    reserve(1_000).await;
-    check(&engines, false).await.unwrap();
-    assert_eq!(intact_from().await, None);
-    check(&engines, true).await.unwrap();
-    assert_eq!(intact_from().await, Some(1_000));
-
-    reserve(2_000).await;
-    restore_older_metadata(&engines).await;
-    assert!(!repaired(&engines).await.is_lossless());
-    reserve(3_000).await;
-    assert!(repaired(&engines).await.is_lossless());
-    assert_eq!(intact_from().await, Some(2_000));
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use crate::test_util::MemoryKv;
 /// Enough collections to retire a writer and to remove the record of that.
 const ENOUGH: u32 = GRACE_COLLECTIONS + 5;
 
-fn lenient(engines: &MemoryEngines) -> Node {
+pub(super) fn lenient(engines: &MemoryEngines) -> Node {
     Node::with_options(engines, LogOptions { recover_with_missing_objects: true, ..LogOptions::default() })
 }
 

@@ -54,7 +54,7 @@ pub(super) fn cause(
     } else if service.replication.store.is_copy_of(approval.store) {
         Some("the store is a copy or an import, which may lack later messages")
     } else if approval.ledger < service.losses.generation(topic) {
-        Some("a repair may have lost messages")
+        Some("a repair or a recovery may have lost messages")
     } else {
         (state.start > approval.start).then_some("a policy, a skip or a seek has discarded messages")
     }

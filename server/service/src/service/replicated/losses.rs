@@ -31,7 +31,7 @@ impl Losses {
         })
     }
 
-    /// Reads the cluster's mark again, because a topic's previous owner may have opened it without some entries.
+    /// Reads the cluster's mark again, because a topic may have been opened without some entries since the start.
     pub(super) async fn refresh(&self, topics: &Topics) -> Result<(), StoreError> {
         let stored = read_first_intact_ledger(topics).await?;
 
@@ -39,8 +39,8 @@ impl Losses {
         if self.first_intact_ledger.fetch_max(stored, Ordering::Relaxed) < stored {
             // The ledger IDs that this broker has reserved are below the mark.
             tracing::warn!(
-                "another broker has started with `storageRecoverWithMissingObjects`; \
-                 restart this one to resume the replication of its subscriptions"
+                "`storageRecoverWithMissingObjects` has let the cluster continue without some messages; \
+                 restart this broker to resume the replication of its subscriptions"
             );
         }
         Ok(())
@@ -63,6 +63,7 @@ async fn read_first_intact_ledger(topics: &Topics) -> Result<u64, StoreError> {
     let Some(found) = ask(|done| topics.metadata().get(INTACT_FROM_KEY, done)).await? else { return Ok(0) };
 
     let ledger = found.value[..].try_into().ok().and_then(|bytes| i64::from_le_bytes(bytes).try_into().ok());
-    ledger
-        .ok_or(StoreError::Invalid("the `intact-from` value in the metadata store is not a valid ledger ID"))
+    ledger.ok_or(StoreError::Invalid(
+        "the `intact-from` value in the metadata store is not a valid ledger ID; run `folio repair`",
+    ))
 }

@@ -12,6 +12,19 @@ use crate::client::change;
 use crate::replication::pulsar::{replicate_letters, replicator};
 use crate::replication::set_clusters;
 
+/// Asserts that the subscription is held, because Pulsar would pass a lost message.
+#[track_caller]
+fn assert_approval_is_outdated(site: &Site) {
+    let approved = || {
+        let state = site.subscription().unwrap().replication().unwrap();
+        serde_json::from_str::<Value>(&state.approval).unwrap()["ledger"].as_u64().unwrap()
+    };
+
+    let before = approved();
+    site.admin("POST", "/replicatedSubscriptionStatus", "true");
+    assert!(approved() > before);
+}
+
 #[test]
 fn a_message_that_a_repair_has_lost_is_spared() {
     for is_subscribed in [false, true] {
@@ -64,14 +77,37 @@ fn a_message_that_a_cluster_has_lost_is_spared() {
         us.consume("acd");
         eu.expect("abc");
 
-        // Pulsar would pass the lost message, so the earlier approval no longer matches.
-        let approved = || {
-            let state = us.subscription().unwrap().replication().unwrap();
-            serde_json::from_str::<Value>(&state.approval).unwrap()["ledger"].as_u64().unwrap()
-        };
-        let before = approved();
-        us.admin("POST", "/replicatedSubscriptionStatus", "true");
-        assert!(approved() > before);
+        assert_approval_is_outdated(&us);
+    }
+}
+
+#[test]
+fn a_message_that_a_recovery_has_lost_is_spared() {
+    for is_copy in [false, true] {
+        let mut us = Site::with_engines("us", Some(MemoryEngines::new()));
+        let eu = Site::new("eu");
+        us.replicate_to(&[&eu]);
+        eu.replicate_to(&[&us]);
+        close(us.consumer());
+        close(eu.consumer());
+
+        let origin = if is_copy { &eu } else { &us };
+        origin.share("a");
+        origin.publish_with("b", |metadata| metadata.partition_key = Some(b"(lost)"));
+        origin.share("");
+
+        us.crash_and_lose(b"(lost)");
+        assert_eq!(us.backlog(), "a");
+
+        // Only a new process has ledger IDs above the mark.
+        us.stop();
+        us.start();
+        let origin = if is_copy { &eu } else { &us };
+        origin.share("c");
+        us.consume("ac");
+        eu.expect("ab");
+
+        assert_approval_is_outdated(&us);
     }
 }
 

@@ -58,6 +58,8 @@ pub(super) struct Site {
     directory: TempDir,
     /// The stores of a site that is a cluster of one broker. It does not use the directory.
     engines: Option<MemoryEngines>,
+    /// Whether the cluster must recover its ledgers without some objects.
+    lacks_objects: bool,
 }
 
 /// Starts sites that all replicate to each other.
@@ -84,7 +86,14 @@ impl Site {
 
     pub(super) fn with_engines(name: &'static str, engines: Option<MemoryEngines>) -> Self {
         let directory = TempDir::new("replicated-subscriptions");
-        let mut site = Self { name, server: None, forwarder: Forwarder::new(None), directory, engines };
+        let mut site = Self {
+            name,
+            server: None,
+            forwarder: Forwarder::new(None),
+            directory,
+            engines,
+            lacks_objects: false,
+        };
         site.start();
         change(site.server(), "PUT", TOPIC, "");
         site
@@ -98,8 +107,14 @@ impl Site {
         let builder = builder(self.name).set(FREQUENCY, "20").unwrap();
         let server = match &self.engines {
             Some(engines) => {
-                engines.link().establish().unwrap();
-                builder.with_cluster(engines.link().connect_without_packing().unwrap()).unwrap()
+                let link = engines.link();
+                link.establish().unwrap();
+                let cluster = if self.lacks_objects {
+                    link.connect_despite_losses()
+                } else {
+                    link.connect_without_packing()
+                };
+                builder.with_cluster(cluster.unwrap()).unwrap()
             }
             None => builder.open(self.path("data")).unwrap(),
         };
@@ -153,6 +168,16 @@ impl Site {
         folio::repair(self.path("data"), self.path("repaired"), drop).unwrap();
         fs::remove_dir_all(self.path("data")).unwrap();
         fs::rename(self.path("repaired"), self.path("data")).unwrap();
+        self.start();
+    }
+
+    /// Restarts a cluster from the state that a crash leaves, without the objects that contain `text`.
+    pub(super) fn crash_and_lose(&mut self, text: &[u8]) {
+        let engines = MemoryEngines::load(&self.engines.as_ref().unwrap().save()).unwrap();
+        self.stop();
+        engines.lose_objects_with(text).unwrap();
+        self.engines = Some(engines);
+        self.lacks_objects = true;
         self.start();
     }
 
