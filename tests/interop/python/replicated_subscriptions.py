@@ -6,102 +6,22 @@ import shlex
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pulsar
 import pytest
 
 from support.admin import Admin, topic_path
-from support.messages import EARLIEST, QUIET_MS, connect, numbered, payloads, read_available, receive, send, wait_until
+from support.messages import connect, numbered, read_available, wait_until
+from support.replicated import FREQUENCY, PULSAR, Site, assert_held_until_enabled, consume, replicate
 from support.server import Server
 
 pytestmark = pytest.mark.timeout(300)
 
-PERIOD_SECONDS = 0.2
-FREQUENCY = ["--set", f"replicatedSubscriptionsSnapshotFrequencyMillis={round(PERIOD_SECONDS * 1000)}"]
-PULSAR = "standalone"
-
-
-@dataclass(frozen=True)
-class Site:
-    """One cluster's instance of a topic with the subscription `s`."""
-
-    server: Server
-    client: pulsar.Client
-    topic: str
-
-    def report(self, route: str) -> dict[str, Any]:
-        value = Admin(self.server.http_url).get(topic_path(self.topic, route))
-        assert isinstance(value, dict), value
-        return value
-
-    def publish(self, values: Sequence[bytes]) -> None:
-        """Publishes `values`, and waits until the other clusters have them."""
-        producer = self.client.create_producer(self.topic, batching_enabled=False)
-        send(producer, values)
-        producer.close()
-
-        def is_replicated() -> bool:
-            remotes = self.report("stats")["replication"].values()
-            return bool(remotes) and all(each["connected"] and each["replicationBacklog"] == 0 for each in remotes)
-
-        wait_until(is_replicated, "the messages are replicated")
-
-    def set_clusters(self, clusters: Sequence[str]) -> None:
-        """Sets the replication clusters of the topic's namespace."""
-        namespace = "/".join(self.topic.split("/")[2:4])
-        admin = Admin(self.server.http_url)
-        response = admin.request("POST", f"namespaces/{namespace}/replication", json.dumps(clusters))
-        assert response.status in {200, 204}, response
-
-    def subscribe(self) -> pulsar.Consumer:
-        consumer: pulsar.Consumer = self.client.subscribe(
-            self.topic, "s", initial_position=EARLIEST, replicate_subscription_state_enabled=True
-        )
-        return consumer
-
-    def backlog(self) -> list[bytes] | None:
-        """Returns what a consumer would receive, or `None` if the subscription is missing."""
-        if "s" not in self.report("stats")["subscriptions"]:
-            return None
-
-        consumer = self.client.subscribe(self.topic, "s")
-        values = []
-        try:
-            while True:
-                values.append(consumer.receive(QUIET_MS).data())
-        except pulsar.Timeout:
-            return values
-        finally:
-            consumer.close()
-
-    def expect(self, values: Sequence[bytes]) -> None:
-        wait_until(lambda: self.backlog() == list(values), f"the backlog is {values[:5]}")
-
-    def settle(self) -> None:
-        """Waits until no entry is added for several periods. On Pulsar, that includes the markers of all clusters."""
-
-        def is_quiet() -> bool:
-            before = self.report("internalStats")["lastConfirmedEntry"]
-            time.sleep(5 * PERIOD_SECONDS)
-            return bool(self.report("internalStats")["lastConfirmedEntry"] == before)
-
-        wait_until(is_quiet, "no more markers are written")
-
-
-Mesh = Callable[[Sequence[str]], list[Site]]
-
-
-def consume(consumer: pulsar.Consumer, values: Sequence[bytes]) -> None:
-    messages = receive(consumer, len(values))
-    assert payloads(messages) == list(values)
-    for message in messages:
-        consumer.acknowledge(message)
+Mesh = Callable[[Sequence[str]], list[Site[Server]]]
 
 
 @pytest.fixture(scope="module")
@@ -120,7 +40,7 @@ def mesh(reference: Server, tmp_path: Path) -> Iterator[Mesh]:
     """Returns a function that connects Pulsar with new Folio servers of the given names. Pulsar's site is first."""
     tenant = f"t{os.urandom(4).hex()}"
 
-    def create(names: Sequence[str]) -> list[Site]:
+    def create(names: Sequence[str]) -> list[Site[Server]]:
         servers = {PULSAR: reference}
         for name in names:
             cluster = f"{tenant}-{name}"
@@ -129,16 +49,7 @@ def mesh(reference: Server, tmp_path: Path) -> Iterator[Mesh]:
             stack.callback(servers[cluster].stop, signal.SIGKILL)
             servers[cluster].ensure_running()
 
-        for server in servers.values():
-            admin = Admin(server.http_url)
-            for cluster, other in servers.items():
-                data = json.dumps({"serviceUrl": other.http_url, "brokerServiceUrl": other.url})
-                assert other is server or admin.request("PUT", f"clusters/{cluster}", data).status == 200
-            admin.change("PUT", f"tenants/{tenant}", json.dumps({"allowedClusters": list(servers)}))
-            admin.change("PUT", f"namespaces/{tenant}/shop", json.dumps({"replication_clusters": list(servers)}))
-            admin.change("POST", f"namespaces/{tenant}/shop/deduplication", "true")
-
-        topic = f"persistent://{tenant}/shop/orders"
+        topic = replicate(servers, tenant)
         sites = [Site(server, stack.enter_context(connect(server.url)), topic) for server in servers.values()]
         for site in sites:
             site.publish([])
@@ -240,21 +151,6 @@ def test_a_place_from_before_a_restore_is_void(mesh: Mesh, tmp_path: Path) -> No
 
     consume(consumer, [b"new"])
     new.expect([])
-
-
-def assert_held_until_enabled(old: Site, new: Site, unconsumed: bytes) -> None:
-    """Checks that a consumer on Folio moves Pulsar past `unconsumed` only once an operator has approved."""
-    consumer = new.subscribe()
-    new.publish([b"later"])
-    consume(consumer, [b"later"])
-    wait_until(lambda: "set-replicated-subscription-status" in new.server.log_text(), "the hold is logged")
-    old.publish([])
-    old.settle()
-    assert old.backlog() == [unconsumed, b"later"]
-
-    status = topic_path(new.topic, "subscription/s/replicatedSubscriptionStatus")
-    Admin(new.server.http_url).change("POST", status, "true")
-    old.expect([])
 
 
 @pytest.mark.parametrize("cause", ["late", "skipped"])

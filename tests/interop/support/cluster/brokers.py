@@ -160,10 +160,10 @@ class Cluster:
         status, text = request(method, url, body)
         assert status in (200, 204), f"{method} {url}: {status} {text}"
 
-    def move(self, topic: str, to: Broker) -> None:
+    def move(self, topic: str, to: Broker, namespace: str = "public/default") -> None:
         """Transfers the bundle of a topic that exists."""
-        _, bundle = request("GET", f"{to.http_url}/lookup/v2/topic/persistent/public/default/{topic}/bundle")
-        url = f"{to.http_url}/admin/v2/namespaces/public/default/{bundle}/unload?destinationBroker={to.id}"
+        _, bundle = request("GET", f"{to.http_url}/lookup/v2/topic/persistent/{namespace}/{topic}/bundle")
+        url = f"{to.http_url}/admin/v2/namespaces/{namespace}/{bundle}/unload?destinationBroker={to.id}"
         assert request("PUT", url) == (204, "")
 
     def bucket_bytes(self) -> int:

@@ -109,6 +109,10 @@ class Servers:
         """Returns a URL that accepts a PUT of the object `name` without credentials."""
         return self._s3.presigned_put_object(self.bucket, name)
 
+    def read_object(self, name: str) -> bytes:
+        with closing(self._s3.get_object(self.bucket, name)) as response:
+            return response.read()
+
     def delete_object(self, name: str) -> None:
         self._s3.remove_object(self.bucket, name)
 

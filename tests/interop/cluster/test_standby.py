@@ -1,0 +1,89 @@
+"""When a cluster loses a message, its replicated subscription must not make Pulsar acknowledge the only copy."""
+
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from support.admin import Admin, topic_path
+from support.cluster.brokers import Broker, Cluster, run_cluster
+from support.cluster.servers import ROOT, Servers
+from support.messages import connect
+from support.replicated import FREQUENCY, PULSAR, Site, assert_held_until_enabled, consume, replicate
+from support.server import Server
+
+LOST = b"(lost)"
+# A collection could pack the message that is to be lost together with the others.
+SETTINGS = ("clusterName=folio", FREQUENCY[1], "storageCollectIntervalSeconds=3600")
+
+
+@pytest.fixture
+def standby(servers: Servers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setenv("PULSAR_MEM", "-Xmx1g")
+    standby = Server(["bash", ROOT / "ci/pulsar", "serve", "--no-sync", *FREQUENCY], tmp_path / "pulsar")
+    standby.log = servers.directory / "pulsar.log"
+    try:
+        standby.ensure_running()
+        yield standby
+    finally:
+        standby.stop(signal.SIGKILL)
+
+
+def lose_a_message(cluster: Cluster, owner: Broker, old: Site[Server]) -> None:
+    """Shows that Pulsar follows `owner`. Then kills `owner`, and deletes the object of its last message."""
+    with cluster.client(owner) as client:
+        new = Site(owner, client, old.topic)
+        old.client.subscribe(old.topic, "s").close()
+        old.publish([])
+        cluster.move("orders", owner, "standby/shop")
+        new.publish([])
+
+        consumer = new.subscribe()
+        status = topic_path(new.topic, "subscription/s/replicatedSubscriptionStatus")
+        Admin(owner.http_url).change("POST", status, "true")
+        new.publish([b"consumed"])
+        consume(consumer, [b"consumed"])
+        old.expect([])
+        consumer.close()
+
+        # The unload persists the acknowledgement.
+        Admin(owner.http_url).change("PUT", topic_path(new.topic, "unload"), "")
+        new.publish([LOST])
+
+    servers = cluster.servers
+    [lost] = [name for name in servers.objects(cluster.prefix) if LOST in servers.read_object(name)]
+    servers.delete_object(lost)
+    owner.kill()
+
+
+@pytest.mark.parametrize("recovery", ["takeover", "repair"])
+def test_pulsar_keeps_a_lost_message(servers: Servers, standby: Server, recovery: str) -> None:
+    with run_cluster(servers, f"standby-{recovery}", 2, *SETTINGS) as cluster, connect(standby.url) as old_client:
+        survivor, owner = cluster.brokers
+        if recovery == "takeover":
+            # The loss is later than the start with this setting.
+            owner.stop()
+            survivor.stop()
+            survivor.start("storageRecoverWithMissingObjects=true")
+            owner.start()
+
+        old = Site(standby, old_client, replicate({PULSAR: standby, "folio": survivor}, "standby"))
+        lose_a_message(cluster, owner, old)
+
+        if recovery == "takeover":
+            cluster.owner("orders", "standby/shop")
+            with cluster.client() as client:
+                Site(survivor, client, old.topic).publish([])
+            survivor.stop()
+        else:
+            survivor.kill()
+            repaired = cluster.run_tool("repair")
+            assert "LOST" in repaired.stdout, repaired
+
+        # A hold from before the loss must not satisfy the check.
+        survivor.log = survivor.log.with_suffix(".restarted.log")
+        survivor.start()
+        old.publish([])
+        with cluster.client() as client:
+            assert_held_until_enabled(old, Site(survivor, client, old.topic), LOST)
