@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use crate::error::Error;
 use crate::kv::{Compare, KeyValue, Kv, KvError, Op, Txn};
 use crate::metadata::PREFIX;
 
@@ -28,7 +29,7 @@ pub(crate) async fn mark(kv: &dyn Kv) -> Result<(), KvError> {
     let earlier_mark = reply.take_one(1);
 
     while let Some(next) = reply.take_one(0) {
-        // A damaged ID becomes a damaged mark, with which a server reports no positions.
+        // A damaged ID becomes a damaged mark, with which a server neither starts nor reports positions.
         let value = match ledger_id(&next) {
             Some(id) => Bytes::copy_from_slice(&id.saturating_add(1).to_le_bytes()),
             None => next.value,
@@ -51,8 +52,21 @@ pub(crate) async fn mark(kv: &dyn Kv) -> Result<(), KvError> {
     Ok(())
 }
 
-/// Returns `true` if the stored mark is not a ledger ID.
-pub(crate) async fn is_mark_damaged(kv: &dyn Kv) -> Result<bool, KvError> {
+/// Raises the mark if a repair `has_losses`, or if the mark is damaged.
+pub(crate) async fn mark_after_repair(kv: &dyn Kv, has_losses: bool) -> Result<(), Error> {
+    if has_losses || is_mark_damaged(kv).await? {
+        mark(kv).await?;
+    }
+
+    if is_mark_damaged(kv).await? {
+        return Err(Error::Mismatch(format!(
+            "the `{NEXT_LEDGER_KEY}` value in etcd is missing or damaged; restore etcd, and repair it again"
+        )));
+    }
+    Ok(())
+}
+
+async fn is_mark_damaged(kv: &dyn Kv) -> Result<bool, KvError> {
     let stored = kv.get(&format!("{PREFIX}{INTACT_FROM_KEY}")).await?;
     Ok(stored.is_some_and(|stored| ledger_id(&stored).is_none()))
 }

@@ -206,9 +206,7 @@ pub(crate) async fn run(
     }
 
     // The report also has the losses of earlier attempts.
-    if !report.is_lossless() || losses::is_mark_damaged(&**kv).await? {
-        losses::mark(&**kv).await?;
-    }
+    losses::mark_after_repair(&**kv, !report.is_lossless()).await?;
 
     Ok(report)
 }

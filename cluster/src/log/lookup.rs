@@ -79,8 +79,10 @@ impl Log {
         match found {
             Err(Fault::Missing(object)) if may_skip => {
                 let extent = self.reader.remaining_extent(row, cut).await?;
-                // Once the ledger is closed at this extent, nothing else shows the loss.
-                losses::mark(&*self.kv).await.map_err(|error| write_error(&error))?;
+                // A ledger that has been cut is closed at this extent, after which nothing else shows the loss.
+                if row.cut.is_some() {
+                    losses::mark(&*self.kv).await.map_err(|error| write_error(&error))?;
+                }
 
                 tracing::error!(
                     group = row.group,

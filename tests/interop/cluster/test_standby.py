@@ -10,7 +10,7 @@ from support.admin import Admin, topic_path
 from support.cluster.brokers import Broker, Cluster, run_cluster
 from support.cluster.servers import ROOT, Servers
 from support.messages import connect
-from support.replicated import FREQUENCY, PULSAR, Site, assert_held_until_enabled, consume, replicate
+from support.replicated import FREQUENCY, PULSAR, Site, assert_held, consume, replicate
 from support.server import Server
 
 LOST = b"(lost)"
@@ -40,8 +40,7 @@ def lose_a_message(cluster: Cluster, owner: Broker, old: Site[Server]) -> None:
         new.publish([])
 
         consumer = new.subscribe()
-        status = topic_path(new.topic, "subscription/s/replicatedSubscriptionStatus")
-        Admin(owner.http_url).change("POST", status, "true")
+        new.enable()
         new.publish([b"consumed"])
         consume(consumer, [b"consumed"])
         old.expect([])
@@ -55,6 +54,26 @@ def lose_a_message(cluster: Cluster, owner: Broker, old: Site[Server]) -> None:
     [lost] = [name for name in servers.objects(cluster.prefix) if LOST in servers.read_object(name)]
     servers.delete_object(lost)
     owner.kill()
+
+
+def resume(cluster: Cluster, broker: Broker, old: Site[Server]) -> None:
+    """Takes the steps of docs/server/replicated-subscriptions.md. Pulsar must follow only after the last."""
+    broker.stop()
+    repaired = cluster.run_tool("repair")
+    assert "repairing: 100%" in repaired.stderr, repaired
+    broker.start()
+    old.publish([])
+
+    with cluster.client() as client:
+        new = Site(broker, client, old.topic)
+        consumer = new.subscribe()
+        new.publish([b"last"])
+        consume(consumer, [b"last"])
+        old.settle()
+        assert old.backlog() == [LOST, b"later", b"last"]
+
+        new.enable()
+        old.expect([])
 
 
 @pytest.mark.parametrize("recovery", ["takeover", "repair"])
@@ -71,19 +90,14 @@ def test_pulsar_keeps_a_lost_message(servers: Servers, standby: Server, recovery
         old = Site(standby, old_client, replicate({PULSAR: standby, "folio": survivor}, "standby"))
         lose_a_message(cluster, owner, old)
 
-        if recovery == "takeover":
-            cluster.owner("orders", "standby/shop")
-            with cluster.client() as client:
-                Site(survivor, client, old.topic).publish([])
-            survivor.stop()
-        else:
+        if recovery == "repair":
             survivor.kill()
-            repaired = cluster.run_tool("repair")
-            assert "LOST" in repaired.stdout, repaired
+            assert "LOST" in cluster.run_tool("repair").stdout
+            survivor.start()
 
-        # A hold from before the loss must not satisfy the check.
-        survivor.log = survivor.log.with_suffix(".restarted.log")
-        survivor.start()
+        assert cluster.owner("orders", "standby/shop") is survivor
         old.publish([])
         with cluster.client() as client:
-            assert_held_until_enabled(old, Site(survivor, client, old.topic), LOST)
+            assert_held(old, Site(survivor, client, old.topic), LOST)
+
+        resume(cluster, survivor, old)

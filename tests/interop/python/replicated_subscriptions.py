@@ -16,7 +16,7 @@ import pytest
 
 from support.admin import Admin, topic_path
 from support.messages import connect, numbered, read_available, wait_until
-from support.replicated import FREQUENCY, PULSAR, Site, assert_held_until_enabled, consume, replicate
+from support.replicated import FREQUENCY, PULSAR, Site, assert_held, consume, replicate
 from support.server import Server
 
 pytestmark = pytest.mark.timeout(300)
@@ -153,6 +153,13 @@ def test_a_place_from_before_a_restore_is_void(mesh: Mesh, tmp_path: Path) -> No
     new.expect([])
 
 
+def assert_held_until_enabled(old: Site[Server], new: Site[Server], unconsumed: bytes) -> None:
+    """Checks that a consumer on Folio moves Pulsar past `unconsumed` only once an operator has approved."""
+    assert_held(old, new, unconsumed)
+    new.enable()
+    old.expect([])
+
+
 @pytest.mark.parametrize("cause", ["late", "skipped"])
 def test_pulsar_keeps_a_message_that_folio_has_passed_unconsumed(mesh: Mesh, cause: str) -> None:
     old, new = mesh(["us"])
@@ -229,8 +236,7 @@ def test_pulsar_keeps_a_backlog_from_before_the_replication(mesh: Mesh, release:
 
     # Setting the flag does not approve of a backlog that the operator has not been warned about.
     new.client.subscribe(new.topic, "s").close()
-    status = topic_path(new.topic, "subscription/s/replicatedSubscriptionStatus")
-    Admin(new.server.http_url).change("POST", status, "true")
+    new.enable()
     wait_until(lambda: "without a copy here" in new.server.log_text(), "the hold is logged")
 
     if release == "enable":

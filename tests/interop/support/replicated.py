@@ -25,14 +25,14 @@ class Endpoint(Protocol):
     def log_text(self) -> str: ...
 
 
-AnyEndpoint = TypeVar("AnyEndpoint", bound=Endpoint, covariant=True)
+Endpoint_co = TypeVar("Endpoint_co", bound=Endpoint, covariant=True)
 
 
 @dataclass(frozen=True)
-class Site(Generic[AnyEndpoint]):
+class Site(Generic[Endpoint_co]):
     """One cluster's instance of a topic with the subscription `s`."""
 
-    server: AnyEndpoint
+    server: Endpoint_co
     client: pulsar.Client
     topic: str
 
@@ -65,6 +65,11 @@ class Site(Generic[AnyEndpoint]):
             self.topic, "s", initial_position=EARLIEST, replicate_subscription_state_enabled=True
         )
         return consumer
+
+    def enable(self) -> None:
+        """Makes the subscription replicated, and ends its hold."""
+        status = topic_path(self.topic, "subscription/s/replicatedSubscriptionStatus")
+        Admin(self.server.http_url).change("POST", status, "true")
 
     def backlog(self) -> list[bytes] | None:
         """Returns what a consumer would receive, or `None` if the subscription is missing."""
@@ -116,8 +121,8 @@ def consume(consumer: pulsar.Consumer, values: Sequence[bytes]) -> None:
         consumer.acknowledge(message)
 
 
-def assert_held_until_enabled(old: Site[Endpoint], new: Site[Endpoint], unconsumed: bytes) -> None:
-    """Checks that a consumer on Folio moves Pulsar past `unconsumed` only once an operator has approved."""
+def assert_held(old: Site[Endpoint], new: Site[Endpoint], unconsumed: bytes) -> None:
+    """Checks that a consumer on Folio does not move Pulsar past `unconsumed`."""
     consumer = new.subscribe()
     new.publish([b"later"])
     consume(consumer, [b"later"])
@@ -126,7 +131,4 @@ def assert_held_until_enabled(old: Site[Endpoint], new: Site[Endpoint], unconsum
     old.settle()
     backlog = old.backlog()
     assert backlog == [unconsumed, b"later"], backlog
-
-    status = topic_path(new.topic, "subscription/s/replicatedSubscriptionStatus")
-    Admin(new.server.http_url).change("POST", status, "true")
-    old.expect([])
+    consumer.close()

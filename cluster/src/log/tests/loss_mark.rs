@@ -1,4 +1,4 @@
-//! The mark from which on no ledger has lost entries.
+//! Recording the first ledger ID that is newer than every loss.
 
 use futures_util::future::try_join_all;
 
@@ -39,16 +39,13 @@ async fn abandon(engines: &MemoryEngines, ledger: i64) {
 async fn only_a_possible_loss_marks_the_existing_ledgers() {
     let engines = identified().await;
     reserve_below(&engines, 1_000).await;
-    for is_allowed in [false, true] {
-        check(&engines, is_allowed).await.unwrap();
-        assert_eq!(stored_id(&engines, INTACT_FROM).await, None);
-    }
-
-    restore_older_metadata(&engines).await;
+    check(&engines, false).await.unwrap();
+    assert_eq!(stored_id(&engines, INTACT_FROM).await, None);
     check(&engines, true).await.unwrap();
     assert_eq!(stored_id(&engines, INTACT_FROM).await, Some(1_001));
 
     reserve_below(&engines, 2_000).await;
+    restore_older_metadata(&engines).await;
     assert!(!repaired(&engines).await.is_lossless());
     reserve_below(&engines, 3_000).await;
     assert!(repaired(&engines).await.is_lossless());
@@ -68,6 +65,9 @@ async fn each_lossy_recovery_raises_the_mark() {
     for ledger in 1..3 {
         abandon(&engines, ledger).await;
         engines.lose_objects_with(&payload(ledger, 1)).unwrap();
+
+        // A query closes nothing, so it does not count.
+        assert_eq!(ask(|done| node.log.last_confirmed(ledger, done)).await, Ok(0));
         assert_eq!(node.recover(ledger).await, Ok(0));
         assert_eq!(stored_id(&engines, INTACT_FROM).await, Some(1_000 + ledger));
     }
@@ -139,4 +139,13 @@ async fn a_repair_replaces_a_damaged_mark() {
         assert!(repaired(&engines).await.is_lossless());
         assert_eq!(stored_id(&engines, INTACT_FROM).await, Some(1_001));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_names_a_damaged_next_id() {
+    let engines = MemoryEngines::new();
+    put(&engines, NEXT_LEDGER, b"short").await;
+
+    let error = losses::mark_after_repair(&*engines.kv, true).await.unwrap_err();
+    assert!(error.to_string().contains("`next-ledger`"), "{error}");
 }

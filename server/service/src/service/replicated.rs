@@ -17,7 +17,7 @@
 //!    It does not matter how clusters interleave the origins, or how many clusters there are.
 //! 3. The sender has every message of the span, except those that their producers withheld from it and those outside
 //!    the stream's *coverage*, which predate the stream, expired unsent or were lost in a restore. The receiver tests
-//!    each entry for both, and acknowledges entries individually. No span begins before a lossy repair. Pulsar's
+//!    each entry for both, and acknowledges entries individually. No span begins before a possible loss. Pulsar's
 //!    streams have no coverage, so each of their connections has a span of its own.
 //! 4. A topic that reuses positions, after a restore, a repair or a deletion, gets a new stream before it sends them.
 //!    A claim applies only to entries of its own stream, or of one from the same session of the origin, and never to

@@ -23,7 +23,7 @@ struct Approval {
     /// Pulsar may pass the unconsumed entries before this position.
     #[serde(with = "pair")]
     start: Position,
-    /// The topic's [generation](super::Losses::generation), which increases when a repair loses entries.
+    /// The topic's [generation](super::Losses::generation), which increases when it may have lost entries.
     ledger: u64,
     restored: Option<String>,
     #[serde(default)]

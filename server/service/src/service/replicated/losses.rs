@@ -1,4 +1,4 @@
-//! The marks that a restore or a repair leaves in a store that may have lost messages.
+//! The marks that a restore, a repair or a recovery leaves in a store that may have lost messages.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,8 +39,8 @@ impl Losses {
         if self.first_intact_ledger.fetch_max(stored, Ordering::Relaxed) < stored {
             // The ledger IDs that this broker has reserved are below the mark.
             tracing::warn!(
-                "`storageRecoverWithMissingObjects` has let the cluster continue without some messages; \
-                 restart this broker to resume the replication of its subscriptions"
+                "`storageRecoverWithMissingObjects` may have hidden a loss; to resume the replication of \
+                 subscriptions, stop all brokers, run `folio repair`, and start them without that setting"
             );
         }
         Ok(())
@@ -53,7 +53,7 @@ impl Losses {
         topic.ledger().id().max(self.first_intact_ledger.load(Ordering::Relaxed) + 1)
     }
 
-    /// Returns the position from which no repair has lost an entry of `topic`.
+    /// Returns the position from which `topic` has lost no entry.
     pub(super) fn intact_from(&self, topic: &Topic) -> Position {
         Position { ledger: (self.generation(topic) - 1).cast_signed(), entry: 0 }
     }

@@ -82,7 +82,7 @@ pub(super) struct Notes {
 impl Notes {
     /// Returns the stored notes. Missing or damaged ones are rebuilt from the retained entries.
     pub(super) fn load(context: &Context, state: &SubscriptionReplication) -> Self {
-        // A span across the entries that a repair has lost would include them.
+        // A span across lost entries would include them.
         let start = state.start.max(context.service.losses.intact_from(context.topic()));
         let mut notes = serde_json::from_str(&state.notes).unwrap_or(Self {
             acked: Span::empty_at(start),

@@ -116,7 +116,7 @@ impl Reporter {
                 let own = Claim { origin: context.cluster().to_owned(), span, via: None };
                 let copies = sources.iter().flat_map(|(origin, source)| claims(&notes, origin, source));
 
-                // If a repair has moved the start, the subscription still wants the messages before it.
+                // If a loss has moved the start, the subscription still wants the messages before it.
                 let start = if span.start == state.start { state.start } else { Position::EARLIEST };
                 let update = Update::Claims { start, claims: std::iter::once(own).chain(copies).collect() };
                 self.sent.get(&outlet.id) == Some(&update) || self.send(outlet, name, update)
