@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use folio_cluster::test_util::MemoryEngines;
 use folio_test_support::{Random, count, env_number, wait_until};
 use folio_wire::message;
 use folio_wire::protocol::command;
 
-use super::site::{Site, acknowledge, close, mesh};
+use super::site::{Site, acknowledge, close, connect, mesh};
 
 const STEPS: usize = 120;
 const DAMAGED_KEY: &[u8] = b"(damaged)";
@@ -132,12 +133,11 @@ impl World {
     }
 }
 
-#[test]
-fn no_cluster_skips_a_message() {
+fn run(start: fn() -> [Site; 3]) {
     for seed in (env_number("FOLIO_FIRST_SEED").unwrap_or(1)..).take(count("FOLIO_SEEDS", 1, 30)) {
         println!("seed {seed}");
         let mut world = World {
-            sites: mesh(["us", "eu", "asia"]),
+            sites: start(),
             random: Random::split_mix(seed),
             letters: '\u{100}'..,
             consumed: BTreeSet::new(),
@@ -155,4 +155,16 @@ fn no_cluster_skips_a_message() {
         }
         world.finish();
     }
+}
+
+#[test]
+fn no_cluster_skips_a_message() {
+    run(|| mesh(["us", "eu", "asia"]));
+}
+
+#[test]
+fn no_cluster_skips_a_message_when_the_consumers_use_object_storage() {
+    run(|| {
+        connect([Site::with_engines("us", Some(MemoryEngines::new())), Site::new("eu"), Site::new("asia")])
+    });
 }

@@ -56,7 +56,7 @@ pub(super) struct Site {
     server: Option<Server>,
     forwarder: Forwarder,
     directory: TempDir,
-    /// The stores of a site that is a cluster of one broker. It does not use the directory.
+    /// The stores of a site that is a cluster of one broker. It uses the directory only for its backup.
     engines: Option<MemoryEngines>,
     /// Whether the cluster must recover its ledgers without some objects.
     lacks_objects: bool,
@@ -64,7 +64,11 @@ pub(super) struct Site {
 
 /// Starts sites that all replicate to each other.
 pub(super) fn mesh<const N: usize>(names: [&'static str; N]) -> [Site; N] {
-    let sites = names.map(Site::new);
+    connect(names.map(Site::new))
+}
+
+/// Makes `sites` replicate to each other.
+pub(super) fn connect<const N: usize>(sites: [Site; N]) -> [Site; N] {
     for site in &sites {
         site.replicate_to(&sites.iter().filter(|other| other.name != site.name).collect::<Vec<_>>());
     }
@@ -141,19 +145,30 @@ impl Site {
 
     pub(super) fn back_up(&mut self) {
         self.stop();
-        copy_store(&self.path("data"), &self.path("backup"));
+        match &self.engines {
+            Some(engines) => fs::write(self.path("backup"), engines.save()).unwrap(),
+            None => copy_store(&self.path("data"), &self.path("backup")),
+        }
         self.start();
     }
 
     pub(super) fn restore(&mut self) {
         self.stop();
-        copy_store(&self.path("backup"), &self.path("data"));
+        let backup = self.path("backup");
+        match &mut self.engines {
+            Some(engines) => *engines = MemoryEngines::load(&fs::read(backup).unwrap()).unwrap(),
+            None => copy_store(&backup, &self.path("data")),
+        }
         self.start();
     }
 
     /// Stops the server, and damages the entry that contains `text`.
     pub(super) fn damage(&mut self, text: &[u8]) {
         self.stop();
+        if let Some(engines) = &self.engines {
+            return engines.lose_objects_with(text).unwrap();
+        }
+
         for file in fs::read_dir(self.path("data")).unwrap().map(|file| file.unwrap().path()) {
             let mut bytes = fs::read(&file).unwrap();
             if let Some(at) = bytes.windows(text.len()).take(1 << 20).position(|window| window == text) {
@@ -165,9 +180,13 @@ impl Site {
 
     pub(super) fn repair(&mut self) {
         self.stop();
-        folio::repair(self.path("data"), self.path("repaired"), drop).unwrap();
-        fs::remove_dir_all(self.path("data")).unwrap();
-        fs::rename(self.path("repaired"), self.path("data")).unwrap();
+        if let Some(engines) = &self.engines {
+            engines.link().repair().unwrap();
+        } else {
+            folio::repair(self.path("data"), self.path("repaired"), drop).unwrap();
+            fs::remove_dir_all(self.path("data")).unwrap();
+            fs::rename(self.path("repaired"), self.path("data")).unwrap();
+        }
         self.start();
     }
 
