@@ -1,5 +1,6 @@
 //! Sending to a mock of Pulsar's broker. `ci/migration` runs the real one.
 
+mod chunks;
 mod mock;
 pub(crate) mod ranges;
 
@@ -7,7 +8,6 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 
 use folio::Server;
-use folio_broker::{Position, Topic, wait};
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::LookupOutcome;
@@ -17,9 +17,7 @@ use serde_json::{Value, json};
 use self::mock::{Fault, POSITION, Pulsar, SCHEMA_VERSION, lookup_response};
 use super::messages::{encode, publish_entries};
 use super::schemas::{register, schema};
-use super::{
-    builder, entries, publish, replicate, set_clusters, start, wait_for_error, wait_until_replicated,
-};
+use super::{entries, publish, replicate, set_clusters, start, wait_for_error, wait_until_replicated};
 use crate::client::{Client, change, http};
 
 const PARTITIONS: &str = "persistent/public/default/orders/partitions";
@@ -160,77 +158,6 @@ fn nothing_overtakes_an_entry_that_a_policy_refuses() {
         wait_until_replicated(&server, "orders");
         assert_eq!(pulsar.text(), expected);
     }
-}
-
-#[test]
-fn only_an_interrupted_chunked_message_is_repeated_as_a_whole() {
-    for (at, expected) in [("none", "0a12z"), ("0", "00a12012z"), ("1", "0a112012z"), ("2", "0a122012z")] {
-        let pulsar = Pulsar::start();
-        pulsar.state().fault = Some((at, Fault::Disconnect));
-        let backlog = [vec![chunk(0)], letters("a"), vec![chunk(1), chunk(2)], letters("z")].concat();
-        let server = source_with_backlog(&pulsar, &backlog);
-        wait_until_replicated(&server, "orders");
-        assert_eq!(pulsar.text(), expected);
-    }
-}
-
-/// Like [`source_of`], but retention does not spare a topic that has just been opened.
-fn trimming_source_of(pulsar: &Pulsar) -> Server {
-    let server = builder("new").set("retentionCheckIntervalInSeconds", "0").unwrap().in_memory().unwrap();
-    replicate(&server, "new", &[("old", pulsar.address)]);
-    server
-}
-
-fn orders(server: &Server) -> Topic {
-    wait(server.broker().existing_topic("orders")).unwrap()
-}
-
-/// Replicates `entries`, and closes their ledger by unloading the topic. Returns the last position.
-fn replicate_and_unload(server: &Server, entries: &[Vec<u8>]) -> Position {
-    publish_entries(server, entries);
-    wait_until_replicated(server, "orders");
-
-    let last = orders(server).ledger().before(Position::LATEST);
-    change(server, "PUT", "persistent/public/default/orders/unload", "");
-    last
-}
-
-/// Replicates `a` and a first chunk, and trims all that the topic does not need. Returns the chunk's position.
-fn trim_after_first_chunk(server: &Server) -> Position {
-    let letter = replicate_and_unload(server, &letters("a"));
-    let first = replicate_and_unload(server, &[chunk(0)]);
-
-    let nothing = r#"{"retentionTimeInMinutes": 0, "retentionSizeInMB": 0}"#;
-    change(server, "POST", "namespaces/public/default/retention", nothing);
-    wait_until("the letter is trimmed", || !orders(server).ledger().contains(letter));
-    assert!(orders(server).ledger().contains(first));
-    first
-}
-
-#[test]
-fn the_first_chunk_is_retained_until_the_last_has_its_receipt() {
-    let pulsar = Pulsar::start();
-    let server = trimming_source_of(&pulsar);
-    let first = trim_after_first_chunk(&server);
-
-    pulsar.state().fault = Some(("1", Fault::Disconnect));
-    replicate_and_unload(&server, &[chunk(1), chunk(2)]);
-    assert_eq!(pulsar.text(), "a0112012");
-    wait_until("the chunk is trimmed", || !orders(&server).ledger().contains(first));
-}
-
-#[test]
-fn an_unfinished_message_stalls_nothing_and_is_released_with_its_cluster() {
-    let pulsar = Pulsar::start();
-    let server = trimming_source_of(&pulsar);
-    let first = trim_after_first_chunk(&server);
-
-    // Together, these entries exceed the replicator's window.
-    replicate_and_unload(&server, &vec![encode(&vec![b'x'; 3 << 20], |_| ()); 3]);
-    assert!(orders(&server).ledger().contains(first));
-
-    set_clusters(&server, r#"["new"]"#);
-    wait_until("the chunk is trimmed", || !orders(&server).ledger().contains(first));
 }
 
 #[test]
