@@ -263,3 +263,34 @@ fn checkpoint_is_synced_even_if_appends_are_not() {
         store.assert_messages(1, 3);
     }
 }
+
+#[test]
+fn large_segment_survives_power_losses_while_it_is_sorted_run_by_run() {
+    const LEDGERS: i64 = 100;
+    const LENGTH: i64 = 230;
+
+    let mut store = Store::new(with_segments(5 << 10));
+    store.interleave(0..LEDGERS, LENGTH);
+
+    // Each attempt gets further than the previous one.
+    let mut interrupted_sorts = 0;
+    for operations in (1..).map(|attempt: u64| attempt.pow(3)) {
+        store.directory.power_off_after(operations);
+        let is_complete = store.stepper.archive_all().is_ok();
+
+        store.directory.crash(&mut Seed::new(operations));
+        let sorted = files(&store.directory, "sorted-");
+        store.restart();
+        interrupted_sorts += usize::from(files(&store.directory, "sorted-") != sorted);
+
+        for ledger in 0..LEDGERS {
+            store.assert_messages(ledger, LENGTH);
+        }
+        if is_complete {
+            break;
+        }
+    }
+
+    assert!(interrupted_sorts > 0, "no power loss has left an unfinished sorted segment");
+    assert!(!files(&store.directory, "sorted-").is_empty());
+}
