@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Log;
 use super::attempts::{ATTEMPTS, Attempts};
+use super::lookup::Purpose;
 use super::names::{WriterId, ledger_key};
 use super::row::{Fence, Row, StoredRow, head_of};
 use super::table::{Extent, Origin};
@@ -194,7 +195,7 @@ impl Log {
                 (None, Some(cut)) => cut,
                 (None, None) => return Err(StoreError::Dropped),
             };
-            match self.extent_below(row, cut, &attempts).await {
+            match self.extent_below(row, cut, &attempts, Purpose::Recovery).await {
                 Ok(end) if self.store_end(&stored, end).await? => {
                     return Ok(end);
                 }

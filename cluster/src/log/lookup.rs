@@ -23,6 +23,14 @@ const VIEW_TIME: Duration = Duration::from_secs(5);
 /// How long an object must stay missing before a recovery may go on without it.
 const MISSING_TIME: Duration = Duration::from_secs(1);
 
+/// Why the entries of an open ledger are looked up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Query,
+    /// The ledger will be closed with the entries that are found.
+    Recovery,
+}
+
 impl Log {
     pub(super) async fn row(&self, ledger: i64) -> Result<StoredRow, StoreError> {
         let stored = self.kv.get(&ledger_key(ledger)).await.map_err(|error| read_error(&error))?;
@@ -61,6 +69,7 @@ impl Log {
         row: &Row,
         cut: u64,
         attempts: &Attempts,
+        purpose: Purpose,
     ) -> Result<Extent, StoreError> {
         let mut found = self.reader.extent_below(row, cut).await;
         let is_last_attempt = attempts.is_last();
@@ -79,8 +88,8 @@ impl Log {
         match found {
             Err(Fault::Missing(object)) if may_skip => {
                 let extent = self.reader.remaining_extent(row, cut).await?;
-                // A ledger that has been cut is closed at this extent, after which nothing else shows the loss.
-                if row.cut.is_some() {
+                // Once the ledger is closed at this extent, nothing else shows the loss.
+                if purpose == Purpose::Recovery {
                     losses::mark(&*self.kv).await.map_err(|error| write_error(&error))?;
                 }
 
@@ -108,7 +117,7 @@ impl Log {
                 (Some(end), ..) => Some(end),
                 (None, None, Some(own)) => Some(own.extent),
                 (None, None, None) => None,
-                (None, Some(cut), _) => match self.extent_below(&row, cut, &attempts).await {
+                (None, Some(cut), _) => match self.extent_below(&row, cut, &attempts, Purpose::Query).await {
                     Err(error) if attempts.may_retry(&error) => None,
                     found => Some(found?),
                 },

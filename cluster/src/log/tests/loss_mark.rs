@@ -66,8 +66,11 @@ async fn each_lossy_recovery_raises_the_mark() {
         abandon(&engines, ledger).await;
         engines.lose_objects_with(&payload(ledger, 1)).unwrap();
 
-        // A query closes nothing, so it does not count.
+        // A query closes nothing, so it does not count, even after a strict recovery has cut the ledger.
         assert_eq!(ask(|done| node.log.last_confirmed(ledger, done)).await, Ok(0));
+        Node::start(&engines).recover(ledger).await.unwrap_err();
+        assert_eq!(ask(|done| node.log.last_confirmed(ledger, done)).await, Ok(0));
+
         assert_eq!(node.recover(ledger).await, Ok(0));
         assert_eq!(stored_id(&engines, INTACT_FROM).await, Some(1_000 + ledger));
     }
