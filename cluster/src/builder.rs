@@ -10,6 +10,7 @@ use crate::etcd::Etcd;
 use crate::identity::{self, Place};
 use crate::kv::Kv;
 use crate::log::{LogOptions, check_current};
+use crate::losses;
 use crate::objects::Objects;
 use crate::options::{EtcdOptions, S3Options, Secret, Url};
 use crate::s3::{S3, Variables, aws_variables};
@@ -34,6 +35,7 @@ pub struct ClusterBuilder {
     pub(crate) etcd: EtcdOptions,
     pub(crate) log: LogOptions,
     may_create: bool,
+    assumes_loss: bool,
 }
 
 impl ClusterBuilder {
@@ -43,6 +45,7 @@ impl ClusterBuilder {
             etcd: EtcdOptions::new(etcd),
             log: LogOptions::default(),
             may_create: true,
+            assumes_loss: true,
         }
     }
 
@@ -206,6 +209,16 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets whether connecting with [`recover_with_missing_objects`](Self::recover_with_missing_objects) records a
+    /// loss even if it finds none. The default is `true`, because some restores cannot be detected.
+    ///
+    /// A recorded loss stops the replicated subscriptions of running brokers, so a tool that connects beside them
+    /// should pass `false`. An outdated etcd and a ledger that is recovered without some objects are always recorded.
+    pub const fn assume_loss(mut self, assumes_loss: bool) -> Self {
+        self.assumes_loss = assumes_loss;
+        self
+    }
+
     /// Connects to etcd and the bucket, and creates the cluster if both are empty.
     ///
     /// Blocks until both have answered, or for about 10 seconds if one does not. It can be called from an async
@@ -227,6 +240,7 @@ impl ClusterBuilder {
         let etcd = self.etcd.clone();
         let may_create = self.may_create;
         let may_be_outdated = self.log.recover_with_missing_objects;
+        let assumes_loss = may_be_outdated && self.assumes_loss;
         let (sender, receiver) = mpsc::channel();
 
         let open = async move {
@@ -237,7 +251,12 @@ impl ClusterBuilder {
                 identity::of_bucket(&*kv, &patient, place()).await?;
             }
             let id = identity::establish(&*kv, &patient, place()).await?;
+
             check_current(&*kv, Arc::new(patient.within(&id)), may_be_outdated).await?;
+            if assumes_loss {
+                losses::mark(&*kv).await?;
+            }
+
             Ok((kv, Arc::new(bucket.within(&id)) as _))
         };
         // Unlike `block_on`, waiting on a channel is allowed on a thread of another runtime.

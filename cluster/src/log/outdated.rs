@@ -40,11 +40,6 @@ pub(crate) async fn check_current(
     objects: Arc<dyn Objects>,
     is_allowed: bool,
 ) -> Result<(), Error> {
-    // The check below cannot notice every restore.
-    if is_allowed {
-        losses::mark(kv).await?;
-    }
-
     if kv.get(ACCEPTED).await?.is_none() && !is_outdated(kv, objects).await? {
         return Ok(());
     }
@@ -52,6 +47,8 @@ pub(crate) async fn check_current(
         let advice = "or set `storageRecoverWithMissingObjects` to start without them";
         return Err(Error::Mismatch(format!("{FINDING}, {advice}")));
     }
+
+    losses::mark(kv).await?;
 
     // Running brokers replace the copies that show the finding.
     tracing::warn!("{FINDING}");

@@ -7,6 +7,7 @@ use folio_ledger::storage::{Change, Expected, MAX_KEY_BYTES, MetadataStore};
 
 use super::servers::free_port;
 use super::{assert_all_refused, assert_refused, builder, builder_with, fresh_prefix, variable};
+use crate::kv::Op;
 use crate::objects::{ObjectError, Objects};
 use crate::s3::{S3, Variables};
 use crate::threads::Threads;
@@ -55,6 +56,27 @@ fn engines_of_different_clusters_are_refused() {
     second.clone().connect().unwrap();
     assert_refused(second.etcd_prefix(&first.etcd.prefix), &["belongs to cluster", "but etcd has cluster"]);
     first.connect().unwrap();
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_lenient_start_records_a_loss_by_default() {
+    let threads = Threads::start().unwrap();
+    let strict = builder();
+    let lenient = strict.clone().recover_with_missing_objects(true);
+    let tool = lenient.clone().assume_loss(false);
+
+    let (kv, _) = strict.open(&threads, &Variables::new()).unwrap();
+    let reservation = Op::Put("m/next-ledger".to_owned(), 1_000_i64.to_le_bytes().to_vec().into(), None);
+    threads.handle.block_on(kv.apply([reservation])).unwrap();
+
+    for (builder, expected) in [(strict, None), (tool, None), (lenient, Some(1_001))] {
+        builder.open(&threads, &Variables::new()).unwrap();
+
+        let stored = threads.handle.block_on(kv.get("m/intact-from")).unwrap();
+        let mark = stored.map(|found| i64::from_le_bytes(found.value[..].try_into().unwrap()));
+        assert_eq!(mark, expected, "{builder:?}");
+    }
 }
 
 #[test]

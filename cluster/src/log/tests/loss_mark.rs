@@ -39,13 +39,16 @@ async fn abandon(engines: &MemoryEngines, ledger: i64) {
 async fn only_a_possible_loss_marks_the_existing_ledgers() {
     let engines = identified().await;
     reserve_below(&engines, 1_000).await;
-    check(&engines, false).await.unwrap();
-    assert_eq!(stored_id(&engines, INTACT_FROM).await, None);
+    for is_allowed in [false, true] {
+        check(&engines, is_allowed).await.unwrap();
+        assert_eq!(stored_id(&engines, INTACT_FROM).await, None);
+    }
+
+    restore_older_metadata(&engines).await;
     check(&engines, true).await.unwrap();
     assert_eq!(stored_id(&engines, INTACT_FROM).await, Some(1_001));
 
     reserve_below(&engines, 2_000).await;
-    restore_older_metadata(&engines).await;
     assert!(!repaired(&engines).await.is_lossless());
     reserve_below(&engines, 3_000).await;
     assert!(repaired(&engines).await.is_lossless());

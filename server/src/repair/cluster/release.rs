@@ -18,7 +18,7 @@ pub(super) fn release(
     builder: ClusterBuilder,
     select: &mut dyn FnMut(&str) -> bool,
 ) -> Result<Vec<String>, Error> {
-    let cluster = builder.create(false).backup_interval(Duration::ZERO).connect()?;
+    let cluster = builder.create(false).assume_loss(false).backup_interval(Duration::ZERO).connect()?;
 
     let released = with_factory(&cluster, |factory| release_selected(factory, select));
     // Notify the brokers after a failure too, because some topics may have been released.
