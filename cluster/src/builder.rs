@@ -213,7 +213,7 @@ impl ClusterBuilder {
     /// loss even if it finds none. The default is `true`, because some restores cannot be detected.
     ///
     /// A recorded loss stops the replicated subscriptions of running brokers, so a tool that connects beside them
-    /// should pass `false`. An outdated etcd and a ledger that is recovered without some objects are always recorded.
+    /// should pass `false`. An outdated etcd and a ledger recovered without its newest objects are always recorded.
     pub const fn assume_loss(mut self, assumes_loss: bool) -> Self {
         self.assumes_loss = assumes_loss;
         self

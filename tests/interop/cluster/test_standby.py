@@ -63,7 +63,7 @@ def lose_a_message(cluster: Cluster, owner: Broker, old: Site[Server]) -> None:
 
 
 def revert_both_stores(cluster: Cluster, old: Site[Server]) -> None:
-    """Publishes a message, and returns etcd and the bucket to their state before it. Leaves the brokers stopped."""
+    """Publishes a message, restores the earlier etcd, and deletes the newer objects. Leaves the brokers stopped."""
     servers = cluster.servers
     snapshot = servers.directory / "standby.db"
     for broker in cluster.brokers:
