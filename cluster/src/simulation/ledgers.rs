@@ -272,9 +272,10 @@ fn check_space(engines: &MemoryEngines, number: u64) {
     for name in engines.objects.contents().into_keys() {
         assert!(!name.contains(".pack"), "seed {number}: {name} is left");
 
-        // A writer's record of deletions and its tombstone stay with its uploads, but do not count towards their limit.
-        if !name.ends_with("/deleted") && !name.ends_with("/retired") {
-            *left.entry(name[..16].to_owned()).or_default() += 1;
+        // The objects of `WriterId::record_objects` stay with a writer's uploads, but are not uploads themselves.
+        let (writer, object) = name.split_once('/').unwrap();
+        if !["deleted", "collected", "retired"].contains(&object) {
+            *left.entry(writer.to_owned()).or_default() += 1;
         }
     }
     assert!(left.values().all(|objects| *objects <= 16), "seed {number}: {left:?}");
