@@ -39,6 +39,8 @@ def start_following(cluster: Cluster, owner: Broker, old: Site[Server]) -> None:
         old.publish([])
         cluster.move("orders", owner, "standby/shop")
         new.publish([])
+        # Snapshots resume only with a message that is published after Pulsar has reconnected.
+        old.publish([])
 
         consumer = new.subscribe()
         new.enable()
