@@ -1,4 +1,4 @@
-//! Benchmarks of the Folio crates, and the runner that checks them against targets.
+//! Benchmarks of the Folio crates, and the command that checks them against targets.
 //!
 //! Timings on a shared machine drift by more than the differences of interest. The [`runner`] therefore
 //! interleaves the cases of a comparison in one process and reports the median of their per-round ratios.
@@ -13,12 +13,12 @@
 //! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads
 //! cargo run --release -p folio-benches -- ledgers --dir DIR     # a log with 10 million ledgers
 //! cargo run --release -p folio-benches -- callgrind             # instruction counts against baselines
-//! cargo bench                                                   # Criterion benchmarks, without targets
+//! cargo bench                                                   # the libraries' Criterion benchmarks
 //! cargo bench -- cache                                          # those whose name contains "cache"
 //! cargo bench -- --test                                         # one short trial of each
 //! ```
 //!
-//! Without `-p folio-benches`, the other crates can enable test pause points in the measured code. `cargo bench`
+//! Without `-p`, the other crates can enable test pause points in the measured code. `cargo bench`
 //! then prints a note, and `callgrind` and timed `ratios` runs refuse to start.
 #![forbid(unsafe_code)]
 #![allow(
@@ -32,8 +32,10 @@ pub mod cold_read;
 pub mod groups;
 pub mod many_ledgers;
 pub mod open_large;
-pub mod runner;
 pub mod selftest;
+
+use folio_benches_libraries::fixtures;
+pub use folio_benches_libraries::runner;
 
 /// Includes the example in `docs/library/log.md` as a doctest.
 #[cfg(doctest)]

@@ -31,9 +31,10 @@ use folio_sync::time::{Instant, SystemClock};
 use folio_sync::timers::ThreadTimers;
 use folio_wire::Metadata;
 
-use crate::groups::ledger::answer;
-use crate::groups::storage::with_rate;
-use crate::runner::{Against, Block, Case, Effort, Group, Mark, Metric, Row, Sample, Target, sample_between};
+use crate::fixtures::answer;
+use crate::runner::{
+    Against, Block, Case, Effort, Group, Mark, Metric, Row, Sample, Target, sample_between, with_rate,
+};
 
 const DISPATCH: &str = "dispatched and acknowledged";
 const DISPATCH_ENTRIES: &str = "dispatched and acknowledged, entries";

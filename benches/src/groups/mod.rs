@@ -1,19 +1,11 @@
-//! The benchmark groups, one per module.
-//!
-//! A *peer* is an alternative implementation that Folio is compared with. A *floor* is a minimal workload
-//! that serves as a cost baseline.
+//! All benchmark groups: those of the libraries, and those that need the broker, a database or Java.
 
 pub mod broker;
-pub mod cache;
-pub mod completion;
-pub mod cursors;
 pub mod embedded;
-pub mod handover;
-pub mod ledger;
 pub mod pulsar;
 pub mod storage;
-pub mod turn;
-pub mod wal;
+
+pub use folio_benches_libraries::groups::{cache, completion, cursors, handover, ledger, turn, wal};
 
 use crate::runner::Group;
 

@@ -16,7 +16,7 @@ use folio_sync::time::Instant;
 use folio_wire::{Entry, Metadata};
 
 use super::{PAYLOAD, QUEUE, SUBSCRIPTION, TOPIC, Workload, keys};
-use crate::groups::ledger::answer;
+use crate::fixtures::answer;
 use crate::runner::{Mark, Sample, sample_between};
 
 pub(super) fn run(broker: &Broker, workload: Workload) -> Sample {

@@ -14,8 +14,8 @@ mod tasks;
 use bytes::Bytes;
 use folio_broker::{Broker, wait};
 
-use crate::groups::storage::{Folder, with_rate};
-use crate::runner::{Against, Block, Case, Effort, Group, Metric, Row, Sample, Target};
+use crate::fixtures::Folder;
+use crate::runner::{Against, Block, Case, Effort, Group, Metric, Row, Sample, Target, with_rate};
 
 const TOPIC: &str = "benchmark";
 const SUBSCRIPTION: &str = "all";

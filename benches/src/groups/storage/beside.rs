@@ -15,10 +15,10 @@ use bytes::Bytes;
 use folio_ledger::storage::{Append, FileStorage, LogStorage};
 
 use super::OURS;
-use super::commit::{Times, count, payloads, with_rate};
-use super::folder::Folder;
-use super::ours::{Appends, EPOCH, open, read, wait};
-use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
+use super::commit::{Times, count, payloads};
+use super::ours::{Appends, EPOCH, read, wait};
+use crate::fixtures::{Folder, open_store};
+use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between, with_rate};
 
 const BLOCK: &str = "a reader beside a writer";
 
@@ -91,7 +91,7 @@ impl Log {
     fn open(effort: Effort) -> Self {
         let folder = Folder::create();
         let payloads = payloads(128, usize::try_from(ENTRIES).unwrap_or(0));
-        Self { store: open(&folder, effort), ledger: 0, payloads, _folder: folder }
+        Self { store: open_store(&folder, effort), ledger: 0, payloads, _folder: folder }
     }
 
     fn begin(&mut self) {

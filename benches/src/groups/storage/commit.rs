@@ -12,8 +12,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 
-use crate::groups::cache::Random;
-use crate::runner::{Case, Effort, Mark, Metric, Sample, sample_between, to_f64};
+use crate::fixtures::Random;
+use crate::runner::{Case, Effort, Mark, Metric, Sample, sample_between, to_f64, with_rate};
 
 /// The common interface of the benchmarked stores.
 pub(super) trait Log: 'static {
@@ -84,14 +84,6 @@ impl Times {
     pub(super) fn add_to(&self, sample: Sample) -> Sample {
         let at = |quantile| to_f64(self.0.value_at_quantile(quantile));
         sample.with(Metric::P50, at(0.5)).with(Metric::P99, at(0.99))
-    }
-}
-
-/// Returns `sample` with operations per second added, derived from its wall time.
-pub(in crate::groups) fn with_rate(sample: Sample) -> Sample {
-    match sample.get(Metric::Wall) {
-        Some(nanoseconds) if nanoseconds > 0.0 => sample.with(Metric::Rate, 1e9 / nanoseconds),
-        _ => sample,
     }
 }
 

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use folio_ledger::storage::{Append, Done, FileStorage, LogStorage};
 
 use super::OURS;
-use super::commit::{count, payloads, with_rate};
-use super::folder::Folder;
-use super::ours::{Appends, EPOCH, open, read};
-use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
+use super::commit::{count, payloads};
+use super::ours::{Appends, EPOCH, read};
+use crate::fixtures::{Folder, open_store};
+use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between, with_rate};
 
 const BLOCK: &str = "ledgers that share a store";
 
@@ -55,7 +55,7 @@ struct Ledgers {
 impl Ledgers {
     fn open(ledgers: i64, effort: Effort) -> Self {
         let folder = Folder::create();
-        let store = open(&folder, effort);
+        let store = open_store(&folder, effort);
         let (tell, told) = std::sync::mpsc::channel();
         for ledger in 0..ledgers {
             let tell = tell.clone();

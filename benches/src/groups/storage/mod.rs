@@ -20,17 +20,13 @@
 
 mod beside;
 mod commit;
-mod folder;
 mod many;
 mod ours;
 mod peers;
 mod raw;
 
-pub(super) use self::commit::with_rate;
 use self::commit::{Setting, case};
-pub(super) use self::folder::Folder;
 use self::ours::Ours;
-pub(super) use self::ours::open as open_store;
 use self::peers::{Fjall, FjallData, Lmdb};
 use self::raw::Raw;
 use crate::runner::{Against, Block, Group, Metric, Row, Target};

@@ -4,27 +4,16 @@ use std::mem::take;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
-use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{
-    Append, Appended, Done, Durability, FileOptions, FileStorage, LogStorage, ReadLimits, StoreError,
+    Append, Appended, Done, Durability, FileStorage, LogStorage, ReadLimits, StoreError,
 };
 
 use super::commit::Log;
-use super::folder::Folder;
+use crate::fixtures::{Folder, open_store};
 use crate::runner::Effort;
 
 /// The epoch of all writes. Ownership never changes in these benchmarks.
 pub(super) const EPOCH: u64 = 1;
-
-/// Opens and returns a synced store in `folder`. Smoke runs use smaller segments.
-pub(in crate::groups) fn open(folder: &Folder, effort: Effort) -> FileStorage {
-    let options = FileOptions::default();
-    let segment_bytes = effort.pick(options.segment_bytes, 8 << 20);
-    let options = FileOptions { durability: Durability::Synced, segment_bytes, ..options };
-    let (store, _report) =
-        FileStorage::open(RealDirectory::new(folder.path()), options).expect("failed to create the store");
-    store
-}
 
 /// Starts `call`, blocks until it completes and returns its result. Panics if it fails.
 pub(super) fn wait<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> T {
@@ -97,7 +86,7 @@ pub(super) struct Ours {
 impl Log for Ours {
     fn open(effort: Effort) -> Self {
         let folder = Folder::create();
-        Self { store: open(&folder, effort), ledger: 0, appends: Appends::new(), _folder: folder }
+        Self { store: open_store(&folder, effort), ledger: 0, appends: Appends::new(), _folder: folder }
     }
 
     fn begin(&mut self, ledger: i64, trimmed: bool) {

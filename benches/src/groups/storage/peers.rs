@@ -12,7 +12,7 @@ use folio_benches_lmdb::heed::{Env, PutFlags};
 use folio_benches_lmdb::{Table, create};
 
 use super::commit::{Log, key};
-use super::folder::Folder;
+use crate::fixtures::Folder;
 use crate::runner::Effort;
 
 /// The LMDB map size in bytes. It only reserves address space.

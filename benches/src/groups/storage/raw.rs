@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 
 use super::commit::Log;
-use super::folder::Folder;
+use crate::fixtures::Folder;
 use crate::runner::Effort;
 
 /// The size of an entry's length prefix, in bytes.

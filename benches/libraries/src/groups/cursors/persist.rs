@@ -5,9 +5,8 @@ use std::sync::mpsc::channel;
 use folio_ledger::{Done, ManagedCursor, PersistStatus};
 
 use super::super::ledger::Storage;
-use super::super::storage::with_rate;
 use super::{durable, fill, keeper, world};
-use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between};
+use crate::runner::{Block, Case, Effort, Mark, Metric, Row, Sample, Target, sample_between, with_rate};
 
 const BLOCK: &str = "10,000 cursors written";
 const MEMORY: &str = "in memory";

@@ -10,8 +10,7 @@ use folio_ledger::{Entry, ManagedCursor, Position, ReadError, Wait};
 use super::append::{Producer, Told, produce};
 use super::beside;
 use super::world::{Storage, World};
-use crate::groups::storage::with_rate;
-use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
+use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between, with_rate};
 
 const TAIL: &str = "cached reads at the tail, beside a thread that appends";
 const CATCH_UP: &str = "catching up";

@@ -17,7 +17,8 @@ use bytes::Bytes;
 use folio_ledger::{AppendError, AppendSink, CursorOptions, ManagedCursor, ManagedLedger, Position};
 use folio_sync::time::Instant;
 
-use super::ledger::{Storage, World, answer};
+use super::ledger::{Storage, World};
+use crate::fixtures::answer;
 use crate::runner::{Effort, Group};
 
 /// Returns the `cursors` group.

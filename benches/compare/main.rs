@@ -1,7 +1,7 @@
 //! Criterion benchmarks of Folio and its peers, on a selection of the ratio runner's workloads.
 //!
 //! Benchmarks are named `group/block (clock)/case` and report the time per operation. The modules of
-//! [`folio_benches::groups`] define each operation. `CPU` is the CPU time of the whole process, except in the
+//! [`folio_benches_libraries::groups`] define each operation. `CPU` is the CPU time of the whole process, except in the
 //! catch-up blocks, which time each thread separately. `wall` is elapsed time.
 //!
 //! Criterion runs the cases one after another and checks no targets. To compare close results, use the ratio
@@ -14,8 +14,8 @@ use std::env;
 use std::time::Duration;
 
 use criterion::Criterion;
-use folio_benches::groups::{self, handover::Setting};
-use folio_benches::runner::Effort;
+use folio_benches_libraries::groups::{self, handover::Setting};
+use folio_benches_libraries::runner::Effort;
 use mimalloc::MiMalloc;
 
 use self::adapter::{Adapter, Clock, PerOperation};
@@ -27,7 +27,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 fn main() {
     // At the workspace root, the other crates' dev-dependencies enable `folio-sync/test-util`.
     if folio_sync::pause::COMPILED_IN {
-        eprintln!("note: built with test pause points; `cargo bench -p folio-benches` builds without them");
+        eprintln!("note: built with test pause points; `-p folio-benches-compare` builds without them");
     }
     // Criterion does not expose its mode. `cargo bench` passes `--bench`, and `cargo test` does not.
     let has_flag = |flag: &str| env::args_os().any(|argument| argument == flag);

@@ -8,9 +8,10 @@
 
 use std::hint::black_box;
 
-use super::entry::{Random, empty, numbered};
+use super::entry::{empty, numbered};
 use super::peers::every_peer;
 use super::tested::{Make, Options, Tested};
+use crate::fixtures::Random;
 use crate::runner::{Block, Case, Mark, sample_between, together};
 
 pub(super) const BLOCK: &str = "get";

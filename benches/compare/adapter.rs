@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use criterion::measurement::{Measurement, ValueFormatter, WallTime};
 use criterion::{Criterion, SamplingMode};
-use folio_benches::runner::{Effort, Group, Metric, Watchdog};
+use folio_benches_libraries::runner::{Effort, Group, Metric, Watchdog};
 
 /// The clock that a benchmark reports.
 #[derive(Clone, Copy)]

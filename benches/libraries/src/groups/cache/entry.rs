@@ -131,25 +131,6 @@ pub(super) fn one_byte() -> Bytes {
     Bytes::from(vec![7_u8]).clone()
 }
 
-/// A seeded xorshift random number generator.
-#[derive(Clone, Debug)]
-pub(in crate::groups) struct Random(u64);
-
-impl Random {
-    pub(in crate::groups) fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
-    }
-
-    /// Returns a number in `0..limit`. `limit` must be much smaller than 2^32.
-    #[inline]
-    pub(in crate::groups) fn below(&mut self, limit: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        ((self.0 >> 32) * limit) >> 32
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -185,16 +166,5 @@ mod tests {
         let run = Run { first: numbered(49_998), count: 2 };
         assert!(run.positions().eq([(0, 49_998), (0, 49_999)]));
         assert!(run.range().contains(&(0, 49_999)) && !run.range().contains(&(1, 0)));
-    }
-
-    #[test]
-    fn random_numbers_are_below_the_limit_and_the_same_for_a_seed() {
-        let draw = |seed| {
-            let mut random = Random::new(seed);
-            (0..1_000).map(|_| random.below(100)).collect::<Vec<_>>()
-        };
-        let (one, other) = (draw(1), draw(2));
-        assert!(one.iter().all(|number| *number < 100) && one.contains(&0) && one.contains(&99));
-        assert!(one == draw(1) && one != other);
     }
 }

@@ -1,19 +1,18 @@
 //! The per-trial fixture for managed ledger benchmarks.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use folio_executor::OrderedExecutor;
 use folio_ledger::storage::{METADATA_FILE, MemoryMetadata, MemoryStorage, RedbMetadata, RedbOptions};
 use folio_ledger::{
-    AppendSink, CacheManager, CacheOptions, Done, FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger,
-    Policy, Unanswered, Workers, ask, wait,
+    AppendSink, CacheManager, CacheOptions, FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger,
+    Policy, Workers,
 };
 use folio_sync::time::SystemClock;
 use folio_sync::timers::ThreadTimers;
 
-use crate::groups::storage::{Folder, open_store};
+use crate::fixtures::{Folder, answer, open_store};
 use crate::runner::Effort;
 
 /// The number of entries at which a ledger rolls over.
@@ -24,13 +23,6 @@ const ENTRIES_PER_LEDGER: u64 = 1_000_000;
 pub(in crate::groups) enum Storage {
     Memory,
     Synced,
-}
-
-/// Starts `call`, blocks until it completes and returns its result. Panics if it fails.
-pub(in crate::groups) fn answer<R: Send + 'static, E: Unanswered + Debug + Send + 'static>(
-    call: impl FnOnce(Done<R, E>),
-) -> R {
-    wait(ask(call)).expect("the operation should succeed")
 }
 
 /// A managed ledger with its factory, workers and directory.

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::groups::cache::Random;
+use crate::fixtures::Random;
 
 pub(super) const ENTRY_BYTES: usize = 128;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::workload::{Append, ENTRY_BYTES, Workload};
-use crate::groups::storage::{Folder, with_rate};
-use crate::runner::{Case, Effort, Sample, together};
+use crate::fixtures::Folder;
+use crate::runner::{Case, Effort, Sample, together, with_rate};
 
 /// An upper bound on the file space that an entry takes in a peer.
 const MAX_STORED_BYTES: u64 = 2 * ENTRY_BYTES as u64;

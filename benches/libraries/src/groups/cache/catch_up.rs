@@ -19,9 +19,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::entry::{Cut, Random, Run, empty};
+use super::entry::{Cut, Run, empty};
 use super::peers::every_peer;
 use super::tested::{Make, Options, Tested};
+use crate::fixtures::Random;
 use crate::runner::{Case, Effort, Mark, Sample, ThreadMark, sample_between};
 
 pub(super) const TAIL: &str = "catch-up: tail";

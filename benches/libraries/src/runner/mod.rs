@@ -39,7 +39,7 @@ pub use machine::machine;
 pub use ratio::{Spread, geometric_mean, to_f64};
 pub use report::{Key, Report};
 pub use run::{Settings, rotated, run};
-pub use sample::{Metric, Sample};
+pub use sample::{Metric, Sample, with_rate};
 pub use table::Table;
 pub use target::{
     Against, Better, Judged, Row, Target, Verdict, allocations, any_gate_missed, figures, judge, verdicts,

@@ -13,8 +13,7 @@ use folio_sync::time::Instant;
 
 use super::beside;
 use super::world::{Storage, World};
-use crate::groups::storage::with_rate;
-use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between};
+use crate::runner::{Block, Case, Effort, Mark, Sample, Target, sample_between, with_rate};
 
 const THREADS: [usize; 4] = [1, 8, 64, 500];
 const UNDER_WAY: u64 = 40;

@@ -38,7 +38,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::entry::Entry;
-pub(super) use self::entry::Random;
 use self::ours::{OURS, OURS_ARC, Ours};
 use self::peers::{DASH_MAP, LOCKED, PEERS, SKIP_MAP, Tree, every_peer};
 use self::tested::Make;
@@ -240,11 +239,12 @@ fn gets() -> Vec<Target> {
 pub mod bodies {
     use std::hint::black_box;
 
-    use super::entry::{Cut, Random, Run, empty, numbered};
+    use super::entry::{Cut, Run, empty, numbered};
     use super::ours;
     use super::tail::{Setting, Tail};
     use super::tested::{Options, Tested};
     use super::{InArc, InSlot};
+    use crate::fixtures::Random;
 
     /// Inserts at the tail, trimming to 1,000 entries after every 100 inserts.
     pub fn tail(operations: u64) {

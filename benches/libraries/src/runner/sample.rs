@@ -75,3 +75,11 @@ impl Sample {
         self.0.iter().map(|(&metric, &value)| (metric, value))
     }
 }
+
+/// Returns `sample` with operations per second added, derived from its wall time.
+pub fn with_rate(sample: Sample) -> Sample {
+    match sample.get(Metric::Wall) {
+        Some(nanoseconds) if nanoseconds > 0.0 => sample.with(Metric::Rate, 1e9 / nanoseconds),
+        _ => sample,
+    }
+}

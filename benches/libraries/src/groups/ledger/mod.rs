@@ -8,7 +8,7 @@ mod append;
 mod read;
 mod world;
 
-pub(super) use self::world::{Storage, World, answer};
+pub(super) use self::world::{Storage, World};
 use crate::runner::{Group, Metric, Row, Target};
 
 /// Returns the `ledger` group. It has no gates: these paths are covered by the end-to-end targets.
