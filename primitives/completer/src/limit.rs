@@ -67,7 +67,7 @@ pub fn depth_limit() -> u32 {
 /// # Errors
 /// Returns the current limit if it has already been read or set, and differs from `limit`.
 ///
-/// ```
+/// ```standalone_crate
 /// assert_eq!(folio_completer::set_depth_limit(4), Ok(()));
 /// assert_eq!(folio_completer::set_depth_limit(5), Err(4));
 /// assert_eq!(folio_completer::depth_limit(), 4);
