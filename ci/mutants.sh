@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that tests catch the deliberate faults in ci/mutants. See docs/internals/verification.md.
-# usage: ci/mutants.sh --check | [--shard I/N] [--changed REVISION | PREFIX...]
+# usage: ci/mutants.sh --check | [--shard I/N] [--models] [--changed REVISION | PREFIX...]
 source "$(dirname "${BASH_SOURCE[0]}")/lib"
 target_folder dev
 # Unlike `-p`, this reuses most dependencies from the build of the tests.

@@ -138,11 +138,11 @@ mod count {
     }
 
     pub(super) fn a_message_allocates_nothing_beyond_its_payload(kind: SubscriptionType) {
-        const MESSAGES: u64 = 400_000;
-        let during = measure(kind, MESSAGES, false);
-        let bytes = during.allocated_bytes / MESSAGES;
-        println!("{} allocations for {MESSAGES} messages, {bytes} bytes each", during.allocations);
-        assert!(is_within_limit(during, MESSAGES), "{during:?} for {MESSAGES} messages");
+        let messages = folio_test_support::quick_or_long(50_000, 400_000);
+        let during = measure(kind, messages, false);
+        let bytes = during.allocated_bytes / messages;
+        println!("{} allocations for {messages} messages, {bytes} bytes each", during.allocations);
+        assert!(is_within_limit(during, messages), "{during:?} for {messages} messages");
         assert!(during.live_bytes() < 8 << 20, "memory should not accumulate: {during:?}");
     }
 

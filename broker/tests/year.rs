@@ -270,6 +270,7 @@ fn assert_levels_off<D: Directory + Clone>(machine: &Machine<D>, crash: Option<f
 
 /// This is the binary's only test, because it counts the allocations of all threads.
 #[test]
+#[ignore = "slow"]
 fn memory_files_metadata_and_disk_level_off() {
     // Memory is measured in a year of its own. A restart would hide a leak, and a simulated disk keeps removed files.
     let folder = TempDir::new("year");

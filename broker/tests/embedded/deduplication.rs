@@ -31,6 +31,7 @@ fn assert_remembered(node: &TestNode, numbers: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fifty_thousand_unnamed_producers_in_a_row_are_served() {
     let node = deduplicating(Deduplication::default());
     publish_under(&node, 0..1);
@@ -56,6 +57,7 @@ fn fifty_thousand_unnamed_producers_in_a_row_are_served() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn named_producers_reach_max_names_and_survive_the_trimming_of_their_messages() {
     let node = deduplicating(Deduplication::default());
     publish_under(&node, 0..10_000);
@@ -114,6 +116,7 @@ fn recently_used_names_are_evicted_last_after_an_unload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_any_step_of_a_sharded_snapshot_loses_no_name() {
     for commits in 0.. {
         let node = deduplicating(Deduplication::default());

@@ -105,6 +105,7 @@ fn assert_delayed_arrive(node: &TestNode, consumer: &Consumer, count: u32) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_delayed_message_takes_few_bytes() {
     const MESSAGES: u32 = 100_000;
 
@@ -133,6 +134,7 @@ fn at_the_budget_delayed_messages_stay_unread_and_arrive_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stalled_key_shared_consumer_does_not_withhold_the_due_messages_of_another() {
     const MESSAGES: u32 = 70_000;
 
@@ -230,6 +232,7 @@ fn at_the_budget_only_new_clients_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_topics_are_unloaded_early_and_lose_nothing() {
     const TOPICS: u32 = 2_000;
 

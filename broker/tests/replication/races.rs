@@ -349,6 +349,7 @@ fn backlog_drains_after_a_failed_publish_during_a_read() {
 
 /// With every second read failing, the destination still gets each entry once and in order.
 #[test]
+#[ignore = "slow"]
 fn alternating_read_failures_lose_nothing() {
     let (us, eu) = (TestNode::uncached(retain_all()), TestNode::new(retain_all()));
     let (source, _producer) = us.topic_with(10_000);

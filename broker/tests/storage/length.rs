@@ -63,6 +63,7 @@ fn wrong_length_loses_nothing_if_all_values_are_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncation_at_any_length_loses_only_what_is_reported() {
     for original in stores() {
         let bytes = fs::read(original.metadata()).unwrap();

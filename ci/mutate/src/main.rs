@@ -17,12 +17,13 @@ use workspace::{Workspace, stdout_of};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-const USAGE: &str = "usage: ci/mutants.sh --check | [--shard I/N] [--changed REVISION | PREFIX...]
+const USAGE: &str = "usage: ci/mutants.sh --check | [--shard I/N] [--models] [--changed REVISION | PREFIX...]
 
   (no argument)       run all mutants
   --check             only check that every mutant applies
   --changed REVISION  run the mutants whose source file, test file or table entry differs from REVISION
   PREFIX...           run the mutants whose name (cache/page_) or file (cache/src/page) starts with PREFIX
+  --models            run only the mutants that loom or shuttle must catch
   --shard I/N         divide the selected mutants into N shards, and run shard I, counted from 1
 
 MUTANTS_JOBS sets the number of parallel builds (default 2), MUTANTS_SECONDS a test's timeout (default 300).";
@@ -76,6 +77,10 @@ fn select(workspace: &Workspace, mutants: &mut Vec<Mutant>, arguments: &[&str]) 
         ["--shard", shard, selection @ ..] => {
             select(workspace, mutants, selection)?;
             *mutants = take_shard(std::mem::take(mutants), shard)?;
+        }
+        ["--models", selection @ ..] => {
+            mutants.retain(|mutant| mutant.suite.loom || mutant.suite.shuttle);
+            select(workspace, mutants, selection)?;
         }
         ["--changed", revision] => {
             let changed = stdout_of("git", &["diff", "--name-only", "--end-of-options", revision, "--"])?;

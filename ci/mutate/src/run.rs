@@ -51,7 +51,7 @@ pub(crate) fn run_all(
 /// Runs the mutants of one suite, after checking that their tests pass on unchanged code.
 fn run_group(sandbox: &Sandbox<'_>, group: &[Mutant], seconds: u32) -> Result<Vec<String>> {
     let tests: BTreeSet<_> = group.iter().map(|mutant| mutant.test.as_str()).collect();
-    let mut arguments = vec!["--", "--exact", "--test-threads=1"];
+    let mut arguments = vec!["--", "--include-ignored", "--exact", "--test-threads=1"];
     arguments.extend(&tests);
     let clean = sandbox.cargo_test(&group[0].suite, CLEAN_SECONDS, &arguments)?;
     if clean.code != Some(0) || !clean.log.contains(&format!("test result: ok. {} passed", tests.len())) {
@@ -80,7 +80,8 @@ fn run_one(sandbox: &Sandbox<'_>, mutant: &Mutant, seconds: u32) -> Result<(Opti
     fs::write(&path, mutant.apply(&original)?)?;
     let build = sandbox.cargo_test(&mutant.suite, seconds, &["--no-run"])?;
     let result = if build.code == Some(0) {
-        let arguments = ["--", "--exact", &mutant.test, "--test-threads=1", "--nocapture"];
+        let arguments =
+            ["--", "--include-ignored", "--exact", &mutant.test, "--test-threads=1", "--nocapture"];
         let output = sandbox.cargo_test(&mutant.suite, seconds, &arguments)?;
         (why_not_caught(&output), output.log)
     } else {

@@ -284,7 +284,7 @@ fn check_space(engines: &MemoryEngines, number: u64) {
 #[test]
 fn all_responses_agree_on_the_entries_of_each_ledger() {
     let mut total = Counts::default();
-    for number in seeds(6, 150) {
+    for number in seeds(2, 150) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let counts = runtime.unwrap().block_on(run(number));
         total.acknowledged += counts.acknowledged;

@@ -133,6 +133,7 @@ async fn stay_active(topic: &(Producer, Vec<Consumer>), offset: Duration, second
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn etcd_has_room_for_many_topics_and_active_subscriptions() {
     let brokers = count("FOLIO_BROKERS", 2, 4);
     let topics = brokers * count("FOLIO_TOPICS", 100, 2_000);
@@ -169,6 +170,7 @@ async fn etcd_has_room_for_many_topics_and_active_subscriptions() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_broker_reads_only_its_own_topics_and_expires_those_that_it_takes_over() {
     const TOPICS: usize = 300;
     let options = LogOptions { backup_interval: Duration::ZERO, ..LogOptions::default() };

@@ -202,6 +202,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_write_restores_the_same_acknowledgements() {
         let (seed, mut cursor) = (&mut Seed::new(1), Stored::new());
         let (mut bases, mut journals) = (0, 0);
@@ -228,6 +229,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_few_acknowledgements_cost_a_fraction_of_the_state() {
         let mut cursor = Stored::new();
         (0..10_000).for_each(|offset| cursor.ack(offset, 0b110));

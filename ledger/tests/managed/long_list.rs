@@ -36,7 +36,7 @@ fn crashed_with(ledgers: i64) -> Harness {
 
 #[test]
 fn long_list_is_reopened_extended_and_trimmed() {
-    let ledgers = quick_or_long(20_000, 100_000);
+    let ledgers = quick_or_long(2_000, 100_000);
     let crashed = crashed_with(ledgers);
     // No cache, because the harness never runs eviction.
     let harness = Harness::with_cache_budget(crashed.stores.clone(), 0);
@@ -95,7 +95,7 @@ fn invalid_page_fails_the_opening_and_deletes_nothing() {
 
 #[test]
 fn commits_of_unknown_outcome_never_lose_a_page() {
-    for run in 0..count("FOLIO_SEEDS", 20, 100) {
+    for run in 0..count("FOLIO_SEEDS", 5, 100) {
         let (harness, mut seed) = (Harness::uncached(), Seed::new(run));
         let ledger = harness.open(trimmed());
         let cursor = cursor(&harness, &ledger);

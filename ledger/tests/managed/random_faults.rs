@@ -130,6 +130,7 @@ fn run(number: u64, counts: &mut Counts) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clean_close_leaves_exactly_the_acknowledged_entries() {
     let mut counts = Counts::default();
     (0..RUNS).for_each(|number| run(number, &mut counts));

@@ -233,6 +233,7 @@ fn run(number: u64, outcomes: &mut Outcomes) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn operations_started_from_callbacks_complete_exactly_once() {
     let mut outcomes = Outcomes::new();
     (0..RUNS).for_each(|number| run(number, &mut outcomes));

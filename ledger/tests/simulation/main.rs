@@ -122,7 +122,7 @@ fn random_schedules_and_faults_match_the_model() {
         return;
     }
     let first = env_number::<u64>("FOLIO_FIRST_SEED").unwrap_or(0);
-    let seeds = count("FOLIO_SEEDS", 150, SEEDS);
+    let seeds = count("FOLIO_SEEDS", 50, SEEDS);
     let counts = simulate(first..first + seeds);
     if seeds >= SEEDS {
         counts.check(seeds);

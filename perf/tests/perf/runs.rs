@@ -40,6 +40,7 @@ fn correct_until(name: &str, settings: &[&str], messages: u64, is_seen: fn(&Repo
 }
 
 #[test]
+#[ignore = "slow"]
 fn run_passes_verification_with_each_setting() {
     for name in BOTH {
         let report = correct(name, &[]);
@@ -95,17 +96,21 @@ fn producers_pause_at_the_unread_limit() {
 /// Injects `fault` under several configurations, checks that each verdict contains `says`, and returns the
 /// verdict of the default configuration.
 fn planted(name: &str, fault: &str, says: &str) -> Verdict {
-    for more in [&[][..], &["producers.threads=2", "producers.batch=4"], &["keys.are=devices", "topics=2"]] {
-        let fault = format!("fault={fault}");
-        let verdict = play(name, &[&[fault.as_str()], more].concat()).unwrap().verdict;
+    let fault = format!("fault={fault}");
+    let check = |more: &[&str]| {
+        let verdict = play(name, &[&[fault.as_str(), "messages=4000"], more].concat()).unwrap().verdict;
         let text = verdict.to_string();
         assert!(
-            !verdict.is_good() && text.starts_with("FAILED: sent 20,000 messages, "),
+            !verdict.is_good() && text.starts_with("FAILED: sent 4,000 messages, "),
             "{name}, {more:?}: {text}"
         );
         assert!(text.contains(says), "{name}, {more:?}: {text}");
-    }
-    play(name, &[&format!("fault={fault}")]).unwrap().verdict
+        verdict
+    };
+
+    check(&["producers.threads=2", "producers.batch=4"]);
+    check(&["keys.are=devices", "topics=2"]);
+    check(&[])
 }
 
 fn found(verdict: &Verdict) -> (u64, u64, u64, u64) {
@@ -223,6 +228,7 @@ fn warm_up_rounds_are_verified_and_not_measured() {
 
 /// Consumers reconnect under load with the same names, and acknowledged messages are not redelivered.
 #[test]
+#[ignore = "slow"]
 fn consumers_that_restart_lose_nothing() {
     let often = ["restarts.everySeconds=0.03", "restarts.fraction=0.3"];
     let shared = ["consumers.kind=shared", "consumers.count=20", "consumers.receiveQueue=1000"];

@@ -19,6 +19,7 @@ fn small(name: &str) -> Report {
 
 /// Every scenario passes verification.
 #[test]
+#[ignore = "slow"]
 fn every_scenario_delivers_every_message_once_whole_and_in_order() {
     for (name, _) in scenario::shipped() {
         // `defaults` has no small variant.

@@ -118,6 +118,7 @@ fn invalid_scenario_is_reported_with_its_location_and_exit_code_2() {
 
 /// Runs are interleaved and summarized in one report.
 #[test]
+#[ignore = "slow"]
 fn perf_compare_alternates_the_two_sides() {
     let temporary = TempDir::new("cli-compare");
     let folder = temporary.path().join("report");

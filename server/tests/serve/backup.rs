@@ -187,6 +187,7 @@ async fn drain(broker: &Broker, topic: &str) -> BTreeSet<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transactions_in_progress_have_one_outcome_in_a_backup() {
     // The number of messages by which the consumer of `jobs` lags. Its earlier ledgers are trimmed.
     const LAG: u64 = 3;

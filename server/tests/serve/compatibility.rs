@@ -262,6 +262,7 @@ fn the_stores_of_earlier_releases_open_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_stores_of_earlier_releases_are_imported_whole() {
     for (name, settings) in STORES {
         verify(&join(secured(&[]), &imported(unpack(name).path())), settings);

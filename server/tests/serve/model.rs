@@ -227,7 +227,7 @@ fn run_seeds(is_cluster: bool) {
     let first = env_number::<u64>("FOLIO_FIRST_SEED").unwrap_or(0);
     let seeds = match env_number::<u64>("FOLIO_SEED") {
         Some(seed) => seed..seed + 1,
-        None => first..first + count("FOLIO_SEEDS", 4, 20),
+        None => first..first + count("FOLIO_SEEDS", if is_cluster { 4 } else { 1 }, 20),
     };
 
     let counts = Mutex::new(Counts::new());

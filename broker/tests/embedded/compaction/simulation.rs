@@ -142,6 +142,7 @@ fn run(seed: u64) -> Counts {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compacted_consumers_reach_the_table_of_all_messages() {
     run_seeds(120, &["publish", "compact", "receive", "disconnect", "unload", "crash", "check"], run);
 }

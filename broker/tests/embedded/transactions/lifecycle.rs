@@ -208,6 +208,7 @@ fn nothing_remains_at_rest() {
 
 /// apache/pulsar 16913
 #[test]
+#[ignore = "slow"]
 fn aborted_transactions_outgrow_one_cursor() {
     let node = TestNode::built(retain_all());
     let producer = node.producer();

@@ -67,6 +67,7 @@ fn work(node: &TestNode, seed: u64, random: &mut Random) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_input_yields_one_output_on_each_topic() {
     let (mut crashes, mut commits) = (0, 0);
     for seed in 0..count("FOLIO_SEEDS", 30, 600) {

@@ -28,6 +28,7 @@ async fn scan(mut names: Vec<String>) -> (usize, usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_scan_finds_every_key_and_makes_etcd_visit_each_a_few_times() {
     const KEYS: usize = 200_000;
     let mut seed = Seed::new(1);

@@ -54,6 +54,7 @@ async fn recovering_topics_share_their_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn collecting_costs_no_more_after_a_week_of_retention() {
     const TOPICS: i64 = 10;
     const HOURS: i64 = 7 * 24;

@@ -211,6 +211,7 @@ async fn an_acknowledged_entry_returns_if_the_snapshot_that_brokers_have_run_on_
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_interrupted_copy_of_debris_does_not_cost_a_newer_ledger_its_id() {
     let start = identified().await;
     let heir = crash_during_a_first_commit(&start).await;
@@ -234,6 +235,7 @@ async fn an_interrupted_copy_of_debris_does_not_cost_a_newer_ledger_its_id() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_repair_of_a_current_etcd_restores_only_the_debris_of_a_trimmed_ledger_even_if_it_is_interrupted() {
     let start = identified().await;
     let dead = Node::start(&start);

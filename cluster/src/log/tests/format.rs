@@ -49,6 +49,7 @@ fn a_slice_exceeds_its_size_only_for_one_large_entry() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_table_longer_than_the_first_request_is_read() {
     let engines = MemoryEngines::new();
     let writer = Node::start(&engines);

@@ -184,6 +184,7 @@ async fn an_etcd_stays_outdated_until_its_repair_although_brokers_were_allowed_t
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_running_cluster_is_never_refused() {
     let engines = identified().await;
     let interval = Duration::from_millis(100);

@@ -174,6 +174,7 @@ async fn a_snapshot_that_lacks_only_metadata_is_outdated() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_repair_that_is_interrupted_anywhere_can_be_repeated() {
     let start = identified().await;
     let before = Node::start(&start);

@@ -57,7 +57,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(folio_test_support::quick_or_long(16, 64)))]
 
     /// After any sequence of acknowledgements, the set, its first unacknowledged entry
     /// and its count match the model.

@@ -63,6 +63,7 @@ fn assert_round_trips(acks: &Acks, offsets: std::ops::Range<i64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cursor_record_round_trips() {
     assert_round_trips(&acks(0, []), 0..10);
     assert_round_trips(&acks(5, [7]), 0..10);

@@ -265,6 +265,7 @@ fn checkpoint_is_synced_even_if_appends_are_not() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_segment_survives_power_losses_while_it_is_sorted_run_by_run() {
     const LEDGERS: i64 = 100;
     const LENGTH: i64 = 230;

@@ -36,6 +36,7 @@ fn fill(store: &mut Store, entries: i64) -> i64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deletions_free_a_full_disk_although_every_segment_stays_partly_live() {
     // With one entry in each ledger, the records of the deletions alone fill several segments.
     for (entries, must_restart) in [(1, false), (1, true), (30, false), (30, true)] {
@@ -131,6 +132,7 @@ fn ballast_is_not_searched_for_space_while_the_disk_stays_full() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn archiving_continues_if_a_merge_of_all_tables_does_not_fit() {
     let mut store = Store::new(with_segments(64));
     let name = |ledger: i64| format!("{ledger:08}").repeat(30);

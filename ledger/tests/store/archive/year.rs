@@ -51,6 +51,7 @@ fn live_one_day(store: &mut Store, seed: &mut Seed, topics: &mut [Topic], first_
 }
 
 #[test]
+#[ignore = "slow"]
 fn disk_files_tables_and_resident_rows_level_off() {
     let mut seed = Seed::new(1);
     let mut store = Store::new(with_segments(64));

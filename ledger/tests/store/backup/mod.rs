@@ -60,6 +60,7 @@ fn files_that_are_freed_during_a_backup_are_still_copied() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn metadata_commits_during_a_backup_are_left_out() {
     // The originals of the large values end pages early.
     for (keys, bytes) in [(5_000, 8), (600, 60_000)] {

@@ -8,15 +8,12 @@ use crate::common::{Fixture, TIMEOUT, Value, at, options, rejection, run_threads
 use crate::history_checker::{Clock, Fault, Operation, Outcome, check, entry_ids, overlapping};
 use folio_range_cache::{EvictError, Inserter, Reason};
 use folio_sync::Mutex;
-use folio_test_support::Random;
+use folio_test_support::{Random, quick_or_long};
 
 /// Two entry IDs in each of two pages.
 const ENTRY_IDS: [i64; 4] = [0, 1, 64, 65];
 
 const THREADS: usize = 4;
-
-/// The number of operations per thread.
-const OPERATIONS: usize = 10_000;
 
 /// The number of operations per thread in the history that is used to test the checker.
 const CHECKER_OPERATIONS: usize = 1_000;
@@ -140,9 +137,12 @@ fn assert_linearizable(mix: Mix) {
         rejects_stale_results(&page);
         rejects_unjustified_busy(&page);
     }
+
+    // Short histories are checked faster for the same number of overlaps.
+    let operations_per_thread = quick_or_long(1_500, 10_000);
     let (start, mut overlapped, mut recorded, mut busy, mut seed) = (StdInstant::now(), 0, 0, 0, 0);
     while (overlapped < 10_000 || seed < 4) && start.elapsed() < 5 * TIMEOUT {
-        let history = history(mix, seed, OPERATIONS);
+        let history = history(mix, seed, operations_per_thread);
         for page in pages(&history) {
             assert_eq!(check(&page), Ok(()));
         }

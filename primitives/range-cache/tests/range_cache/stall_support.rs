@@ -6,11 +6,12 @@ use std::thread;
 use folio_range_cache::{EvictError, Position, Reason};
 use folio_sync::test_util::pause::{Stop, When};
 use folio_sync::time::Instant;
+use folio_test_support::quick_or_long;
 
 use crate::common::{Fixture, at, options, rejection, run_threads};
 
-/// The rounds per unstalled thread. Two threads at three positions each insert and remove about 10,000
-/// entries.
+/// The rounds per unstalled thread in a long run. Two threads at three positions each insert and remove about
+/// 10,000 entries.
 const ROUNDS: usize = 1_700;
 
 /// The position that the stalled thread operates on.
@@ -53,7 +54,7 @@ pub(crate) fn assert_others_make_progress(fixture: &Fixture) {
         let thread = thread.cast_signed() as i64;
         let (ledger, entry) = POSITION;
         let here = (ledger, entry + 1 + thread);
-        for round in 0..ROUNDS {
+        for round in 0..quick_or_long(ROUNDS / 5, ROUNDS) {
             for target in [here, (ledger, entry + 64 + thread), (5 + thread, 0)] {
                 round_trip(fixture, target);
             }

@@ -227,6 +227,7 @@ fn last_message_id_is_one_that_the_consumer_receives() {
 
 /// The application keeps every copy that it has received, and acknowledges messages of any of them in any order.
 #[test]
+#[ignore = "slow"]
 fn acknowledgements_of_outdated_copies_lose_no_value() {
     const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
     for number in 0..count("FOLIO_SEEDS", 30, 300) {

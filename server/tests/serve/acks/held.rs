@@ -93,6 +93,7 @@ fn message_that_an_ambiguous_acknowledgement_spares_is_redelivered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ambiguous_message_is_redelivered_if_its_copy_has_transactional_acknowledgements() {
     #[derive(Clone, Copy, Debug)]
     enum LastAck {

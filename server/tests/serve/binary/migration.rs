@@ -80,6 +80,7 @@ fn kill_after(data: &TempDir, writes: usize) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_kill_at_any_commit_leaves_a_store_that_starts_and_can_be_repaired() {
     let (original, mut outcomes) = (store_in_format_2(), BTreeSet::new());
     for writes in 1.. {

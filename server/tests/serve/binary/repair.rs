@@ -155,6 +155,7 @@ fn deduplication_survives_a_repair() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_that_a_lost_policy_kept_stay_until_they_are_released() {
     let (namespace, own) = ("namespaces/shop/eu", "persistent/shop/eu/orders");
     for (owner, name, text, loss) in [

@@ -22,6 +22,7 @@ fn in_flight(brokers: &Brokers) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_producer_can_have_64_mebibytes_in_flight() {
     const COUNT: usize = (64 << 20) / PAYLOAD.len() + 1;
     let brokers = Brokers::start(1);

@@ -178,6 +178,7 @@ fn an_isolated_broker_drops_its_clients_and_rejoins() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopping_fails_instead_of_waiting_for_the_bucket() {
     let mut brokers = Brokers::start_with(1, short_lease);
     let _producer = hold_message(&brokers, 0, "topic");

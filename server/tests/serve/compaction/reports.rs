@@ -276,6 +276,7 @@ fn runs_succeed_on_an_empty_topic_and_after_a_final_tombstone() {
 
 /// 6482
 #[test]
+#[ignore = "slow"]
 fn a_run_over_batches_stays_within_the_memory_for_keys() {
     on_each_compacted(|broker| {
         for batch in 0..12 {

@@ -38,6 +38,7 @@ fn damaged(file: &[u8], text: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repair_finds_the_same_losses_before_and_after_the_migration() {
     let data = unpack("3234d21e");
     let path = data.path().join("metadata.redb");

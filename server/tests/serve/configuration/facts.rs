@@ -44,6 +44,7 @@ fn a_setting_is_dynamic_exactly_if_it_is_in_pulsar() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_of_pulsars_defaults_starts_alone() {
     let defaults = configured("");
     for Fact { name, line, .. } in facts() {

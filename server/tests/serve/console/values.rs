@@ -217,6 +217,7 @@ prop_compose! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn avro_values_are_stored_exactly_and_publishing_what_is_shown_stores_them_again() {
     let mut topic = Topic::new();
     let mut runner = TestRunner::deterministic();

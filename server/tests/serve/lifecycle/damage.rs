@@ -130,6 +130,7 @@ fn a_damaged_topic_fails_alone_and_is_not_created_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_field_of_the_wrong_type_stops_the_start_until_a_repair() {
     for (record, field, value) in [
         ("folio://cluster/west", "data", "7"),

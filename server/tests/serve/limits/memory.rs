@@ -327,6 +327,7 @@ fn the_catalogue_is_limited_to_its_share_and_leaves_room_for_clients() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_catalogue_beyond_its_share_still_serves_clients_and_can_shrink() {
     let directory = TempDir::new("catalogue-budget");
     let open = |mebibytes| {

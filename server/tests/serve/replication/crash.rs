@@ -64,6 +64,7 @@ fn publish_up_to(source: SocketAddr, end: u64) -> thread::JoinHandle<()> {
 
 /// Each kill comes while entries cross the connection. The source deduplicates the test's own retries.
 #[test]
+#[ignore = "slow"]
 fn every_message_arrives_once_and_in_order_through_kills_of_either_server() {
     let (total, kills) = (count::<u64>("FOLIO_MESSAGES", 12_000, 1_000_000), quick_or_long(4, 40));
     let (us_data, eu_data) = (TempDir::new("replication-us"), TempDir::new("replication-eu"));

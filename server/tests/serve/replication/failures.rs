@@ -82,6 +82,7 @@ fn blocked_topics_do_not_stall_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_destination_with_small_buffers_receives_everything() {
     let small = limits(|limits| (limits.max_message_bytes, limits.max_buffered_bytes) = (10 << 10, 20 << 10));
     let (us, eu) = (start("us"), builder("eu").limits(small).in_memory().unwrap());

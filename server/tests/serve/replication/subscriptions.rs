@@ -133,6 +133,7 @@ fn a_late_subscription_leaves_an_older_one_its_backlog() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_that_are_discarded_stay_in_other_clusters() {
     let discards: [fn(&Site); 5] = [
         |site| site.admin("POST", "/skip_all", ""),

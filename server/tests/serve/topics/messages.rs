@@ -128,6 +128,7 @@ fn a_peek_passes_over_acknowledged_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn responses_that_are_not_read_hold_back_further_large_ones() {
     // More than the sockets of a connection hold.
     const BYTES: u32 = 40 << 20;

@@ -116,6 +116,7 @@ fn await_stall(server: &Server) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_consumer_that_does_not_read_is_sent_little_and_loses_nothing() {
     let server = server_with(|limits| limits.keep_alive = Duration::from_millis(200));
     let mut consumer = open(&server, &format!("{CONSUMER}?pullMode=true"));
@@ -224,6 +225,7 @@ fn assert_all_receive(server: &Server, sessions: usize, text: &str, publish: imp
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_that_wait_to_decompress_a_large_entry_are_not_closed() {
     // Together, the copies of the entry are three times what stalled sessions may retain.
     let server = Server::builder().set("memoryBudgetMB", "32").unwrap().in_memory().unwrap();
@@ -235,6 +237,7 @@ fn sessions_that_wait_to_decompress_a_large_entry_are_not_closed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_that_wait_behind_stalled_ones_do_not_count_as_stalled() {
     let builder = Server::builder().set("memoryBudgetMB", "256").unwrap();
     let server = builder.set("maxMessagePublishBufferSizeInMB", "6").unwrap().in_memory().unwrap();
@@ -256,6 +259,7 @@ fn sessions_that_wait_behind_stalled_ones_do_not_count_as_stalled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_that_retain_large_entries_stay_within_their_limit() {
     const SESSIONS: usize = 12;
 
@@ -281,6 +285,7 @@ fn sessions_that_retain_large_entries_stay_within_their_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compressed_and_chunked_messages_that_exceed_the_pool_are_delivered() {
     const CHUNKS: u32 = 7;
 

@@ -30,6 +30,7 @@ fn chain(length: usize, width: usize, innermost: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_and_exponential_chains_of_references_are_checked_to_their_end() {
     for (length, width) in [(5_000, 1), (100, 8)] {
         let [narrow, wide] = ["int", "long"].map(|innermost| chain(length, width, innermost));
@@ -39,6 +40,7 @@ fn long_and_exponential_chains_of_references_are_checked_to_their_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_check_that_takes_too_many_steps_is_refused() {
     // Each record of one union is tried against the records of the other, and only the last one fits.
     let union = |prefix: &str, kind: &str| {

@@ -45,6 +45,7 @@ fn terminate_does_not_hold_the_lock_while_the_bucket_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deletion_that_waits_for_the_bucket_fails_and_releases_the_lock() {
     let brokers = Brokers::start(1);
     let (server, mut producer) = (brokers.server(0), brokers.producer("t"));
@@ -84,6 +85,7 @@ fn requests_that_wait_for_the_lock_leave_connections_for_other_brokers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn topics_that_move_while_their_requests_wait_for_the_lock_are_created_and_deleted() {
     for (method, status_afterwards) in [("PUT", 200), ("DELETE", 404)] {
         let mut brokers = Brokers::start(1);

@@ -158,11 +158,13 @@ fn run(start: fn() -> [Site; 3]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_cluster_skips_a_message() {
     run(|| mesh(["us", "eu", "asia"]));
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_cluster_skips_a_message_when_the_consumers_use_object_storage() {
     run(|| {
         connect([Site::with_engines("us", Some(MemoryEngines::new())), Site::new("eu"), Site::new("asia")])
