@@ -494,7 +494,7 @@ impl std::ops::AddAssign for Counts {
 fn histories(seeds: u64, durability: Durability, floors: impl Fn(&Counts) -> Vec<(u64, u64)>) {
     // ThreadSanitizer is too slow for more.
     let seeds =
-        if cfg!(tsan) { count("FOLIO_SEEDS", 10, 10) } else { count("FOLIO_SEEDS", seeds / 25, seeds) };
+        if cfg!(tsan) { count("FOLIO_SEEDS", 10, 10) } else { count("FOLIO_SEEDS", seeds / 10, seeds) };
     let began = Instant::now();
     let stop = AtomicBool::new(false);
     let half = |from| {
