@@ -8,8 +8,8 @@ use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
 use folio_sync::{Arc, RejectReason, Rejected};
 
+use crate::Position;
 use crate::error::AppendError;
-use crate::position::Position;
 
 /// Receives the result of each append, together with the token that was passed to it.
 ///

@@ -1,19 +1,10 @@
 //! Aliases that keep programs written against earlier releases compiling.
 
 use crate::cursor::{CursorError, ManagedCursor, PersistStatus};
-use crate::done::{Done, Unanswered};
 use crate::error::LedgerError;
 use crate::future::Promise;
 use crate::managed::{LedgerState, ManagedLedger};
-use crate::position::Position;
-
-impl<T, E: Unanswered> Done<T, E> {
-    /// Alias of [`complete`](Self::complete).
-    #[doc(hidden)]
-    pub fn tell(self, result: Result<T, E>) {
-        self.complete(result);
-    }
-}
+use crate::{Done, Position, Unanswered};
 
 impl<T, E: Unanswered> Promise<T, E> {
     /// Alias of [`complete`](Self::complete).

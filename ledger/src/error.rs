@@ -6,9 +6,8 @@ use folio_cache::PermitError;
 use folio_cache::pending::StorageFailure;
 use folio_sync::RejectReason;
 
-use crate::done::Unanswered;
-use crate::position::Position;
 use crate::storage::StoreError;
+use crate::{Position, Unanswered};
 
 /// The maximum length of a managed ledger's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 500;

@@ -8,17 +8,17 @@ use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 
+use folio_log::unstable::CheckedLog;
+
 use self::cross_check::cross_check;
 use self::metadata::CheckedMetadata;
+use crate::Position;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{count_acks, cursor_key};
 use crate::error::Mismatch;
 use crate::managed::LedgerRecord;
-use crate::position::Position;
 use crate::storage::layer::RealDirectory;
-use crate::storage::{
-    CheckedLog, Contents, CursorReport, Inspection, LedgerReport, ManagedReport, OpenError,
-};
+use crate::storage::{Contents, CursorReport, Inspection, LedgerReport, ManagedReport, OpenError};
 
 /// Checks every record of the log and every metadata value in a directory, and compares the two.
 ///
@@ -51,7 +51,7 @@ impl CheckedStore {
     /// # Errors
     /// Fails like [`inspect`].
     pub fn open(path: &Path) -> Result<Self, OpenError> {
-        let (log, mut findings) = CheckedLog::open(RealDirectory::new(path))?;
+        let (log, mut findings) = Inspection::check_log(RealDirectory::new(path))?;
         let Some((metadata, mut report)) = CheckedMetadata::open(path)? else {
             findings.mismatches.extend(findings.store_id.map(|_| Mismatch::MissingMetadata.to_string()));
             return Ok(Self { findings, log, metadata: None });

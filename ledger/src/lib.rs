@@ -66,46 +66,47 @@ mod append;
 mod catalog;
 mod compat;
 mod cursor;
-mod done;
 mod encoding;
+mod entry;
 mod error;
 mod future;
 #[cfg(not(any(loom, shuttle)))]
 mod inspect;
-#[cfg(not(any(loom, shuttle)))]
-mod log;
 mod managed;
 #[cfg(all(test, loom))]
 mod models;
-mod position;
 #[cfg(not(any(loom, shuttle)))]
 mod repair;
 pub mod storage;
 mod storage_reader;
 mod tail;
-mod task;
 #[cfg(not(any(loom, shuttle)))]
 pub mod unstable;
-#[cfg(not(any(loom, shuttle)))]
-mod wait;
 
 pub use append::{AppendSink, Appended, Callbacks};
 pub use cursor::{
     CursorError, DEDUPLICATION_CURSOR, INTERNAL_CURSOR_PROPERTY, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES,
     ManagedCursor, PersistStatus, ReadBounds, Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
 };
-pub use done::{Done, Unanswered};
 pub use encoding::Properties;
+pub use entry::Entry;
 pub use error::{
     AppendError, ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES, Mismatch, ReadError,
 };
 pub use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 pub use folio_completer::Policy;
-pub use future::{Answer, AppendFuture, Promise, Promises, ask};
+#[doc(inline)]
+pub use folio_log::Answer;
+#[doc(inline)]
+pub use folio_log::storage::callback::{Done, Unanswered, detach};
+#[doc(inline)]
+pub use folio_log::storage::{ParsePositionError, Position, ask};
+#[cfg(not(any(loom, shuttle)))]
+#[doc(inline)]
+pub use folio_log::{Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder, wait};
+pub use future::{AppendFuture, Promise, Promises};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;
-#[cfg(not(any(loom, shuttle)))]
-pub use log::{Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder};
 pub use managed::{
     AppendStatistics, CursorInfo, CursorOptions, FILLER_PROPERTY, FactoryParts, HELD_PROPERTY, Handover,
     LedgerFactory, LedgerOptions, LedgerState, LedgerStatistics, LedgerSummary, ManagedLedger, StoredLedger,
@@ -113,7 +114,6 @@ pub use managed::{
 };
 #[cfg(not(any(loom, shuttle)))]
 pub use managed::{FactoryBuilder, StartError, has_ended, relist};
-pub use position::{Entry, ParsePositionError, Position};
 #[cfg(not(any(loom, shuttle)))]
 pub use repair::{
     ImportConversion, ImportError, ImportSource, ImportSurvey, RepairError, RepairReport, SalvagedLedger,
@@ -123,9 +123,6 @@ pub use repair::{
 #[doc(inline)]
 pub use storage::backup::{BackupError, BackupReport};
 pub use tail::Wait;
-pub use task::detach;
-#[cfg(not(any(loom, shuttle)))]
-pub use wait::wait;
 
 // Type names of earlier releases. Re-exports, because a type alias would break `use Old::Variant`.
 #[doc(hidden)]

@@ -11,11 +11,11 @@ use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers, Model, Tr
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Executor, Mutex, arc_dyn, thread};
 
+use crate::Position;
 use crate::append::{AppendRequest, AppendSink};
 use crate::cursor::ManagedCursor;
 use crate::error::AppendError;
 use crate::managed::{Appender, FactoryParts, LedgerFactory, LedgerOptions, ManagedLedger, Workers};
-use crate::position::Position;
 use crate::storage::{
     Append, Appended, Capabilities, Done, Durability, FenceScope, LedgerInfo, LogStorage, MemoryMetadata,
     MetadataStore, ReadLimits, StoreError,

@@ -1,5 +1,6 @@
 //! Hooks for Folio's server. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
+pub use folio_log::unstable::platform::sync_all;
+
 pub use crate::inspect::CheckedStore;
-pub use crate::storage::layer::platform::sync_all;

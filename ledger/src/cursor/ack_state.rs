@@ -28,7 +28,7 @@ use super::acks::Acks;
 use super::error::CursorError;
 use super::journal::Journaled;
 use super::record::cursor_key;
-use crate::done::Done;
+use crate::Done;
 use crate::encoding::Properties;
 use crate::managed::LedgerSpan;
 

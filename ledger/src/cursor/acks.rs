@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use roaring::RoaringBitmap;
 
 use super::entry_set::EntrySet;
+use crate::Position;
 use crate::managed::LedgerSpan;
-use crate::position::Position;
 
 /// Acknowledged entries: all those before `first_unacked`, and individual ones after it.
 ///

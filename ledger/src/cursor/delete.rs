@@ -8,10 +8,9 @@ use super::acks::AckGroup;
 use super::error::CursorError;
 use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
-use crate::done::Done;
 use crate::encoding::Properties;
 use crate::managed::{LedgerCore, WriterRequest};
-use crate::position::Position;
+use crate::{Done, Position};
 
 /// Completes `done` with the persistence status, either immediately or after a write.
 fn report_persist_status(

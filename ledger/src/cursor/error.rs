@@ -1,9 +1,8 @@
 //! Cursor errors.
 
 use super::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
-use crate::done::Unanswered;
 use crate::error::{LedgerError, ReadError};
-use crate::position::Position;
+use crate::{Position, Unanswered};
 
 /// An error from a cursor operation. The operation was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

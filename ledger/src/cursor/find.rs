@@ -9,11 +9,11 @@ use folio_sync::unwind::{self, contained};
 use super::ManagedCursor;
 use super::delete::reset;
 use super::error::CursorError;
-use crate::done::Done;
+use crate::entry::Entry;
 use crate::error::{LedgerError, ReadError};
 use crate::managed::LedgerCore;
-use crate::position::{Entry, Position};
 use crate::storage::StoreError;
+use crate::{Done, Position};
 
 /// An in-progress binary search, which reads one entry per step.
 struct BinarySearch<S, D> {

@@ -25,8 +25,9 @@ use folio_cache::{ActiveCursor, ReadEntry};
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Job, Mutex, OnceLock, arc_dyn};
 
+use crate::Position;
+use crate::entry::Entry;
 use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, SharedCache, WriterRequest};
-use crate::position::{Entry, Position};
 use crate::tail::{Tail, Wait};
 
 pub(crate) use self::ack_state::{AckState, AckStateInner, PersistPhase, PersistState};

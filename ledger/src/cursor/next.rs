@@ -10,10 +10,10 @@ use folio_sync::atomic::Ordering;
 
 use super::read::{ReadBounds, start_peek};
 use super::{CursorCore, ManagedCursor};
+use crate::entry::Entry;
 use crate::error::ReadError;
-use crate::future::ask;
-use crate::position::{Entry, Position};
 use crate::tail::Wait;
+use crate::{Position, ask};
 
 impl ManagedCursor {
     /// Waits for the next unacknowledged entries, returns them, and advances the read position.

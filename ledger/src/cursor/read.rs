@@ -10,9 +10,10 @@ use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Job, Mutex};
 
 use super::{CursorCore, ManagedCursor};
+use crate::Position;
+use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::{LedgerCore, LedgerSpan};
-use crate::position::{Entry, Position};
 
 /// Limits on a single read.
 ///

@@ -43,11 +43,11 @@ use roaring::RoaringBitmap;
 
 use super::acks::{Acks, BatchAck};
 use super::error::CursorError;
+use crate::Position;
 use crate::encoding::{
     Properties, put_properties, put_varint, read_properties, read_varint, read_varint_i64,
 };
 use crate::managed::LedgerSpans;
-use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
 /// The format version that this release writes.

@@ -4,9 +4,10 @@ use folio_cache::{ReadEntry, ReadRequest};
 use folio_sync::{Arc, Mutex};
 
 use super::ManagedCursor;
+use crate::Position;
+use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;
-use crate::position::{Entry, Position};
 use crate::storage::StoreError;
 
 /// The result of [`ManagedCursor::replay`].

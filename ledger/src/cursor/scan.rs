@@ -9,9 +9,10 @@ use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained, drop_all};
 
 use super::CursorCore;
+use crate::Position;
+use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;
-use crate::position::{Entry, Position};
 
 /// The start position and limits of a [scan](crate::ManagedCursor::scan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,9 +7,10 @@ use folio_sync::unwind::{self, contained};
 
 use super::read::{ExtraBounds, ReadBounds};
 use super::{CursorCore, ManagedCursor};
+use crate::Position;
+use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;
-use crate::position::{Entry, Position};
 use crate::tail::Wait;
 
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use folio_log::unstable::CheckedLog;
+
 use super::metadata::CheckedMetadata;
 use crate::error::Mismatch;
 use crate::managed::{LedgerRecord, ListedLedger, Pairing};
 use crate::storage::layer::RealDirectory;
-use crate::storage::{CheckedLog, Inspection, LedgerInfo, LedgerReport};
+use crate::storage::{Inspection, LedgerInfo, LedgerReport};
 
 pub(super) fn cross_check(
     log: &CheckedLog<RealDirectory>,

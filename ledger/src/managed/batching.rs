@@ -2,10 +2,8 @@
 
 use std::collections::VecDeque;
 
-use crate::done::Unanswered;
-use crate::future::{Answer, ask};
 use crate::storage::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataLimits};
-use crate::task::detach;
+use crate::{Answer, Unanswered, ask, detach};
 
 /// The number of changes at which a divisible update is split, even if the store allows more.
 const MAX_BATCH_CHANGES: usize = 1_000;

@@ -19,10 +19,10 @@ use super::counters::Counters;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
 use super::writer::DeletionTracker;
+use crate::Position;
 use crate::cursor::{AckState, CursorCore};
 use crate::encoding::Properties;
 use crate::error::ReadError;
-use crate::position::Position;
 use crate::storage::{LogStorage, MetadataStore};
 use crate::storage_reader::StorageReader;
 

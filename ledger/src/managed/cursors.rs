@@ -4,10 +4,8 @@ use folio_sync::{Arc, arc_dyn};
 
 use super::ledger::ManagedLedger;
 use crate::cursor::{CursorError, Listener, MAX_CURSOR_NAME_BYTES, ManagedCursor, check_properties};
-use crate::done::Done;
 use crate::encoding::Properties;
-use crate::future::{Answer, ask};
-use crate::position::Position;
+use crate::{Answer, Done, Position, ask};
 
 /// Options for opening a durable cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,10 +22,10 @@ use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
 use super::stores::Stores;
 use crate::append::AppendSink;
-use crate::done::Done;
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
-use crate::future::{Answer, Promise, Promises, ask};
+use crate::future::{Promise, Promises};
 use crate::storage::{Capabilities, LogStorage, MetadataStore};
+use crate::{Answer, Done, ask};
 
 #[cfg(not(any(loom, shuttle)))]
 use super::embedded::OwnedResources;

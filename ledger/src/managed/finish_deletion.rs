@@ -10,9 +10,9 @@ use super::factory::LedgerFactory;
 use super::record::LedgerRecord;
 use super::record_key;
 use super::stores::{DELETE_BATCH, Stores};
+use crate::ask;
 use crate::cursor::cursor_key_prefix;
 use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
-use crate::future::ask;
 use crate::storage::{Change, Expected, StoreError};
 
 impl LedgerFactory {

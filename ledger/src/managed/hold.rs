@@ -2,8 +2,8 @@
 
 use super::factory::LedgerFactory;
 use super::record::HELD_PROPERTY;
+use crate::ask;
 use crate::error::LedgerOpenError;
-use crate::future::ask;
 use crate::storage::Expected;
 
 impl LedgerFactory {

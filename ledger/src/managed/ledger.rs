@@ -19,12 +19,11 @@ use super::submit::AppendSubmitter;
 use super::writer::{LedgerWriter, PropertyChange, Retention};
 use crate::append::{AppendRejecter, AppendRequest, AppendSink};
 use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
-use crate::done::Done;
 use crate::encoding::Properties;
 use crate::error::LedgerError;
 use crate::future::{AppendFuture, Promise};
-use crate::position::Position;
 use crate::storage::Durability;
+use crate::{Done, Position};
 
 /// An unbounded log, stored as a sequence of ledgers and read through cursors.
 ///

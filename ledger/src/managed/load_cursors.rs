@@ -16,12 +16,12 @@ use super::batching::{CommitBatch, key_deletion};
 use super::open::OpenOp;
 use super::span::LedgerSpans;
 use super::stores::FetchedValue;
+use crate::Position;
 use crate::cursor::{
     AckState, Acks, CursorError, CursorHead, PersistPhase, PersistState, VERSION, cursor_fence_key,
     cursor_key, parse_cursor_key, restore_acks,
 };
 use crate::error::LedgerOpenError;
-use crate::position::Position;
 use crate::storage::{Change, Expected, StoreError, Versioned};
 
 /// The maximum number of attempts to read the cursors while other owners modify them.

@@ -1,8 +1,8 @@
 //! Replaces the properties of closed managed ledgers with an application's own metadata values.
 
 use super::factory::LedgerFactory;
+use crate::ask;
 use crate::error::LedgerOpenError;
-use crate::future::ask;
 use crate::storage::{Change, Expected};
 
 impl LedgerFactory {

@@ -31,10 +31,9 @@ use super::pairing::{PairingCheck, accept_unlisted};
 use super::record::LedgerRecord;
 use super::stores::Stores;
 use super::{factory, wall_millis};
-use crate::done::Done;
 use crate::error::LedgerOpenError;
 use crate::storage::{self, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
-use crate::task::detach;
+use crate::{Done, detach};
 
 /// The stores and services that a managed ledger uses.
 #[derive(Clone)]

@@ -15,12 +15,10 @@ use super::ids::{LedgerIdAllocator, NEXT_LEDGER_KEY};
 use super::record::LedgerRecord;
 use super::stores::Stores;
 use super::{parse_record_key, record_key};
-use crate::done::Done;
 use crate::encoding::{put_varint, read_bool, read_varint, read_varint_i64};
 use crate::error::{LedgerOpenError, Mismatch};
-use crate::future::ask;
 use crate::storage::{Change, Expected, LedgerInfo, StoreError};
-use crate::task::detach;
+use crate::{Done, ask, detach};
 
 pub(crate) const PAIRING_KEY: &str = "folio-store-id";
 

@@ -27,11 +27,11 @@ use bytes::Bytes;
 
 use super::list::LedgerList;
 use super::record_key;
+use crate::Position;
 use crate::encoding::{
     Properties, put_properties, put_string, put_varint, read_bool, read_properties, read_string, read_varint,
     read_varint_i64,
 };
-use crate::position::Position;
 use crate::storage::{Change, Expected, MAX_VALUE_BYTES, StoreError};
 
 /// The format version that this release writes.

@@ -14,9 +14,8 @@ use super::stores::{FetchedValue, Stores};
 use super::{record_key, wall_millis};
 use crate::cursor::{CursorHead, parse_cursor_key};
 use crate::error::LedgerOpenError;
-use crate::future::ask;
-use crate::position::Position;
 use crate::storage::{Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
+use crate::{Position, ask};
 
 /// How far the next ledger ID is raised, so that it also passes the IDs of ledgers that have been deleted since.
 ///

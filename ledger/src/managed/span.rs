@@ -14,7 +14,7 @@ use folio_sync::Arc;
 use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::sizes::SizeIndex;
-use crate::position::Position;
+use crate::Position;
 
 /// The end offset of a ledger that is still open.
 const OPEN: i64 = i64::MAX;

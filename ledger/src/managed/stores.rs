@@ -9,12 +9,11 @@ use super::record::{DecodeError, LedgerRecord, VERSION};
 use super::{parse_record_key, record_key};
 use crate::cursor::cursor_key_prefix;
 use crate::error::LedgerOpenError;
-use crate::future::ask;
 use crate::storage::{
     Change, FenceScope, LedgerInfo, LogStorage, MetadataLimits, MetadataStore, ReadLimits, StoreError,
     Versioned,
 };
-use crate::task::detach;
+use crate::{ask, detach};
 
 /// The maximum number of ledger deletions in flight, well below a store's queue limit.
 pub(super) const DELETE_BATCH: usize = 1_024;

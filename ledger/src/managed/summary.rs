@@ -11,10 +11,10 @@ use super::load_cursors::{CursorPieces, restore_ack_state};
 use super::record::LedgerRecord;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::stores::Stores;
+use crate::ask;
 use crate::cursor::parse_cursor_key;
 use crate::encoding::Properties;
 use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
-use crate::future::ask;
 use crate::storage::StoreError;
 
 /// The stored state of a managed ledger, returned by [`LedgerFactory::summarize`].

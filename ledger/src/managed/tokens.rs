@@ -9,9 +9,9 @@ use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::unwind::for_each_contained;
 
+use crate::Position;
 use crate::append::{AppendSink, notify_appended};
 use crate::error::AppendError;
-use crate::position::Position;
 
 /// The tokens of a batch, and the sink that receives them.
 pub(crate) trait Tokens: Any + Send {

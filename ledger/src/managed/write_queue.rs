@@ -21,6 +21,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use folio_log::unstable::ENTRY_OVERHEAD;
 use folio_sync::time::Instant;
 use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
@@ -29,7 +30,7 @@ use folio_turn::{Demand, Ownership, Turn};
 use super::tokens::Tokens;
 use super::writer::LedgerWriter;
 use crate::append::AppendSink;
-use crate::storage::{Capabilities, ENTRY_OVERHEAD, StoreError};
+use crate::storage::{Capabilities, StoreError};
 
 /// Signals that work was queued or that a write completed.
 const POLL_QUEUE: Demand = Demand::soft(0);

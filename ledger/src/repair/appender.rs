@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
-use crate::future::{Answer, ask};
-use crate::storage::{Append, Appended, ENTRY_OVERHEAD, LogStorage, ReadLimits, StoreError};
-use crate::wait::wait;
+use folio_log::unstable::ENTRY_OVERHEAD;
+
+use crate::storage::{Append, Appended, LogStorage, ReadLimits, StoreError};
+use crate::{Answer, ask, wait};
 
 /// The size of the entries in one append, unless a single entry is larger.
 const MAX_APPEND_BYTES: usize = 1 << 20;

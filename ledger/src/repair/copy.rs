@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use folio_log::unstable::ENTRY_OVERHEAD;
 use folio_sync::time::SystemClock;
 
 use super::Source;
@@ -11,17 +12,15 @@ use super::plan::{LedgerPlan, ManagedPlan, Plan, is_consumer};
 use super::report::{RepairError, RepairReport};
 use crate::catalog::StoredCursor;
 use crate::cursor::renumber_acks;
-use crate::future::ask;
 use crate::managed::{
     FILLER_PROPERTY, LedgerList, LedgerRecord, ListedLedger, NEXT_LEDGER_KEY, Pairing, Rescued, wall_millis,
 };
-use crate::position::Position;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
-    Append, Change, Durability, ENTRY_OVERHEAD, Expected, FileOptions, FileStorage, LogStorage,
-    METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions, StoreError,
+    Append, Change, Durability, Expected, FileOptions, FileStorage, LogStorage, METADATA_FILE, MetadataStore,
+    RedbMetadata, RedbOptions, StoreError,
 };
-use crate::wait::wait;
+use crate::{Position, ask, wait};
 
 /// The size of the appends in flight, well below the limits of the new log's queue.
 const WINDOW_BYTES: usize = 2 << 20;

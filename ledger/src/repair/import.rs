@@ -19,14 +19,13 @@ use self::batch::Batch;
 use self::items::{Item, READ_LIMITS};
 use crate::encoding::Properties;
 use crate::error::Mismatch;
-use crate::future::ask;
 use crate::managed::parse_record_key;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
     Change, Expected, FileOptions, FileStorage, LogStorage, MetadataLimits, MetadataReader, MetadataStore,
     OpenError, StoreError,
 };
-use crate::wait::wait;
+use crate::{ask, wait};
 
 /// Adapts what an application has stored to the destination of an import. Errors are messages for the operator.
 ///

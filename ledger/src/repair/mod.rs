@@ -13,6 +13,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use folio_log::unstable::{SalvageReader, is_ignored_file, resolve};
 
 use self::copy::Destination;
 pub use self::import::{ImportConversion, ImportError, ImportSource, ImportSurvey};
@@ -22,8 +23,8 @@ pub use self::report::{RepairError, RepairReport};
 use self::salvaged::Adjust;
 pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
-use crate::storage::layer::{Directory, RealDirectory, resolve};
-use crate::storage::{OpenError, SalvageReader, is_ignored_file};
+use crate::storage::OpenError;
+use crate::storage::layer::{Directory, RealDirectory};
 
 type Source = SalvageReader<RealDirectory>;
 

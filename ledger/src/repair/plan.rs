@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use super::Source;
 use super::report::RepairReport;
+use crate::Position;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
 use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, RECENT_LEDGER_IDS, parse_record_key};
-use crate::position::Position;
 use crate::storage::{METADATA_FILE, MetadataReport};
 
 pub(super) struct Plan {

@@ -3,12 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use crate::future::ask;
 use crate::managed::{LedgerRecord, parse_record_key, record_key};
 use crate::storage::{
     Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
 };
-use crate::wait::wait;
+use crate::{ask, wait};
 
 /// Releases the rescued entries of the managed ledgers whose names `select` accepts, and returns those names.
 ///

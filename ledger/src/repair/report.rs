@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::position::Position;
+use crate::Position;
 use crate::storage::{OpenError, StoreError};
 
 /// What [`repair`](crate::repair()) copied and what it could not. `Display` prints it for people.

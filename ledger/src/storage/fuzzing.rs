@@ -1,11 +1,11 @@
 //! Entry points for the fuzz targets that cover record decoding and recovery.
 
+use folio_log::unstable::{check_record_round_trip, mutate_record};
+
 use super::conformance::ask;
-use super::faulty::Seed;
-use super::file::{FileOptions, FileStorage, OpenError, check_record_round_trip, mutate_record};
 use super::inspect::inspect_log;
 use super::layer::{Directory, SimDirectory};
-use super::log::{Append, LogStorage, ReadLimits};
+use super::{Append, FileOptions, FileStorage, LogStorage, OpenError, ReadLimits, Seed};
 
 /// Decodes `data` as a log record and, if it is valid, checks that it encodes to the same bytes.
 ///

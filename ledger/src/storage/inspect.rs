@@ -6,18 +6,12 @@ mod text;
 
 use std::io;
 
-pub use self::managed::{CursorReport, ManagedReport};
-use super::error::Damage;
-use super::file::{CheckedLog, Cut, OpenError};
-use super::layer::Directory;
-use super::log::LedgerInfo;
-use super::redb::MetadataReport;
+use folio_log::unstable::{CheckedLog, LogFindings};
 
-/// The required name of the metadata file when it shares a directory with the log.
-///
-/// With any other name, [`inspect`](crate::inspect()) does not find the file, and a log cannot be created in
-/// that directory.
-pub const METADATA_FILE: &str = "metadata.redb";
+pub use self::managed::{CursorReport, ManagedReport};
+use super::layer::Directory;
+use super::redb::MetadataReport;
+use super::{Cut, Damage, LedgerReport, METADATA_FILE, OpenError};
 
 /// A report of a store's contents and of any damage found.
 ///
@@ -51,21 +45,13 @@ pub struct Inspection {
     pub mismatches: Vec<String>,
 }
 
-/// A summary of one ledger in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LedgerReport {
-    /// The name of the ledger's group.
-    pub group: String,
-    /// The ledger's ID, epoch, last entry ID and closed state.
-    pub info: LedgerInfo,
-    /// The number of intact entries.
-    pub entries: u64,
-    /// The total payload size of the intact entries, in bytes.
-    pub bytes: u64,
-}
-
 impl Inspection {
+    /// Checks the log in `directory`. The returned inspection lists no ledgers.
+    pub(crate) fn check_log<D: Directory>(directory: D) -> Result<(CheckedLog<D>, Self), OpenError> {
+        let (log, LogFindings { segments, records, cut, damages, store_id }) = CheckedLog::open(directory)?;
+        Ok((log, Self { segments, records, cut, damages, store_id, ..Self::default() }))
+    }
+
     /// Returns `true` if nothing is damaged and the metadata matches the log.
     pub fn is_sound(&self) -> bool {
         self.all_damages().next().is_none() && self.mismatches.is_empty()
@@ -82,7 +68,7 @@ impl Inspection {
 /// # Errors
 /// Fails if the directory is not a store, is open elsewhere, has an unsupported format, or cannot be read.
 pub fn inspect_log<D: Directory>(directory: D) -> Result<Inspection, OpenError> {
-    let (log, mut inspection) = CheckedLog::open(directory)?;
+    let (log, mut inspection) = Inspection::check_log(directory)?;
     log.visit_ledgers(&mut |ledger| {
         inspection.ledgers.push(ledger);
         Ok(())

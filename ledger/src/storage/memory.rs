@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::mem::take;
 
 use bytes::Bytes;
+use folio_log::unstable::{CloseCheck, DEFAULT_MAX_ENTRY_BYTES, ENTRY_OVERHEAD, LedgerTable};
 use folio_sync::Mutex;
 use folio_sync::unwind::drop_all;
 
-use super::done::Done;
-use super::error::StoreError;
-use super::log::{
-    Append, Appended, Capabilities, Durability, FenceScope, LedgerInfo, LogStorage, ReadLimits,
-};
 use super::metadata::{Change, MetadataStore, Versioned, validate_changes};
-use super::table::{CloseCheck, ENTRY_OVERHEAD, LedgerTable};
-use crate::position::Position;
+use super::{
+    Append, Appended, Capabilities, Done, Durability, FenceScope, LedgerInfo, LogStorage, ReadLimits,
+    StoreError,
+};
+use crate::Position;
 
 const MAX_BATCH_BYTES: usize = 16 << 20;
 
@@ -78,7 +77,7 @@ impl MemoryStorage {
     ///
     /// Each entry counts as its payload plus 64 bytes. Appends over the limit fail with [`StoreError::Full`].
     pub fn with_max_bytes(max_bytes: usize) -> Self {
-        Self { max_bytes, max_entry_bytes: super::log::DEFAULT_MAX_ENTRY_BYTES, state: Mutex::default() }
+        Self { max_bytes, max_entry_bytes: DEFAULT_MAX_ENTRY_BYTES, state: Mutex::default() }
     }
 
     /// Raises the limit on the size of an entry to at least `bytes`. It defaults to 5 MiB plus 64 KiB.

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_sync::Arc;
 
-use super::done::Done;
-use super::error::StoreError;
+use super::{Done, StoreError};
 
 /// The maximum length of a metadata key, in bytes.
 pub const MAX_KEY_BYTES: usize = 512;

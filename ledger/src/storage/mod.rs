@@ -11,53 +11,43 @@
 pub mod backup;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub mod conformance;
-mod done;
-mod error;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 mod faulty;
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) mod file;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 #[doc(hidden)]
 pub mod fuzzing;
-#[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
-mod inbox;
 #[cfg(not(any(loom, shuttle)))]
 mod inspect;
-#[cfg(not(any(loom, shuttle)))]
-pub mod layer;
-mod log;
 mod memory;
 mod metadata;
 #[cfg(not(any(loom, shuttle)))]
 mod redb;
-mod table;
+
+#[doc(inline)]
+pub use folio_log::storage::{
+    Append, Appended, Capabilities, Damage, Done, Durability, FenceScope, LedgerInfo, LogStorage, LogSummary,
+    ReadLimits, StoreError,
+};
+#[cfg(not(any(loom, shuttle)))]
+#[doc(inline)]
+pub use folio_log::storage::{
+    Cut, FileOptions, FileStorage, LedgerReport, METADATA_FILE, OpenError, OpenReport, layer,
+};
+#[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
+#[doc(inline)]
+pub use folio_log::storage::{Seed, Stepper};
 
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::redb::{MetadataReader, salvage as salvage_metadata, value_damage};
 #[cfg(not(any(loom, shuttle)))]
 pub use self::redb::{MetadataReport, RedbMetadata, RedbOptions};
-pub use done::Done;
-pub use error::{Damage, StoreError};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
-pub use faulty::{Faults, FaultyStorage, Seed};
-#[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
-pub use file::Stepper;
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use file::{BlockingStorage, CheckedLog, MemoryLimits, SalvageReader, is_ignored_file};
-#[cfg(not(any(loom, shuttle)))]
-pub use file::{Cut, FileOptions, FileStorage, OpenError, OpenReport};
+pub use faulty::{Faults, FaultyStorage};
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use inspect::Contents;
 #[cfg(not(any(loom, shuttle)))]
-pub use inspect::{CursorReport, Inspection, LedgerReport, METADATA_FILE, ManagedReport, inspect_log};
-pub use log::{
-    Append, Appended, Capabilities, Durability, FenceScope, LedgerInfo, LogStorage, LogSummary, ReadLimits,
-};
+pub use inspect::{CursorReport, Inspection, ManagedReport, inspect_log};
 pub use memory::{MemoryMetadata, MemoryStorage};
 pub use metadata::{
     Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataLimits, MetadataStore, Versioned,
 };
-pub(crate) use table::ENTRY_OVERHEAD;
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use table::MAX_GROUP_BYTES;

@@ -41,6 +41,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use error::{GuardedDatabase, RedbError, catch_redb_panic};
+use folio_log::unstable::platform::read_exact_at;
+use folio_log::unstable::{
+    Inbox, InboxLimits, Lease, peek_store_id, reject_non_regular_file, retry_while_locked,
+};
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::time::{Clock, Instant, SystemClock};
@@ -56,15 +60,9 @@ use overlay::OverlayBackend;
 use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 use snapshot::Snapshot;
 
-use super::backup::Lease;
-use super::done::Done;
-use super::error::{Damage, StoreError};
-use super::file::{OpenError, peek_store_id};
-use super::inbox::{Inbox, InboxLimits};
-use super::inspect::METADATA_FILE;
-use super::layer::platform::read_exact_at;
-use super::layer::{Directory, RealDirectory, reject_non_regular_file, retry_while_locked};
+use super::layer::{Directory, RealDirectory};
 use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_changes};
+use super::{Damage, Done, METADATA_FILE, OpenError, StoreError};
 
 pub(super) use copy::{EarlierCopy, MetadataCopy};
 pub(crate) use format::value_damage;

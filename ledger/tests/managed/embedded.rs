@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use folio_ledger::storage::OpenError;
 use folio_ledger::{
-    AppendError, LedgerFactory, LedgerOpenError, LedgerOptions, Position, StartError, ask, wait,
+    AppendError, LedgerFactory, LedgerOpenError, LedgerOptions, Log, LogError, Position, StartError, ask,
+    wait,
 };
 use folio_test_support::{TempDir, wait_until};
 
@@ -119,4 +120,18 @@ fn retention_changes_while_the_ledger_is_open() {
     assert!(ledger.contains(positions[0]));
     ledger.set_retention(Some(Duration::ZERO), None);
     wait_until("the first ledger is trimmed", || !ledger.contains(positions[0]));
+}
+
+#[test]
+fn stores_of_logs_and_of_managed_ledgers_refuse_each_other() {
+    let ledgers = TempDir::new("ledgers");
+    let logs = TempDir::new("logs");
+    wait(LedgerFactory::open_dir(ledgers.path()).unwrap().close()).unwrap();
+    wait(Log::open(logs.path()).unwrap().append("entry")).unwrap();
+
+    assert!(matches!(Log::open(ledgers.path()), Err(LogError::NotALogStore { .. })));
+    assert!(LedgerFactory::open_dir(logs.path()).is_err());
+
+    let entries = wait(Log::open(logs.path()).unwrap().read(..)).unwrap();
+    assert!(entries.iter().map(|entry| &entry.payload).eq(["entry"]));
 }

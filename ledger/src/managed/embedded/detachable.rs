@@ -192,9 +192,8 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
-    use crate::future::ask;
     use crate::storage::MemoryStorage;
-    use crate::wait::wait;
+    use crate::{ask, wait};
 
     #[test]
     fn detach_refuses_all_threads_and_waits_for_the_call_in_progress() {

@@ -9,21 +9,21 @@ use std::path::Path;
 
 use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 use folio_executor::{OrderedBuilder, OrderedExecutor, Worker};
+use folio_log::unstable::{MemoryLimits, create_directory};
 use folio_sync::time::SystemClock;
 use folio_sync::timers::ThreadTimers;
 use folio_sync::{Arc, Mutex, thread};
 
 use self::detachable::Detachable;
 use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
-use crate::done::Done;
 use crate::error::{ConfigError, LedgerError};
-use crate::future::{Answer, ask};
 use crate::storage::backup::BackupSource;
-use crate::storage::layer::{RealDirectory, create_directory};
+use crate::storage::layer::RealDirectory;
 use crate::storage::{
-    FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryLimits, MemoryMetadata, MemoryStorage,
-    MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
+    FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
+    OpenError, RedbMetadata, RedbOptions, StoreError,
 };
+use crate::{Answer, Done, ask};
 
 /// An error returned when a [`FactoryBuilder`] cannot create its factory.
 #[derive(Debug, thiserror::Error)]

@@ -8,10 +8,10 @@ use folio_turn::Turn;
 
 use super::LedgerWriter;
 use super::metadata_op::MetadataOp;
+use crate::Done;
 use crate::cursor::{
     AckState, AckStateInner, Acks, CursorCore, CursorError, ManagedCursor, PersistPhase, PersistState,
 };
-use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::batching::key_deletion;
 use crate::managed::cursors::OpenCursorRequest;

@@ -7,11 +7,10 @@ use folio_turn::Turn;
 use super::LedgerWriter;
 use super::delete::delete_ledger;
 use super::metadata_op::MetadataOp;
-use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::state::{LedgerState, StateEvent};
-use crate::position::Position;
 use crate::storage::StoreError;
+use crate::{Done, Position};
 
 /// The progress of termination, close and deletion, and the callbacks that wait for them.
 pub(super) struct Lifecycle {

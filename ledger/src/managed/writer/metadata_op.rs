@@ -5,12 +5,11 @@ use folio_turn::Turn;
 use super::LedgerWriter;
 use super::cursors::CursorOp;
 use super::delete::collect_garbage;
-use crate::done::Done;
 use crate::encoding::Properties;
 use crate::error::LedgerError;
 use crate::managed::list::ListedLedger;
 use crate::managed::record::LedgerRecord;
-use crate::storage;
+use crate::{Done, storage};
 
 /// A change to a managed ledger's properties.
 pub(crate) enum PropertyChange {

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::EntryInserter;
+use folio_log::unstable::ENTRY_OVERHEAD;
 use folio_sync::atomic::Ordering;
 use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
@@ -52,7 +53,7 @@ use super::write_queue::{
 };
 use crate::append::StopFlag;
 use crate::cursor::CursorCore;
-use crate::storage::{self, ENTRY_OVERHEAD, StoreError};
+use crate::storage::{self, StoreError};
 
 pub(crate) use self::delete::{DeletionTracker, delete_ledger};
 pub(crate) use self::metadata_op::PropertyChange;

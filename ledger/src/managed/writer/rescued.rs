@@ -6,11 +6,10 @@ use super::LedgerWriter;
 use super::cursors::CursorOp;
 use super::metadata_op::MetadataOp;
 use crate::cursor::is_internal_cursor;
-use crate::done::Done;
 use crate::error::LedgerError;
 use crate::managed::record::LedgerRecord;
 use crate::managed::span::LedgerSpans;
-use crate::position::Position;
+use crate::{Done, Position};
 
 impl LedgerWriter {
     pub(crate) fn release_rescued(&mut self, turn: &Turn<Self>, done: Done<(), LedgerError>) {

@@ -11,7 +11,7 @@ use super::commit::CommitFailure;
 use super::delete::{MAX_GARBAGE, delete_ledger};
 use super::metadata_op::MetadataOp;
 use super::reopen::ReopenGrace;
-use crate::done::Done;
+use crate::Done;
 use crate::error::LedgerError;
 use crate::managed::span::LedgerSpans;
 

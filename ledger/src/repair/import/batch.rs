@@ -6,11 +6,10 @@ use bytes::Bytes;
 
 use super::items::{Item, SourceLedger};
 use super::{ImportSource, payload_bytes, put};
-use crate::future::ask;
 use crate::managed::CommitBatch;
 use crate::repair::appender::Appender;
 use crate::storage::{Append, Done, LogStorage, MetadataStore, StoreError};
-use crate::wait::wait;
+use crate::{ask, wait};
 
 const MAX_LEDGERS: usize = 1_024;
 const MAX_VALUES: usize = 4_096;

@@ -7,13 +7,12 @@ use bytes::Bytes;
 use super::{ImportError, ImportSource};
 use crate::cursor::{CursorHead, VERSION, count_acks, cursor_key, cursor_key_prefix, parse_cursor_key};
 use crate::error::Mismatch;
-use crate::future::ask;
 use crate::managed::{
     DecodeError, ID_MARGIN, LedgerList, LedgerRecord, NEXT_LEDGER_KEY, PAGE_PREFIX, PAIRING_KEY, Pairing,
     RECENT_LEDGER_IDS, parse_record_key, record_key,
 };
 use crate::storage::{Change, Expected, LedgerInfo, LogStorage, ReadLimits, StoreError};
-use crate::wait::wait;
+use crate::{ask, wait};
 
 pub(super) const READ_LIMITS: ReadLimits = ReadLimits { entries: 16_384, bytes: 1 << 20 };
 

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::{fs, io};
 
+use folio_log::unstable::{has_records, platform, verify_log, verify_records};
+
 use super::destination::{Destination, list};
 use super::inventory::{INVENTORY_FILE, Inventory, STORE_ID};
 use super::protocol::{
@@ -11,10 +13,9 @@ use super::protocol::{
 };
 use super::session::{Exchange, Session};
 use super::{BackupError, BackupReport, Progress};
-use crate::storage::file::{OpenError, has_records, verify_log, verify_records};
-use crate::storage::inspect::METADATA_FILE;
-use crate::storage::layer::{Directory, Mode, RealDirectory, RealFile, StoreFile, platform};
+use crate::storage::layer::{Directory, Mode, RealDirectory, RealFile, StoreFile};
 use crate::storage::redb::{EarlierCopy, MetadataCopy};
+use crate::storage::{METADATA_FILE, OpenError};
 
 /// The space that a backup leaves free on its disk, in segments of the store.
 const MARGIN_SEGMENTS: u64 = 4;

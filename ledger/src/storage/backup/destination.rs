@@ -4,15 +4,14 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use folio_log::unstable::{LOCK_FILE, MARKER_FILE, create_directory, is_ignored_file, platform, resolve};
+
 use super::BackupError;
 use super::inventory::INVENTORY_FILE;
 use super::protocol::{digest, file_stamp};
-use crate::storage::file::{LOCK_FILE, is_ignored_file};
-use crate::storage::inspect::METADATA_FILE;
-use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock, create_directory, platform, resolve};
+use crate::storage::METADATA_FILE;
+use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock};
 
-/// The file that identifies a backup's directory.
-pub const MARKER_FILE: &str = "FOLIO-BACKUP";
 const FORMAT_PREFIX: &str = "folio-backup-format=";
 const FORMAT: &str = "1";
 const INSTRUCTIONS: &str =

@@ -14,9 +14,10 @@ use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use folio_log::unstable::platform;
+
 use super::destination::private_file;
 use super::protocol::{SourceFile, file_stamp};
-use crate::storage::layer::platform;
 
 /// Stores ignore names that start with a dot.
 pub(super) const INVENTORY_FILE: &str = ".inventory";

@@ -6,7 +6,7 @@
 //!
 //! The [source] takes a snapshot on the log's writer thread, between two commits: it pins the log's files, notes the
 //! end of the active segment, and begins a read of the metadata. Neither store waits for the other, and the snapshot
-//! is a state that a crash could have left. It lasts as long as its [lease].
+//! is a state that a crash could have left. It lasts as long as its [lease](folio_log::unstable::Lease).
 //!
 //! The [copy] fetches the snapshot with small [requests](protocol), one at a time, into a staging directory. Once that
 //! is verified and durable, it replaces the last backup in the [destination]. No file of that backup is ever written.
@@ -14,7 +14,6 @@
 mod copy;
 mod destination;
 mod inventory;
-mod lease;
 mod protocol;
 mod session;
 mod source;
@@ -22,13 +21,13 @@ mod source;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use folio_log::unstable::{LOCK_FILE, MARKER_FILE};
+
 pub use self::copy::back_up;
-pub use self::destination::{MARKER_FILE, PREVIOUS};
-pub(super) use self::lease::{Lease, LeaseEnd};
+pub use self::destination::PREVIOUS;
 pub use self::session::Exchange;
 pub use self::source::BackupSource;
-use super::error::{Damage, StoreError};
-pub use super::file::LOCK_FILE;
+use super::{Damage, StoreError};
 
 /// The sizes of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 use std::fs::Metadata;
 use std::time::UNIX_EPOCH;
 
+use folio_log::unstable::{has_records, is_log_file};
 use twox_hash::XxHash64;
 
 use crate::encoding::{put_string, put_varint, read_string, read_varint};
-use crate::storage::file::{has_records, is_log_file};
 
 const VERSION: u8 = 1;
 

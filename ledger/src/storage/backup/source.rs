@@ -4,17 +4,16 @@ use std::collections::HashMap;
 use std::sync::mpsc;
 use std::{fmt, io};
 
+use folio_log::unstable::{Lease, LeaseEnd, LogPinner, PinnedFile, PinnedLog, random_id};
 use folio_sync::{Arc, Mutex};
 
+use super::BackupError;
 use super::protocol::{
     Contents, Request, SourceFile, Values, chunk_digest, file_stamp, seal, unseal, value_digest,
 };
-use super::{BackupError, Lease, LeaseEnd};
-use crate::storage::done::Done;
-use crate::storage::error::StoreError;
-use crate::storage::file::{FileStorage, LogPinner, PinnedFile, PinnedLog, random_id};
 use crate::storage::layer::{Directory, Mode, StoreFile};
 use crate::storage::redb::{MetadataSnapshots, RedbMetadata};
+use crate::storage::{Done, FileStorage, StoreError};
 
 /// Serves the backups of one store, one at a time.
 pub struct BackupSource {

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use folio_sync::{Arc, Mutex, thread};
 
-use super::super::error::StoreError;
-use super::super::log::{Append, Appended, FenceScope, LedgerInfo, LogStorage, ReadLimits};
+use super::super::{Append, Appended, FenceScope, LedgerInfo, LogStorage, ReadLimits, StoreError};
 use super::{Answer, ask, get, refused};
-use crate::position::Position;
+use crate::Position;
 
 /// Read limits that allow any number and size of entries.
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };

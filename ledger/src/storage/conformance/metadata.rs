@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use folio_sync::{Arc, thread};
 
-use super::super::error::StoreError;
+use super::super::StoreError;
 use super::super::metadata::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataStore, Versioned};
 use super::{ask, get, refused};
 

@@ -20,8 +20,7 @@ use folio_sync::{Arc, Mutex};
 pub use log::log_store;
 pub use metadata::metadata_store;
 
-use super::done::Done;
-use super::error::StoreError;
+use super::{Done, StoreError};
 
 /// The maximum time to wait for a request to complete.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,8 +10,8 @@ use miniserde::Serialize;
 use miniserde::ser::{Fragment, Map};
 
 use super::{Contents, CursorReport, Inspection, LedgerReport, ManagedReport, rendered};
-use crate::position::Position;
-use crate::storage::error::Damage;
+use crate::Position;
+use crate::storage::Damage;
 
 type Field<'a> = (&'static str, Box<dyn Serialize + 'a>);
 

@@ -1,7 +1,7 @@
 //! Inspection reports for managed ledgers and their cursors.
 
+use crate::Position;
 use crate::encoding::Properties;
-use crate::position::Position;
 
 /// A summary of a managed ledger's stored metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::fmt;
 use std::io::{self, Write};
 
 use super::{Contents, CursorReport, Inspection, LedgerReport, METADATA_FILE, ManagedReport, rendered};
-use crate::storage::log::LedgerInfo;
+use crate::storage::LedgerInfo;
 
 /// Formats `value` followed by the singular or plural form of a noun.
 fn count(value: u64, singular: &str, plural: &str) -> String {
@@ -14,7 +14,7 @@ fn count(value: u64, singular: &str, plural: &str) -> String {
 }
 
 fn write_ledger(out: &mut dyn Write, report: &LedgerReport) -> io::Result<()> {
-    let LedgerInfo { ledger, epoch, last, closed } = report.info;
+    let LedgerInfo { ledger, epoch, last, closed, .. } = report.info;
     write!(out, "ledger {ledger} of {}: ", report.group.escape_debug())?;
     if let Ok(last) = u64::try_from(last) {
         let total = last + 1;
@@ -130,16 +130,13 @@ impl fmt::Display for CursorReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::position::Position;
-    use crate::storage::file::Cut;
+    use crate::Position;
+    use crate::storage::Cut;
 
     #[test]
     fn log_report_pluralizes_counts_and_escapes_names() {
-        let ledger = |id, last, entries| LedgerReport {
-            group: "a\nb".into(),
-            info: LedgerInfo::new(id, 1, last, true),
-            entries,
-            bytes: entries,
+        let ledger = |id, last, entries| {
+            LedgerReport::new("a\nb".into(), LedgerInfo::new(id, 1, last, true), entries, entries)
         };
         let inspection = Inspection {
             ledgers: vec![ledger(1, -1, 0), ledger(2, 0, 1), ledger(3, 4, 3)],

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use folio_log::unstable::random_id;
 use redb::{Builder, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
@@ -16,8 +17,7 @@ use super::headroom::HeadroomBackend;
 use super::overlay::OverlayBackend;
 use super::snapshot::Page;
 use super::{RedbMetadata, open_database_with};
-use crate::storage::file::{OpenError, random_id};
-use crate::storage::inspect::METADATA_FILE;
+use crate::storage::{METADATA_FILE, OpenError};
 
 /// Both files are accessed in key order, so a small cache is enough.
 const CACHE_BYTES: usize = 4 << 20;

@@ -2,11 +2,11 @@
 
 use std::ops::{Deref, DerefMut};
 
+use folio_log::unstable::capacity_error;
 use folio_sync::unwind::{self, contained};
 
 use super::format::{FORMAT_VERSION, file_damage};
-use crate::storage::error::StoreError;
-use crate::storage::file::{OpenError, capacity_error};
+use crate::storage::{OpenError, StoreError};
 
 /// An error or panic from redb, or a failed check of the data that it returned.
 pub(super) enum RedbError {

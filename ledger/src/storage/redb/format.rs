@@ -9,9 +9,8 @@ use redb::{
 use super::MetadataReport;
 use super::error::{RedbError, catch_redb_panic};
 use super::progress::Progress;
-use crate::storage::error::Damage;
-use crate::storage::file::OpenError;
 use crate::storage::metadata::Versioned;
+use crate::storage::{Damage, OpenError};
 
 pub(super) const VALUES_TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 pub(super) const STORE_TABLE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
@@ -204,12 +203,14 @@ pub(super) fn check_value(
 }
 
 pub(super) fn file_damage(file: &str, what: &'static str) -> Damage {
-    Damage { position: None, key: None, file: file.to_owned(), offset: 0, what }
+    Damage::new(file, what)
 }
 
 /// Creates a [`Damage`] for the value of `key`.
 pub(crate) fn value_damage(file: &str, key: String, what: &'static str) -> Damage {
-    Damage { key: Some(key), ..file_damage(file, what) }
+    let mut damage = file_damage(file, what);
+    damage.key = Some(key);
+    damage
 }
 
 fn checksum(key: &str, version: u64, value: &[u8]) -> u32 {

@@ -7,10 +7,9 @@ use std::io;
 use std::ops::Bound;
 use std::path::Path;
 
+use folio_log::unstable::platform;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend, StorageError};
-
-use crate::storage::layer::platform;
 
 /// redb grows its file by doubling, so the headroom equals the file's length, within these bounds.
 const MIN_HEADROOM: u64 = 2 << 20;

@@ -3,15 +3,14 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use folio_log::unstable::reject_non_regular_file;
 use redb::{ReadOnlyTable, ReadableDatabase};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
 use super::format::{VALUES_TABLE, check_format_version, decode_value, verify};
 use super::overlay::OverlayBackend;
 use super::{METADATA_FILE, open_database_with};
-use crate::storage::error::StoreError;
-use crate::storage::file::OpenError;
-use crate::storage::layer::reject_non_regular_file;
+use crate::storage::{OpenError, StoreError};
 
 /// The cache for reading a file from start to end.
 pub(super) const CACHE_BYTES: usize = 8 << 20;

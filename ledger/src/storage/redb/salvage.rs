@@ -21,6 +21,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use folio_log::unstable::platform::read_exact_at;
 use redb::TableHandle;
 
 use super::error::RedbError;
@@ -29,8 +30,7 @@ use super::format::{
     key_digest,
 };
 use super::{MetadataReport, RedbMetadata, base_name};
-use crate::storage::file::OpenError;
-use crate::storage::layer::platform::read_exact_at;
+use crate::storage::OpenError;
 
 const PAGE_BYTES: u64 = 4096;
 /// A bound on log2 of a page's size in pages, far above what the largest value needs.

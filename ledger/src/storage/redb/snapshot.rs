@@ -11,14 +11,14 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use folio_log::unstable::{Lease, LeaseEnd};
 use folio_sync::Arc;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
 use super::format::{RESTORED_KEY, STORE_TABLE, VALUES_TABLE};
 use super::{CommitRequest, RedbMetadata, Shared};
-use crate::storage::backup::{Lease, LeaseEnd};
-use crate::storage::error::StoreError;
+use crate::storage::StoreError;
 
 const ENDED: StoreError = StoreError::Invalid("the snapshot of the metadata has ended");
 

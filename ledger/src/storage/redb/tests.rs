@@ -342,7 +342,7 @@ fn partly_initialized_file_is_recreated() {
     ask(|done| store.commit(vec![change], done)).wait().unwrap();
     drop(store);
     // A file that holds data but has no magic number is reported as damaged and left unchanged.
-    crate::storage::layer::platform::write_all_at(&open_file(), &[0; 16], 0).unwrap();
+    folio_log::unstable::platform::write_all_at(&open_file(), &[0; 16], 0).unwrap();
     let damaged = std::fs::read(&path).unwrap();
     let rejection = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();
     assert!(matches!(rejection, OpenError::Damaged(_)), "{rejection}");

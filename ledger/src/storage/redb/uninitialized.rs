@@ -7,7 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-use crate::storage::layer::platform::read_exact_at;
+use folio_log::unstable::platform::read_exact_at;
 
 /// The length of the magic number at the start of the file.
 const MAGIC_BYTES: usize = 9;

@@ -1,10 +1,10 @@
 //! Tests of a snapshot's memory limit, and of failures of its database.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+use folio_log::unstable::{Lease, LeaseEnd};
 use folio_sync::Arc;
 use tempfile::TempDir;
 
-use crate::storage::backup::{Lease, LeaseEnd};
 use crate::storage::conformance::ask;
 use crate::storage::{Change, Expected, MetadataStore, RedbMetadata, RedbOptions};
 

@@ -1,0 +1,63 @@
+//! The entries that reads return.
+
+use bytes::Bytes;
+use folio_cache::{InFlight, ReadEntry};
+
+use crate::Position;
+
+/// An entry returned by a read.
+///
+/// The bytes of a read that needs storage count as in flight until the last of its entries is dropped. All
+/// managed ledgers of a [`CacheManager`](crate::CacheManager) share one limit on these bytes, 64 MiB by
+/// default. At the limit, their storage reads wait, for up to 60 seconds by default, and then fail with
+/// [`ReadError::Busy`](crate::ReadError::Busy). [Detach](Self::detach) entries that you hold for a long time.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// The position of the entry.
+    pub position: Position,
+    /// The appended bytes, which are shared rather than copied.
+    pub payload: Bytes,
+    in_flight: InFlight,
+}
+
+impl Entry {
+    /// Creates an entry that does not count as in flight, for example to test a consumer.
+    pub fn new(position: Position, payload: Bytes) -> Self {
+        Self { position, payload, in_flight: InFlight::default() }
+    }
+
+    /// Returns `true` if the entry counts as in flight. One that was found in the cache does not.
+    pub fn is_in_flight(&self) -> bool {
+        self.in_flight.has_permit()
+    }
+
+    /// Returns the same entry, no longer counted as in flight.
+    ///
+    /// The payload is not copied. The caller is responsible for limiting the memory of detached entries.
+    ///
+    /// ```
+    /// # use folio_ledger::{Entry, Position};
+    /// # let entries = vec![Entry::new(Position { ledger: 0, entry: 0 }, "a".into())];
+    /// let detached: Vec<Entry> = entries.into_iter().map(Entry::detach).collect();
+    /// ```
+    #[must_use]
+    pub fn detach(self) -> Self {
+        Self::new(self.position, self.payload)
+    }
+}
+
+impl From<ReadEntry<Bytes>> for Entry {
+    #[inline]
+    fn from(read: ReadEntry<Bytes>) -> Self {
+        let ((ledger, entry), payload, in_flight) = read.into_parts();
+        Self { position: Position { ledger, entry }, payload, in_flight }
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        (self.position, &self.payload) == (other.position, &other.payload)
+    }
+}
+
+impl Eq for Entry {}

@@ -1,0 +1,121 @@
+//! The errors of write-ahead logs.
+
+use std::error::Error;
+use std::fmt;
+
+use crate::done::Unanswered;
+use crate::storage::{OpenError, StoreError};
+
+/// An error from a [`Log`](crate::Log) or its [`LogStore`](crate::LogStore).
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum LogError {
+    /// The store cannot be opened.
+    Open(OpenError),
+    /// The directory holds another kind of store, such as a broker's.
+    NotALogStore {
+        /// The path of the directory.
+        path: String,
+    },
+    /// The store cannot write or read, for example because the disk is full or an entry is damaged.
+    ///
+    /// After [`Failed`](StoreError::Failed) or [`Dropped`](StoreError::Dropped), the change may turn out to be
+    /// applied when the store is next opened.
+    Store(StoreError),
+    /// The log's records contradict each other, or a newer release wrote them.
+    Unreadable {
+        /// The name of the log.
+        name: String,
+        /// What is wrong with it.
+        reason: &'static str,
+    },
+    /// An index is before the start of the log.
+    Truncated {
+        /// The index that was asked for.
+        index: u64,
+        /// The log's first index.
+        first: u64,
+    },
+    /// Entries before the next one of a [`Follower`](crate::Follower) were removed from the back of the log.
+    Rewound {
+        /// The first index that is no longer valid, at which the follower continues.
+        index: u64,
+    },
+    /// The index of a conditional append is not the next one. Nothing was appended.
+    NotNext {
+        /// The index that was asked for.
+        index: u64,
+        /// The log's next index.
+        next: u64,
+    },
+    /// The append would make the next index exceed `u64::MAX`. Nothing was appended.
+    IndexOverflow,
+    /// An entry, a batch, a value or a name exceeds its limit. Nothing was changed.
+    TooLarge {
+        /// What is too large: `entry`, `batch`, `value` or `name`.
+        what: &'static str,
+        /// Its size. For a batch, this is the size up to the entry that exceeded the limit.
+        bytes: usize,
+        /// The limit.
+        max_bytes: usize,
+    },
+    /// Too many changes are [queued](crate::LogStoreBuilder::max_queued_bytes). Nothing was changed.
+    Busy,
+}
+
+impl fmt::Display for LogError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Open(error) => error.fmt(f),
+            Self::NotALogStore { path } => write!(
+                f,
+                "{path} holds managed ledgers or topics, not write-ahead logs; use another directory"
+            ),
+            Self::Store(error) => error.fmt(f),
+            Self::Unreadable { name, reason } => write!(f, "the log {name:?} cannot be opened: {reason}"),
+            Self::Truncated { index, first } => {
+                write!(f, "entry {index} has been truncated; the log starts at {first}")
+            }
+            Self::Rewound { index } => {
+                write!(f, "the entries from {index} on were removed after the follower had passed them")
+            }
+            Self::NotNext { index, next } => write!(f, "cannot append at {index}; the next index is {next}"),
+            Self::IndexOverflow => write!(f, "the log has run out of indexes"),
+            Self::TooLarge { what, bytes, max_bytes } => {
+                write!(f, "the {what} has at least {bytes} bytes, but the limit is {max_bytes}")
+            }
+            Self::Busy => write!(
+                f,
+                "too many changes are waiting for the disk; wait for some, or raise `max_queued_bytes`"
+            ),
+        }
+    }
+}
+
+impl Error for LogError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::Open(error) => error.source(),
+            Self::Store(error) => error.source(),
+            _ => None,
+        }
+    }
+}
+
+impl From<OpenError> for LogError {
+    fn from(error: OpenError) -> Self {
+        Self::Open(error)
+    }
+}
+
+impl From<StoreError> for LogError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl Unanswered for LogError {
+    fn unanswered() -> Self {
+        Self::Store(StoreError::Dropped)
+    }
+}

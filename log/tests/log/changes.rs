@@ -1,0 +1,306 @@
+//! Appending, reading, truncating and deleting.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::ops::Bound;
+use std::thread;
+
+use folio_log::storage::StoreError;
+use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::{Log, LogEntry, LogError, LogStore, detach, wait};
+
+use crate::support::{contents, fill, open, payload, payloads, small};
+
+fn indexes(entries: Result<Vec<LogEntry>, LogError>) -> Vec<u64> {
+    entries.unwrap().iter().map(|entry| entry.index).collect()
+}
+
+#[test]
+fn entries_survive_reopening_without_a_reader() {
+    let directory = tempfile::tempdir().unwrap();
+    for round in 0..3 {
+        let log = Log::open(directory.path().join("a/b")).unwrap();
+        assert_eq!(contents(&log), payloads(1, 0..round * 10));
+        fill(&log, 1, round * 10..round * 10 + 10);
+    }
+}
+
+#[test]
+fn ranges_are_clamped_at_the_end_and_refused_before_the_start() {
+    for cache_bytes in [0, 500, 1 << 20] {
+        let log = open(small().cache_bytes(cache_bytes), &SimDirectory::new());
+        fill(&log, 1, 0..40);
+        wait(log.truncate_front(9)).unwrap();
+
+        assert_eq!(contents(&log), payloads(1, 9..40));
+        assert_eq!(indexes(wait(log.read(..=10))), [9, 10]);
+        assert_eq!(indexes(wait(log.read(38..=u64::MAX))), [38, 39]);
+        assert_eq!(indexes(wait(log.read((Bound::Excluded(8), Bound::Excluded(10))))), [9]);
+        for empty in [3..3, 20..20, 40..50, 99..u64::MAX] {
+            assert_eq!(indexes(wait(log.read(empty))), []);
+        }
+        assert!(matches!(wait(log.read(8..20)), Err(LogError::Truncated { index: 8, first: 9 })));
+    }
+}
+
+#[test]
+fn limited_read_stops_before_its_limit_but_returns_one_entry() {
+    for cache_bytes in [0, 1 << 20] {
+        let log = open(small().cache_bytes(cache_bytes), &SimDirectory::new());
+        wait(log.append_all(["abc", "", "de", "f"])).unwrap();
+
+        let read = |max_bytes| indexes(wait(log.read_limited(.., max_bytes)));
+        assert_eq!([read(0), read(4), read(5), read(6)], [&[0][..], &[0, 1], &[0, 1, 2], &[0, 1, 2, 3]]);
+    }
+}
+
+#[test]
+fn truncated_back_is_replaced_and_stays_hidden() {
+    let directory = SimDirectory::new();
+    let log = open(small(), &directory);
+    fill(&log, 1, 0..40);
+    wait(log.truncate_back(41)).unwrap();
+    wait(log.truncate_back(30)).unwrap();
+    fill(&log, 2, 30..33);
+    wait(log.truncate_back(15)).unwrap();
+    fill(&log, 3, 15..17);
+
+    let expected = [payloads(1, 0..15), payloads(3, 15..17)].concat();
+    assert_eq!(contents(&log), expected);
+    drop(log);
+    assert_eq!(contents(&open(small(), &directory)), expected);
+}
+
+#[test]
+fn back_cannot_be_truncated_before_the_first_index() {
+    let log = open(small(), &SimDirectory::new());
+    fill(&log, 1, 0..10);
+    wait(log.truncate_front(5)).unwrap();
+
+    assert!(matches!(wait(log.truncate_back(4)), Err(LogError::Truncated { index: 4, first: 5 })));
+    assert_eq!(log.indexes(), 5..10);
+    wait(log.truncate_back(5)).unwrap();
+    assert_eq!(log.indexes(), 5..5);
+}
+
+#[test]
+fn front_truncated_past_the_end_sets_the_next_index_and_keeps_the_value() {
+    let directory = SimDirectory::new();
+    let log = open(small(), &directory);
+    fill(&log, 1, 0..20);
+    wait(log.set_value("vote")).unwrap();
+    wait(log.truncate_front(1_000)).unwrap();
+    wait(log.truncate_front(7)).unwrap();
+    drop(log);
+
+    let log = open(small(), &directory);
+    assert_eq!((log.indexes(), log.value()), (1_000..1_000, "vote".into()));
+    fill(&log, 2, 1_000..1_002);
+    assert_eq!(contents(&log), payloads(2, 1_000..1_002));
+}
+
+#[test]
+fn conditional_append_needs_the_next_index() {
+    let log = open(small(), &SimDirectory::new());
+    let appends = [log.append_at(0, ["a", "b"]), log.append_at(3, ["x"]), log.append_at(2, ["c"])];
+
+    let [first, wrong, third] = appends.map(wait);
+    assert_eq!((first.unwrap(), third.unwrap()), (0..2, 2..3));
+    assert!(matches!(wrong, Err(LogError::NotNext { index: 3, next: 2 })));
+    assert_eq!(wait(log.append_all([""; 0])).unwrap(), 3..3);
+    assert_eq!(contents(&log), ["a", "b", "c"]);
+}
+
+#[test]
+fn indexes_do_not_overflow() {
+    let directory = SimDirectory::new();
+    let log = open(small(), &directory);
+    wait(log.truncate_front(u64::MAX - 1)).unwrap();
+
+    assert!(matches!(wait(log.append_all(["a", "b"])), Err(LogError::IndexOverflow)));
+    assert_eq!(wait(log.append("a")).unwrap(), u64::MAX - 1);
+    drop(log);
+    assert_eq!(contents(&open(small(), &directory)), ["a"]);
+}
+
+#[test]
+fn sizes_up_to_the_limits_are_stored_and_larger_ones_refused() {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+    let limit = |error: Option<LogError>| match error {
+        Some(LogError::TooLarge { what, max_bytes, .. }) => (what, max_bytes),
+        other => panic!("{other:?}"),
+    };
+
+    let rest = (32 << 10) - 73 - (16 << 10) - 2 * 64;
+    let batch = |second: usize| ["a".repeat(16 << 10), "b".repeat(second)];
+    assert_eq!(limit(wait(log.append(vec![0; (16 << 10) + 1])).err()), ("entry", 16 << 10));
+    assert_eq!(limit(wait(log.append_all(batch(rest + 1))).err()), ("batch", (32 << 10) - 73));
+    assert_eq!(limit(wait(log.append_all(std::iter::repeat(""))).err()).0, "batch");
+    assert_eq!(limit(wait(log.set_value([0; (8 << 10) + 1])).err()), ("value", 8 << 10));
+    assert_eq!(limit(wait(store.log(&"n".repeat(513))).err()), ("name", 512));
+
+    wait(log.append_all(batch(rest))).unwrap();
+    wait(log.set_value([1; 8 << 10])).unwrap();
+    drop((log, store));
+    let log = open(small(), &directory);
+    assert_eq!((contents(&log), log.value().len()), (batch(rest).into(), 8 << 10));
+}
+
+#[test]
+fn dropped_changes_apply_in_order() {
+    let log = open(small(), &SimDirectory::new());
+    drop(log.append_all(["a", "b", "c"]));
+    drop(log.truncate_back(2));
+    drop(log.append("d"));
+    drop(log.set_value("vote"));
+    drop(log.truncate_front(1));
+
+    wait(log.flush()).unwrap();
+    assert_eq!((contents(&log), log.value()), (vec!["b".into(), "d".into()], "vote".into()));
+}
+
+/// Runs `work` while the store's thread is held up, so that the changes that it starts stay queued.
+fn while_stalled<T: Send + 'static>(store: &LogStore, work: impl Fn() -> T + Clone + Send + 'static) -> T {
+    let other = wait(store.log("other")).unwrap();
+    loop {
+        let (promise, result) = folio_ledger::Promise::<_, LogError>::new();
+        let append = other.append("x");
+        let work = work.clone();
+        let caller = thread::current().id();
+        // A detached future continues on the thread that completes the append, unless that came first.
+        detach(async move {
+            append.await.unwrap();
+            promise.complete(Ok((thread::current().id() != caller).then(work)));
+        });
+        if let Some(output) = wait(result).unwrap() {
+            return output;
+        }
+    }
+}
+
+#[test]
+fn waiting_appends_of_all_logs_share_syncs() {
+    let directory = SimDirectory::new();
+    let store = LogStore::builder().open_in(directory.clone()).unwrap();
+    let logs: Vec<_> = (0..20).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+
+    let disk = directory.clone();
+    let (syncs, appends) = while_stalled(&store, move || {
+        let appends: Vec<_> = logs.iter().flat_map(|log| (0..10).map(|_| log.append("entry"))).collect();
+        (disk.count(Op::Sync), appends)
+    });
+    assert!(appends.into_iter().map(|append| wait(append).unwrap()).eq((0..10).cycle().take(200)));
+    assert_eq!(directory.count(Op::Sync) - syncs, 2, "one for each log's first append, and one for the rest");
+}
+
+#[test]
+fn changes_beyond_the_queue_limit_are_refused_until_it_drains() {
+    let store = small().max_queued_bytes(1_000).open_in(SimDirectory::new()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+
+    let writer = log.clone();
+    let (appends, flush) =
+        while_stalled(&store, move || ([(); 3].map(|()| writer.append([0; 100])), writer.flush()));
+    wait(flush).unwrap();
+    let results = appends.map(wait);
+    assert!(matches!(results, [Ok(0), Ok(1), Err(LogError::Busy)]), "{results:?}");
+    assert_eq!(wait(log.append([0; 5_000])).unwrap(), 2, "a single change may exceed the limit");
+}
+
+#[test]
+fn merged_appends_fail_together_and_are_not_reported_as_truncated() {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+
+    let writer = log.clone();
+    let disk = directory.clone();
+    let appends = while_stalled(&store, move || {
+        disk.fail(Op::Sync, 1, ErrorKind::Other);
+        ["a", "b", "c"].map(|entry| writer.append(entry))
+    });
+    let is_failure = |error| matches!(error, LogError::Store(StoreError::Failed(_)));
+    assert_eq!(appends.map(|append| wait(append).map_err(is_failure)), [Ok(0), Err(true), Err(true)]);
+    assert_eq!(contents(&log), ["a"]);
+
+    // The failed entries may be on the disk, so this must not succeed without writing.
+    assert!(is_failure(wait(log.truncate_back(1)).unwrap_err()));
+}
+
+#[test]
+fn concurrent_writers_get_the_indexes_of_their_own_entries() {
+    let log = open(small(), &SimDirectory::new());
+    let write = |writer| {
+        let log = log.clone();
+        let append = move |entry| {
+            let index = if writer == 0 { wait(log.append(&entry)) } else { log.blocking_append(&entry) };
+            (index.unwrap(), entry)
+        };
+        thread::spawn(move || payloads(writer, 0..50).into_iter().map(append).collect::<Vec<_>>())
+    };
+
+    let appended: BTreeMap<_, _> =
+        [0, 1, 2, 3].map(write).into_iter().flat_map(|writer| writer.join().unwrap()).collect();
+    assert!(appended.keys().copied().eq(0..200));
+    assert!(appended.into_values().eq(contents(&log)));
+}
+
+#[test]
+fn read_beside_truncations_returns_one_state_of_the_log() {
+    let log = open(small().cache_bytes(0), &SimDirectory::new());
+    let writer = log.clone();
+    let leader = thread::spawn(move || {
+        for term in 0..30 {
+            wait(writer.truncate_back(0)).unwrap();
+            fill(&writer, term, 0..20);
+        }
+    });
+
+    while !leader.is_finished() {
+        let entries = wait(log.read(..)).unwrap();
+        let Some(first) = entries.first() else { continue };
+        let term = (0..30).find(|&term| first.payload == payload(term, 0)).unwrap();
+        assert!(entries.iter().all(|entry| entry.payload == payload(term, entry.index)), "{entries:?}");
+    }
+    leader.join().unwrap();
+}
+
+#[test]
+fn handles_of_one_name_share_a_log_and_deletion_resets_it() {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let [log, same, other] = ["log", "log", "lo"].map(|name| wait(store.log(name)).unwrap());
+    assert_eq!(wait(store.names()).unwrap(), [""; 0]);
+
+    fill(&log, 1, 0..30);
+    fill(&same, 1, 30..31);
+    fill(&other, 2, 0..3);
+    wait(log.set_value("vote")).unwrap();
+    wait(log.truncate_front(4)).unwrap();
+    assert_eq!(wait(store.names()).unwrap(), ["lo", "log"]);
+
+    wait(same.delete()).unwrap();
+    assert_eq!((log.indexes(), log.value().len()), (0..0, 0));
+    assert_eq!(wait(store.names()).unwrap(), ["lo"]);
+    assert_eq!(contents(&other), payloads(2, 0..3));
+
+    fill(&log, 3, 0..2);
+    drop((log, same, other));
+    assert_eq!(format!("{store:?}"), "LogStore { open_logs: 0, .. }");
+    drop(store);
+    assert_eq!(contents(&open(small(), &directory)), payloads(3, 0..2));
+}
+
+#[test]
+fn deletion_by_name_applies_before_an_append_that_is_called_later() {
+    let store = small().open_in(SimDirectory::new()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+    fill(&log, 1, 0..3);
+
+    let deleted = store.delete("log");
+    assert_eq!(wait(log.append("kept")).unwrap(), 0);
+    wait(deleted).unwrap();
+    assert_eq!(contents(&log), ["kept"]);
+}
