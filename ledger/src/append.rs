@@ -3,12 +3,12 @@
 use std::vec::Drain;
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
 use folio_sync::{Arc, RejectReason, Rejected};
 
-use crate::Position;
 use crate::error::AppendError;
 
 /// Receives the result of each append, together with the token that was passed to it.

@@ -1,10 +1,12 @@
 //! Aliases that keep programs written against earlier releases compiling.
 
+use folio_log::storage::Position;
+use folio_log::storage::callback::{Done, Unanswered};
+
 use crate::cursor::{CursorError, ManagedCursor, PersistStatus};
 use crate::error::LedgerError;
 use crate::future::Promise;
 use crate::managed::{LedgerState, ManagedLedger};
-use crate::{Done, Position, Unanswered};
 
 impl<T, E: Unanswered> Promise<T, E> {
     /// Alias of [`complete`](Self::complete).

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use folio_cache::{InFlight, ReadEntry};
-
-use crate::Position;
+use folio_log::storage::Position;
 
 /// An entry returned by a read.
 ///

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use folio_cache::PermitError;
 use folio_cache::pending::StorageFailure;
+use folio_log::storage::Position;
+use folio_log::storage::callback::Unanswered;
 use folio_sync::RejectReason;
 
 use crate::storage::StoreError;
-use crate::{Position, Unanswered};
 
 /// The maximum length of a managed ledger's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 500;

@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use folio_log::Answer;
+use folio_log::storage::Position;
+use folio_log::storage::callback::Unanswered;
 use folio_sync::time::Instant;
 
 use crate::append::AppendSink;
 use crate::error::AppendError;
-use crate::{Answer, Position, Unanswered};
 
 /// The sending half of a one-shot channel, which completes an [`Answer`].
 ///

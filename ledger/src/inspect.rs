@@ -8,11 +8,11 @@ use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 
+use folio_log::storage::Position;
 use folio_log::unstable::CheckedLog;
 
 use self::cross_check::cross_check;
 use self::metadata::CheckedMetadata;
-use crate::Position;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{count_acks, cursor_key};
 use crate::error::Mismatch;

@@ -1,12 +1,11 @@
-//! Durable logs: write-ahead logs, and managed ledgers with cursors.
+//! Managed ledgers: durable logs with cursors.
 //!
-//! A [`Log`] is a write-ahead log, for Raft or a database. Its entries have consecutive indexes, and stay until
-//! you truncate them. A [`LogStore`] holds many logs. Their pages have the examples.
+//! For Raft or a database, use the write-ahead log in [`folio_log`], which this crate re-exports as [`Log`].
 //!
-//! A [`ManagedLedger`] is the log of a message queue, and the rest of this page is about it. Any number of
-//! threads can append to it. A [`ManagedCursor`] reads its entries, waits for new ones and acknowledges them. An
-//! entry is retained, across restarts, until every durable cursor has acknowledged it. The cursor methods use
-//! "delete" to mean "acknowledge".
+//! A [`ManagedLedger`] is the log of a message queue. Any number of threads can append to it. A
+//! [`ManagedCursor`] reads its entries, waits for new ones and acknowledges them. An entry is retained, across
+//! restarts, until every durable cursor has acknowledged it. The cursor methods use "delete" to mean
+//! "acknowledge".
 //!
 //! ```toml
 //! [dependencies]

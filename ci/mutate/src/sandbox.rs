@@ -64,6 +64,7 @@ impl<'a> Sandbox<'a> {
                 .args(["--config=profile.loom.opt-level=0", "--config=profile.loom.package.'*'.opt-level=3"]);
             // Unoptimized, the ledger's models overflow loom's small stacks.
             command.arg("--config=profile.loom.package.folio-ledger.opt-level=1");
+            command.arg("--config=profile.loom.package.folio-log.opt-level=1");
             command.args(["--features", &self.workspace.loom_features(&suite.package)]);
         } else if suite.shuttle {
             command

@@ -21,6 +21,7 @@
 //! A snapshot clones the individual acknowledgements under the lock. With millions of gaps, that blocks
 //! acknowledgements for up to a few milliseconds.
 
+use folio_log::storage::callback::Done;
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Counter, Mutex, MutexGuard};
 
@@ -28,7 +29,6 @@ use super::acks::Acks;
 use super::error::CursorError;
 use super::journal::Journaled;
 use super::record::cursor_key;
-use crate::Done;
 use crate::encoding::Properties;
 use crate::managed::LedgerSpan;
 

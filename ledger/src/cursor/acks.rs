@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use folio_log::storage::Position;
 use roaring::RoaringBitmap;
 
 use super::entry_set::EntrySet;
-use crate::Position;
 use crate::managed::LedgerSpan;
 
 /// Acknowledged entries: all those before `first_unacked`, and individual ones after it.

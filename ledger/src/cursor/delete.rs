@@ -1,5 +1,7 @@
 //! Cursor methods that acknowledge entries, set properties, reset the cursor and persist it.
 
+use folio_log::storage::Position;
+use folio_log::storage::callback::Done;
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 
@@ -10,7 +12,6 @@ use super::record::check_properties;
 use super::{CursorCore, ManagedCursor};
 use crate::encoding::Properties;
 use crate::managed::{LedgerCore, WriterRequest};
-use crate::{Done, Position};
 
 /// Completes `done` with the persistence status, either immediately or after a write.
 fn report_persist_status(

@@ -1,8 +1,10 @@
 //! Cursor errors.
 
+use folio_log::storage::Position;
+use folio_log::storage::callback::Unanswered;
+
 use super::{MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES};
 use crate::error::{LedgerError, ReadError};
-use crate::{Position, Unanswered};
 
 /// An error from a cursor operation. The operation was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use folio_cache::{ReadEntry, ReadRequest};
+use folio_log::storage::Position;
+use folio_log::storage::callback::Done;
 use folio_sync::Arc;
 use folio_sync::unwind::{self, contained};
 
@@ -13,7 +15,6 @@ use crate::entry::Entry;
 use crate::error::{LedgerError, ReadError};
 use crate::managed::LedgerCore;
 use crate::storage::StoreError;
-use crate::{Done, Position};
 
 /// An in-progress binary search, which reads one entry per step.
 struct BinarySearch<S, D> {

@@ -22,10 +22,10 @@ use std::fmt;
 
 use bytes::Bytes;
 use folio_cache::{ActiveCursor, ReadEntry};
+use folio_log::storage::Position;
 use folio_sync::atomic::{AtomicI64, Ordering};
 use folio_sync::{Arc, Job, Mutex, OnceLock, arc_dyn};
 
-use crate::Position;
 use crate::entry::Entry;
 use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, SharedCache, WriterRequest};
 use crate::tail::{Tail, Wait};

@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
+use folio_log::storage::{Position, ask};
 use folio_sync::atomic::Ordering;
 
 use super::read::{ReadBounds, start_peek};
@@ -13,7 +14,6 @@ use super::{CursorCore, ManagedCursor};
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::tail::Wait;
-use crate::{Position, ask};
 
 impl ManagedCursor {
     /// Waits for the next unacknowledged entries, returns them, and advances the read position.

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::{EntryCache, ReadEntry, ReadRequest};
+use folio_log::storage::Position;
 use folio_sync::atomic::Ordering;
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Job, Mutex};
 
 use super::{CursorCore, ManagedCursor};
-use crate::Position;
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::{LedgerCore, LedgerSpan};

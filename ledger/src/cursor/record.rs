@@ -39,11 +39,11 @@
 //! [journal](super::journal) relies on that. See [`crate::encoding`] for varints, strings and properties.
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 use roaring::RoaringBitmap;
 
 use super::acks::{Acks, BatchAck};
 use super::error::CursorError;
-use crate::Position;
 use crate::encoding::{
     Properties, put_properties, put_varint, read_properties, read_varint, read_varint_i64,
 };

@@ -1,10 +1,10 @@
 //! Reads of entries by position, for redelivery.
 
 use folio_cache::{ReadEntry, ReadRequest};
+use folio_log::storage::Position;
 use folio_sync::{Arc, Mutex};
 
 use super::ManagedCursor;
-use crate::Position;
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;

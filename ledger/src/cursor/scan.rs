@@ -4,12 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use folio_cache::{ReadEntry, ReadRequest};
+use folio_log::storage::Position;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained, drop_all};
 
 use super::CursorCore;
-use crate::Position;
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;

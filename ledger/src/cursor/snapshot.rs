@@ -1,12 +1,12 @@
 //! Snapshots of a durable cursor, for writing to the metadata store.
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 
 use super::ack_state::{AckStateInner, PersistPhase};
 use super::acks::Acks;
 use super::journal::Journaled;
 use super::record::{CursorHead, encode_acks};
-use crate::Position;
 use crate::storage::{Change, Expected};
 
 /// A copy of a durable cursor's state, taken under its lock so that it can be encoded outside the lock.

@@ -2,12 +2,12 @@
 
 use std::task::Waker;
 
+use folio_log::storage::Position;
 use folio_sync::Arc;
 use folio_sync::unwind::{self, contained};
 
 use super::read::{ExtraBounds, ReadBounds};
 use super::{CursorCore, ManagedCursor};
-use crate::Position;
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;

@@ -2,8 +2,11 @@
 
 use std::collections::VecDeque;
 
+use folio_log::Answer;
+use folio_log::storage::ask;
+use folio_log::storage::callback::{Unanswered, detach};
+
 use crate::storage::{Change, Expected, MAX_KEY_BYTES, MAX_VALUE_BYTES, MetadataLimits};
-use crate::{Answer, Unanswered, ask, detach};
 
 /// The number of changes at which a divisible update is split, even if the store allows more.
 const MAX_BATCH_CHANGES: usize = 1_000;

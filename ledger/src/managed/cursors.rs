@@ -1,11 +1,13 @@
 //! The API for opening, deleting and listing durable cursors.
 
+use folio_log::Answer;
+use folio_log::storage::callback::Done;
+use folio_log::storage::{Position, ask};
 use folio_sync::{Arc, arc_dyn};
 
 use super::ledger::ManagedLedger;
 use crate::cursor::{CursorError, Listener, MAX_CURSOR_NAME_BYTES, ManagedCursor, check_properties};
 use crate::encoding::Properties;
-use crate::{Answer, Done, Position, ask};
 
 /// Options for opening a durable cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]

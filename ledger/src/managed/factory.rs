@@ -7,6 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use folio_cache::CacheManager;
 use folio_executor::OrderedExecutor;
+use folio_log::Answer;
+use folio_log::storage::ask;
+use folio_log::storage::callback::Done;
 use folio_sync::time::Instant;
 use folio_sync::timers::Timers;
 use folio_sync::unwind::contained;
@@ -25,7 +28,6 @@ use crate::append::AppendSink;
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
 use crate::future::{Promise, Promises};
 use crate::storage::{Capabilities, LogStorage, MetadataStore};
-use crate::{Answer, Done, ask};
 
 #[cfg(not(any(loom, shuttle)))]
 use super::embedded::OwnedResources;

@@ -5,12 +5,13 @@
 
 use std::collections::VecDeque;
 
+use folio_log::storage::ask;
+
 use super::batching::key_deletion;
 use super::factory::LedgerFactory;
 use super::record::LedgerRecord;
 use super::record_key;
 use super::stores::{DELETE_BATCH, Stores};
-use crate::ask;
 use crate::cursor::cursor_key_prefix;
 use crate::error::{LedgerOpenError, MAX_NAME_BYTES};
 use crate::storage::{Change, Expected, StoreError};

@@ -1,8 +1,9 @@
 //! Holds a managed ledger in a store that is repaired in place.
 
+use folio_log::storage::ask;
+
 use super::factory::LedgerFactory;
 use super::record::HELD_PROPERTY;
-use crate::ask;
 use crate::error::LedgerOpenError;
 use crate::storage::Expected;
 

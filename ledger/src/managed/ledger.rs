@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::EntryCache;
+use folio_log::storage::Position;
+use folio_log::storage::callback::Done;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
 
@@ -23,7 +25,6 @@ use crate::encoding::Properties;
 use crate::error::LedgerError;
 use crate::future::{AppendFuture, Promise};
 use crate::storage::Durability;
-use crate::{Done, Position};
 
 /// An unbounded log, stored as a sequence of ledgers and read through cursors.
 ///

@@ -10,13 +10,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 use folio_sync::{Arc, Counter};
 
 use super::batching::{CommitBatch, key_deletion};
 use super::open::OpenOp;
 use super::span::LedgerSpans;
 use super::stores::FetchedValue;
-use crate::Position;
 use crate::cursor::{
     AckState, Acks, CursorError, CursorHead, PersistPhase, PersistState, VERSION, cursor_fence_key,
     cursor_key, parse_cursor_key, restore_acks,

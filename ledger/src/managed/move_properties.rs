@@ -1,7 +1,8 @@
 //! Replaces the properties of closed managed ledgers with an application's own metadata values.
 
+use folio_log::storage::ask;
+
 use super::factory::LedgerFactory;
-use crate::ask;
 use crate::error::LedgerOpenError;
 use crate::storage::{Change, Expected};
 

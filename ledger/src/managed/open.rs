@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::CacheManager;
+use folio_log::storage::callback::{Done, detach};
 use folio_sync::timers::{TimerId, Timers};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, Mutex, SerialExecutor};
@@ -33,7 +34,6 @@ use super::stores::Stores;
 use super::{factory, wall_millis};
 use crate::error::LedgerOpenError;
 use crate::storage::{self, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
-use crate::{Done, detach};
 
 /// The stores and services that a managed ledger uses.
 #[derive(Clone)]

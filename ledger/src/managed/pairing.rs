@@ -8,6 +8,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
+use folio_log::storage::ask;
+use folio_log::storage::callback::{Done, detach};
 use folio_sync::time::Instant;
 use folio_sync::{Arc, Mutex};
 
@@ -18,7 +20,6 @@ use super::{parse_record_key, record_key};
 use crate::encoding::{put_varint, read_bool, read_varint, read_varint_i64};
 use crate::error::{LedgerOpenError, Mismatch};
 use crate::storage::{Change, Expected, LedgerInfo, StoreError};
-use crate::{Done, ask, detach};
 
 pub(crate) const PAIRING_KEY: &str = "folio-store-id";
 

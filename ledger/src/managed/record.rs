@@ -24,10 +24,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 
 use super::list::LedgerList;
 use super::record_key;
-use crate::Position;
 use crate::encoding::{
     Properties, put_properties, put_string, put_varint, read_bool, read_properties, read_string, read_varint,
     read_varint_i64,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use folio_log::storage::{Position, ask};
 use folio_sync::time::SystemClock;
 use folio_sync::{Arc, arc_dyn};
 
@@ -15,7 +16,6 @@ use super::{record_key, wall_millis};
 use crate::cursor::{CursorHead, parse_cursor_key};
 use crate::error::LedgerOpenError;
 use crate::storage::{Change, Expected, LedgerInfo, LogStorage, MetadataStore, StoreError};
-use crate::{Position, ask};
 
 /// How far the next ledger ID is raised, so that it also passes the IDs of ledgers that have been deleted since.
 ///

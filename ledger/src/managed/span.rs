@@ -10,11 +10,11 @@
 
 use std::collections::VecDeque;
 
+use folio_log::storage::Position;
 use folio_sync::Arc;
 use folio_sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::sizes::SizeIndex;
-use crate::Position;
 
 /// The end offset of a ledger that is still open.
 const OPEN: i64 = i64::MAX;

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use folio_log::storage::ask;
+use folio_log::storage::callback::detach;
 use folio_sync::Arc;
 
 use super::batching::{CommitBatch, Pipeline};
@@ -13,7 +15,6 @@ use crate::storage::{
     Change, FenceScope, LedgerInfo, LogStorage, MetadataLimits, MetadataStore, ReadLimits, StoreError,
     Versioned,
 };
-use crate::{ask, detach};
 
 /// The maximum number of ledger deletions in flight, well below a store's queue limit.
 pub(super) const DELETE_BATCH: usize = 1_024;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use folio_log::storage::ask;
 use folio_sync::Arc;
 
 use super::batching::{Pipeline, spawn};
@@ -11,7 +12,6 @@ use super::load_cursors::{CursorPieces, restore_ack_state};
 use super::record::LedgerRecord;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::stores::Stores;
-use crate::ask;
 use crate::cursor::parse_cursor_key;
 use crate::encoding::Properties;
 use crate::error::{LedgerOpenError, MAX_NAME_BYTES};

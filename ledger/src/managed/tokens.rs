@@ -5,11 +5,11 @@
 
 use std::any::Any;
 
+use folio_log::storage::Position;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::unwind::for_each_contained;
 
-use crate::Position;
 use crate::append::{AppendSink, notify_appended};
 use crate::error::AppendError;
 

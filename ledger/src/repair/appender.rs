@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use folio_log::storage::ask;
 use folio_log::unstable::ENTRY_OVERHEAD;
+use folio_log::{Answer, wait};
 
 use crate::storage::{Append, Appended, LogStorage, ReadLimits, StoreError};
-use crate::{Answer, ask, wait};
 
 /// The size of the entries in one append, unless a single entry is larger.
 const MAX_APPEND_BYTES: usize = 1 << 20;

@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use folio_log::storage::{Position, ask};
 use folio_log::unstable::ENTRY_OVERHEAD;
+use folio_log::wait;
 use folio_sync::time::SystemClock;
 
 use super::Source;
@@ -20,7 +22,6 @@ use crate::storage::{
     Append, Change, Durability, Expected, FileOptions, FileStorage, LogStorage, METADATA_FILE, MetadataStore,
     RedbMetadata, RedbOptions, StoreError,
 };
-use crate::{Position, ask, wait};
 
 /// The size of the appends in flight, well below the limits of the new log's queue.
 const WINDOW_BYTES: usize = 2 << 20;

@@ -14,6 +14,8 @@ use std::fmt;
 use std::path::Path;
 
 use bytes::Bytes;
+use folio_log::storage::ask;
+use folio_log::wait;
 
 use self::batch::Batch;
 use self::items::{Item, READ_LIMITS};
@@ -25,7 +27,6 @@ use crate::storage::{
     Change, Expected, FileOptions, FileStorage, LogStorage, MetadataLimits, MetadataReader, MetadataStore,
     OpenError, StoreError,
 };
-use crate::{ask, wait};
 
 /// Adapts what an application has stored to the destination of an import. Errors are messages for the operator.
 ///

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 
 use super::Source;
 use super::report::RepairReport;
-use crate::Position;
 use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};

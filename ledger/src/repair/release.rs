@@ -3,11 +3,13 @@
 use std::io;
 use std::path::Path;
 
+use folio_log::storage::ask;
+use folio_log::wait;
+
 use crate::managed::{LedgerRecord, parse_record_key, record_key};
 use crate::storage::{
     Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
 };
-use crate::{ask, wait};
 
 /// Releases the rescued entries of the managed ledgers whose names `select` accepts, and returns those names.
 ///

@@ -4,7 +4,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::Position;
+use folio_log::storage::Position;
+
 use crate::storage::{OpenError, StoreError};
 
 /// What [`repair`](crate::repair()) copied and what it could not. `Display` prints it for people.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::mem::take;
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 use folio_log::unstable::{CloseCheck, DEFAULT_MAX_ENTRY_BYTES, ENTRY_OVERHEAD, LedgerTable};
 use folio_sync::Mutex;
 use folio_sync::unwind::drop_all;
@@ -13,7 +14,6 @@ use super::{
     Append, Appended, Capabilities, Done, Durability, FenceScope, LedgerInfo, LogStorage, ReadLimits,
     StoreError,
 };
-use crate::Position;
 
 const MAX_BATCH_BYTES: usize = 16 << 20;
 

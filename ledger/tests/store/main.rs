@@ -34,5 +34,6 @@ mod panics;
 mod process;
 #[cfg(not(any(tsan, asan)))]
 mod redb;
+mod reexports;
 mod reuse;
 mod support;

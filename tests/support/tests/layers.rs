@@ -8,8 +8,9 @@ use std::path::Path;
 const BROKER: &str = "error util < consumer memory < options < stall < snapshot transaction \
                       < backlog delivery_limits publish_time < publish dispatch replicate \
                       < compact subscription < topic < broker < client < compat lib";
-const LEDGER: &str = "position done encoding tail task wait < storage < error storage_reader < append < future \
-                      < log managed+cursor < catalog < inspect repair < compat unstable lib";
+const LEDGER: &str = "entry encoding tail < storage < error storage_reader < append < future < managed+cursor \
+                      < catalog < inspect repair < compat unstable lib";
+const LOG: &str = "position done encoding task wait < future < storage < log < unstable lib";
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \
                        < lib";
@@ -57,6 +58,7 @@ fn modules_import_only_from_lower_layers() -> io::Result<()> {
     for (sources, layers) in [
         ("../../broker/src", BROKER),
         ("../../ledger/src", LEDGER),
+        ("../../log/src", LOG),
         ("../../server/service/src", SERVICE),
         ("../../server/net/src", NET),
         ("../../server/admin/src", ADMIN),

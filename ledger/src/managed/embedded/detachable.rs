@@ -191,9 +191,11 @@ impl MetadataStore for Detachable<dyn MetadataStore> {
 mod tests {
     use std::sync::mpsc;
 
+    use folio_log::storage::ask;
+    use folio_log::wait;
+
     use super::*;
     use crate::storage::MemoryStorage;
-    use crate::{ask, wait};
 
     #[test]
     fn detach_refuses_all_threads_and_waits_for_the_call_in_progress() {

@@ -9,6 +9,9 @@ use std::path::Path;
 
 use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 use folio_executor::{OrderedBuilder, OrderedExecutor, Worker};
+use folio_log::Answer;
+use folio_log::storage::ask;
+use folio_log::storage::callback::Done;
 use folio_log::unstable::{MemoryLimits, create_directory};
 use folio_sync::time::SystemClock;
 use folio_sync::timers::ThreadTimers;
@@ -23,7 +26,6 @@ use crate::storage::{
     FileOptions, FileStorage, LogStorage, METADATA_FILE, MemoryMetadata, MemoryStorage, MetadataStore,
     OpenError, RedbMetadata, RedbOptions, StoreError,
 };
-use crate::{Answer, Done, ask};
 
 /// An error returned when a [`FactoryBuilder`] cannot create its factory.
 #[derive(Debug, thiserror::Error)]

@@ -2,13 +2,13 @@
 //!
 //! Creating or deleting a cursor also writes the managed ledger's record, so a fenced owner can do neither.
 
+use folio_log::storage::callback::Done;
 use folio_sync::Arc;
 use folio_sync::unwind::contained;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
 use super::metadata_op::MetadataOp;
-use crate::Done;
 use crate::cursor::{
     AckState, AckStateInner, Acks, CursorCore, CursorError, ManagedCursor, PersistPhase, PersistState,
 };

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use folio_log::storage::callback::Done;
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 use folio_turn::Turn;
@@ -13,7 +14,6 @@ use folio_turn::Turn;
 use super::LedgerWriter;
 use super::delete::{TOTAL_BACKOFF, delete_ledger_then};
 use super::metadata_op::MetadataOp;
-use crate::Done;
 use crate::cursor::cursor_key_prefix;
 use crate::error::LedgerError;
 use crate::managed::batching::{CommitBatch, key_deletion};

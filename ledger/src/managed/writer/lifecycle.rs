@@ -1,5 +1,7 @@
 //! Terminating, closing and fencing a managed ledger. For deletion, see [`delete_all`](super::delete_all).
 
+use folio_log::storage::Position;
+use folio_log::storage::callback::Done;
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::contained;
 use folio_turn::Turn;
@@ -10,7 +12,6 @@ use super::metadata_op::MetadataOp;
 use crate::error::LedgerError;
 use crate::managed::state::{LedgerState, StateEvent};
 use crate::storage::StoreError;
-use crate::{Done, Position};
 
 /// The progress of termination, close and deletion, and the callbacks that wait for them.
 pub(super) struct Lifecycle {

@@ -1,5 +1,6 @@
 //! The metadata operations of a managed ledger, and how each one changes its record.
 
+use folio_log::storage::callback::Done;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
@@ -9,7 +10,7 @@ use crate::encoding::Properties;
 use crate::error::LedgerError;
 use crate::managed::list::ListedLedger;
 use crate::managed::record::LedgerRecord;
-use crate::{Done, storage};
+use crate::storage;
 
 /// A change to a managed ledger's properties.
 pub(crate) enum PropertyChange {

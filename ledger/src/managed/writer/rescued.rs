@@ -1,5 +1,7 @@
 //! Entries that `repair` rescued are exempt from trimming until they are consumed or released.
 
+use folio_log::storage::Position;
+use folio_log::storage::callback::Done;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
@@ -9,7 +11,6 @@ use crate::cursor::is_internal_cursor;
 use crate::error::LedgerError;
 use crate::managed::record::LedgerRecord;
 use crate::managed::span::LedgerSpans;
-use crate::{Done, Position};
 
 impl LedgerWriter {
     pub(crate) fn release_rescued(&mut self, turn: &Turn<Self>, done: Done<(), LedgerError>) {

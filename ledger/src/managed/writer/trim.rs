@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_log::storage::callback::Done;
 use folio_sync::atomic::Ordering;
 use folio_sync::unwind::for_each_contained;
 use folio_turn::Turn;
@@ -11,7 +12,6 @@ use super::commit::CommitFailure;
 use super::delete::{MAX_GARBAGE, delete_ledger};
 use super::metadata_op::MetadataOp;
 use super::reopen::ReopenGrace;
-use crate::Done;
 use crate::error::LedgerError;
 use crate::managed::span::LedgerSpans;
 

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use folio_log::storage::ask;
+use folio_log::wait;
 
 use super::items::{Item, SourceLedger};
 use super::{ImportSource, payload_bytes, put};
 use crate::managed::CommitBatch;
 use crate::repair::appender::Appender;
 use crate::storage::{Append, Done, LogStorage, MetadataStore, StoreError};
-use crate::{ask, wait};
 
 const MAX_LEDGERS: usize = 1_024;
 const MAX_VALUES: usize = 4_096;

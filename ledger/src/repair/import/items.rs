@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use folio_log::storage::ask;
+use folio_log::wait;
 
 use super::{ImportError, ImportSource};
 use crate::cursor::{CursorHead, VERSION, count_acks, cursor_key, cursor_key_prefix, parse_cursor_key};
@@ -12,7 +14,6 @@ use crate::managed::{
     RECENT_LEDGER_IDS, parse_record_key, record_key,
 };
 use crate::storage::{Change, Expected, LedgerInfo, LogStorage, ReadLimits, StoreError};
-use crate::{ask, wait};
 
 pub(super) const READ_LIMITS: ReadLimits = ReadLimits { entries: 16_384, bytes: 1 << 20 };
 

@@ -1,11 +1,11 @@
 //! The conformance suite for [`LogStorage`].
 
 use bytes::Bytes;
+use folio_log::storage::Position;
 use folio_sync::{Arc, Mutex, thread};
 
 use super::super::{Append, Appended, FenceScope, LedgerInfo, LogStorage, ReadLimits, StoreError};
 use super::{Answer, ask, get, refused};
-use crate::Position;
 
 /// Read limits that allow any number and size of entries.
 const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };

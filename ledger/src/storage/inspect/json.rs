@@ -6,11 +6,11 @@
 use std::borrow::Cow;
 use std::io::{self, Write};
 
+use folio_log::storage::Position;
 use miniserde::Serialize;
 use miniserde::ser::{Fragment, Map};
 
 use super::{Contents, CursorReport, Inspection, LedgerReport, ManagedReport, rendered};
-use crate::Position;
 use crate::storage::Damage;
 
 type Field<'a> = (&'static str, Box<dyn Serialize + 'a>);

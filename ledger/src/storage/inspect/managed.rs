@@ -1,6 +1,7 @@
 //! Inspection reports for managed ledgers and their cursors.
 
-use crate::Position;
+use folio_log::storage::Position;
+
 use crate::encoding::Properties;
 
 /// A summary of a managed ledger's stored metadata.

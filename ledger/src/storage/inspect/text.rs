@@ -129,8 +129,9 @@ impl fmt::Display for CursorReport {
 
 #[cfg(test)]
 mod tests {
+    use folio_log::storage::Position;
+
     use super::*;
-    use crate::Position;
     use crate::storage::Cut;
 
     #[test]

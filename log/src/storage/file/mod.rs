@@ -49,6 +49,11 @@
 //! appends a sync marker, because the only proof of the damage may be the shutdown marker or a record after
 //! the end of the log. Recovered data is synced before it becomes visible.
 //!
+//! # Events
+//!
+//! The targets of tracing events start with `folio_ledger`, because this is the store of managed ledgers, and their
+//! users filter events by that name.
+//!
 //! # Limits
 //!
 //! - After a crash, damage to the last writes cannot be distinguished from a torn write. The log is truncated

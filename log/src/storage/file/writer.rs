@@ -32,6 +32,8 @@ use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
 use crate::storage::log::{Append, Appended, Durability};
 use crate::storage::table::LedgerTable;
 
+const EVENT_TARGET: &str = "folio_ledger::storage::file::writer";
+
 /// The space that other records leave for checkpoints in a store with an archive.
 const CHECKPOINT_RESERVE: usize = 8 * record::encoded_len(0);
 
@@ -410,7 +412,7 @@ impl<D: Directory> LogWriter<D> {
 
     pub(super) fn fail(&mut self, context: &str, error: &io::Error) -> StoreError {
         let error = StoreError::failed(context, error);
-        tracing::error!(%error, "the log refuses all writes until it is opened again");
+        tracing::error!(target: EVENT_TARGET, %error, "the log refuses all writes until it is opened again");
         self.failure = Some(error.clone());
         self.shared.state.lock().failure = Some(error.clone());
         error

@@ -5,7 +5,7 @@
 //! - The **completer** runs a read's callback inline, unless callbacks are nested too deeply.
 //!
 //! Entries have a fixed size, so the file needs no index. They have no checksum either, so a power loss can
-//! leave garbage after the last confirmed entry. `folio-ledger` is the complete version of this design.
+//! leave garbage after the last confirmed entry. `folio-log` is the complete version of this design.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
