@@ -5,11 +5,11 @@ use std::task::{Context, Poll, Wake, Waker};
 use folio_sync::atomic::AtomicU32;
 
 use super::*;
+use crate::ReadError;
 use crate::cursor::{CursorError, CursorHead, PersistStatus, cursor_key};
 use crate::encoding::Properties;
 use crate::managed::CursorOptions;
 use crate::storage::{MetadataStore, Versioned};
-use crate::{ReadError, done};
 
 /// Counts successful and unsuccessful completions.
 #[derive(Clone, Default)]
@@ -95,7 +95,7 @@ fn reset_racing_wait() {
         let (cursor, notified) = at_tail(&ledger);
         let cursor = Arc::new(cursor);
         let other_cursor = Arc::clone(&cursor);
-        let other = thread::spawn(move || other_cursor.reset(Position::EARLIEST, done::Done::new(|_| ())));
+        let other = thread::spawn(move || other_cursor.reset(Position::EARLIEST, crate::Done::new(|_| ())));
         let is_waiting = cursor.wait() == Wait::Waiting;
         other.join().unwrap();
         worker.run_all();
@@ -164,7 +164,7 @@ fn durable() -> (Ledger, ManagedCursor, ManualExecutor, Arc<MemoryMetadata>) {
         open_over(stub_log(Immediate), Arc::clone(&metadata), AssertingSink, 50_000);
     let opened = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&opened);
-    let done = done::Done::new(move |cursor| *slot.lock() = Some(cursor));
+    let done = crate::Done::new(move |cursor| *slot.lock() = Some(cursor));
     ledger.open_cursor("c", CursorOptions::default(), || (), done);
     worker.run_all();
     append(&mut appender);
@@ -206,7 +206,7 @@ fn reset_racing_delete() {
         let recorder = completions.clone();
         cursor.reset(
             end,
-            done::Done::new(move |reset: Result<(), CursorError>| recorder.record(reset.is_ok())),
+            crate::Done::new(move |reset: Result<(), CursorError>| recorder.record(reset.is_ok())),
         );
         worker.run_all();
         let count = other.join().unwrap();
@@ -237,7 +237,7 @@ fn properties_racing_delete() {
         other.join().unwrap();
         let completions = CompletionCounts::default();
         let recorder = completions.clone();
-        cursor.flush(done::Done::new(move |status| recorder.record(status == Ok(PersistStatus::Persisted))));
+        cursor.flush(crate::Done::new(move |status| recorder.record(status == Ok(PersistStatus::Persisted))));
         worker.run_all();
         assert_eq!(completions.counts(), (1, 0));
         let stored = persisted_head(&metadata);
