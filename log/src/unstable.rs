@@ -8,11 +8,12 @@ pub use crate::storage::backup::{Lease, LeaseEnd, MARKER_FILE};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::file::{
     CheckedLog, LOCK_FILE, LogFindings, LogPinner, MemoryLimits, PinnedFile, PinnedLog, SalvageReader,
-    capacity_error, has_records, is_ignored_file, is_log_file, peek_store_id, random_id, verify_log,
-    verify_records,
+    capacity_error, is_ignored_file, peek_store_id, random_id,
 };
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use crate::storage::file::{check_record_round_trip, mutate_record};
+#[cfg(all(feature = "unstable-ledger", not(any(loom, shuttle))))]
+pub use crate::storage::file::{has_records, is_log_file, verify_log, verify_records};
 #[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 pub use crate::storage::inbox::{Inbox, InboxLimits};
 #[cfg(not(any(loom, shuttle)))]

@@ -75,7 +75,7 @@ fn upgrade_until_power_loss(path: &Path, operations: u64) -> bool {
     }
     disk.power_off_after(operations);
     let options = FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() };
-    let finished = FileStorage::open(disk.clone(), options).is_ok_and(|(log, _)| {
+    let finished = FileStorage::open_without_idle_markers(disk.clone(), options).is_ok_and(|(log, _)| {
         let node = Node::open(path, log);
         let finished = wait(ask(|done| node.broker.topic(ORDERS, done))).is_ok();
         let _fails_without_power = node.try_close();

@@ -1,7 +1,7 @@
 //! Tests of how a `FileStorage` handles corruption and torn writes.
 
 use crate::support::{
-    append, assert_entries, batch, create, last, open, payload, read, read_only, small, stepped,
+    append, assert_entries, batch, create, last, open, payload, read, read_only, small, stepped, try_open,
 };
 use folio_ledger::Position;
 use folio_ledger::storage::conformance::ask;
@@ -24,7 +24,7 @@ fn a_newer_format_is_refused_with_both_versions() {
     }
     directory.put("segment-00000000", bytes);
     for options in [small(), read_only()] {
-        let error = FileStorage::open(directory.clone(), options).unwrap_err();
+        let error = try_open(directory.clone(), options).unwrap_err();
         assert!(matches!(error, OpenError::Format { found: 9, supported: 5, .. }), "{error}");
         assert_eq!(error.to_string(), "the directory has format 9, but this release supports format 5");
     }
@@ -74,7 +74,7 @@ fn flipped_bit_is_reported_or_harmless() {
         let at = usize::try_from(seed.below(end as u64)).unwrap();
         bytes[at] ^= 1 << seed.below(8);
         directory.put(name, bytes);
-        match FileStorage::open(directory.clone(), small()) {
+        match try_open(directory.clone(), small()) {
             Ok((store, report)) => {
                 assert!(report.damages.is_empty());
                 let (mut bad, mut cut) = (0, 0);
@@ -90,7 +90,7 @@ fn flipped_bit_is_reported_or_harmless() {
             Err(OpenError::Damaged(damages)) => {
                 assert!(!damages.is_empty());
                 at_open += 1;
-                let (store, report) = FileStorage::open(directory, read_only()).unwrap();
+                let (store, report) = try_open(directory, read_only()).unwrap();
                 assert!(!report.damages.is_empty());
                 assert!(report.damages.iter().any(|damage| *damage.file == **name), "{damages:?}");
                 for ledger in 1..3 {
@@ -145,7 +145,7 @@ fn damage_is_reported_with_position_file_and_offset() {
         let mut bytes = intact.clone();
         bytes[offset(&directory, &name, &entry(number + 2)).unwrap()] ^= 1;
         directory.put(&name, bytes);
-        let (store, damage) = match FileStorage::open(directory.clone(), small()) {
+        let (store, damage) = match try_open(directory.clone(), small()) {
             Ok((store, _)) => {
                 assert_eq!(read(&store, 1, number - 2).unwrap().len(), 2, "earlier entries are readable");
                 let Err(StoreError::Damaged(damage)) = read(&store, 1, number) else {
@@ -154,7 +154,7 @@ fn damage_is_reported_with_position_file_and_offset() {
                 (store, damage)
             }
             Err(OpenError::Damaged(damages)) => {
-                let store = FileStorage::open(directory.clone(), read_only()).unwrap().0;
+                let store = try_open(directory.clone(), read_only()).unwrap().0;
                 (store, damages[0].clone())
             }
             Err(other) => panic!("{other}"),
@@ -182,7 +182,7 @@ fn missing_segment_is_reported() {
     for name in &names[..names.len() - 1] {
         let bytes = directory.bytes(name);
         directory.remove(name).unwrap();
-        let error = FileStorage::open(directory.clone(), small()).unwrap_err();
+        let error = try_open(directory.clone(), small()).unwrap_err();
         let OpenError::Damaged(damages) = error else { panic!("{error}") };
         assert!(damages.iter().any(|damage| damage.position.is_some()), "{damages:?}");
         directory.put(name, bytes);
@@ -197,12 +197,12 @@ fn segment_is_scanned_if_its_index_is_missing_or_invalid() {
     let indexes: Vec<_> =
         directory.list().unwrap().into_iter().filter(|name| name.starts_with("index-")).collect();
     assert!(indexes.len() > 2);
-    let (store, report) = FileStorage::open(directory.clone(), small()).unwrap();
+    let (store, report) = try_open(directory.clone(), small()).unwrap();
     assert_eq!(report.scanned, 1, "sealed segments are loaded from their indexes");
     drop(store);
     directory.remove(&indexes[0]).unwrap();
     directory.put(&indexes[1], vec![1, 2, 3]);
-    let (store, report) = FileStorage::open(directory, small()).unwrap();
+    let (store, report) = try_open(directory, small()).unwrap();
     assert_eq!(report.scanned, 3);
     (1..3).for_each(|ledger| assert_entries(&store, ledger, count));
 }
@@ -225,7 +225,7 @@ fn torn_tail_is_truncated_and_reported() {
         assert!(second.wait().is_err());
         directory.crash(&mut Seed::new(seed));
         drop(store);
-        let (store, report) = FileStorage::open(directory.clone(), small()).unwrap();
+        let (store, report) = try_open(directory.clone(), small()).unwrap();
         let next = last(&store, 1) + 1;
         assert!((5..=25).contains(&next));
         cuts += i32::from(report.cut.is_some());
@@ -276,7 +276,7 @@ fn records_after_a_truncated_tail_do_not_reappear() {
         pending.wait().unwrap();
         directory.kill();
         drop(store);
-        let store = FileStorage::open(directory, small()).unwrap().0;
+        let store = try_open(directory, small()).unwrap().0;
         assert_eq!(last(&store, 1), 0);
         assert_eq!(read(&store, 1, 0).unwrap(), ["sure a"]);
     }
@@ -303,7 +303,7 @@ fn intact_records_after_a_truncation_are_reported() {
     bytes[offset(&directory, name, &payload(1, 10)).unwrap()] ^= 1;
     directory.put(name, bytes);
     for options in [read_only(), options] {
-        let (store, report) = FileStorage::open(directory.clone(), options).unwrap();
+        let (store, report) = try_open(directory.clone(), options).unwrap();
         let cut = report.cut.unwrap();
         assert_eq!((cut.records, &*cut.file), (39, name), "{cut:?}");
         (1..3).for_each(|ledger| assert_entries(&store, ledger, 10));
@@ -336,7 +336,7 @@ fn sealed_segment_is_synced_at_written_durability() {
     for seed in 0..20 {
         let directory = SimDirectory::new();
         let options = FileOptions { durability: Durability::Written, ..small() };
-        let store = FileStorage::open(directory.clone(), options).unwrap().0;
+        let store = try_open(directory.clone(), options).unwrap().0;
         create(&store, 1);
         let mut next = 0;
         while sealed(&directory) < 2 {
@@ -345,7 +345,7 @@ fn sealed_segment_is_synced_at_written_durability() {
         }
         directory.crash(&mut Seed::new(seed));
         drop(store);
-        let store = FileStorage::open(directory, small()).unwrap().0;
+        let store = try_open(directory, small()).unwrap().0;
         let stored = last(&store, 1) + 1;
         assert!(stored >= next - 5, "{stored} of {next}");
         assert_entries(&store, 1, stored);
@@ -370,7 +370,7 @@ fn index_older_than_its_segment_is_ignored() {
     bytes[8192..].fill(0);
     directory.put("segment-00000001", bytes);
     directory.remove("index-00000000").unwrap();
-    let store = FileStorage::open(directory.clone(), small()).unwrap().0;
+    let store = try_open(directory.clone(), small()).unwrap().0;
     next = last(&store, 1) + 1;
     ask(|done| store.create("other", 2, 1, done)).wait().unwrap();
     ask(|done| store.append(batch(2, 1, 0, 1), done)).wait().unwrap();
@@ -422,7 +422,7 @@ const FIRST_SEGMENT: &str = "segment-00000000";
 fn sealed_segment_without_an_index_loses_only_the_damaged_record() {
     let directory = SimDirectory::new();
     let options = || FileOptions { durability: Durability::Written, ..small() };
-    let store = FileStorage::open(directory.clone(), options()).unwrap().0;
+    let store = try_open(directory.clone(), options()).unwrap().0;
     (1..4).for_each(|ledger| create(&store, ledger));
     let (mut next, mut count) = (0, 0);
     while sealed(&directory) < 1 {
@@ -440,7 +440,7 @@ fn sealed_segment_without_an_index_loses_only_the_damaged_record() {
     flip(&directory, name, offset(&directory, name, &payload(2, 0)).unwrap());
     // The index is not synced, so a crash may lose it.
     directory.remove("index-00000001").unwrap();
-    let store = FileStorage::open(directory, options()).unwrap().0;
+    let store = try_open(directory, options()).unwrap().0;
     (0..400).for_each(|n| append(&store, 3, n, 1));
     assert_eq!(readable(&store, 2, count), count - 1);
 }
@@ -518,6 +518,6 @@ fn recreated_ledger_has_no_old_entries_if_its_deletion_is_damaged() {
     let deletion = (offset(&directory, FIRST_SEGMENT, b"old 4").unwrap() + 5).next_multiple_of(8);
     flip(&directory, FIRST_SEGMENT, deletion + 16);
     flip(&directory, FIRST_SEGMENT, deletion + PAYLOAD_OFFSET + 16);
-    let store = FileStorage::open(directory, read_only()).unwrap().0;
+    let store = try_open(directory, read_only()).unwrap().0;
     assert_eq!(readable(&store, 1, 5), 3);
 }

@@ -1,11 +1,13 @@
 //! Tests of failed writes, syncs and reads and of a full disk: which errors are permanent, and which can be
 //! retried.
 
-use crate::support::{append, assert_entries, batch, create, delete, last, open, read, small, stepped};
+use crate::support::{
+    append, assert_entries, batch, create, delete, last, open, read, small, stepped, try_open,
+};
 use bytes::Bytes;
 use folio_ledger::storage::conformance::{Answer, ask};
 use folio_ledger::storage::layer::{Op, SimDirectory};
-use folio_ledger::storage::{Append, Done, FileStorage, LogStorage, Seed, StoreError};
+use folio_ledger::storage::{Append, Done, LogStorage, Seed, StoreError};
 use std::io::ErrorKind;
 use std::sync::mpsc;
 use std::thread;
@@ -93,7 +95,7 @@ fn write_rejected_by_a_full_disk_leaves_no_entries() {
         }
         directory.crash(&mut Seed::new(seed));
         drop(store);
-        let store = FileStorage::open(directory, small()).unwrap().0;
+        let store = try_open(directory, small()).unwrap().0;
         assert_entries(&store, 1, if seed % 2 == 0 { 4 } else { 3 });
     }
 }
@@ -118,7 +120,7 @@ fn failed_sync_is_permanent() {
     assert_entries(&store, 1, 3);
     drop(store);
     directory.crash(&mut Seed::new(3));
-    let (store, _) = FileStorage::open(directory, small()).unwrap();
+    let (store, _) = try_open(directory, small()).unwrap();
     assert!(last(&store, 1) >= 2);
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use crate::support::{append, assert_entries, batch, create, delete, last, open, small, stepped};
+use crate::support::{append, assert_entries, batch, create, delete, last, open, small, stepped, try_open};
 use bytes::Bytes;
 use folio_ledger::storage::conformance::{Answer, ask};
 use folio_ledger::storage::layer::{Op, SimDirectory};
@@ -109,7 +109,7 @@ fn segment_roll_is_retried_after_a_full_disk() {
         }
         directory.crash(&mut Seed::new(seed));
         drop((store, stepper));
-        let (store, _) = FileStorage::open(directory, small()).unwrap();
+        let (store, _) = try_open(directory, small()).unwrap();
         assert_entries(&store, 1, next);
         append(&store, 1, next, 20);
     }
@@ -143,7 +143,7 @@ fn failed_rollback_is_retried_before_the_next_write() {
         }
         directory.crash(&mut Seed::new(seed));
         drop((store, stepper));
-        let (store, _) = FileStorage::open(directory, small()).unwrap();
+        let (store, _) = try_open(directory, small()).unwrap();
         let stored = last(&store, 1) + 1;
         if seed % 3 > 1 {
             assert_eq!(stored, 4);

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Process, answer};
+use crate::support::try_open;
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
 use folio_ledger::storage::{
-    Append, Change, Expected, FileOptions, FileStorage, Inspection, LogStorage, METADATA_FILE, MetadataStore,
-    OpenError, RedbMetadata, RedbOptions, Seed, inspect_log,
+    Append, Change, Expected, FileOptions, Inspection, LogStorage, METADATA_FILE, MetadataStore, OpenError,
+    RedbMetadata, RedbOptions, Seed, inspect_log,
 };
 use folio_ledger::{Callbacks, CursorOptions, LedgerOptions, Position, Properties, inspect};
 use folio_test_support::TempDir;
@@ -30,7 +31,7 @@ const BATCH: i64 = 5;
 
 /// Two ledgers of a hundred entries each, and one that is deleted.
 fn fill<D: Directory>(directory: D) {
-    let store = FileStorage::open(directory, options()).unwrap().0;
+    let store = try_open(directory, options()).unwrap().0;
     for (ledger, group) in [(1, "a"), (2, "b \"quoted\""), (3, "a")] {
         ask(|done| store.create(group, ledger, 1, done)).wait().unwrap();
     }
@@ -74,7 +75,7 @@ fn sound_store_is_reported_with_its_ledgers_and_metadata() {
     let text = report.to_string();
     assert!(text.contains("ledger 1 of a: 100 entries, "), "{text}");
     assert!(text.ends_with("\nsound"), "{text}");
-    let store = FileStorage::open(RealDirectory::new(temp.path()), options()).unwrap();
+    let store = try_open(RealDirectory::new(temp.path()), options()).unwrap();
     assert!(matches!(inspect(temp.path()).unwrap_err(), OpenError::Locked { .. }));
     drop(store);
     inspect(temp.path()).unwrap();
@@ -209,7 +210,7 @@ fn non_regular_file_with_a_store_file_name_is_rejected() {
             let opened = if name == METADATA_FILE {
                 RedbMetadata::open(&path, &options_of_redb).map(drop)
             } else {
-                FileStorage::open(RealDirectory::new(temp.path()), options()).map(drop)
+                try_open(RealDirectory::new(temp.path()), options()).map(drop)
             };
             for error in [inspect(temp.path()).unwrap_err(), opened.unwrap_err()] {
                 assert!(matches!(error, OpenError::Io { .. }), "{error}");

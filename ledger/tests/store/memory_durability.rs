@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::sync::mpsc;
 
-use crate::support::{append, assert_entries, batch, create, last, open, payload, read, small};
+use crate::support::{append, assert_entries, batch, create, last, open, payload, read, small, try_open};
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Op, SimDirectory};
 use folio_ledger::storage::{
@@ -58,7 +58,7 @@ fn acknowledged_entries_are_readable_before_they_are_written() {
     assert_entries(&store, 1, 9);
     directory.kill();
     drop((store, stepper));
-    let (store, _) = FileStorage::open(directory, memory()).unwrap();
+    let (store, _) = try_open(directory, memory()).unwrap();
     assert_entries(&store, 1, 9);
 }
 
@@ -83,7 +83,7 @@ fn write_failure_after_acknowledgement_is_permanent() {
         drop(store);
         stepper.finish();
         directory.kill();
-        let (store, _) = FileStorage::open(directory, memory()).unwrap();
+        let (store, _) = try_open(directory, memory()).unwrap();
         let stored = last(&store, 1) + 1;
         assert!((3..7).contains(&stored), "{stored}: at most part of the failed write survives");
         assert_entries(&store, 1, stored);
@@ -130,7 +130,7 @@ fn close_syncs_earlier_appends() {
         assert!(directory.count(Op::Sync) > syncs);
         directory.crash(&mut Seed::new(seed));
         drop((store, stepper));
-        let (store, _) = FileStorage::open(directory, memory()).unwrap();
+        let (store, _) = try_open(directory, memory()).unwrap();
         assert_entries(&store, 1, 7);
     }
 }

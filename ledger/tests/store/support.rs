@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use folio_ledger::storage::conformance::ask;
 use folio_ledger::storage::layer::{Directory, SimDirectory};
-use folio_ledger::storage::{Append, FileOptions, FileStorage, LogStorage, ReadLimits, Stepper, StoreError};
+use folio_ledger::storage::{
+    Append, FileOptions, FileStorage, LogStorage, OpenError, OpenReport, ReadLimits, Stepper, StoreError,
+};
 
 pub(crate) const ALL: ReadLimits = ReadLimits { entries: usize::MAX, bytes: usize::MAX };
 
@@ -60,8 +62,16 @@ pub(crate) fn assert_entries<D: Directory>(store: &FileStorage<D>, ledger: i64, 
     }
 }
 
+/// Opens a store whose writes do not depend on how long the test pauses between its requests.
+pub(crate) fn try_open<D: Directory>(
+    directory: D,
+    options: FileOptions,
+) -> Result<(FileStorage<D>, OpenReport), OpenError> {
+    FileStorage::open_without_idle_markers(directory, options)
+}
+
 pub(crate) fn open<D: Directory + Clone>(directory: &D, options: FileOptions) -> FileStorage<D> {
-    let (store, report) = FileStorage::open(directory.clone(), options).unwrap();
+    let (store, report) = try_open(directory.clone(), options).unwrap();
     assert_eq!((&report.cut, &report.damages[..]), (&None, &[][..]), "expected a clean shutdown");
     store
 }

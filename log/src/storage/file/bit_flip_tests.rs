@@ -307,7 +307,7 @@ fn payload(ledger: i64, entry: i64) -> Bytes {
 /// Builds a store that has entries and control records both in a sealed segment and in the newest one.
 fn store() -> SimDirectory {
     let directory = SimDirectory::new();
-    let (store, _) = FileStorage::open(directory.clone(), options()).unwrap();
+    let (store, _) = FileStorage::open_without_idle_markers(directory.clone(), options()).unwrap();
     let append = |ledger, first: i64| {
         let entries = (first..).map(|entry| payload(ledger, entry)).take(BATCH).collect();
         wait(ask(|done| store.append(Append { ledger, epoch: 1, first, entries }, done))).unwrap();

@@ -69,7 +69,9 @@ impl<D: Directory> Driver<D> {
         let Some(mut running) = slot.take() else { return };
 
         loop {
-            let delay = running.writer.maintain(running.clock.now(), appended_bytes);
+            let now = running.clock.now();
+            let delays = [running.writer.maintain(now, appended_bytes), running.writer.mark_if_idle(now)];
+            let delay = delays.into_iter().flatten().min();
 
             *slot = Some(running);
             drop(slot);

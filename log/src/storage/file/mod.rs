@@ -42,7 +42,8 @@
 //!
 //! The log ends at the first record that fails its checksum, unless a later record shows that this offset had
 //! already been synced. In that case the record is reported as damage. In a sealed segment, any later record
-//! is such proof.
+//! is such proof. For the last write, the proof is the marker that follows it after an idle second (`idle_marker`)
+//! or at a shutdown.
 //!
 //! Recovery zeroes the rest of the newest segment before anything is appended. It skips this if the log ends
 //! with a shutdown marker, and overwrites the marker instead. If the segment contains damage, it first
@@ -56,10 +57,11 @@
 //!
 //! # Limits
 //!
-//! - After a crash, damage to the last writes cannot be distinguished from a torn write. The log is truncated
-//!   there, and any intact records that follow are lost and counted in the [`OpenReport`]. This can affect
-//!   everything after the last sync that the log records. All other damage is detected: in the newest segment
-//!   when the store is opened, and in other segments when they are read or inspected.
+//! - After a crash, damage to the last writes cannot be distinguished from a torn write, unless they were
+//!   synced and the store was then idle for a second. The log is truncated there, and any intact records that
+//!   follow are lost and counted in the [`OpenReport`]. This can affect everything after the last sync that the
+//!   log records. All other damage is detected: in the newest segment when the store is opened, and in other
+//!   segments when they are read or inspected.
 //! - The entries of one append are packed into records (`pack`), and a damaged record is lost as a whole. Its
 //!   entries are identified if its header is intact or if later entries of the same ledger exist.
 //! - A group's epoch is discarded when its last ledger is deleted.
@@ -80,6 +82,7 @@ mod control;
 mod driver;
 mod files;
 mod growth;
+mod idle_marker;
 mod index;
 mod inspect;
 mod listing;
@@ -114,6 +117,8 @@ mod segment_pool;
 mod snapshot;
 #[cfg(feature = "test-util")]
 mod stepper;
+// It instantiates recovery for real directories, which only backups need.
+#[cfg(feature = "unstable-ledger")]
 #[doc(hidden)]
 mod verify;
 mod writer;
@@ -156,6 +161,7 @@ pub use salvage::SalvageReader;
 pub use segment::random_id;
 #[cfg(feature = "test-util")]
 pub use stepper::Stepper;
+#[cfg(feature = "unstable-ledger")]
 pub use verify::{has_records, is_log_file, verify_log, verify_records};
 pub use writer::capacity_error;
 
@@ -338,6 +344,22 @@ impl<D: Directory> FileStorage<D> {
             store.writer_thread = Some((thread, driver));
         }
         Ok((store, report))
+    }
+
+    /// Like [`open`](Self::open), but the store writes no sync marker when it is idle.
+    ///
+    /// For tests that count writes, inject faults or expect a torn write, whose result a pause would otherwise change.
+    #[cfg(feature = "test-util")]
+    #[doc(hidden)]
+    pub fn open_without_idle_markers(
+        directory: D,
+        options: FileOptions,
+    ) -> Result<(Self, OpenReport), OpenError> {
+        let (shared, mut writer, report) = opening::open(directory, options, Sizing::Fixed)?;
+        if let Some(writer) = &mut writer {
+            writer.idle_marker = None;
+        }
+        Self::start((shared, writer, report), pacer::INTERVAL)
     }
 
     /// Opens the store without background threads, and also returns the [`Stepper`] that drives it.

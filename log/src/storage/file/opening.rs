@@ -11,7 +11,7 @@ use super::files::SegmentFiles;
 use super::growth::Sizing;
 use super::options::{FileOptions, OpenError, OpenReport};
 use super::prefill::Prefill;
-use super::record::{self, MARKER_REOPENED, Record};
+use super::record::{self, MARKER_OPEN, Record};
 use super::record_reader::{RecordReader, WINDOW_BYTES};
 use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
 use super::roll::{ActiveSegment, activate_segment};
@@ -74,6 +74,7 @@ fn try_open<D: Directory>(
         report,
         ..
     } = log;
+    let has_crashed = active.is_some() && tail.shutdown_marker.is_none();
     if !options.read_only {
         if !report.damages.is_empty() {
             return Err(OpenError::Damaged(report.damages));
@@ -144,6 +145,9 @@ fn try_open<D: Directory>(
         for (generation, segment) in free_segments {
             writer.add_free_segment(generation, segment);
         }
+        if !has_crashed {
+            writer.disarm_idle_marker();
+        }
         writer
     });
     Ok((shared, writer, report))
@@ -190,14 +194,14 @@ fn persist_tail<F: StoreFile>(
     if tail.has_damage && marker_fits {
         file.sync()?;
         let mut marker = Vec::new();
-        Record::sync_marker(active.generation, active.write_offset, MARKER_REOPENED).encode(&mut marker);
+        Record::sync_marker(active.generation, active.write_offset, MARKER_OPEN).encode(&mut marker);
         file.write_at(active.write_offset.into(), &marker)?;
         file.sync()?;
         active.write_offset += u32::try_from(marker.len()).expect("segment offsets fit in u32");
         write_zeros(file, active.write_offset..active.size)?;
     } else if let Some(offset) = tail.shutdown_marker {
         let mut marker = Vec::new();
-        Record::sync_marker(active.generation, offset, MARKER_REOPENED).encode(&mut marker);
+        Record::sync_marker(active.generation, offset, MARKER_OPEN).encode(&mut marker);
         file.write_at(offset.into(), &marker)?;
     } else {
         write_zeros(file, active.write_offset..active.size)?;

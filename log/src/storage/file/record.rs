@@ -60,7 +60,7 @@ pub(crate) enum RecordKind {
     Snapshot = 6,
     /// Proof that all earlier records were synced.
     ///
-    /// The entry field is [`MARKER_SHUTDOWN`] or [`MARKER_REOPENED`].
+    /// The entry field is [`MARKER_SHUTDOWN`] or [`MARKER_OPEN`].
     SyncMarker = 7,
     /// A copy of a record of entries, made by compaction or sorting. It replaces the copies in older segments.
     Moved = 8,
@@ -72,8 +72,8 @@ pub(crate) enum RecordKind {
     Checkpoint = 11,
 }
 
-/// The entry field of a sync marker that was written when the store was reopened.
-pub(crate) const MARKER_REOPENED: i64 = 0;
+/// The entry field of a sync marker that was written when the store was reopened or idle. Records may follow it.
+pub(crate) const MARKER_OPEN: i64 = 0;
 /// The entry field of the sync marker written at a clean shutdown. Nothing has been written after it.
 pub(crate) const MARKER_SHUTDOWN: i64 = 1;
 

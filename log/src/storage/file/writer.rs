@@ -11,6 +11,7 @@ use folio_sync::unwind::drop_all;
 use super::archiver::Archiver;
 use super::compact::CompactionState;
 use super::control::Staged;
+use super::idle_marker::IdleMarker;
 use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
 use super::page_cache::PageCache;
@@ -50,6 +51,8 @@ pub(super) struct LogWriter<D: Directory> {
     pub(super) compaction: CompactionState,
     pub(super) archiver: Archiver,
     pub(super) schedule: Schedule,
+    /// `None` if a test has turned the markers off.
+    pub(super) idle_marker: Option<IdleMarker>,
     pub(super) pinned: Pinned,
     pub(super) backup_pin: Option<BackupPin>,
     pub(super) prefill: Prefill,
@@ -112,6 +115,7 @@ impl<D: Directory> LogWriter<D> {
             compaction: CompactionState::default(),
             archiver,
             schedule,
+            idle_marker: Some(IdleMarker::default()),
             pinned: Pinned::default(),
             backup_pin: None,
             prefill,
@@ -390,6 +394,11 @@ impl<D: Directory> LogWriter<D> {
             .encode(&mut self.batch.buffer);
     }
 
+    /// Returns `true` if records wait for the next commit.
+    pub(super) fn has_staged_records(&self) -> bool {
+        !self.batch.buffer.is_empty()
+    }
+
     /// Returns the segment offset of the next record to be staged.
     fn next_offset(&self) -> u32 {
         self.active.write_offset + u32::try_from(self.batch.buffer.len()).expect("segment offsets fit in u32")
@@ -478,7 +487,7 @@ impl<D: Directory> LogWriter<D> {
     ///
     /// After a capacity error the write is rolled back and can be retried, unless its entries are already
     /// acknowledged. Any other failure fails the store.
-    fn write(&mut self, bytes: &[u8], is_acknowledged: bool) -> Result<(), StoreError> {
+    pub(super) fn write(&mut self, bytes: &[u8], is_acknowledged: bool) -> Result<(), StoreError> {
         if bytes.is_empty() {
             return Ok(());
         }
@@ -502,7 +511,7 @@ impl<D: Directory> LogWriter<D> {
     }
 
     /// Syncs the active segment if it has unsynced data. An error fails the store.
-    fn sync(&mut self) -> Result<(), StoreError> {
+    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         if self.active.synced_offset < self.active.write_offset {
             if let Err(error) = self.active.file.sync() {
                 return Err(self.fail("could not sync a segment", &error));

@@ -47,7 +47,7 @@ async fn probes(service: &Arc<Service>) -> [u16; 2] {
 
 fn start(disk: &SimDirectory) -> (Arc<Service>, Arc<FileStorage<SimDirectory>>) {
     let options = FileOptions { segment_bytes: 64 << 10, ..FileOptions::default() };
-    let log = Arc::new(FileStorage::open(disk.clone(), options).unwrap().0);
+    let log = Arc::new(FileStorage::open_without_idle_markers(disk.clone(), options).unwrap().0);
     let settings = Settings::default();
     let security = Security::new(&settings.security, false).unwrap();
     let service = Service::start(settings, security, None, |broker| {
