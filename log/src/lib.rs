@@ -19,6 +19,8 @@ mod wait;
 
 pub use future::Answer;
 #[cfg(not(any(loom, shuttle)))]
-pub use log::{Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder};
+pub use log::{
+    Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog, WriteBatch,
+};
 #[cfg(not(any(loom, shuttle)))]
 pub use wait::wait;

@@ -22,7 +22,7 @@ pub enum LogError {
     /// After [`Failed`](StoreError::Failed) or [`Dropped`](StoreError::Dropped), the change may turn out to be
     /// applied when the store is next opened.
     Store(StoreError),
-    /// The log's records contradict each other, or a newer release wrote them.
+    /// Unused. A log that cannot be opened fails with [`Damaged`](StoreError::Damaged).
     Unreadable {
         /// The name of the log.
         name: String,
@@ -60,12 +60,35 @@ pub enum LogError {
         max_bytes: usize,
     },
     /// Too many changes are [queued](crate::LogStoreBuilder::max_queued_bytes). Nothing was changed.
+    ///
+    /// [`append_when_ready`](crate::Log::append_when_ready) waits instead.
     Busy,
 }
 
 impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // Managed ledgers share these errors, so their own messages lack the advice for logs.
+            Self::Open(OpenError::Locked { path }) => write!(
+                f,
+                "{path} is open elsewhere; stop the other process, or close the `LogStore` that uses it"
+            ),
+            Self::Open(OpenError::NotAStore { path, file }) => {
+                write!(
+                    f,
+                    "{path} is not a store: it contains the unrelated file {file}; use an empty directory"
+                )
+            }
+            Self::Store(StoreError::Full) => {
+                write!(f, "the store is out of space; add disk space or quota, or truncate a log")
+            }
+            Self::Store(StoreError::TooManyFiles) => {
+                write!(f, "too many open files; raise the process limit")
+            }
+            Self::Store(StoreError::Damaged(damage)) if damage.log().is_some() => {
+                write!(f, "{damage}; see `LogStore::salvage`")
+            }
+
             Self::Open(error) => error.fmt(f),
             Self::NotALogStore { path } => write!(
                 f,
@@ -86,7 +109,7 @@ impl fmt::Display for LogError {
             }
             Self::Busy => write!(
                 f,
-                "too many changes are waiting for the disk; wait for some, or raise `max_queued_bytes`"
+                "too many changes are waiting for the disk; use `append_when_ready`, or raise `max_queued_bytes`"
             ),
         }
     }

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 use folio_sync::Arc;
 
 use super::error::LogError;
-use super::read::{LogEntry, Wanted, read};
-use super::store::OpenLog;
+use super::handle::OpenLog;
+use super::read::{LogEntry, Request};
 
 /// The payload size at which [`Follower::next_entries`] stops.
 const MAX_READ_BYTES: usize = 4 << 20;
@@ -41,7 +41,7 @@ pub struct Follower {
 
 /// The followers of a log.
 #[derive(Default)]
-pub(super) struct Followers {
+pub(crate) struct Followers {
     next_id: u64,
     slots: HashMap<u64, Slot>,
 }
@@ -55,13 +55,13 @@ struct Slot {
 
 impl Followers {
     /// Records that the entries from `index` on were removed.
-    pub(super) fn rewind(&mut self, index: u64) {
+    pub(crate) fn rewind(&mut self, index: u64) {
         for slot in self.slots.values_mut() {
             slot.rewound_to = Some(slot.rewound_to.map_or(index, |earlier| earlier.min(index)));
         }
     }
 
-    pub(super) fn take_wakers(&mut self) -> Vec<Waker> {
+    pub(crate) fn take_wakers(&mut self) -> Vec<Waker> {
         self.slots.values_mut().filter_map(|slot| slot.waker.take()).collect()
     }
 
@@ -71,8 +71,8 @@ impl Followers {
 }
 
 impl Follower {
-    pub(super) fn new(log: Arc<OpenLog>, index: u64) -> Self {
-        let mut state = log.state.lock();
+    pub(crate) fn new(log: Arc<OpenLog>, index: u64) -> Self {
+        let mut state = log.shared.state.lock();
         let id = state.followers.next_id;
         state.followers.next_id += 1;
         state.followers.slots.insert(id, Slot::default());
@@ -100,7 +100,9 @@ impl Follower {
     ///   continues with the entries that replace them.
     /// - [`Truncated`](LogError::Truncated): its next entries were removed from the front. It continues at the
     ///   log's first index.
-    /// - [`Store`](LogError::Store): the next entries cannot be read. The next call tries again.
+    /// - [`Store`](LogError::Store): the next entries cannot be read, and the next call tries again. Or no more will
+    ///   come, because the store has [failed](crate::storage::StoreError::Failed) or is
+    ///   [closed](crate::storage::StoreError::Shut).
     pub async fn next_entries(&mut self, max_entries: usize) -> Result<Vec<LogEntry>, LogError> {
         if max_entries == 0 {
             return Ok(Vec::new());
@@ -108,11 +110,11 @@ impl Follower {
 
         loop {
             poll_fn(|context| self.poll_readable(context)).await?;
-            let wanted = Wanted::new(&(self.next_index..self.next_index.saturating_add(max_entries as u64)));
-            let read = read(&self.log, wanted, MAX_READ_BYTES).await;
+            let range = self.next_index..self.next_index.saturating_add(max_entries as u64);
+            let read = Request::new(&range, MAX_READ_BYTES).read(&self.log).await;
 
             // After a truncation of the back, these entries may not follow those that were returned before.
-            let is_rewound = self.log.state.lock().followers.slot(self.id).rewound_to.is_some();
+            let is_rewound = self.log.shared.state.lock().followers.slot(self.id).rewound_to.is_some();
             match read {
                 Ok(entries) if !is_rewound => {
                     self.next_index += entries.len() as u64;
@@ -124,12 +126,12 @@ impl Follower {
         }
     }
 
-    /// Completes once the log has the next entry, or once a truncation has moved the follower.
+    /// Completes once the log has the next entry, a truncation has moved the follower, or the store has stopped.
     fn poll_readable(&mut self, context: &Context<'_>) -> Poll<Result<(), LogError>> {
         // Cloning or dropping a waker runs arbitrary code, so do both outside the lock.
         let waker = context.waker().clone();
-        let mut state = self.log.state.lock();
-        let indexes = state.layout.indexes();
+        let mut state = self.log.shared.state.lock();
+        let indexes = state.contents.indexes.clone();
         let slot = state.followers.slot(self.id);
 
         if let Some(index) = slot.rewound_to.take()
@@ -145,6 +147,9 @@ impl Follower {
         if self.next_index < indexes.end {
             return Poll::Ready(Ok(()));
         }
+        if let Some(error) = self.log.core().stopped.get() {
+            return Poll::Ready(Err(error.clone().into()));
+        }
 
         let previous = slot.waker.replace(waker);
         drop(state);
@@ -155,7 +160,7 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        let slot = self.log.state.lock().followers.slots.remove(&self.id);
+        let slot = self.log.shared.state.lock().followers.slots.remove(&self.id);
         drop(slot);
     }
 }
@@ -163,7 +168,7 @@ impl Drop for Follower {
 impl fmt::Debug for Follower {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Follower")
-            .field("log", &self.log.name)
+            .field("log", &self.log.shared.name)
             .field("next_index", &self.next_index)
             .finish_non_exhaustive()
     }

@@ -1,22 +1,39 @@
 //! Write-ahead logs: entries with dense indexes that stay until they are truncated.
 //!
-//! A log is a group of ledgers in a file store, and needs no metadata store. Its entries are in *chunks*, and
-//! its value and first index in a *state ledger* ([`record`]). The [`layout`] maps indexes to chunks.
+//! All logs of a store share one sequence of segment files ([`format`](mod@format)). A call copies its payloads into
+//! a [`change`], which waits in the store's [`queue`]. The [`driver`] hands the waiting changes to the [`writer`],
+//! which stores them as one record, syncs once, and applies them to the [`contents`] of their logs. [`recovery`]
+//! applies the same records after a restart.
 //!
-//! Changes wait in a queue ([`queue`]), from which the log's [`writer`] applies them in order. The writer has no
-//! thread. It starts on the thread that submits a change, and continues on the thread that has synced it.
-//!
-//! A stored entry never changes: an entry that replaces a truncated one goes into a new chunk. Reads therefore
-//! need no lock beyond a look at the layout, and the cache is keyed by chunk.
+//! A [`read`] looks at its log once, under the log's lock. It then takes the entries from the [`cache`], or
+//! [`fetch`]es them from the segments that the log's [`spans`] name.
 
+mod admission;
+mod batch;
+mod builder;
+mod cache;
+mod change;
+mod contents;
+mod driver;
 mod error;
+mod fetch;
+mod files;
 mod follower;
-mod layout;
-mod load;
+mod format;
+mod handle;
+mod limits;
+mod loss;
+mod migration;
+mod opening;
+mod operation;
 mod queue;
 mod read;
-mod record;
+mod recovery;
+mod registry;
+mod report;
+mod spans;
 mod store;
+mod unsynced;
 mod writer;
 
 use std::fmt;
@@ -26,14 +43,24 @@ use std::path::Path;
 use bytes::Bytes;
 use folio_sync::Arc;
 
+pub use self::batch::WriteBatch;
+pub use self::builder::LogStoreBuilder;
+use self::change::{Change, Edit, Reply};
+use self::driver::Core;
 pub use self::error::LogError;
 pub use self::follower::Follower;
-use self::queue::{Change, Reply};
+use self::handle::OpenLog;
+use self::limits::Limits;
+use self::operation::{Kind, Payloads};
 pub use self::read::LogEntry;
-use self::store::OpenLog;
-pub use self::store::{LogStore, LogStoreBuilder};
+use self::read::Request;
+pub use self::report::{Recovery, Salvage, SalvagedLog};
+pub use self::store::LogStore;
 use crate::future::{Answer, Promise};
 use crate::wait::wait;
+
+/// The target of all `tracing` events. Users of `folio-ledger` have filters that name that crate.
+const TARGET: &str = "folio_ledger::log";
 
 /// A durable write-ahead log, such as a Raft log or the redo log of a database.
 ///
@@ -59,16 +86,15 @@ use crate::wait::wait;
 ///
 /// # Changes
 /// A change starts when its method is called, and changes apply in the order of the calls. Its future
-/// completes once it is synced to disk, and only then do reads see it. Concurrent changes share syncs.
+/// completes once it is synced to disk, and only then do reads see it, except for
+/// [`read_unsynced`](Self::read_unsynced). Concurrent changes share syncs.
 ///
 /// A failed change does not stop later ones. If you append without waiting for earlier changes, use
-/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Wait
-/// for any other change before you start one that depends on it. For example, the old entries stay if a
-/// [`truncate_back`](Self::truncate_back) fails, and a later append could follow them.
+/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Put other changes
+/// that depend on each other into one [`WriteBatch`].
 ///
 /// After a crash, the log has every change that had succeeded. A change that was in progress is applied whole
-/// or not at all, except that an append may be applied up to any of its entries. A [`delete`](Self::delete), or a
-/// [`truncate_front`](Self::truncate_front) on a full disk, may have removed only the oldest entries.
+/// or not at all.
 ///
 /// # Cancel safety
 /// The futures work with any executor, and [`wait`](crate::wait()) blocks on them without one. All can be
@@ -79,8 +105,8 @@ use crate::wait::wait;
 /// Any change can fail with [`LogError::Store`], for example on a full disk, or with [`LogError::Busy`].
 ///
 /// # Closing
-/// The store closes when its last handle is dropped and its last change has completed. Changes that have not
-/// completed when the process exits can be lost.
+/// Dropping the last handle of a store blocks until its changes have completed, and releases its directory.
+/// [`LogStore::close`] does the same without blocking, and while other handles remain.
 #[derive(Clone)]
 pub struct Log(Arc<OpenLog>);
 
@@ -97,17 +123,28 @@ impl Log {
 
     /// Returns the log's name in its store.
     pub fn name(&self) -> &str {
-        &self.0.name
+        &self.0.shared.name
+    }
+
+    /// Returns the log's store, for example to [close](LogStore::close) it.
+    pub fn store(&self) -> LogStore {
+        LogStore(Arc::clone(&self.0.store))
     }
 
     /// Returns the indexes of the entries. The range ends at the index of the next append.
     pub fn indexes(&self) -> Range<u64> {
-        self.0.state.lock().layout.indexes()
+        self.0.shared.state.lock().contents.indexes.clone()
+    }
+
+    /// Returns the indexes that the log will have if all changes that have started succeed.
+    pub fn unsynced_indexes(&self) -> Range<u64> {
+        let _control = self.0.core().control.lock();
+        self.0.shared.state.lock().unsynced.indexes.clone()
     }
 
     /// Returns the stored value, which is empty if none was set.
     pub fn value(&self) -> Bytes {
-        self.0.state.lock().value.clone()
+        self.0.shared.state.lock().contents.value.clone()
     }
 
     /// Appends a copy of `entry`, and returns its index.
@@ -115,7 +152,7 @@ impl Log {
     /// Fails with [`TooLarge`](LogError::TooLarge) above the [limit](LogStoreBuilder::segment_bytes), which is
     /// 8 MiB by default.
     pub fn append(&self, entry: impl AsRef<[u8]>) -> Answer<u64, LogError> {
-        self.submit(self.0.store.limits.prepare_append(None, [entry]), Reply::Index)
+        self.submit(self.append_edit(None, [entry]), Reply::Index, Core::submit)
     }
 
     /// Appends copies of `entries` at consecutive indexes, and returns those indexes.
@@ -123,7 +160,7 @@ impl Log {
     /// Fails with [`TooLarge`](LogError::TooLarge) above the [limits](LogStoreBuilder::segment_bytes), which
     /// are 8 MiB for an entry and almost 16 MiB for all by default. Nothing is then appended.
     pub fn append_all(&self, entries: impl IntoIterator<Item: AsRef<[u8]>>) -> Answer<Range<u64>, LogError> {
-        self.submit(self.0.store.limits.prepare_append(None, entries), Reply::Indexes)
+        self.submit(self.append_edit(None, entries), Reply::Indexes, Core::submit)
     }
 
     /// Appends like [`append_all`](Self::append_all), but only if the first entry gets `index`.
@@ -134,7 +171,40 @@ impl Log {
         index: u64,
         entries: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Answer<Range<u64>, LogError> {
-        self.submit(self.0.store.limits.prepare_append(Some(index), entries), Reply::Indexes)
+        self.submit(self.append_edit(Some(index), entries), Reply::Indexes, Core::submit)
+    }
+
+    /// Waits until the store's queue has room, then starts an [`append_all`](Self::append_all) and returns its future.
+    ///
+    /// The append never fails with [`Busy`](LogError::Busy), so a producer that is faster than the disk slows down.
+    /// Waiting calls start in the order of their first polls.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir()?;
+    /// # let log = folio_log::Log::open(directory.path())?;
+    /// # folio_log::wait(async {
+    /// let first = log.append_when_ready(["a"]).await; // queued, but not yet synced
+    /// let second = log.append_when_ready(["b"]).await;
+    /// assert_eq!((first.await?, second.await?), (0..1, 1..2));
+    /// # Ok::<(), folio_log::LogError>(()) })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Cancel safety
+    /// If this future is dropped while it waits, nothing is appended.
+    pub async fn append_when_ready(
+        &self,
+        entries: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Answer<Range<u64>, LogError> {
+        let (promise, answer) = Promise::new();
+        match self.append_edit(None, entries) {
+            Ok(edit) => {
+                let change = Change::new(vec![edit], Reply::Indexes(promise));
+                admission::submit_when_ready(self.0.core(), change).await;
+            }
+            Err(error) => promise.complete(Err(error)),
+        }
+        answer
     }
 
     /// Appends like [`append`](Self::append), and blocks until the entry is durable.
@@ -159,16 +229,7 @@ impl Log {
         &self,
         entries: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Result<Range<u64>, LogError> {
-        let change = self.0.store.limits.prepare_append(None, entries)?;
-        let (promise, answer) = Promise::new();
-
-        let mut queued = Some((change, Reply::Indexes(promise)));
-        self.0.store.storage.commit_here(&mut || {
-            if let Some((change, reply)) = queued.take() {
-                queue::submit(&self.0, change, reply);
-            }
-        });
-        wait(answer)
+        wait(self.submit(self.append_edit(None, entries), Reply::Indexes, Core::submit_and_commit))
     }
 
     /// Removes the entries before `index`, for example after a snapshot. Writes nothing if that was done before.
@@ -176,11 +237,9 @@ impl Log {
     /// If `index` is after the last entry, the log becomes empty and the next append gets `index`. Use that to
     /// install a snapshot, or to start a new log at index 1.
     ///
-    /// On a full disk, this removes as many of the entries as it can without writing, and may then still fail.
-    /// Their space returns soon afterwards, so call it again. It cannot remove the last append, nor the entries
-    /// that share a chunk with it.
+    /// This works on a full disk, and the next append can use the space that it frees.
     pub fn truncate_front(&self, index: u64) -> Answer<(), LogError> {
-        self.submit(Ok(Change::TruncateFront(index)), Reply::Done)
+        self.submit_removal(Kind::TruncateFront, Some(index))
     }
 
     /// Removes the entries from `index` on, for example those that conflict with a new leader's.
@@ -188,33 +247,36 @@ impl Log {
     /// Does nothing if `index` is after the last entry. Fails with [`Truncated`](LogError::Truncated) if it is
     /// before the first index.
     pub fn truncate_back(&self, index: u64) -> Answer<(), LogError> {
-        self.submit(Ok(Change::TruncateBack(index)), Reply::Done)
+        self.submit_removal(Kind::TruncateBack, Some(index))
     }
 
     /// Replaces the log's value with a copy of `value`. Truncations do not affect it.
     ///
     /// Fails with [`TooLarge`](LogError::TooLarge) above 64 KiB, or above half the limit on an entry.
     pub fn set_value(&self, value: impl AsRef<[u8]>) -> Answer<(), LogError> {
-        self.submit(self.0.store.limits.prepare_value(value.as_ref()), Reply::Done)
+        let value = self.limits().copy_value(value.as_ref());
+        let edit = value.map(|value| Edit::new(&self.0.shared, Kind::SetValue, None, value));
+        self.submit(edit, Reply::Done, Core::submit)
     }
 
     /// Waits until all earlier changes have succeeded or failed. It does not report their errors.
     pub fn flush(&self) -> Answer<(), LogError> {
-        self.submit(Ok(Change::Flush), Reply::Done)
+        let (promise, answer) = Promise::new();
+        self.0.core().submit(Change::new(Vec::new(), Reply::Done(promise)));
+        answer
     }
 
     /// Removes the entries and the value. The log is then like a new one, and the store no longer lists it.
     ///
-    /// This works on a full disk. It removes the oldest entries first and the value last, so after an error or a
-    /// crash, call it again.
+    /// This works on a full disk.
     pub fn delete(&self) -> Answer<(), LogError> {
-        self.submit(Ok(Change::Delete), Reply::Done)
+        self.submit_removal(Kind::Delete, None)
     }
 
     /// Returns the entries in `range`, up to the last one in the log.
     ///
     /// All are from one state of the log, even if it is truncated meanwhile. Recent entries come from the
-    /// cache, and the others from the disk, on the store's threads.
+    /// cache. The future never waits for the disk on the thread that polls it.
     ///
     /// # Errors
     /// Fails with [`Truncated`](LogError::Truncated) if `range` has a start that is before the first index, and
@@ -234,7 +296,46 @@ impl Log {
         range: impl RangeBounds<u64>,
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, LogError> {
-        read::read(&self.0, read::Wanted::new(&range), max_bytes).await
+        Request::new(&range, max_bytes).read(&self.0).await
+    }
+
+    /// Reads like [`read_limited`](Self::read_limited), as if all changes that have started had succeeded.
+    ///
+    /// A Raft leader can thus send entries to its followers while it syncs them. An entry that is not synced can
+    /// still be lost in a crash, or because its append fails, and another entry can then get its index.
+    ///
+    /// ```
+    /// # use folio_log::{Log, wait};
+    /// # let directory = tempfile::tempdir()?;
+    /// # let log = Log::open(directory.path())?;
+    /// let synced = log.append("entry");
+    /// assert_eq!(wait(log.read_unsynced(0.., 1 << 20))?[0].payload, "entry");
+    /// wait(synced)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Fails like [`read`](Self::read).
+    pub async fn read_unsynced(
+        &self,
+        range: impl RangeBounds<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, LogError> {
+        Request::new(&range, max_bytes).including_unsynced().read(&self.0).await
+    }
+
+    /// Reads like [`read_limited`](Self::read_limited), but waits for the disk on this thread.
+    ///
+    /// That saves the hand-over to an I/O thread. Do not call this in an async task.
+    ///
+    /// # Errors
+    /// Fails like [`read`](Self::read).
+    pub fn blocking_read(
+        &self,
+        range: impl RangeBounds<u64>,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, LogError> {
+        Request::new(&range, max_bytes).blocking_read(&self.0)
     }
 
     /// Returns a reader that starts at `index`, and waits for new entries at the end of the log.
@@ -242,15 +343,36 @@ impl Log {
         Follower::new(Arc::clone(&self.0), index)
     }
 
-    /// Queues a change, unless it has been refused, and returns the future of its result.
+    fn limits(&self) -> Limits {
+        self.0.store.limits
+    }
+
+    fn append_edit(
+        &self,
+        index: Option<u64>,
+        entries: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Edit, LogError> {
+        Ok(Edit::new(&self.0.shared, Kind::Append, index, self.limits().copy_entries(entries)?))
+    }
+
+    fn submit_removal(&self, kind: Kind, index: Option<u64>) -> Answer<(), LogError> {
+        self.submit(
+            Ok(Edit::new(&self.0.shared, kind, index, Payloads::default())),
+            Reply::Done,
+            Core::submit,
+        )
+    }
+
+    /// Passes an edit to `submit`, unless it has been refused, and returns the future of its result.
     fn submit<T>(
         &self,
-        change: Result<Change, LogError>,
+        edit: Result<Edit, LogError>,
         reply: fn(Promise<T, LogError>) -> Reply,
+        submit: fn(&Core, Change),
     ) -> Answer<T, LogError> {
         let (promise, answer) = Promise::new();
-        match change {
-            Ok(change) => queue::submit(&self.0, change, reply(promise)),
+        match edit {
+            Ok(edit) => submit(self.0.core(), Change::new(vec![edit], reply(promise))),
             Err(error) => promise.complete(Err(error)),
         }
         answer

@@ -1,143 +1,142 @@
-//! The queue of a log's changes, and the limits on them.
+//! The store's queue of changes, and the limit on its size.
 
-use std::ops::Range;
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Waker;
 
-use bytes::Bytes;
-use folio_sync::Arc;
-use folio_sync::atomic::Ordering;
+use super::change::Change;
+use super::operation::Kind;
+use super::registry::Registry;
+use super::unsynced::Unsynced;
+use crate::storage::StoreError;
 
-use super::error::LogError;
-use super::record::HEADER_BYTES;
-use super::store::OpenLog;
-use crate::future::Promise;
-use crate::storage::{Capabilities, ENTRY_OVERHEAD};
-use crate::task::detach;
+/// The number of changes for which an empty queue retains space.
+const IDLE_CAPACITY: usize = 1024;
 
-const MAX_VALUE_BYTES: usize = 64 << 10;
-/// The memory of a queued change, apart from its entries or value.
-const CHANGE_OVERHEAD: usize = 256;
-
-pub(super) enum Change {
-    /// Loads the log, unless it is loaded.
-    Open,
-    Append(Batch),
-    TruncateFront(u64),
-    TruncateBack(u64),
-    SetValue(Bytes),
-    Flush,
-    Delete,
+#[derive(Default)]
+pub(crate) struct Queue {
+    changes: VecDeque<Change>,
+    /// The size of the changes that are queued or being written.
+    bytes: usize,
+    max_bytes: usize,
+    next_ticket: u64,
+    /// The tasks that wait for room, by ticket. A task's waker is taken when it is woken.
+    pub(crate) waiters: BTreeMap<u64, Option<Waker>>,
 }
 
-/// The entries of one append.
-pub(super) struct Batch {
-    /// The index that the first entry must get, if any.
-    pub(super) index: Option<u64>,
-    pub(super) entries: Vec<Bytes>,
-    /// The payload bytes, plus [`ENTRY_OVERHEAD`] for each entry.
-    pub(super) weight: usize,
-}
+impl Queue {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, ..Self::default() }
+    }
 
-/// The promise of a change, in the type that its method returns.
-pub(super) enum Reply {
-    Index(Promise<u64, LogError>),
-    Indexes(Promise<Range<u64>, LogError>),
-    Done(Promise<(), LogError>),
-}
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
 
-impl Reply {
-    /// Completes the promise. `result` has the indexes that the change has appended.
-    pub(super) fn complete(self, result: Result<Range<u64>, LogError>) {
-        match self {
-            Self::Index(promise) => promise.complete(result.map(|indexes| indexes.start)),
-            Self::Indexes(promise) => promise.complete(result),
-            Self::Done(promise) => promise.complete(result.map(drop)),
+    pub(crate) fn take_ticket(&mut self) -> u64 {
+        self.next_ticket += 1;
+        self.next_ticket
+    }
+
+    /// Returns `true` if `change` is within the limit. Any change is if it is the only one.
+    pub(crate) fn has_room_for(&self, change: &Change) -> bool {
+        // Appends must not crowd out a vote, a truncation or a flush.
+        let share = if change.has_append() { 1 } else { 2 };
+        self.bytes == 0 || self.bytes + change.queued_bytes <= self.max_bytes.saturating_mul(share)
+    }
+
+    /// Returns `true` if `change` may be queued without waiting. A stream of appends must not starve the waiters.
+    pub(crate) fn admits(&self, change: &Change) -> bool {
+        let overtakes = self.bytes > 0 && !self.waiters.is_empty() && change.has_append();
+        self.has_room_for(change) && !overtakes
+    }
+
+    /// Returns the waker of the task that gets the next room, unless it is woken already.
+    pub(crate) fn take_first_waker(&mut self) -> Option<Waker> {
+        self.waiters.values_mut().next()?.take()
+    }
+
+    pub(crate) fn push(&mut self, mut change: Change) {
+        for edit in &change.edits {
+            edit.log.state.lock().pending_edits += 1;
         }
+        self.bytes += change.queued_bytes;
+
+        change.ticket = self.take_ticket();
+        change.plan();
+        self.changes.push_back(change);
     }
-}
 
-pub(super) struct Queued {
-    pub(super) change: Change,
-    pub(super) reply: Reply,
-}
+    /// Removes the changes of the next commit: the first, and more up to `max_bytes`.
+    pub(crate) fn take_group(&mut self, max_bytes: usize) -> Vec<Change> {
+        let mut bytes = 0;
+        let fitting = self.changes.iter().take_while(|change| {
+            let is_first = bytes == 0;
+            bytes += change.queued_bytes;
+            is_first || bytes <= max_bytes
+        });
 
-impl Change {
-    /// Returns the bytes that the change counts towards the store's limit on queued changes.
-    pub(super) fn queued_bytes(&self) -> usize {
-        match self {
-            Self::Append(batch) => CHANGE_OVERHEAD + batch.weight,
-            Self::SetValue(value) => CHANGE_OVERHEAD + value.len(),
-            _ => CHANGE_OVERHEAD,
+        let count = fitting.count();
+        let group = self.changes.drain(..count).collect();
+        if self.changes.is_empty() {
+            self.changes.shrink_to(IDLE_CAPACITY);
         }
-    }
-}
-
-/// Queues a change, and starts the log's writer if it is idle.
-pub(super) fn submit(log: &Arc<OpenLog>, change: Change, reply: Reply) {
-    // Relaxed: the counter publishes no other data.
-    let bytes = change.queued_bytes();
-    let before = log.store.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-
-    // Appends must not crowd out a vote, a truncation or a flush. Any change is accepted if it is the only one.
-    let share = if matches!(change, Change::Append(_)) { 1 } else { 2 };
-    if before > 0 && before + bytes > log.store.limits.queued_bytes.saturating_mul(share) {
-        log.store.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        return reply.complete(Err(LogError::Busy));
+        group
     }
 
-    let mut state = log.state.lock();
-    state.queue.push_back(Queued { change, reply });
-    let idle_writer = state.idle_writer.take();
-    drop(state);
-
-    if let Some(writer) = idle_writer {
-        detach(writer.run(Arc::clone(log)));
-    }
-}
-
-/// The size limits of a store's changes, in bytes.
-pub(super) struct Limits {
-    entry_bytes: usize,
-    /// The weight of the entries that one request to the file store can carry after the header of a chunk.
-    pub(super) batch_weight: usize,
-    queued_bytes: usize,
-}
-
-impl Limits {
-    pub(super) fn new(capabilities: &Capabilities, queued_bytes: usize) -> Self {
-        Self {
-            entry_bytes: capabilities.max_entry_bytes,
-            batch_weight: capabilities.max_batch_bytes - HEADER_BYTES - ENTRY_OVERHEAD,
-            queued_bytes,
+    /// Returns the last changes of a group to the front of the queue.
+    pub(crate) fn put_back(&mut self, changes: Vec<Change>) {
+        for change in changes.into_iter().rev() {
+            self.changes.push_front(change);
         }
     }
 
-    /// Checks the sizes of entries, and copies them.
+    /// Sets the error of a group that was not stored, and plans the queued changes without it.
     ///
-    /// A shared buffer could be far larger than the entries, and the cache would keep it alive.
-    pub(super) fn prepare_append(
-        &self,
-        index: Option<u64>,
-        entries: impl IntoIterator<Item: AsRef<[u8]>>,
-    ) -> Result<Change, LogError> {
-        let mut batch = Batch { index, entries: Vec::new(), weight: 0 };
-        for entry in entries {
-            let entry = entry.as_ref();
-            check_size("entry", entry.len(), self.entry_bytes)?;
+    /// The following changes that would fail in the same way join the group, so that a long queue is not planned
+    /// again for each of them.
+    pub(crate) fn fail(&mut self, group: &mut Vec<Change>, error: &StoreError) {
+        let refused_bytes = group[0].queued_bytes;
+        let fails_too = |change: &&Change| {
+            let only_adds =
+                change.edits.iter().all(|edit| matches!(edit.operation.kind, Kind::Append | Kind::SetValue));
+            let is_like_refused =
+                only_adds && change.has_append() && change.queued_bytes >= refused_bytes / 2;
+            !error.is_retryable() || (*error == StoreError::Full && is_like_refused)
+        };
+        let count = self.changes.iter().take_while(fails_too).count();
+        group.extend(self.changes.drain(..count));
 
-            batch.weight += entry.len() + ENTRY_OVERHEAD;
-            check_size("batch", batch.weight, self.batch_weight)?;
-            batch.entries.push(Bytes::copy_from_slice(entry));
+        // A flush does not report the errors of other changes.
+        for change in group.iter_mut().filter(|change| !change.edits.is_empty()) {
+            change.set_error(error.clone().into());
+            forget_plan(change);
         }
-        Ok(Change::Append(batch))
+        self.replan();
     }
 
-    /// Checks the size of a value, and copies it.
-    pub(super) fn prepare_value(&self, value: &[u8]) -> Result<Change, LogError> {
-        check_size("value", value.len(), MAX_VALUE_BYTES.min(self.entry_bytes / 2))?;
-        Ok(Change::SetValue(Bytes::copy_from_slice(value)))
+    /// Plans the queued changes again, from the synced states of their logs. No commit may be in progress.
+    pub(crate) fn replan(&mut self) {
+        self.changes.iter().for_each(forget_plan);
+        self.changes.iter_mut().for_each(Change::plan);
+    }
+
+    /// Ends the accounting of a group that has succeeded or failed.
+    pub(crate) fn retire(&mut self, group: &[Change], registry: &Registry) {
+        for change in group {
+            self.bytes -= change.queued_bytes;
+            for edit in &change.edits {
+                registry.release(&edit.log, |state| {
+                    state.unsynced.retire(change.ticket);
+                    state.pending_edits -= 1;
+                });
+            }
+        }
     }
 }
 
-pub(super) fn check_size(what: &'static str, bytes: usize, max_bytes: usize) -> Result<(), LogError> {
-    if bytes > max_bytes { Err(LogError::TooLarge { what, bytes, max_bytes }) } else { Ok(()) }
+fn forget_plan(change: &Change) {
+    for edit in &change.edits {
+        let mut state = edit.log.state.lock();
+        state.unsynced = Unsynced::new(&state.contents);
+    }
 }

@@ -1,19 +1,15 @@
-//! Reading a range of a log, from the cache or from the disk.
+//! Reading a range of a log, from the cache or the disk, and from its queued appends.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
 
 use super::error::LogError;
-use super::layout::{Layout, Piece};
-use super::store::OpenLog;
+use super::fetch::Fetch;
+use super::handle::OpenLog;
+use super::registry::LogState;
 use crate::future::ask;
-use crate::storage::{ReadLimits, StoreError};
-
-/// The maximum number of entries in one read of the cache, which cannot stop at a number of bytes.
-const MAX_CACHED_ENTRIES: usize = 256;
-/// The maximum size of one read of the disk, so that a long range does not occupy a thread of the store.
-const MAX_DISK_BYTES: usize = 4 << 20;
+use crate::storage::StoreError;
 
 /// An entry of a [`Log`](crate::Log).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,19 +18,86 @@ pub struct LogEntry {
     /// The entry's index.
     pub index: u64,
     /// The bytes that were appended.
+    ///
+    /// They can share a buffer with neighbouring entries, so copy a payload that you retain for long without them.
     pub payload: Bytes,
 }
 
-/// The indexes that a read asks for. No entry has the index `u64::MAX`, so the bounds can saturate.
+/// Collects consecutive entries until their payloads would exceed a limit. Only the first entry may exceed it.
+pub(crate) struct Collector {
+    pub(crate) entries: Vec<LogEntry>,
+    bytes: usize,
+    max_bytes: usize,
+    is_full: bool,
+}
+
+impl Collector {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { entries: Vec::new(), bytes: 0, max_bytes, is_full: false }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn remaining_bytes(&self) -> usize {
+        self.max_bytes.saturating_sub(self.bytes)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Returns whether the next entry fits. If not, the collector is full, because no entry may be skipped.
+    pub(crate) fn has_room_for(&mut self, length: usize) -> bool {
+        self.is_full |= !self.entries.is_empty() && self.bytes.saturating_add(length) > self.max_bytes;
+        !self.is_full
+    }
+
+    /// Adds an entry that fits.
+    pub(crate) fn push(&mut self, entry: LogEntry) {
+        self.bytes = self.bytes.saturating_add(entry.payload.len());
+        self.entries.push(entry);
+    }
+
+    /// Adds the next entry if it fits.
+    pub(crate) fn offer(&mut self, index: u64, payload: Bytes) {
+        if self.has_room_for(payload.len()) {
+            self.push(LogEntry { index, payload });
+        }
+    }
+
+    /// Adds entries as long as they fit and continue the collected ones, and returns all.
+    fn finish_with(mut self, entries: impl IntoIterator<Item = LogEntry>) -> Vec<LogEntry> {
+        for entry in entries {
+            let is_next = self.entries.last().is_none_or(|last| last.index + 1 == entry.index);
+            if !is_next || !self.has_room_for(entry.payload.len()) {
+                break;
+            }
+            self.push(entry);
+        }
+        self.entries
+    }
+}
+
+/// What a read asks for. No entry has the index `u64::MAX`, so the bounds can saturate.
 #[derive(Clone, Copy)]
-pub(super) struct Wanted {
+pub(crate) struct Request {
     /// `None` stands for the log's first index.
     start: Option<u64>,
     end: u64,
+    max_bytes: usize,
+    includes_unsynced: bool,
 }
 
-impl Wanted {
-    pub(super) fn new(range: &impl RangeBounds<u64>) -> Self {
+/// A read that has seen one state of the log.
+enum Started {
+    Finished(Vec<LogEntry>),
+    Fetching { fetch: Fetch, queued: Vec<LogEntry> },
+}
+
+impl Request {
+    pub(crate) fn new(range: &impl RangeBounds<u64>, max_bytes: usize) -> Self {
         let start = match range.start_bound() {
             Bound::Included(&index) => Some(index),
             Bound::Excluded(&index) => Some(index.saturating_add(1)),
@@ -45,69 +108,89 @@ impl Wanted {
             Bound::Excluded(&index) => index,
             Bound::Unbounded => u64::MAX,
         };
-        Self { start, end }
+        Self { start, end, max_bytes, includes_unsynced: false }
     }
 
-    fn pieces(self, layout: &Layout) -> Result<Vec<Piece>, LogError> {
-        let indexes = layout.indexes();
+    pub(crate) fn including_unsynced(self) -> Self {
+        Self { includes_unsynced: true, ..self }
+    }
+
+    /// Reads without blocking. An I/O thread fetches what is not in memory.
+    pub(crate) async fn read(self, log: &OpenLog) -> Result<Vec<LogEntry>, LogError> {
+        let (mut fetch, queued) = match self.start(log, true)? {
+            Started::Finished(entries) => return Ok(entries),
+            Started::Fetching { fetch, queued } => (fetch, queued),
+        };
+
+        fetch.read_cached(&log.core().files);
+        if fetch.is_finished() {
+            return Ok(fetch.collector.finish_with(queued));
+        }
+        let fetched = ask(|done| log.store.readers.submit(move |files| fetch.finish(files), done)).await;
+        finish(log, fetched, queued)
+    }
+
+    pub(crate) fn blocking_read(self, log: &OpenLog) -> Result<Vec<LogEntry>, LogError> {
+        match self.start(log, true)? {
+            Started::Finished(entries) => Ok(entries),
+            Started::Fetching { fetch, queued } => finish(log, fetch.finish(&log.core().files), queued),
+        }
+    }
+
+    fn start(self, log: &OpenLog, tries_cache: bool) -> Result<Started, LogError> {
+        let core = log.core();
+        core.check_open()?;
+
+        let control = self.includes_unsynced.then(|| core.control.lock());
+        let state = log.shared.state.lock();
+        drop(control);
+        let (synced, queued) = self.split(&state)?;
+
+        if synced.is_empty() {
+            return Ok(Started::Finished(queued));
+        }
+        if !tries_cache || !state.cached.contains(synced.start) {
+            let fetch = Fetch::new(&log.shared.name, &state.contents.spans, &synced, self.max_bytes);
+            return Ok(Started::Fetching { fetch, queued });
+        }
+
+        let run = state.cached.clone();
+        drop(state);
+        let mut collector = Collector::new(self.max_bytes);
+        if core.cache.read(&run, synced, &mut collector) {
+            return Ok(Started::Finished(collector.finish_with(queued)));
+        }
+
+        // The log may have changed since the lock was released, so no entry of this attempt can be used.
+        self.start(log, false)
+    }
+
+    /// Returns the indexes of the requested entries that are synced, and the queued entries that follow them.
+    fn split(self, state: &LogState) -> Result<(Range<u64>, Vec<LogEntry>), LogError> {
+        if !self.includes_unsynced {
+            return Ok((self.clamp(&state.contents.indexes)?, Vec::new()));
+        }
+
+        let range = self.clamp(&state.unsynced.indexes)?;
+        let synced = range.start..range.end.min(state.unsynced.first_queued());
+        Ok((synced, Collector::new(self.max_bytes).finish_with(state.unsynced.entries(range))))
+    }
+
+    fn clamp(self, indexes: &Range<u64>) -> Result<Range<u64>, LogError> {
         let start = self.start.unwrap_or(indexes.start);
         if start < indexes.start && start < self.end {
             return Err(LogError::Truncated { index: start, first: indexes.start });
         }
-        Ok(layout.pieces(start..self.end.min(indexes.end)))
+        Ok(start..self.end.min(indexes.end))
     }
 }
 
-/// Reads the wanted entries from one state of the log, and stops before their payloads exceed `max_bytes`.
-pub(super) async fn read(log: &OpenLog, wanted: Wanted, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
-    let mut deleted_ledger = None;
-    loop {
-        let pieces = wanted.pieces(&log.state.lock().layout)?;
-        match read_pieces(log, pieces, max_bytes).await {
-            // A truncation has deleted a chunk meanwhile, after removing it from the layout.
-            Err(StoreError::NoSuchLedger(ledger)) if deleted_ledger != Some(ledger) => {
-                deleted_ledger = Some(ledger);
-            }
-            read => return Ok(read?),
-        }
-    }
-}
-
-async fn read_pieces(
+fn finish(
     log: &OpenLog,
-    pieces: Vec<Piece>,
-    max_bytes: usize,
-) -> Result<Vec<LogEntry>, StoreError> {
-    let mut entries = Vec::new();
-    let mut remaining_bytes = max_bytes;
-
-    for Piece { chunk, mut indexes } in pieces {
-        while !indexes.is_empty() {
-            let entry = chunk.entry_id(indexes.start);
-            let count = usize::try_from(indexes.end - indexes.start).unwrap_or(usize::MAX);
-
-            let mut payloads =
-                log.store.cache.contiguous((chunk.ledger, entry), count.min(MAX_CACHED_ENTRIES));
-            if payloads.is_empty() {
-                let limits = ReadLimits { entries: count, bytes: remaining_bytes.min(MAX_DISK_BYTES) };
-                payloads = ask(|done| log.store.storage.read(chunk.ledger, entry, limits, done)).await?;
-            }
-
-            for payload in payloads {
-                if payload.len() > remaining_bytes && !entries.is_empty() {
-                    return Ok(entries);
-                }
-                let is_last = payload.len() > remaining_bytes;
-                remaining_bytes = remaining_bytes.saturating_sub(payload.len());
-                entries.push(LogEntry { index: indexes.start, payload });
-                indexes.start += 1;
-
-                // Only the first entry can exceed the limit, and not even an empty one may follow it.
-                if is_last {
-                    return Ok(entries);
-                }
-            }
-        }
-    }
-    Ok(entries)
+    fetched: Result<Collector, StoreError>,
+    queued: Vec<LogEntry>,
+) -> Result<Vec<LogEntry>, LogError> {
+    // The next owner of a closed store can reuse its files, which is no damage.
+    log.core().check_open()?;
+    Ok(fetched?.finish_with(queued))
 }

@@ -170,9 +170,9 @@ fn describe_version(found: Option<u64>) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
-    /// The position of the affected entry, if known.
+    /// The position of the affected entry, if known. For a write-ahead log, use [`index`](Self::index).
     pub position: Option<Position>,
-    /// The affected metadata key, if known.
+    /// The affected metadata key, if known. For a write-ahead log, use [`log`](Self::log).
     pub key: Option<String>,
     /// The file name. Empty if a whole file is missing and its name is unknown.
     pub file: String,
@@ -183,6 +183,13 @@ pub struct Damage {
 }
 
 impl Damage {
+    /// The ledger ID that marks damage to a write-ahead log. The key is then its name, and the entry ID an index.
+    ///
+    /// Fields of their own would enlarge the result of every storage request.
+    const IN_LOG: i64 = -1;
+    /// No entry of a write-ahead log has this index.
+    const NO_INDEX: u64 = u64::MAX;
+
     /// Creates a description of a problem with a whole file or object, for implementations of the stores.
     pub fn new(file: impl Into<String>, what: &'static str) -> Self {
         Self { position: None, key: None, file: file.into(), offset: 0, what }
@@ -193,10 +200,34 @@ impl Damage {
     pub fn with_position(self, position: Position) -> Self {
         Self { position: Some(position), ..self }
     }
-}
 
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Returns the name of the affected write-ahead log, if known.
+    pub fn log(&self) -> Option<&str> {
+        self.position.filter(|position| position.ledger == Self::IN_LOG).and(self.key.as_deref())
+    }
+
+    /// Returns the index of the affected entry of a write-ahead log, if known.
+    pub fn index(&self) -> Option<u64> {
+        let position = self.log().and(self.position)?;
+        Some(position.entry.cast_unsigned()).filter(|&index| index != Self::NO_INDEX)
+    }
+
+    #[cfg(not(any(loom, shuttle)))]
+    pub(crate) fn in_log(self, name: &str, index: Option<u64>) -> Self {
+        let position =
+            Position { ledger: Self::IN_LOG, entry: index.unwrap_or(Self::NO_INDEX).cast_signed() };
+        Self { key: Some(name.to_owned()), ..self.with_position(position) }
+    }
+
+    /// Writes what is damaged, if that is known.
+    fn write_subject(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(name) = self.log() {
+            if let Some(index) = self.index() {
+                write!(f, "entry {index} of ")?;
+            }
+            return write!(f, "the log {name:?} is damaged: ");
+        }
+
         if let Some(position) = self.position {
             write!(f, "entry {position} is damaged: ")?;
         }
@@ -204,6 +235,13 @@ impl fmt::Display for Damage {
             // A damaged key can contain control characters.
             write!(f, "the value of {} is damaged: ", key.escape_debug())?;
         }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_subject(f)?;
         if self.file.is_empty() {
             return write!(f, "{} in an unknown file", self.what);
         }

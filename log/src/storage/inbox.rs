@@ -152,6 +152,7 @@ impl<T> Inbox<T> {
     }
 
     /// Returns `true` if no item waits to be received.
+    #[cfg(not(loom))]
     pub(crate) fn is_empty(&self) -> bool {
         self.state.lock().items.is_empty()
     }
@@ -207,23 +208,5 @@ impl<T> Inbox<T> {
             state.waiter = None;
         }
         !(state.closed && state.items.is_empty())
-    }
-
-    /// Returns the consumer if it waits, and keeps pushes from waking it.
-    ///
-    /// The caller must then unpark it, or [restore](Self::restore_waiter) it.
-    pub(crate) fn take_waiter(&self) -> Option<Thread> {
-        self.state.lock().waiter.take()
-    }
-
-    /// Lets pushes wake `waiter` again, or wakes it now if it has missed a push or the close.
-    pub(crate) fn restore_waiter(&self, waiter: Thread) {
-        let mut state = self.state.lock();
-        if state.items.is_empty() && !state.closed {
-            state.register(waiter);
-        } else {
-            drop(state);
-            waiter.unpark();
-        }
     }
 }

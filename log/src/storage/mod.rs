@@ -16,6 +16,8 @@ pub(crate) mod inbox;
 #[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 mod inline;
 #[cfg(not(any(loom, shuttle)))]
+pub(crate) mod io_pool;
+#[cfg(not(any(loom, shuttle)))]
 pub mod layer;
 pub(crate) mod log;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
@@ -25,8 +27,6 @@ pub(crate) mod table;
 
 pub use done::Done;
 pub use error::{Damage, StoreError};
-#[cfg(not(any(loom, shuttle)))]
-pub(crate) use file::BlockingStorage;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use file::Stepper;
 #[cfg(not(any(loom, shuttle)))]
@@ -37,7 +37,7 @@ pub use log::{
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use seed::Seed;
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use table::{ENTRY_OVERHEAD, MAX_GROUP_BYTES};
+pub(crate) use table::ENTRY_OVERHEAD;
 
 pub use crate::future::ask;
 pub use crate::position::{ParsePositionError, Position};

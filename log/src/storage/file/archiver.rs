@@ -155,7 +155,7 @@ impl<D: Directory> LogWriter<D> {
         RewritePolicy {
             memory: self.memory,
             max_merge_bytes: self.archiver.max_merge_bytes,
-            segment_bytes: self.options.segment_bytes.into(),
+            segment_bytes: self.shared.options.segment_bytes.into(),
             is_short_of_space: self.is_short_of_space(),
             may_merge: self.may_merge(),
             unreadable: self.archiver.unreadable.keys().copied().collect(),

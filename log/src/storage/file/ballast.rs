@@ -24,14 +24,14 @@ impl<D: Directory> LogWriter<D> {
         self.remove_ballast();
 
         // Another program can take what is lent, so a segment is added only if the job may need it.
-        if ballast_bytes < u64::from(self.options.segment_bytes) / 4 * 3 {
+        if ballast_bytes < u64::from(self.shared.options.segment_bytes) / 4 * 3 {
             self.release_reserved_segment();
         }
     }
 
     /// Allocates as much of the reserve as the disk allows. No job may be pending.
     pub(super) fn retake_reserve(&mut self) {
-        let segment_bytes = u64::from(self.options.segment_bytes);
+        let segment_bytes = u64::from(self.shared.options.segment_bytes);
         for _ in 0..=RESERVED_SEGMENTS {
             if self.ensure_free_segments(self.reserved_segments()) != Err(StoreError::Full) {
                 return;

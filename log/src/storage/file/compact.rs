@@ -86,7 +86,8 @@ impl<D: Directory> LogWriter<D> {
     /// Returns the number of bytes that appends can use in a segment of the given size.
     fn usable_bytes(&self, segment_bytes: u64) -> usize {
         let segment_bytes = u32::try_from(segment_bytes).unwrap_or(u32::MAX);
-        let reserve = FileOptions { segment_bytes, ..self.options }.control_reserve(self.table.ledgers.len());
+        let reserve =
+            FileOptions { segment_bytes, ..self.shared.options }.control_reserve(self.table.ledgers.len());
         (segment_bytes as usize)
             .saturating_sub(DATA_OFFSET as usize + snapshot::encoded_len(&self.table) + reserve)
     }
@@ -176,7 +177,7 @@ impl<D: Directory> LogWriter<D> {
             .min();
         let active = state.index.segments.get(&self.active.generation).map_or(0, |usage| usage.live_bytes);
         drop(state);
-        let options = &self.options;
+        let options = &self.shared.options;
         let ledgers = self.table.ledgers.len();
         if self.active.size < options.segment_bytes
             || sealed.is_some_and(|live| self.fits(live, options.min_reserve(ledgers)))
@@ -233,7 +234,7 @@ impl<D: Directory> LogWriter<D> {
     fn compact_step(&mut self, generation: u64, mut step: usize) -> Result<bool, StoreError> {
         while let Some(source) = self.compaction_source(generation) {
             // A segment that cannot be finished would use up the reserve and free nothing.
-            if !self.fits(source.live_bytes, self.options.min_reserve(self.table.ledgers.len())) {
+            if !self.fits(source.live_bytes, self.shared.options.min_reserve(self.table.ledgers.len())) {
                 self.ensure_free_segment()?;
             }
             let mut bytes = vec![0; step.min(source.range.len())];
@@ -274,7 +275,7 @@ impl<D: Directory> LogWriter<D> {
     /// Returns whether it found any.
     fn stage_live_records(&mut self, source: &CompactionSource, bytes: &[u8]) -> Result<bool, StoreError> {
         // A larger record could seal a segment that is still sparse, which would then be moved again.
-        let segment_bytes = self.options.segment_bytes.into();
+        let segment_bytes = self.shared.options.segment_bytes.into();
         let max_size = self.usable_bytes(segment_bytes) - self.sparse_threshold(segment_bytes);
         let offset = |at: usize| source.range.start + u32::try_from(at).expect("segment offsets fit in u32");
         // The entry after each staged record. Runs shrink from the front only, so a damaged record is never

@@ -77,7 +77,7 @@ impl<D: Directory> LogWriter<D> {
     ///
     /// Appends leave a larger reserve, so a marker always fits after them.
     fn append_sync_marker(&mut self) {
-        let reserve = self.options.min_reserve(self.table.ledgers.len());
+        let reserve = self.shared.options.min_reserve(self.table.ledgers.len());
         if self.failure.is_some() || self.must_roll || !self.fits(record::encoded_len(0), reserve) {
             return;
         }

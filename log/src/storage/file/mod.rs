@@ -1,4 +1,4 @@
-//! A file-backed log store. All ledgers share one sequence of segment files, written by one thread at a time.
+//! A file-backed log store. All ledgers share one sequence of segment files, written by one thread.
 //!
 //! # Guarantees
 //!
@@ -10,9 +10,8 @@
 //! # Writes and reads
 //!
 //! The writer uses group commit: it takes all queued requests, writes them together, syncs once, makes them
-//! visible, and completes them in order. The next batch accumulates during the sync. It runs on the store's thread,
-//! or for a blocking append to a write-ahead log on the caller's (`driver`). Reads run on an I/O pool (`read_pool`)
-//! and locate their records through an in-memory index, or through the archive.
+//! visible, and completes them in order. The next batch accumulates during the sync. It runs on the store's thread
+//! (`driver`). Reads run on an I/O pool and locate their records through an in-memory index, or through the archive.
 //!
 //! With `Durability::Memory`, appends are acknowledged before they are written and are served from memory
 //! until then. All other changes are written and synced before they complete, at every durability level.
@@ -30,7 +29,7 @@
 //! system reserves the space without writing it, so later writes need no more space and unwritten ranges read
 //! as zeros. Syncs to a new file are slower, because each must also record which extents have been written.
 //! Zero-filling the whole file would avoid that but delay other I/O, so it is done only on file systems that
-//! cannot preallocate. A store of write-ahead logs writes zeros just ahead of its small commits (`prefill`).
+//! cannot preallocate.
 //!
 //! # The archive
 //!
@@ -81,7 +80,6 @@ mod compact;
 mod control;
 mod driver;
 mod files;
-mod growth;
 mod idle_marker;
 mod index;
 mod inspect;
@@ -97,9 +95,8 @@ mod pack;
 mod page_cache;
 #[doc(hidden)]
 mod pin;
-mod prefill;
 mod read;
-mod read_pool;
+mod read_only;
 mod record;
 mod record_reader;
 mod recovery;
@@ -135,16 +132,15 @@ use files::SegmentFiles;
 use folio_sync::thread::{Builder, JoinHandle};
 use folio_sync::unwind::{self, drop_all};
 use folio_sync::{Arc, Mutex};
-use growth::Sizing;
 use locations::LocationIndex;
 use opening::OpenedStore;
-use read_pool::ReadPool;
 use request::{Effect, WriteRequest};
 use scan::ReadAheadCache;
 
 use super::done::Done;
 use super::error::StoreError;
 use super::inbox::Inbox;
+use super::io_pool::IoPool;
 use super::layer::{Directory, RealDirectory};
 use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, LogSummary, ReadLimits};
 use super::table::{LedgerTable, MAX_GROUP_BYTES};
@@ -154,6 +150,7 @@ pub use listing::is_ignored_file;
 pub use memory_limits::MemoryLimits;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
 pub use pin::{LogPinner, PinnedFile, PinnedLog};
+pub(crate) use read_only::{ReadOnlyStore, is_store_file};
 #[cfg(feature = "test-util")]
 pub use record::{check_record_round_trip, mutate_record};
 pub use recovery::peek_store_id;
@@ -203,9 +200,9 @@ pub const METADATA_FILE: &str = "metadata.redb";
 pub struct FileStorage<D: Directory = RealDirectory> {
     shared: Arc<Shared<D>>,
     /// `None` in a stepped or read-only store.
-    writer_thread: Option<(JoinHandle<()>, Arc<Driver<D>>)>,
+    writer_thread: Option<JoinHandle<()>>,
     /// `None` in a stepped store, which reads on the calling thread.
-    read_pool: Option<ReadPool<D>>,
+    read_pool: Option<IoPool<Shared<D>>>,
 }
 
 /// The state shared by the store handle and its threads.
@@ -296,7 +293,7 @@ impl<D: Directory> FileStorage<D> {
     /// unrelated files or [`read_only`](FileOptions::read_only) is set. A damaged store can still be opened
     /// read-only.
     pub fn open(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
-        Self::start(opening::open(directory, options, Sizing::Fixed)?, pacer::INTERVAL)
+        Self::start(opening::open(directory, options)?, pacer::INTERVAL)
     }
 
     /// Like [`open`](Self::open), with the settings of a ledger factory.
@@ -309,7 +306,7 @@ impl<D: Directory> FileStorage<D> {
         memory: MemoryLimits,
         allow_inline: bool,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (shared, mut writer, report) = opening::open(directory, options, Sizing::Fixed)?;
+        let (shared, mut writer, report) = opening::open(directory, options)?;
         shared.state.lock().archive.set_cache_bytes(memory.block_cache_bytes());
         if let Some(writer) = &mut writer {
             writer.memory = memory;
@@ -323,25 +320,22 @@ impl<D: Directory> FileStorage<D> {
         Self::start((shared, writer, report), interval)
     }
 
-    /// Opens a store whose segments start small, and grow up to `options.segment_bytes`.
-    pub(crate) fn open_growing(directory: D, options: FileOptions) -> Result<(Self, OpenReport), OpenError> {
-        Self::start(opening::open(directory, options, Sizing::Growing)?, pacer::INTERVAL)
-    }
-
     /// Starts the threads of an opened store.
     fn start(
         (shared, writer, report): OpenedStore<D>,
         interval: Duration,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let mut store =
-            Self { read_pool: Some(ReadPool::new(Arc::clone(&shared))), shared, writer_thread: None };
+        let mut store = Self {
+            read_pool: Some(IoPool::new("folio-read", Arc::clone(&shared))),
+            shared,
+            writer_thread: None,
+        };
         if let Some(mut writer) = writer {
             writer.segment_pool.allocator = Some(SegmentAllocator::start(Arc::clone(&store.shared))?);
 
-            let driver = Arc::new(Driver::new(writer, interval));
-            let own_driver = Arc::clone(&driver);
-            let thread = Builder::new().name("folio-store".to_owned()).spawn(move || own_driver.run())?;
-            store.writer_thread = Some((thread, driver));
+            let driver = Driver::new(writer, interval);
+            let thread = Builder::new().name("folio-store".to_owned()).spawn(move || driver.run())?;
+            store.writer_thread = Some(thread);
         }
         Ok((store, report))
     }
@@ -355,7 +349,7 @@ impl<D: Directory> FileStorage<D> {
         directory: D,
         options: FileOptions,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (shared, mut writer, report) = opening::open(directory, options, Sizing::Fixed)?;
+        let (shared, mut writer, report) = opening::open(directory, options)?;
         if let Some(writer) = &mut writer {
             writer.idle_marker = None;
         }
@@ -374,7 +368,7 @@ impl<D: Directory> FileStorage<D> {
         directory: D,
         options: FileOptions,
     ) -> Result<(Self, Stepper<D>, OpenReport), OpenError> {
-        let (shared, writer, report) = opening::open(directory, options, Sizing::Fixed)?;
+        let (shared, writer, report) = opening::open(directory, options)?;
         Ok((Self { shared, writer_thread: None, read_pool: None }, Stepper(writer), report))
     }
 
@@ -422,25 +416,10 @@ impl<D: Directory> FileStorage<D> {
     }
 }
 
-/// A store that can commit on the thread of a caller that is about to block.
-pub(crate) trait BlockingStorage: LogStorage {
-    /// Calls `submit` once, and commits the requests that it makes on this thread if the store is idle.
-    fn commit_here(&self, submit: &mut dyn FnMut());
-}
-
-impl<D: Directory> BlockingStorage for FileStorage<D> {
-    fn commit_here(&self, submit: &mut dyn FnMut()) {
-        match &self.writer_thread {
-            Some((_, driver)) => driver.commit_here(submit),
-            None => submit(),
-        }
-    }
-}
-
 impl<D: Directory> Drop for FileStorage<D> {
     fn drop(&mut self) {
         self.shared.inbox.close();
-        let Some((thread, _)) = self.writer_thread.take() else { return };
+        let Some(thread) = self.writer_thread.take() else { return };
         // A completion may hold the last handle to the store, and the writer thread cannot join itself.
         if folio_sync::thread::current().id() != thread.thread().id()
             && let Err(payload) = thread.join()

@@ -8,9 +8,7 @@ use folio_sync::{Arc, Mutex};
 use super::archive::Archive;
 use super::archiver::Archiver;
 use super::files::SegmentFiles;
-use super::growth::Sizing;
 use super::options::{FileOptions, OpenError, OpenReport};
-use super::prefill::Prefill;
 use super::record::{self, MARKER_OPEN, Record};
 use super::record_reader::{RecordReader, WINDOW_BYTES};
 use super::recovery::{RecoveredLog, UnsyncedTail, recover_log};
@@ -25,13 +23,9 @@ use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
 
 pub(super) type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
 
-pub(super) fn open<D: Directory>(
-    directory: D,
-    options: FileOptions,
-    sizing: Sizing,
-) -> Result<OpenedStore<D>, OpenError> {
+pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
     let path = directory.place();
-    try_open(directory, options, sizing).map_err(|error| error.with_path(path))
+    try_open(directory, options).map_err(|error| error.with_path(path))
 }
 
 /// Locks a store's directory.
@@ -48,18 +42,13 @@ pub(super) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<
     }
 }
 
-fn try_open<D: Directory>(
-    directory: D,
-    options: FileOptions,
-    sizing: Sizing,
-) -> Result<OpenedStore<D>, OpenError> {
+fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedStore<D>, OpenError> {
     let capabilities = options.validate()?;
     let hold = if options.read_only { Hold::Shared } else { Hold::Alone };
     let lock = lock_directory(&directory, hold)?;
     let mode = if options.read_only { Mode::Read } else { Mode::Write };
     let files = SegmentFiles::new(directory, mode, options.max_open_files);
     let log = recover_log(&files)?;
-    let current = sizing.current_options(&options, &log);
     let RecoveredLog {
         table,
         index,
@@ -89,11 +78,11 @@ fn try_open<D: Directory>(
         } else {
             let slot = unused_slots.pop().unwrap_or(next_slot);
             next_slot = next_slot.max(slot + 1);
-            let segment = files.allocate(slot, current.segment_bytes)?;
+            let segment = files.allocate(slot, options.segment_bytes)?;
             active = Some(activate_segment(
                 segment,
                 next_generation(last_generation)?,
-                current.segment_bytes,
+                options.segment_bytes,
                 &table,
             )?);
         }
@@ -103,7 +92,7 @@ fn try_open<D: Directory>(
 
         for _ in 0..=if archive.exists() { RESERVED_SEGMENTS } else { 0 } {
             let unused =
-                unused_slots.last().and_then(|&slot| files.finish_allocation(slot, current.segment_bytes));
+                unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes));
             let Some(segment) = unused else { break };
             unused_slots.pop();
             free_segments.push((0, segment));
@@ -133,12 +122,10 @@ fn try_open<D: Directory>(
     let writer = active.filter(|_| !shared.options.read_only).map(|active| {
         let mut writer = LogWriter::new(
             Arc::clone(&shared),
-            current,
             table,
             active,
             SegmentPool::new(unused_slots, next_slot),
             archiver,
-            Prefill::new(sizing == Sizing::Growing),
         );
         // Never reuse a generation, even one whose segment failed to activate.
         writer.last_generation = last_generation.max(writer.last_generation);

@@ -164,9 +164,6 @@ impl<D: Directory> LogWriter<D> {
     ///
     /// Rows are normally archived in the background long before the table is full. Otherwise this blocks.
     fn ensure_row_capacity(&mut self, eighths: usize) -> Result<(), StoreError> {
-        while self.is_growing() && !self.has_row_capacity(eighths) {
-            self.grow_to(2 * u64::from(self.options.segment_bytes))?;
-        }
         if self.has_row_capacity(eighths) {
             return Ok(());
         }
@@ -201,7 +198,7 @@ impl<D: Directory> LogWriter<D> {
     }
 
     fn has_row_capacity(&self, eighths: usize) -> bool {
-        let options = &self.options;
+        let options = &self.shared.options;
         let snapshot_bytes = snapshot::encoded_len(&self.table) + snapshot::MAX_BYTES_PER_LEDGER;
         snapshot_bytes <= options.max_snapshot_bytes() / 8 * eighths
             && deletion_reserve(self.table.ledgers.len() + 1) <= options.max_deletion_reserve() / 8 * eighths
@@ -209,7 +206,7 @@ impl<D: Directory> LogWriter<D> {
 
     /// Returns the number of closed and deleted ledgers at which their rows are archived.
     pub(super) fn max_retired_rows(&self) -> usize {
-        let max_rows = self.options.max_deletion_reserve() / record::encoded_len(0);
+        let max_rows = self.shared.options.max_deletion_reserve() / record::encoded_len(0);
         (max_rows / 2).min(self.memory.retired_rows())
     }
 

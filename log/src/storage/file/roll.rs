@@ -47,7 +47,6 @@ impl<D: Directory> LogWriter<D> {
     pub(super) fn roll(&mut self) -> Result<(), StoreError> {
         // A later scan of the sealed segment must not find a rejected write.
         self.undo_partial_write()?;
-        self.grow_with_live_data()?;
         let is_reused = self.segment_pool.is_next_reused();
         let (segment, file) = self.take_free_segment()?;
         self.roll_to(segment, file, is_reused)
@@ -75,7 +74,6 @@ impl<D: Directory> LogWriter<D> {
                 // Written only now, so that an index proves that a newer segment exists.
                 self.persist_index();
                 let old = std::mem::replace(&mut self.active, active);
-                self.prefill.reset(is_reused);
                 self.page_cache.reset(is_reused);
                 (self.segment_pool.is_next_requested, self.must_roll) = (false, false);
                 self.compaction.is_queue_stale = true;

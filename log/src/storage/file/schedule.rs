@@ -95,7 +95,7 @@ impl<D: Directory> LogWriter<D> {
     /// Installs a finished job, and starts the next if one is due. Returns the time until the next call, if any.
     pub(super) fn archive_if_due(&mut self, now: Instant) -> Option<Duration> {
         self.schedule.now = now;
-        if self.failure.is_some() || self.is_growing() {
+        if self.failure.is_some() {
             return None;
         }
 

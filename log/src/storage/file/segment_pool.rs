@@ -93,19 +93,13 @@ impl<D: Directory> LogWriter<D> {
         }
 
         let SegmentPool { free, obsolete, is_exhausted, .. } = &mut self.segment_pool;
-        let list = if segment.size == u64::from(self.options.segment_bytes) { &mut *free } else { obsolete };
+        let list =
+            if segment.size == u64::from(self.shared.options.segment_bytes) { &mut *free } else { obsolete };
         list.insert(list.partition_point(|&(older, _)| older < generation), (generation, segment));
         *is_exhausted = false;
 
         if free.len() >= RESERVED_SEGMENTS {
             self.remove_ballast();
-        }
-    }
-
-    /// Gives up the free segments after the segment size has changed.
-    pub(super) fn retire_free_segments(&mut self) {
-        for (generation, segment) in std::mem::take(&mut self.segment_pool.free) {
-            self.add_free_segment(generation, segment);
         }
     }
 
@@ -127,7 +121,7 @@ impl<D: Directory> LogWriter<D> {
             pool.allocator
                 .as_mut()
                 .expect("checked above")
-                .request_allocation(slot, self.options.segment_bytes);
+                .request_allocation(slot, self.shared.options.segment_bytes);
         }
     }
 
@@ -196,7 +190,7 @@ impl<D: Directory> LogWriter<D> {
                 // Allocate inline. If the allocator ran out of space, some may have been freed since.
                 failed => {
                     let slot = failed.map_or_else(|| self.segment_pool.take_slot(), |(slot, _)| slot);
-                    (slot, self.shared.files.allocate(slot, self.options.segment_bytes))
+                    (slot, self.shared.files.allocate(slot, self.shared.options.segment_bytes))
                 }
             };
         let (segment, _) = result.map_err(|error| self.on_allocation_failure(slot, &error))?;

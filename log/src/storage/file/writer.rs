@@ -16,7 +16,6 @@ use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
 use super::page_cache::PageCache;
 use super::pin::BackupPin;
-use super::prefill::Prefill;
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
 use super::refusal::Refusal;
 use super::request::{Completion, Effect, WriteRequest};
@@ -24,7 +23,7 @@ use super::residency::Pinned;
 use super::roll::ActiveSegment;
 use super::schedule::Schedule;
 use super::segment_pool::{Reserve, SegmentPool};
-use super::{FileOptions, MemoryLimits, Shared, segment};
+use super::{MemoryLimits, Shared, segment};
 use crate::storage::backup::LeaseEnd;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
@@ -38,11 +37,9 @@ const EVENT_TARGET: &str = "folio_ledger::storage::file::writer";
 /// The space that other records leave for checkpoints in a store with an archive.
 const CHECKPOINT_RESERVE: usize = 8 * record::encoded_len(0);
 
-/// The state of the writer, which one thread at a time runs.
+/// The state of the writer.
 pub(super) struct LogWriter<D: Directory> {
     pub(super) shared: Arc<Shared<D>>,
-    /// The store's options, but with the size of the next segment, which is less while the store grows.
-    pub(super) options: FileOptions,
     pub(super) memory: MemoryLimits,
     /// The resident ledger table, including staged changes that readers cannot see yet.
     pub(super) table: LedgerTable,
@@ -55,7 +52,6 @@ pub(super) struct LogWriter<D: Directory> {
     pub(super) idle_marker: Option<IdleMarker>,
     pub(super) pinned: Pinned,
     pub(super) backup_pin: Option<BackupPin>,
-    pub(super) prefill: Prefill,
     pub(super) page_cache: PageCache,
     /// The highest generation assigned to a segment, even if its activation failed.
     pub(super) last_generation: u64,
@@ -96,18 +92,15 @@ pub fn capacity_error(error: &io::Error) -> Option<StoreError> {
 impl<D: Directory> LogWriter<D> {
     pub(super) fn new(
         shared: Arc<Shared<D>>,
-        options: FileOptions,
         table: LedgerTable,
         active: ActiveSegment<D::File>,
         segment_pool: SegmentPool<D>,
         archiver: Archiver,
-        prefill: Prefill,
     ) -> Self {
         let last_generation = active.generation;
         let schedule = Schedule::new(!table.tombstones.is_empty(), table.ledgers.len());
         Self {
             shared,
-            options,
             memory: MemoryLimits::NO_TARGET,
             table,
             active,
@@ -118,7 +111,6 @@ impl<D: Directory> LogWriter<D> {
             idle_marker: Some(IdleMarker::default()),
             pinned: Pinned::default(),
             backup_pin: None,
-            prefill,
             page_cache: PageCache::default(),
             last_generation,
             failure: None,
@@ -166,12 +158,6 @@ impl<D: Directory> LogWriter<D> {
             self.trim_free_segments(now),
         ];
         delays.into_iter().flatten().min()
-    }
-
-    /// Returns `true` if [`maintain`](Self::maintain) may be due before the time that it last returned.
-    pub(super) fn has_new_background_work(&self) -> bool {
-        // Each roll and each deletion makes the compaction queue stale.
-        self.compaction.is_queue_stale || self.refusal.is_some() || self.segment_pool.is_exhausted
     }
 
     /// Syncs the active segment and appends a shutdown marker if it fits. Does nothing if the store has
@@ -257,11 +243,11 @@ impl<D: Directory> LogWriter<D> {
 
     /// Returns `true` if appends are acknowledged before they are written.
     pub(super) fn acks_before_write(&self) -> bool {
-        self.options.durability == Durability::Memory
+        self.shared.options.durability == Durability::Memory
     }
 
     fn stage_append(&mut self, append: Append, weight: usize, is_uncached: bool, done: Done<Appended>) {
-        let options = &self.options;
+        let options = &self.shared.options;
         let is_batch_full = self.batch.buffer.len() + weight > options.max_write_bytes
             || self.batch.entry_count + append.entries.len() > options.max_write_entries;
         if is_batch_full {
@@ -314,8 +300,6 @@ impl<D: Directory> LogWriter<D> {
 
     /// Ensures that the active segment has space for `weight` bytes of entries.
     pub(super) fn admit_entries(&mut self, weight: usize) -> Result<(), StoreError> {
-        self.grow_for_append(weight)?;
-
         // Freed space refills the reserve first.
         self.ensure_free_segments(self.reserved_segments())?;
         match self.ensure_entry_capacity(weight) {
@@ -329,7 +313,7 @@ impl<D: Directory> LogWriter<D> {
     }
 
     fn ensure_entry_capacity(&mut self, weight: usize) -> Result<(), StoreError> {
-        let reserve = self.options.control_reserve(self.table.ledgers.len());
+        let reserve = self.shared.options.control_reserve(self.table.ledgers.len());
         self.ensure_capacity(weight, reserve)?;
         if self.fits(weight, reserve + self.compaction_reserve()) {
             return Ok(());
@@ -343,7 +327,7 @@ impl<D: Directory> LogWriter<D> {
 
     /// Stages a copy of `record`, the first record of a run in a sealed segment, where it occupies `source`.
     pub(super) fn stage_move(&mut self, record: &Record<'_>, source: RecordExtent) -> Result<(), StoreError> {
-        let reserve = self.options.min_reserve(self.table.ledgers.len());
+        let reserve = self.shared.options.min_reserve(self.table.ledgers.len());
         self.ensure_capacity(record::encoded_len(record.payload.len()), reserve)?;
         let (offset, source_end) = (self.next_offset(), source.end);
         let ActiveSegment { generation, synced_offset, .. } = self.active;
@@ -369,7 +353,7 @@ impl<D: Directory> LogWriter<D> {
         let ledgers = self.table.ledgers.len();
         let reserve = match kind {
             RecordKind::Delete => 0,
-            RecordKind::Create => self.options.min_reserve(ledgers + 1),
+            RecordKind::Create => self.shared.options.min_reserve(ledgers + 1),
             RecordKind::Load => deletion_reserve(ledgers + 1),
             _ => deletion_reserve(ledgers),
         };
@@ -446,7 +430,7 @@ impl<D: Directory> LogWriter<D> {
             has_non_appends,
             ..
         } = take(&mut self.batch);
-        let durability = self.options.durability;
+        let durability = self.shared.options.durability;
         // Acknowledge early only if nothing is known to prevent the write.
         let ack_early = self.acks_before_write()
             && !has_non_appends
@@ -504,9 +488,7 @@ impl<D: Directory> LogWriter<D> {
             return Err(self.fail("could not write to a segment", &error));
         }
 
-        let written = self.active.write_offset..self.active.write_offset + length;
-        self.active.write_offset = written.end;
-        self.prefill.after_write(&*self.active.file, written, self.active.size);
+        self.active.write_offset += length;
         Ok(())
     }
 

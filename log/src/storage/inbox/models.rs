@@ -74,21 +74,3 @@ fn the_close_does_not_depend_on_a_scope() {
         inline::scope(|| true, body);
     });
 }
-
-/// A push that finds no waiter, because another thread has taken it, is received once that thread restores it.
-#[test]
-fn a_scope_racing_a_taken_waiter() {
-    model("a scope racing a taken waiter", || {
-        let inbox = deferring();
-        let consumer = consume(&inbox, 1);
-        let pushing = Arc::clone(&inbox);
-        let producer = thread::spawn(move || push_in_scope(&pushing, 1));
-        if let Some(waiter) = inbox.take_waiter() {
-            inbox.restore_waiter(waiter);
-        }
-
-        producer.join().unwrap();
-        assert_eq!(consumer.join().unwrap(), [1]);
-        assert!(inbox.is_empty());
-    });
-}

@@ -91,6 +91,16 @@ pub trait StoreFile: Send + Sync + 'static {
     /// Returns `UnexpectedEof` if the file is too short, or the underlying I/O error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
+    /// Fills `buffer` like [`read_at`](Self::read_at) if that needs no access to the disk, and returns whether it did.
+    ///
+    /// An async task may call this, so it must not block. The default returns `false`.
+    fn read_cached_at(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
+
+    /// Hints that the bytes in `range`, which were just written, will be synced soon. The default does nothing.
+    fn start_writeback(&self, _range: Range<u64>) {}
+
     /// Blocks until the file's contents and length are durable.
     ///
     /// # Errors
@@ -272,6 +282,19 @@ impl StoreFile for RealFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         platform::read_exact_at(&self.0, buffer, offset)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let length = buffer.len();
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(length)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self, range: Range<u64>) {
+        // Linux starts writing the dirty pages of the range, and does not drop those that are being written.
+        self.drop_cached_range(range);
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! A bounded pool of threads for file reads, so that a slow disk never blocks the caller.
+//! A bounded pool of threads for file operations, so that a slow disk never blocks the caller.
 
 use std::collections::VecDeque;
 
@@ -6,42 +6,42 @@ use folio_sync::thread::{self, Builder, JoinHandle, Thread};
 use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Mutex};
 
-use super::Shared;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
-use crate::storage::layer::Directory;
 
 /// Threads are started on demand, up to this number.
 const MAX_THREADS: usize = 8;
-/// Reads beyond this number fail with [`StoreError::Busy`].
+/// Jobs beyond this number fail with [`StoreError::Busy`].
 const MAX_QUEUED: usize = 65_536;
 
-/// Runs a read and completes it.
-type ReadRequest = Box<dyn FnOnce() + Send>;
+/// Runs an operation and completes it.
+type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
-struct ReadQueue {
-    reads: VecDeque<ReadRequest>,
+struct JobQueue {
+    jobs: VecDeque<Job>,
     threads: Vec<JoinHandle<()>>,
     /// Threads that found the queue empty and are parked, or about to park.
     idle_threads: Vec<Thread>,
     is_closed: bool,
 }
 
-/// Dropping the pool completes the queued reads.
-pub(super) struct ReadPool<D: Directory> {
-    shared: Arc<Shared<D>>,
-    queue: Arc<Mutex<ReadQueue>>,
+/// Dropping the pool completes the queued jobs.
+pub(crate) struct IoPool<S: Send + Sync + 'static> {
+    thread_name: &'static str,
+    /// The state that each job is given.
+    shared: Arc<S>,
+    queue: Arc<Mutex<JobQueue>>,
 }
 
-impl<D: Directory> ReadPool<D> {
-    pub(super) fn new(shared: Arc<Shared<D>>) -> Self {
-        Self { shared, queue: Arc::default() }
+impl<S: Send + Sync + 'static> IoPool<S> {
+    pub(crate) fn new(thread_name: &'static str, shared: Arc<S>) -> Self {
+        Self { thread_name, shared, queue: Arc::default() }
     }
 
-    pub(super) fn submit<T: 'static>(
+    pub(crate) fn submit<T: 'static>(
         &self,
-        read: impl FnOnce(&Shared<D>) -> Result<T, StoreError> + Send + 'static,
+        job: impl FnOnce(&S) -> Result<T, StoreError> + Send + 'static,
         done: Done<T>,
     ) {
         let shared = Arc::clone(&self.shared);
@@ -50,7 +50,7 @@ impl<D: Directory> ReadPool<D> {
             drop(queue);
             return done.complete(Err(error));
         }
-        queue.reads.push_back(Box::new(move || done.complete(read(&shared))));
+        queue.jobs.push_back(Box::new(move || done.complete(job(&shared))));
         let idle = queue.idle_threads.pop();
         drop(queue);
         if let Some(idle) = idle {
@@ -58,19 +58,19 @@ impl<D: Directory> ReadPool<D> {
         }
     }
 
-    /// Checks that another read can be queued, and starts a thread if all are busy.
-    fn admit(&self, queue: &mut ReadQueue) -> Result<(), StoreError> {
-        if queue.reads.len() >= MAX_QUEUED {
+    /// Checks that another job can be queued, and starts a thread if all are busy.
+    fn admit(&self, queue: &mut JobQueue) -> Result<(), StoreError> {
+        if queue.jobs.len() >= MAX_QUEUED {
             return Err(StoreError::Busy);
         }
         if queue.idle_threads.is_empty() && queue.threads.len() < MAX_THREADS {
-            let reads = Arc::clone(&self.queue);
-            match Builder::new().name("folio-read".to_owned()).spawn(move || run_reader(&reads)) {
+            let jobs = Arc::clone(&self.queue);
+            match Builder::new().name(self.thread_name.to_owned()).spawn(move || run_jobs(&jobs)) {
                 Ok(thread) => queue.threads.push(thread),
                 Err(error) if queue.threads.is_empty() => {
                     return Err(StoreError::read_failed("could not start an I/O thread", &error));
                 }
-                // The running threads serve the read.
+                // The running threads serve the job.
                 Err(_) => {}
             }
         }
@@ -78,15 +78,15 @@ impl<D: Directory> ReadPool<D> {
     }
 }
 
-fn run_reader(queue: &Mutex<ReadQueue>) {
+fn run_jobs(queue: &Mutex<JobQueue>) {
     let current = thread::current();
     loop {
         let mut queue = queue.lock();
         // The thread is still listed after a spurious wake-up.
         queue.idle_threads.retain(|idle| idle.id() != current.id());
-        if let Some(read) = queue.reads.pop_front() {
+        if let Some(job) = queue.jobs.pop_front() {
             drop(queue);
-            contained(read);
+            contained(job);
         } else if queue.is_closed {
             return;
         } else {
@@ -97,7 +97,7 @@ fn run_reader(queue: &Mutex<ReadQueue>) {
     }
 }
 
-impl<D: Directory> Drop for ReadPool<D> {
+impl<S: Send + Sync + 'static> Drop for IoPool<S> {
     fn drop(&mut self) {
         let mut queue = self.queue.lock();
         queue.is_closed = true;

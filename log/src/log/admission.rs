@@ -1,0 +1,56 @@
+//! Waiting for room in the queue, in the order of arrival.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
+use folio_sync::unwind::for_each_contained;
+
+use super::change::Change;
+use super::driver::Core;
+
+/// Queues `change` once there is room for it. If the future is dropped before that, the change has no effect.
+pub(crate) async fn submit_when_ready(core: &Core, change: Change) {
+    let mut waiter = Waiter { core, change: Some(change), ticket: None };
+    poll_fn(|context| waiter.poll(context)).await;
+}
+
+struct Waiter<'a> {
+    core: &'a Core,
+    change: Option<Change>,
+    /// Its key among the queue's waiters, once it has had to wait.
+    ticket: Option<u64>,
+}
+
+impl Waiter<'_> {
+    fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
+        // Cloning or dropping a waker runs arbitrary code, so do both outside the lock.
+        let waker = context.waker().clone();
+        let mut control = self.core.control.lock();
+        let queue = &mut control.queue;
+
+        let is_first = queue.waiters.keys().next() == self.ticket.as_ref();
+        if let Some(change) = self.change.take_if(|change| is_first && queue.has_room_for(change)) {
+            self.core.enqueue(control, change);
+            return Poll::Ready(());
+        }
+
+        let ticket = *self.ticket.get_or_insert_with(|| queue.take_ticket());
+        let previous = queue.waiters.insert(ticket, Some(waker));
+        drop(control);
+        drop(previous);
+        Poll::Pending
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let Some(ticket) = self.ticket else { return };
+        let mut control = self.core.control.lock();
+        let own = control.queue.waiters.remove(&ticket);
+        let next = control.queue.take_first_waker();
+        drop(control);
+
+        drop(own);
+        for_each_contained(next, Waker::wake);
+    }
+}

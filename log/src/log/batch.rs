@@ -1,0 +1,180 @@
+//! Atomic writes to one log or several.
+
+use std::fmt;
+
+use folio_sync::Arc;
+
+use super::Log;
+use super::admission::submit_when_ready;
+use super::change::{Change, Edit, Reply};
+use super::driver::Core;
+use super::error::LogError;
+use super::operation::{Kind, Payloads};
+use crate::future::{Answer, Promise};
+use crate::storage::{ENTRY_OVERHEAD, StoreError};
+use crate::wait::wait;
+
+/// Changes to logs of one store, which are stored with one sync, and all together or not at all.
+///
+/// The methods do what those of [`Log`] with the same names do, in the order of the calls, once the batch is
+/// committed. If any of them would fail, the commit returns that error and changes nothing.
+///
+/// ```
+/// use folio_log::{Log, WriteBatch};
+///
+/// # let directory = tempfile::tempdir()?;
+/// let log = Log::open(directory.path())?;
+/// log.blocking_append_all(["term 1: a", "term 1: b"])?;
+///
+/// // A new leader replaces the second entry.
+/// WriteBatch::new()
+///     .truncate_back(&log, 1)
+///     .append_at(&log, 1, ["term 2: c", "term 2: d"])
+///     .set_value(&log, "term 2")
+///     .blocking_commit()?; // or `.commit().await?`
+/// assert_eq!((log.indexes(), log.value()), (0..3, "term 2".into()));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// A reader of one log sees all the batch's changes to that log at once. It can see them a moment before those to
+/// another log.
+///
+/// # Limits
+/// A batch has the [size limit](crate::LogStoreBuilder::segment_bytes) of one append, which is almost 16 MiB by
+/// default. Values count like entries, and each call after the first adds 64 bytes and the log's name.
+#[derive(Default)]
+#[must_use = "a batch changes nothing until it is committed"]
+pub struct WriteBatch {
+    edits: Vec<Edit>,
+    /// Keeps the edited logs open until their edits are queued.
+    logs: Vec<Log>,
+    weight: usize,
+    /// The first error of a call, which the commit reports.
+    error: Option<LogError>,
+}
+
+impl WriteBatch {
+    /// Creates an empty batch.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Appends copies of `entries` at the log's next indexes.
+    pub fn append_all(&mut self, log: &Log, entries: impl IntoIterator<Item: AsRef<[u8]>>) -> &mut Self {
+        self.add(log, Kind::Append, None, log.limits().copy_entries(entries))
+    }
+
+    /// Appends copies of `entries`. The batch fails with [`NotNext`](LogError::NotNext) unless the first gets `index`.
+    pub fn append_at(
+        &mut self,
+        log: &Log,
+        index: u64,
+        entries: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> &mut Self {
+        self.add(log, Kind::Append, Some(index), log.limits().copy_entries(entries))
+    }
+
+    /// Removes the entries before `index`.
+    pub fn truncate_front(&mut self, log: &Log, index: u64) -> &mut Self {
+        self.add(log, Kind::TruncateFront, Some(index), Ok(Payloads::default()))
+    }
+
+    /// Removes the entries from `index` on.
+    pub fn truncate_back(&mut self, log: &Log, index: u64) -> &mut Self {
+        self.add(log, Kind::TruncateBack, Some(index), Ok(Payloads::default()))
+    }
+
+    /// Replaces the log's value with a copy of `value`.
+    pub fn set_value(&mut self, log: &Log, value: impl AsRef<[u8]>) -> &mut Self {
+        self.add(log, Kind::SetValue, None, log.limits().copy_value(value.as_ref()))
+    }
+
+    /// Removes the log's entries and its value.
+    pub fn delete(&mut self, log: &Log) -> &mut Self {
+        self.add(log, Kind::Delete, None, Ok(Payloads::default()))
+    }
+
+    /// Starts the changes, and leaves the batch empty. The future completes once they are synced.
+    ///
+    /// Beside the errors of the changes, it fails with [`Invalid`](StoreError::Invalid) if the logs are in
+    /// different stores.
+    pub fn commit(&mut self) -> Answer<(), LogError> {
+        self.commit_with(Core::submit)
+    }
+
+    /// Commits like [`commit`](Self::commit), and blocks like [`Log::blocking_append`].
+    ///
+    /// # Errors
+    /// Fails like `commit`.
+    pub fn blocking_commit(&mut self) -> Result<(), LogError> {
+        wait(self.commit_with(Core::submit_and_commit))
+    }
+
+    /// Waits for room like [`Log::append_when_ready`], then starts the changes and returns their future.
+    ///
+    /// # Cancel safety
+    /// If this future is dropped while it waits, the changes are discarded, and the batch is empty.
+    pub async fn commit_when_ready(&mut self) -> Answer<(), LogError> {
+        let (promise, answer) = Promise::new();
+        if let Some((logs, change)) = self.take_change(promise) {
+            submit_when_ready(logs[0].0.core(), change).await;
+        }
+        answer
+    }
+
+    fn commit_with(&mut self, submit: fn(&Core, Change)) -> Answer<(), LogError> {
+        let (promise, answer) = Promise::new();
+        if let Some((logs, change)) = self.take_change(promise) {
+            submit(logs[0].0.core(), change);
+        }
+        answer
+    }
+
+    /// Empties the batch. Completes `promise` instead of returning a change if there is nothing to queue.
+    fn take_change(&mut self, promise: Promise<(), LogError>) -> Option<(Vec<Log>, Change)> {
+        let Self { edits, logs, error, .. } = std::mem::take(self);
+        if error.is_some() || edits.is_empty() {
+            promise.complete(error.map_or(Ok(()), Err));
+            return None;
+        }
+        Some((logs, Change::new(edits, Reply::Done(promise))))
+    }
+
+    fn add(
+        &mut self,
+        log: &Log,
+        kind: Kind,
+        index: Option<u64>,
+        payloads: Result<Payloads, LogError>,
+    ) -> &mut Self {
+        if self.error.is_none() {
+            let edit = payloads.map(|payloads| Edit::new(&log.0.shared, kind, index, payloads));
+            self.error = edit.and_then(|edit| self.try_add(log, edit)).err();
+        }
+        self
+    }
+
+    fn try_add(&mut self, log: &Log, edit: Edit) -> Result<(), LogError> {
+        if let Some(first) = self.logs.first() {
+            if !Arc::ptr_eq(&first.0.store, &log.0.store) {
+                return Err(StoreError::Invalid("the logs of a batch must be in one store").into());
+            }
+            self.weight += ENTRY_OVERHEAD + log.name().len();
+        }
+        self.weight += edit.operation.payloads.weight();
+        log.limits().check_batch(self.weight)?;
+
+        self.logs.push(log.clone());
+        self.edits.push(edit);
+        Ok(())
+    }
+}
+
+impl fmt::Debug for WriteBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WriteBatch")
+            .field("changes", &self.edits.len())
+            .field("error", &self.error)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,138 @@
+//! The options of a store, and opening it.
+
+use std::io;
+use std::path::Path;
+
+use folio_sync::Arc;
+
+use super::TARGET;
+use super::cache::Cache;
+use super::driver::Core;
+use super::error::LogError;
+use super::files::AnyDirectory;
+use super::format::PAGE_BYTES;
+use super::format::segment::MIN_SEGMENT_BYTES;
+use super::handle::OpenStore;
+use super::limits::Limits;
+use super::opening;
+use super::queue::Queue;
+use super::store::LogStore;
+use crate::storage::file::LOCK_FILE;
+use crate::storage::layer::{Directory, Hold, RealDirectory, create_directory};
+use crate::storage::{METADATA_FILE, OpenError};
+
+/// The options of a [`LogStore`].
+#[derive(Clone, Debug)]
+#[must_use]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
+pub struct LogStoreBuilder {
+    cache_bytes: u64,
+    max_queued_bytes: usize,
+    segment_bytes: u32,
+    verified_bytes: u64,
+}
+
+impl LogStoreBuilder {
+    pub(super) fn new() -> Self {
+        Self {
+            cache_bytes: 32 << 20,
+            max_queued_bytes: 256 << 20,
+            segment_bytes: 64 << 20,
+            verified_bytes: 16 << 20,
+        }
+    }
+
+    /// Sets the payload bytes of recent entries that all logs together keep in memory. Defaults to 32 MiB.
+    pub fn cache_bytes(mut self, bytes: u64) -> Self {
+        self.cache_bytes = bytes;
+        self
+    }
+
+    /// Sets the size of the unfinished changes of all logs at which appends fail with [`LogError::Busy`].
+    ///
+    /// Other changes fail at twice this size. A change counts as 256 bytes plus its payloads, and 64 bytes for each
+    /// entry. A single change may exceed the limit. Defaults to 256 MiB.
+    pub fn max_queued_bytes(mut self, bytes: usize) -> Self {
+        self.max_queued_bytes = bytes;
+        self
+    }
+
+    /// Sets the size that the store's files grow to. Defaults to 64 MiB.
+    ///
+    /// It must be at least 32 KiB and a multiple of 4 KiB. The files of a small store have a 256th of this size, or
+    /// 32 KiB. A file exceeds this size only if the names, values and locations of all logs take over an eighth of it.
+    ///
+    /// An entry is limited to an eighth of this size. The entries of one append, counted with 64 bytes each,
+    /// must be at least 73 bytes short of a quarter.
+    pub fn segment_bytes(mut self, bytes: u32) -> Self {
+        self.segment_bytes = bytes;
+        self
+    }
+
+    /// Sets how many bytes of the newest entries are verified when the store is opened. Defaults to 16 MiB.
+    ///
+    /// A log with damage among them does not open. The newest file is always verified, and so are the presence and
+    /// the size of all others. Every read verifies its entries too, so damaged data is never returned. To find all
+    /// damage before the logs are used, pass `u64::MAX`, which makes each open read the whole store.
+    pub fn verified_bytes(mut self, bytes: u64) -> Self {
+        self.verified_bytes = bytes;
+        self
+    }
+
+    /// Opens the store in the directory `path`, and creates both if necessary. Blocks during recovery.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid, if the directory has other contents, or if the store is open elsewhere or
+    /// inaccessible. Damage fails the opening of the logs that it may affect; see [`LogStore::recovery`].
+    pub fn open(self, path: impl AsRef<Path>) -> Result<LogStore, LogError> {
+        let path = path.as_ref();
+        create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
+
+        self.open_in(RealDirectory::new(path))
+    }
+
+    /// Opens the store in an existing directory of any file system, such as a simulated one for tests.
+    ///
+    /// # Errors
+    /// Fails like [`open`](Self::open).
+    pub fn open_in(self, directory: impl Directory) -> Result<LogStore, LogError> {
+        let segment_bytes = u64::from(self.segment_bytes);
+        if segment_bytes < MIN_SEGMENT_BYTES || !segment_bytes.is_multiple_of(PAGE_BYTES) {
+            return Err(OpenError::Options(
+                "`segment_bytes` must be at least 32 KiB and a multiple of 4 KiB",
+            )
+            .into());
+        }
+
+        let path = directory.place();
+        let files = directory.list().map_err(|error| OpenError::from(error).with_path(&path))?;
+        if files.iter().any(|file| file == METADATA_FILE) {
+            return Err(LogError::NotALogStore { path });
+        }
+
+        let lock = match directory.lock(LOCK_FILE, Hold::Alone) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(OpenError::Locked { path }.into());
+            }
+            locked => locked.map_err(|error| OpenError::from(error).with_path(&path))?,
+        };
+        self.open_locked(&AnyDirectory::new(directory), Box::new(lock)).map_err(|error| match error {
+            LogError::Open(error) => error.with_path(path).into(),
+            error => error,
+        })
+    }
+
+    fn open_locked(self, directory: &AnyDirectory, lock: Box<dyn Send>) -> Result<LogStore, LogError> {
+        let (writer, recovery) = opening::open(directory, self.segment_bytes, self.verified_bytes)?;
+        if let Some(cut) = &recovery.cut {
+            tracing::warn!(target: TARGET, path = directory.place(), ?cut, "truncated an interrupted write");
+        }
+        if let Some(first) = recovery.damages.first() {
+            tracing::error!(target: TARGET, path = directory.place(), %first, "the store is damaged");
+        }
+
+        let core = Core::new(writer, Cache::new(self.cache_bytes), Queue::new(self.max_queued_bytes));
+        let store = OpenStore::start(core, lock, Limits::new(self.segment_bytes), recovery);
+        Ok(LogStore(Arc::new(store.map_err(OpenError::from)?)))
+    }
+}

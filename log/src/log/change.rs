@@ -1,0 +1,138 @@
+//! Changes: the edits of one call, which are applied together or not at all.
+
+use std::ops::Range;
+
+use folio_sync::Arc;
+
+use super::error::LogError;
+use super::operation::{Kind, Operation, Payloads};
+use super::registry::SharedLog;
+use crate::future::Promise;
+use crate::storage::StoreError;
+
+/// The memory of a queued edit, apart from its entries or value.
+const EDIT_OVERHEAD: usize = 256;
+
+/// An operation on one log.
+pub(crate) struct Edit {
+    pub(crate) log: Arc<SharedLog>,
+    pub(crate) operation: Operation,
+    /// Whether an append takes the log's next index, whatever that is.
+    takes_next_index: bool,
+    /// `false` if the operation would change nothing, and so is not written.
+    has_effect: bool,
+}
+
+impl Edit {
+    /// Creates an edit. An append without an `index` takes the next one.
+    pub(crate) fn new(log: &Arc<SharedLog>, kind: Kind, index: Option<u64>, payloads: Payloads) -> Self {
+        let operation = Operation::new(kind, index.unwrap_or(0), payloads);
+        Self { log: Arc::clone(log), operation, takes_next_index: index.is_none(), has_effect: true }
+    }
+
+    pub(crate) fn has_same_log(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.log, &other.log)
+    }
+
+    /// Checks the edit against a log with `indexes`, and advances those.
+    fn resolve(&mut self, indexes: &mut Range<u64>) -> Result<(), LogError> {
+        let Operation { kind, index, .. } = self.operation;
+        if kind == Kind::TruncateBack && index < indexes.start {
+            return Err(LogError::Truncated { index, first: indexes.start });
+        }
+        if kind == Kind::Append {
+            if !self.takes_next_index && index != indexes.end {
+                return Err(LogError::NotNext { index, next: indexes.end });
+            }
+            indexes.end.checked_add(self.operation.entry_count()).ok_or(LogError::IndexOverflow)?;
+            self.operation.index = indexes.end;
+        }
+
+        let after = self.operation.indexes_after(indexes);
+        self.has_effect = after != *indexes || matches!(kind, Kind::SetValue | Kind::Delete);
+        *indexes = after;
+        Ok(())
+    }
+}
+
+/// The promise of a change, in the type that its method returns.
+pub(crate) enum Reply {
+    Index(Promise<u64, LogError>),
+    Indexes(Promise<Range<u64>, LogError>),
+    Done(Promise<(), LogError>),
+}
+
+pub(crate) struct Change {
+    /// The edits of each log are adjacent. A flush has none.
+    pub(crate) edits: Vec<Edit>,
+    /// The bytes that the change counts towards the limit on queued changes.
+    pub(crate) queued_bytes: usize,
+    /// The position of the change in the queue.
+    pub(crate) ticket: u64,
+    /// Why the change is not applied. This is provisional until all earlier changes have completed.
+    error: Option<Box<LogError>>,
+    reply: Reply,
+}
+
+impl Change {
+    pub(crate) fn new(mut edits: Vec<Edit>, reply: Reply) -> Self {
+        edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
+
+        let payload_weight: usize = edits.iter().map(|edit| edit.operation.payloads.weight()).sum();
+        let queued_bytes = payload_weight + edits.len().max(1) * EDIT_OVERHEAD;
+        Self { edits, queued_bytes, ticket: 0, error: None, reply }
+    }
+
+    pub(crate) fn has_append(&self) -> bool {
+        self.edits.iter().any(|edit| edit.operation.kind == Kind::Append)
+    }
+
+    /// Returns the edits that must be written.
+    pub(crate) fn effective_edits(&self) -> impl Iterator<Item = &Edit> {
+        self.edits.iter().filter(|edit| edit.has_effect && self.error.is_none())
+    }
+
+    /// Decides what the change does if all earlier ones succeed, and adds that to its logs' unsynced states.
+    pub(crate) fn plan(&mut self) {
+        self.error = self.resolve().err().map(Box::new);
+        for edit in self.effective_edits() {
+            edit.log.state.lock().unsynced.apply(&edit.operation, self.ticket);
+        }
+    }
+
+    fn resolve(&mut self) -> Result<(), LogError> {
+        for edits in self.edits.chunk_by_mut(Edit::has_same_log) {
+            let Edit { log, operation, .. } = &edits[0];
+            let state = log.state.lock();
+
+            // A damaged log has handles only after a salvage has failed.
+            if operation.kind != Kind::Delete
+                && let Some(damage) = state.contents.damage(&log.name)
+            {
+                return Err(StoreError::Damaged(damage).into());
+            }
+            let mut indexes = state.unsynced.indexes.clone();
+            drop(state);
+
+            for edit in edits {
+                edit.resolve(&mut indexes)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_error(&mut self, error: LogError) {
+        self.error = Some(Box::new(error));
+    }
+
+    /// Reports the result to the caller, which can run any code.
+    pub(crate) fn complete(self) {
+        let result = self.error.map_or(Ok(()), |error| Err(*error));
+        let appended = || self.edits[0].operation.entry_indexes();
+        match self.reply {
+            Reply::Index(promise) => promise.complete(result.map(|()| appended().start)),
+            Reply::Indexes(promise) => promise.complete(result.map(|()| appended())),
+            Reply::Done(promise) => promise.complete(result),
+        }
+    }
+}

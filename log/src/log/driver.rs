@@ -1,0 +1,326 @@
+//! Running the writer: on the store's thread, or on a thread that would otherwise only wait for its change.
+//!
+//! # Protocol
+//! One mutex guards the queue and the idle writer. A thread takes the writer out to commit. A caller commits once,
+//! puts the writer back, and wakes the store's thread if work remains. A change thus wakes that thread only if it
+//! finds the writer idle.
+//!
+//! Locks are taken in this order: [`Control`], the registry, one log. No waker runs under any of them.
+
+use std::task::Waker;
+
+use folio_sync::atomic::{AtomicBool, Ordering};
+use folio_sync::thread::{self, Thread};
+use folio_sync::time::{Clock, Instant, SystemClock};
+use folio_sync::unwind::{self, for_each_contained};
+use folio_sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use super::TARGET;
+use super::cache::Cache;
+use super::change::Change;
+use super::error::LogError;
+use super::files::Files;
+use super::queue::Queue;
+use super::registry::Registry;
+use super::report::Salvage;
+use super::writer::Writer;
+use crate::future::Promise;
+use crate::storage::StoreError;
+
+/// The state that the handles of a store share with its thread.
+pub(crate) struct Core {
+    pub(crate) files: Arc<Files>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) cache: Cache,
+    pub(crate) control: Mutex<Control>,
+    /// Why no change will succeed any more.
+    pub(crate) stopped: OnceLock<StoreError>,
+    pub(crate) thread: OnceLock<Thread>,
+    is_closed: AtomicBool,
+    clock: SystemClock,
+}
+
+#[derive(Default)]
+pub(crate) struct Control {
+    pub(crate) queue: Queue,
+    /// `None` while a thread runs the writer, and once the store is closed.
+    idle_writer: Option<Box<Writer>>,
+    /// Set while the store's thread waits for a caller to put the writer back.
+    is_writer_wanted: bool,
+    maintenance_at: Option<Instant>,
+    salvages: Vec<Promise<Salvage, LogError>>,
+    is_closing: bool,
+    closers: Vec<Promise<(), LogError>>,
+    /// Set once the directory is unlocked.
+    close_result: Option<Result<(), StoreError>>,
+}
+
+impl Core {
+    pub(crate) fn new(mut writer: Box<Writer>, cache: Cache, queue: Queue) -> Self {
+        let clock = SystemClock::new();
+        let maintenance_at = writer.next_maintenance(&clock);
+        Self {
+            files: Arc::clone(&writer.files),
+            registry: Arc::clone(&writer.registry),
+            cache,
+            control: Mutex::new(Control {
+                queue,
+                idle_writer: Some(writer),
+                maintenance_at,
+                ..Control::default()
+            }),
+            stopped: OnceLock::new(),
+            thread: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
+            clock,
+        }
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), LogError> {
+        // Relaxed: the flag publishes no data, and checksums protect a read that misses it.
+        if self.is_closed.load(Ordering::Relaxed) { Err(StoreError::Shut.into()) } else { Ok(()) }
+    }
+
+    /// Queues a change for the store's thread, or refuses it.
+    pub(crate) fn submit(&self, change: Change) {
+        let control = self.control.lock();
+        if control.queue.admits(&change) {
+            self.enqueue(control, change);
+        } else {
+            refuse(control, change, LogError::Busy);
+        }
+    }
+
+    /// Like [`submit`](Self::submit), but commits on this thread if the writer is idle. That saves waking two threads.
+    pub(crate) fn submit_and_commit(&self, change: Change) {
+        let mut control = self.control.lock();
+        if !control.queue.admits(&change) {
+            return refuse(control, change, LogError::Busy);
+        }
+        let is_available = !control.is_writer_wanted && !control.is_closing;
+        let Some(mut writer) = control.idle_writer.take_if(|_| is_available) else {
+            return self.enqueue(control, change);
+        };
+
+        control.queue.push(change);
+        let last = self.commit_next(control, &mut writer);
+        if self.put_back(writer) {
+            self.wake();
+        }
+        last.into_iter().for_each(Change::complete);
+    }
+
+    /// Queues a change that is within the queue's limit.
+    pub(crate) fn enqueue(&self, mut control: MutexGuard<'_, Control>, change: Change) {
+        if control.is_closing {
+            return refuse(control, change, StoreError::Shut.into());
+        }
+
+        control.queue.push(change);
+        let is_idle = control.idle_writer.is_some();
+        drop(control);
+        if is_idle {
+            self.wake();
+        }
+    }
+
+    pub(crate) fn request_salvage(&self, promise: Promise<Salvage, LogError>) {
+        let mut control = self.control.lock();
+        if control.is_closing {
+            drop(control);
+            return promise.complete(Err(StoreError::Shut.into()));
+        }
+        control.salvages.push(promise);
+        drop(control);
+        self.wake();
+    }
+
+    pub(crate) fn request_close(&self, promise: Promise<(), LogError>) {
+        let mut control = self.control.lock();
+        if let Some(result) = control.close_result.clone() {
+            drop(control);
+            return promise.complete(result.map_err(Into::into));
+        }
+        control.is_closing = true;
+        control.closers.push(promise);
+        drop(control);
+        self.wake();
+    }
+
+    fn wake(&self) {
+        self.thread.get().expect("the thread starts before the store has a handle").unpark();
+    }
+
+    /// Runs the store's thread until the store is closed, and then drops the directory's `lock`.
+    pub(crate) fn run(&self, lock: Box<dyn Send>) {
+        loop {
+            let (mut control, mut writer) = self.wait_for_work();
+            let salvages = std::mem::take(&mut control.salvages);
+            if control.is_closing && control.queue.is_empty() && salvages.is_empty() {
+                drop(control);
+                return self.close(writer, lock);
+            }
+
+            let is_maintenance_due = control.maintenance_at.is_some_and(|at| at <= self.clock.now());
+            let mut last = self.commit_next(control, &mut writer);
+            if is_maintenance_due || !salvages.is_empty() {
+                last.take().into_iter().for_each(Change::complete);
+            }
+
+            for promise in salvages {
+                promise.complete(self.salvage(&mut writer).map_err(Into::into));
+            }
+            if is_maintenance_due
+                && let Err(error) = self.guarded(&mut writer, |writer| writer.maintain(self.clock.now()))
+            {
+                tracing::debug!(target: TARGET, %error, "cannot maintain the store now");
+            }
+
+            // A lone blocking caller must find the writer idle, or this thread would make all its commits.
+            self.put_back(writer);
+            last.into_iter().for_each(Change::complete);
+        }
+    }
+
+    fn wait_for_work(&self) -> (MutexGuard<'_, Control>, Box<Writer>) {
+        loop {
+            let mut control = self.control.lock();
+            let delay = control.maintenance_at.map(|at| at.since(self.clock.now()));
+            let has_work = !control.queue.is_empty()
+                || !control.salvages.is_empty()
+                || control.is_closing
+                || delay.is_some_and(|delay| delay.is_zero());
+
+            if let Some(writer) = control.idle_writer.take_if(|_| has_work) {
+                control.is_writer_wanted = false;
+                return (control, writer);
+            }
+            control.is_writer_wanted = has_work;
+            drop(control);
+
+            match delay {
+                Some(delay) if !has_work => thread::park_timeout(delay),
+                _ => thread::park(),
+            }
+        }
+    }
+
+    /// Makes the writer idle. Returns `true` if the store's thread has work that it may not know of.
+    fn put_back(&self, mut writer: Box<Writer>) -> bool {
+        let maintenance_at = writer.next_maintenance(&self.clock);
+        let mut control = self.control.lock();
+        control.idle_writer = Some(writer);
+
+        let is_rescheduled = std::mem::replace(&mut control.maintenance_at, maintenance_at) != maintenance_at;
+        is_rescheduled || control.is_writer_wanted || !control.queue.is_empty()
+    }
+
+    /// Commits the next group of changes, if any. Completes all but the last change, which it returns.
+    fn commit_next(&self, mut control: MutexGuard<'_, Control>, writer: &mut Writer) -> Option<Change> {
+        let mut group = control.queue.take_group(writer.max_group_bytes());
+        drop(control);
+        if group.is_empty() {
+            return None;
+        }
+
+        let result = loop {
+            let edits = group.iter().flat_map(Change::effective_edits).collect();
+            match self.guarded(writer, |writer| writer.commit(edits, Some(&self.cache))) {
+                // Fewer changes may fit, and a truncation must not fail because of an append.
+                Err(StoreError::Full) if group.len() > 1 => {
+                    self.control.lock().queue.put_back(group.split_off(group.len() / 2));
+                }
+                result => break result,
+            }
+        };
+
+        let mut control = self.control.lock();
+        if let Err(error) = &result {
+            control.queue.fail(&mut group, error);
+        }
+        control.queue.retire(&group, &self.registry);
+        let waiter = control.queue.take_first_waker();
+        drop(control);
+        for_each_contained(waiter, Waker::wake);
+
+        // Callers that are woken first can queue their next changes in time for the next commit.
+        let last = group.pop();
+        group.into_iter().for_each(Change::complete);
+        last
+    }
+
+    fn salvage(&self, writer: &mut Writer) -> Result<Salvage, StoreError> {
+        let damaged = self.guarded(writer, Writer::find_damaged_logs)?;
+
+        let mut control = self.control.lock();
+        let report = writer.cut_damaged_logs(&damaged);
+        control.queue.replan();
+        drop(control);
+
+        let accepted = self.guarded(writer, |writer| writer.accept_losses(&report));
+        self.control.lock().queue.replan();
+        for (log, _) in damaged {
+            log.wake_followers();
+        }
+        accepted.map(|()| report)
+    }
+
+    /// Runs `work` unless the store has stopped. Stops the store if the work fails for good, or panics.
+    fn guarded<T>(
+        &self,
+        writer: &mut Writer,
+        work: impl FnOnce(&mut Writer) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        if let Some(error) = self.stopped.get() {
+            writer.cancel_maintenance();
+            return Err(error.clone());
+        }
+
+        let result = unwind::catch(|| work(writer)).unwrap_or_else(|payload| {
+            unwind::discard(payload);
+            self.stop(StoreError::Shut);
+            Err(StoreError::Dropped)
+        });
+        if let Err(error @ StoreError::Failed(_)) = &result {
+            tracing::error!(target: TARGET, %error, "the store refuses all changes until it is opened again");
+            self.stop(error.clone());
+        }
+        result
+    }
+
+    fn stop(&self, error: StoreError) {
+        // A follower checks this under its log's lock before it waits, so none misses it.
+        if self.stopped.set(error).is_ok() {
+            for log in self.registry.all() {
+                log.wake_followers();
+            }
+        }
+    }
+
+    fn close(&self, mut writer: Box<Writer>, lock: Box<dyn Send>) {
+        let result = self.guarded(&mut writer, Writer::close);
+
+        // Relaxed: see `check_open`.
+        self.is_closed.store(true, Ordering::Relaxed);
+        unwind::contained(|| {
+            drop(writer);
+            self.files.close_all();
+            drop(lock);
+        });
+        self.stop(StoreError::Shut);
+
+        let mut control = self.control.lock();
+        control.close_result = Some(result.clone());
+        let closers = std::mem::take(&mut control.closers);
+        drop(control);
+        for promise in closers {
+            promise.complete(result.clone().map_err(Into::into));
+        }
+    }
+}
+
+fn refuse(control: MutexGuard<'_, Control>, mut change: Change, error: LogError) {
+    drop(control);
+    change.set_error(error);
+    change.complete();
+}

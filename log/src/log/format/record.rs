@@ -1,0 +1,144 @@
+//! Records, each of which holds one commit or a snapshot.
+//!
+//! A record is its [`Header`] twice, its *summary* twice, its payloads, and padding to a multiple of 8 bytes. The
+//! second copies tell which log a damaged byte belongs to, wherever it is.
+//!
+//! A record is written only after the one before it is synced. It thus proves that any damage before it is no torn
+//! write.
+//!
+//! The summary of a commit has a [`Section`] for each changed log. Its integers are varints, except the checksums.
+//!
+//! | Item | Fields |
+//! |---|---|
+//! | Section | The log's name, the offset of its previous record, the number of operations |
+//! | Operation | Its [`Kind`], its index, the number of payloads |
+//! | Payload | Its length, its 32-bit checksum |
+
+use bytes::{Buf, BufMut, Bytes};
+use folio_sync::Arc;
+
+use super::to_u32;
+use crate::encoding::{put_string, put_varint, read_string, read_varint};
+use crate::log::change::Edit;
+use crate::log::operation::{Digest, Kind, Operation, Payloads};
+
+pub(crate) const HEADER_BYTES: usize = 24;
+/// The size of both copies of the header.
+pub(crate) const HEADERS_BYTES: u64 = 2 * HEADER_BYTES as u64;
+pub(crate) const ALIGN: u64 = 8;
+
+/// Stored as the segment's salt, these fields with 32 bits each, and a checksum that also depends on the offset.
+#[derive(Clone, Copy)]
+pub(crate) struct Header {
+    pub(crate) summary_bytes: u64,
+    pub(crate) payload_bytes: u64,
+    pub(crate) summary_checksum: u32,
+}
+
+impl Header {
+    pub(crate) fn new(summary: &[u8], payload_bytes: u64) -> Self {
+        Self {
+            summary_bytes: summary.len() as u64,
+            payload_bytes,
+            summary_checksum: crc32fast::hash(summary),
+        }
+    }
+
+    /// Returns the distance from the start of the record to its payloads.
+    pub(crate) fn payload_start(self) -> u64 {
+        HEADERS_BYTES + 2 * self.summary_bytes
+    }
+
+    pub(crate) fn record_bytes(self) -> u64 {
+        (self.payload_start() + self.payload_bytes).next_multiple_of(ALIGN)
+    }
+
+    /// Encodes the record at `offset` up to its payloads.
+    pub(crate) fn encode(self, salt: u64, offset: u64, summary: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        out.put_u64_le(salt);
+        out.put_u32_le(to_u32(self.summary_bytes));
+        out.put_u32_le(to_u32(self.payload_bytes));
+        out.put_u32_le(self.summary_checksum);
+        out.put_u32_le(crc32fast::hash(&out[start..]) ^ to_u32(offset));
+        out.extend_from_within(start..);
+
+        out.put_slice(summary);
+        out.put_slice(summary);
+    }
+
+    /// Decodes one copy of the header of the record at `offset`, unless it is damaged or stale.
+    pub(crate) fn decode(salt: u64, offset: u64, copy: &[u8]) -> Option<Self> {
+        let mut fields = copy;
+        if fields.get_u64_le() != salt {
+            return None;
+        }
+
+        let header = Self {
+            summary_bytes: fields.get_u32_le().into(),
+            payload_bytes: fields.get_u32_le().into(),
+            summary_checksum: fields.get_u32_le(),
+        };
+        let checksum = crc32fast::hash(&copy[..HEADER_BYTES - 4]) ^ to_u32(offset);
+        (fields.get_u32_le() == checksum).then_some(header)
+    }
+}
+
+/// The operations of one log in a commit.
+pub(crate) struct Section {
+    pub(crate) name: String,
+    /// The offset of the last record or snapshot with this log, or `None` if the log was not stored.
+    ///
+    /// After unreadable records, this proves whether the log was in any of them. `None` is stored as 0.
+    pub(crate) previous: Option<u64>,
+    /// Their payloads have digests, but no bytes.
+    pub(crate) operations: Vec<Operation>,
+}
+
+pub(crate) fn encode_section(name: &str, previous: Option<u64>, edits: &[&Edit], out: &mut Vec<u8>) {
+    put_string(out, name);
+    put_varint(out, previous.unwrap_or(0));
+    put_varint(out, edits.len() as u64);
+
+    for Edit { operation, .. } in edits {
+        put_varint(out, operation.kind as u64);
+        put_varint(out, operation.index);
+        put_varint(out, operation.payloads.count());
+        for digest in &operation.payloads.digests {
+            put_varint(out, digest.length.into());
+            out.put_u32_le(digest.checksum);
+        }
+    }
+}
+
+/// Decodes the summary of a commit. Returns `None` if it is invalid.
+pub(crate) fn decode_sections(header: Header, mut summary: &[u8]) -> Option<Vec<Section>> {
+    let input = &mut summary;
+    let mut sections = Vec::new();
+    while !input.is_empty() {
+        sections.push(Section {
+            name: read_string(input)?,
+            previous: Some(read_varint(input)?).filter(|&offset| offset != 0),
+            operations: (0..read_varint(input)?).map(|_| decode_operation(input)).collect::<Option<_>>()?,
+        });
+    }
+
+    let operations = sections.iter().flat_map(|section| &section.operations);
+    let payload_bytes: u64 = operations.map(|operation| operation.payloads.total_bytes()).sum();
+    (payload_bytes == header.payload_bytes).then_some(sections)
+}
+
+fn decode_operation(input: &mut &[u8]) -> Option<Operation> {
+    let code = read_varint(input)?;
+    let kind = Kind::ALL.into_iter().find(|&kind| kind as u64 == code)?;
+    let index = read_varint(input)?;
+    let count = read_varint(input)?;
+    index.checked_add(count)?;
+
+    let mut digests = Vec::new();
+    for _ in 0..count {
+        let length = read_varint(input)?.try_into().ok()?;
+        digests.push(Digest { length, checksum: input.try_get_u32_le().ok()? });
+    }
+    Some(Operation { kind, index, payloads: Arc::new(Payloads { bytes: Bytes::new(), digests }) })
+}

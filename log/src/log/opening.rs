@@ -1,0 +1,172 @@
+//! Deciding what a locked directory holds, and creating, migrating or recovering its store.
+//!
+//! A marker file exists while a store is created or migrated. Without it, an interrupted creation could not be told
+//! from a store that has lost its files.
+
+use std::io;
+
+use folio_sync::Arc;
+
+use super::error::LogError;
+use super::files::{AnyDirectory, Files};
+use super::format::{CREATING_FILE, HEAD_FILE, MIGRATED_FILE, file_name, file_number};
+use super::migration::OldStore;
+use super::recovery;
+use super::report::Recovery;
+use super::writer::Writer;
+use crate::storage::file::{LOCK_FILE, is_ignored_file, is_store_file};
+use crate::storage::layer::{Directory, Mode};
+use crate::storage::{OpenError, StoreError};
+
+/// The files of a directory, by their roles.
+#[derive(Default)]
+struct Listing {
+    numbers: Vec<u64>,
+    has_head: bool,
+    is_creating: bool,
+    is_migrated: bool,
+    /// The files of a store in format 1.
+    old_files: Vec<String>,
+    foreign_file: Option<String>,
+}
+
+impl Listing {
+    fn read(directory: &AnyDirectory) -> io::Result<Self> {
+        let mut listing = Self::default();
+        for name in directory.list()? {
+            match (name.as_str(), file_number(&name)) {
+                (_, Some(number)) => listing.numbers.push(number),
+                (HEAD_FILE, _) => listing.has_head = true,
+                (CREATING_FILE, _) => listing.is_creating = true,
+                (MIGRATED_FILE, _) => listing.is_migrated = true,
+                _ if is_store_file(&name) => listing.old_files.push(name),
+                // An application may keep its own metadata beside the store.
+                _ if name == LOCK_FILE || name.starts_with("metadata") || is_ignored_file(&name) => {}
+                _ => listing.foreign_file = Some(name),
+            }
+        }
+        Ok(listing)
+    }
+
+    fn has_store(&self) -> bool {
+        !self.is_creating && (self.has_head || !self.numbers.is_empty())
+    }
+}
+
+fn io_error(error: io::Error) -> LogError {
+    OpenError::from(error).into()
+}
+
+/// Returns the writer of the store in `directory`, and what its recovery has found.
+pub(crate) fn open(
+    directory: &AnyDirectory,
+    segment_bytes: u32,
+    verified_bytes: u64,
+) -> Result<(Box<Writer>, Recovery), LogError> {
+    // A killed process may have created or removed files without making that durable.
+    directory.sync().map_err(io_error)?;
+
+    let mut report = Recovery::default();
+    let mut listing = Listing::read(directory).map_err(io_error)?;
+    if !listing.has_store() {
+        create(directory, listing, segment_bytes, &mut report)?;
+        listing = Listing::read(directory).map_err(io_error)?;
+    }
+
+    if listing.is_migrated {
+        remove_durably(directory, &listing.old_files).map_err(io_error)?;
+        remove_durably(directory, [MIGRATED_FILE]).map_err(io_error)?;
+    } else if let Some(file) = listing.old_files.first() {
+        let message =
+            format!("it holds two stores: the `wal-` files, and an older one with {file}; remove one");
+        return Err(io_error(io::Error::other(message)));
+    }
+
+    let files = Arc::new(Files::new(directory.clone()));
+    let recovered = recovery::recover(&files, &listing.numbers, &mut report)?;
+    let mut writer = Writer::new(files, segment_bytes, recovered);
+    writer.verify_newest(verified_bytes)?;
+    match writer.start() {
+        // Reads work without it, and the first commit tries again.
+        Err(StoreError::Full) => {}
+        started => started?,
+    }
+
+    report.damages.extend(writer.registry.loss.lock().map(super::loss::Loss::to_damage));
+    for log in writer.registry.all() {
+        report.damages.extend(log.state.lock().contents.damage(&log.name));
+    }
+    Ok((writer, report))
+}
+
+/// Creates a store, with the logs of the one in format 1 if the directory has that.
+fn create(
+    directory: &AnyDirectory,
+    listing: Listing,
+    segment_bytes: u32,
+    report: &mut Recovery,
+) -> Result<(), LogError> {
+    let has_old_files = !listing.old_files.is_empty();
+    let old = if has_old_files { OldStore::open(directory, report)? } else { None };
+    if old.is_none()
+        && let Some(file) = listing.foreign_file
+    {
+        return Err(OpenError::NotAStore { path: String::new(), file }.into());
+    }
+
+    create_marker(directory, CREATING_FILE).map_err(io_error)?;
+    remove_unfinished_store(directory).map_err(io_error)?;
+    if let Err(error) = write_store(directory, old.as_ref(), segment_bytes) {
+        // The earlier release can then use the disk's space again. If this fails, the next open repeats it.
+        let _removed = remove_unfinished_store(directory).and_then(|()| directory.remove(CREATING_FILE));
+        return Err(match error {
+            StoreError::Full if old.is_some() => io_error(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "migrating the store to format 2 needs free space for a copy of its entries",
+            )),
+            error => error.into(),
+        });
+    }
+
+    if has_old_files {
+        create_marker(directory, MIGRATED_FILE).map_err(io_error)?;
+    }
+    remove_durably(directory, [CREATING_FILE]).map_err(io_error)
+}
+
+fn write_store(
+    directory: &AnyDirectory,
+    old: Option<&OldStore>,
+    segment_bytes: u32,
+) -> Result<(), StoreError> {
+    let files = Arc::new(Files::new(directory.clone()));
+    let recovered = recovery::empty(&files);
+    let mut writer = Writer::new(files, segment_bytes, recovered);
+
+    writer.write_snapshot()?;
+    if let Some(old) = old {
+        old.copy_to(&mut writer)?;
+    }
+    writer.close()
+}
+
+fn remove_unfinished_store(directory: &AnyDirectory) -> io::Result<()> {
+    let listing = Listing::read(directory)?;
+    let mut names: Vec<_> = listing.numbers.into_iter().map(file_name).collect();
+    if listing.has_head {
+        names.push(HEAD_FILE.to_owned());
+    }
+    remove_durably(directory, names)
+}
+
+fn create_marker(directory: &AnyDirectory, name: &str) -> io::Result<()> {
+    directory.open(name, Mode::Create)?;
+    directory.sync()
+}
+
+fn remove_durably(directory: &AnyDirectory, names: impl IntoIterator<Item: AsRef<str>>) -> io::Result<()> {
+    for name in names {
+        directory.remove(name.as_ref())?;
+    }
+    directory.sync()
+}

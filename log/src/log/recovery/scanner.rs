@@ -1,0 +1,86 @@
+//! Reading the records of a segment in order, through a buffer.
+
+use std::io;
+
+use crate::log::files::{AnyFile, read_padded};
+use crate::log::format::record::{ALIGN, HEADER_BYTES, HEADERS_BYTES, Header};
+use crate::log::format::segment::Segment;
+use crate::log::format::to_usize;
+
+const WINDOW_BYTES: u64 = 64 << 10;
+
+pub(super) struct Scanner {
+    file: AnyFile,
+    salt: u64,
+    size: u64,
+    window: Vec<u8>,
+    window_offset: u64,
+}
+
+impl Scanner {
+    pub(super) fn new(file: &AnyFile, segment: &Segment) -> Self {
+        Self {
+            file: file.clone(),
+            salt: segment.salt,
+            size: segment.size,
+            window: Vec::new(),
+            window_offset: 0,
+        }
+    }
+
+    /// Returns `length` bytes from `offset`, with zeros past the end of the file.
+    pub(super) fn bytes(&mut self, offset: u64, length: u64) -> io::Result<&[u8]> {
+        if offset < self.window_offset || offset + length > self.window_offset + self.window.len() as u64 {
+            self.window.resize(to_usize(WINDOW_BYTES.min(self.size.saturating_sub(offset)).max(length)), 0);
+            self.window_offset = offset;
+            read_padded(&self.file, offset, &mut self.window)?;
+        }
+        Ok(&self.window[to_usize(offset - self.window_offset)..][..to_usize(length)])
+    }
+
+    /// Returns the header of the record at `offset`, if either copy is intact.
+    pub(super) fn header(&mut self, offset: u64) -> io::Result<Option<Header>> {
+        let Self { salt, size, .. } = *self;
+        let mut copies = self.bytes(offset, HEADERS_BYTES)?.chunks(HEADER_BYTES);
+        let header = copies.find_map(|copy| Header::decode(salt, offset, copy));
+        Ok(header.filter(|header| offset + header.record_bytes() <= size))
+    }
+
+    /// Returns the header and the summary of the record at `offset`, if a copy of each is intact.
+    pub(super) fn summary(&mut self, offset: u64) -> io::Result<Option<(Header, &[u8])>> {
+        let Some(header) = self.header(offset)? else { return Ok(None) };
+        let copies = self.bytes(offset + HEADERS_BYTES, 2 * header.summary_bytes)?;
+
+        let copies: [_; 2] = copies.split_at(copies.len() / 2).into();
+        let summary = copies.into_iter().find(|copy| crc32fast::hash(copy) == header.summary_checksum);
+        Ok(summary.map(|summary| (header, summary)))
+    }
+
+    /// Returns `true` if a record was begun at `offset`, however damaged it is.
+    pub(super) fn has_trace(&mut self, offset: u64) -> io::Result<bool> {
+        let salt = self.salt.to_le_bytes();
+        Ok(self.bytes(offset, HEADERS_BYTES)?.chunks(HEADER_BYTES).any(|copy| copy.starts_with(&salt)))
+    }
+
+    /// Returns the offset of the first intact header after `offset`.
+    pub(super) fn find_after(&mut self, mut offset: u64) -> io::Result<Option<u64>> {
+        let salt = self.salt.to_le_bytes();
+        offset += ALIGN;
+
+        while offset < self.size {
+            let length = WINDOW_BYTES.min(self.size - offset);
+            let (words, _) = self.bytes(offset, length)?.as_chunks();
+            let Some(position) = words.iter().position(|word| *word == salt) else {
+                offset += length;
+                continue;
+            };
+
+            offset += position as u64 * ALIGN;
+            if self.header(offset)?.is_some() {
+                return Ok(Some(offset));
+            }
+            offset += ALIGN;
+        }
+        Ok(None)
+    }
+}

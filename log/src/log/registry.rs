@@ -1,0 +1,99 @@
+//! The logs of a store, by name.
+
+use std::collections::BTreeMap;
+
+use folio_sync::unwind::for_each_contained;
+use folio_sync::{Arc, Mutex};
+
+use super::cache::CachedRun;
+use super::contents::Contents;
+use super::follower::Followers;
+use super::loss::Loss;
+use super::unsynced::Unsynced;
+
+/// A log that is stored or in use. Its handles, its queued changes and the registry share it.
+pub(crate) struct SharedLog {
+    pub(crate) name: Arc<str>,
+    pub(crate) state: Mutex<LogState>,
+}
+
+#[derive(Default)]
+pub(crate) struct LogState {
+    /// Only the writer changes this.
+    pub(crate) contents: Contents,
+    /// Changed and read only under the queue's lock.
+    pub(crate) unsynced: Unsynced,
+    pub(crate) cached: CachedRun,
+    pub(crate) followers: Followers,
+    pub(crate) handles: usize,
+    /// The number of edits that are queued or being written.
+    pub(crate) pending_edits: usize,
+}
+
+impl LogState {
+    fn is_unused(&self) -> bool {
+        self.handles == 0 && self.pending_edits == 0 && !self.contents.is_stored()
+    }
+}
+
+impl SharedLog {
+    fn new(name: &str, contents: Contents) -> Arc<Self> {
+        let state = LogState { unsynced: Unsynced::new(&contents), contents, ..LogState::default() };
+        Arc::new(Self { name: name.into(), state: Mutex::new(state) })
+    }
+
+    pub(crate) fn wake_followers(&self) {
+        let wakers = self.state.lock().followers.take_wakers();
+        for_each_contained(wakers, std::task::Waker::wake);
+    }
+}
+
+pub(crate) struct Registry {
+    logs: Mutex<BTreeMap<Arc<str>, Arc<SharedLog>>>,
+    /// Set if damage may have taken whole logs, so that an unknown name cannot be trusted to be new.
+    pub(crate) loss: Mutex<Option<Loss>>,
+}
+
+impl Registry {
+    pub(crate) fn new(stored: BTreeMap<String, Contents>, loss: Option<Loss>) -> Self {
+        let shared = stored.into_iter().map(|(name, contents)| SharedLog::new(&name, contents));
+        Self {
+            logs: Mutex::new(shared.map(|log| (Arc::clone(&log.name), log)).collect()),
+            loss: Mutex::new(loss),
+        }
+    }
+
+    /// Returns the log with this name, which may be new, and counts a handle of it.
+    pub(crate) fn acquire(&self, name: &str) -> Arc<SharedLog> {
+        let mut logs = self.logs.lock();
+        let log = logs.get(name).cloned().unwrap_or_else(|| {
+            let log = SharedLog::new(name, Contents::default());
+            logs.insert(Arc::clone(&log.name), Arc::clone(&log));
+            log
+        });
+
+        log.state.lock().handles += 1;
+        log
+    }
+
+    /// Ends a use of `log` through `release`, and forgets the log if it is then neither stored nor used.
+    pub(crate) fn release(&self, log: &SharedLog, release: impl FnOnce(&mut LogState)) {
+        let mut state = log.state.lock();
+        release(&mut state);
+        if !state.is_unused() {
+            return;
+        }
+        drop(state);
+
+        // Another thread may have acquired or replaced the log meanwhile.
+        let mut logs = self.logs.lock();
+        if logs.get(&log.name).is_some_and(|listed| listed.state.lock().is_unused()) {
+            logs.remove(&log.name);
+        }
+    }
+
+    /// Returns all logs, in the order of their names.
+    pub(crate) fn all(&self) -> Vec<Arc<SharedLog>> {
+        self.logs.lock().values().cloned().collect()
+    }
+}

@@ -1,0 +1,249 @@
+//! The writer, which stores each group of changes as one record with one sync.
+//!
+//! It also starts new segments ([`roll`]), chooses their sizes ([`space`]), and frees old ones ([`maintain`],
+//! [`compact`]). After an error of the kind [`Failed`](StoreError::Failed), it must not be used again.
+
+mod active;
+mod compact;
+mod free_files;
+mod maintain;
+mod roll;
+mod salvage;
+mod space;
+
+use std::collections::BTreeMap;
+use std::io;
+
+use folio_sync::Arc;
+use folio_sync::unwind::for_each_contained;
+
+pub(crate) use self::active::ActiveSegment;
+use self::compact::Compaction;
+pub(crate) use self::free_files::{FreeFile, FreeFiles};
+use self::maintain::Schedule;
+use self::roll::Losses;
+use self::space::{Demand, Purpose};
+use super::TARGET;
+use super::cache::Cache;
+use super::change::Edit;
+use super::contents::Place;
+use super::files::Files;
+use super::format::head::HeadFile;
+use super::format::record::{Header, encode_section};
+use super::format::segment::ROW_BYTES;
+use super::format::snapshot::{self, UsedSegment};
+use super::format::to_usize;
+use super::operation::Kind;
+use super::registry::{Registry, SharedLog};
+use crate::storage::StoreError;
+use crate::storage::file::capacity_error;
+
+/// The size up to which changes are combined into one commit.
+const MAX_GROUP_BYTES: u64 = 4 << 20;
+
+pub(crate) struct Writer {
+    pub(crate) files: Arc<Files>,
+    pub(crate) registry: Arc<Registry>,
+    max_segment_bytes: u64,
+    active: ActiveSegment,
+    /// From the oldest to the newest.
+    sealed: Vec<UsedSegment>,
+    free: FreeFiles,
+    head: HeadFile,
+    /// Whether the synced head names the active segment, and says that it is open. No commit may precede that.
+    is_head_current: bool,
+    /// The highest sequence number that any file may have.
+    last_sequence: u64,
+    /// About how many bytes all logs take in a snapshot.
+    logs_snapshot_bytes: u64,
+    /// The size of the file that appends leave free for compaction.
+    compaction_reserve: u64,
+    /// The logs that may have spans that are not measured.
+    truncated: BTreeMap<Arc<str>, Arc<SharedLog>>,
+    compaction: Compaction,
+    schedule: Schedule,
+}
+
+/// The state of the files, as recovery has found it.
+pub(crate) struct Recovered {
+    pub(crate) registry: Registry,
+    pub(crate) active: ActiveSegment,
+    pub(crate) sealed: Vec<UsedSegment>,
+    pub(crate) free: FreeFiles,
+    pub(crate) head: HeadFile,
+    pub(crate) last_sequence: u64,
+}
+
+/// Converts the error of a write, which can be retried if only space or file descriptors were lacking.
+fn write_error(context: &'static str) -> impl Fn(io::Error) -> StoreError {
+    move |error| capacity_error(&error).unwrap_or_else(|| StoreError::failed(context, &error))
+}
+
+impl Writer {
+    pub(crate) fn new(files: Arc<Files>, max_segment_bytes: u32, recovered: Recovered) -> Box<Self> {
+        let Recovered { registry, active, sealed, free, head, last_sequence } = recovered;
+        let mut logs_snapshot_bytes = 0;
+        let mut truncated = BTreeMap::new();
+        for log in registry.all() {
+            let contents = &log.state.lock().contents;
+            logs_snapshot_bytes += snapshot::estimate_log(&log.name, contents);
+            if contents.spans.iter().any(|span| !span.is_measured()) {
+                truncated.insert(Arc::clone(&log.name), Arc::clone(&log));
+            }
+        }
+
+        let mut writer = Box::new(Self {
+            files,
+            registry: Arc::new(registry),
+            max_segment_bytes: max_segment_bytes.into(),
+            active,
+            sealed,
+            free,
+            head,
+            is_head_current: false,
+            last_sequence,
+            logs_snapshot_bytes,
+            compaction_reserve: 0,
+            truncated,
+            compaction: Compaction::default(),
+            schedule: Schedule::new(),
+        });
+        writer.adopt_compaction_reserve();
+        writer
+    }
+
+    /// Returns the queued bytes up to which changes should share the next commit.
+    pub(crate) fn max_group_bytes(&self) -> usize {
+        // A larger group would leave the rest of the segment unused.
+        let worthwhile = self.active.remaining_bytes().max(self.active.size() / 8);
+        to_usize(worthwhile.min(MAX_GROUP_BYTES).min(self.max_segment_bytes / 4))
+    }
+
+    /// Stores `edits` atomically, applies them to their logs, and adds the appended entries to `cache`.
+    ///
+    /// After [`Full`](StoreError::Full) or [`TooManyFiles`](StoreError::TooManyFiles), none is stored.
+    pub(crate) fn commit(&mut self, mut edits: Vec<&Edit>, cache: Option<&Cache>) -> Result<(), StoreError> {
+        // Even a truncation without an effect must not succeed while a refused append can still reappear.
+        self.active.undo_partial_write()?;
+        if edits.is_empty() {
+            return Ok(());
+        }
+
+        edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
+        loop {
+            match self.try_commit(&edits, cache) {
+                Err(StoreError::Full) if self.reclaim_for_full_disk()? => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Commits edits that are sorted by log.
+    fn try_commit(&mut self, edits: &[&Edit], cache: Option<&Cache>) -> Result<(), StoreError> {
+        let (mut summary, mut header, demand) = summarize(edits);
+        self.ensure_reserves(demand)?;
+        if self.active.remaining_bytes() < demand.bytes {
+            self.roll(demand, Losses::Retain)?;
+
+            // Each log's previous record is now the snapshot, whose offset is the shortest to encode.
+            (summary, header, _) = summarize(edits);
+        }
+        self.ensure_head_is_current()?;
+
+        let record = self.active.append(header, &summary, edits)?;
+        if let Err(error) = self.head.note(self.active.head()) {
+            tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
+        }
+
+        self.apply(edits, record, record + header.payload_start(), cache);
+        self.schedule.note_commit(demand);
+        self.prepare_next_file(demand);
+        Ok(())
+    }
+
+    /// Makes the store ready for commits, unless it is damaged. A damaged store stays as it is until its first change.
+    pub(crate) fn start(&mut self) -> Result<(), StoreError> {
+        if self.active.is_retired { Ok(()) } else { self.ensure_head_is_current() }
+    }
+
+    fn ensure_head_is_current(&mut self) -> Result<(), StoreError> {
+        if self.is_head_current { Ok(()) } else { self.persist_head(false) }
+    }
+
+    fn persist_head(&mut self, is_closed: bool) -> Result<(), StoreError> {
+        let mut head = self.active.head();
+        head.is_closed = is_closed;
+        self.head
+            .persist(&self.files.directory, head)
+            .map_err(write_error("could not record the last sync"))?;
+        self.is_head_current = !is_closed;
+        Ok(())
+    }
+
+    /// Makes a synced record visible. It is at the offset `record`, and its payloads start at `payloads`.
+    fn apply(&mut self, edits: &[&Edit], record: u64, payloads: u64, cache: Option<&Cache>) {
+        let mut place = Place { segment: &self.active.used.segment, record, payloads };
+        let mut wakers = Vec::new();
+
+        for edits in edits.chunk_by(|first, second| first.has_same_log(second)) {
+            let log = &edits[0].log;
+            let state = &mut *log.state.lock();
+            self.logs_snapshot_bytes -= snapshot::estimate_log(&log.name, &state.contents);
+
+            for Edit { operation, .. } in edits {
+                state.contents.apply(operation, &place);
+                place.payloads += operation.payloads.bytes.len() as u64;
+
+                let kind = operation.kind;
+                if let (Kind::Append, Some(cache)) = (kind, cache) {
+                    cache.insert(&mut state.cached, operation);
+                }
+                if matches!(kind, Kind::TruncateBack | Kind::Delete) {
+                    state.followers.rewind(state.contents.indexes.end);
+                }
+                if !matches!(kind, Kind::Append | Kind::SetValue) {
+                    self.truncated.insert(Arc::clone(&log.name), Arc::clone(log));
+                    self.schedule.has_removals |= kind != Kind::Move;
+                }
+            }
+
+            self.logs_snapshot_bytes += snapshot::estimate_log(&log.name, &state.contents);
+            wakers.extend(state.followers.take_wakers());
+        }
+        for_each_contained(wakers, std::task::Waker::wake);
+    }
+}
+
+/// Returns the summary and the header of a record with `edits`, and the space that it needs.
+fn summarize(edits: &[&Edit]) -> (Vec<u8>, Header, Demand) {
+    let mut summary = Vec::with_capacity(256);
+    let mut demand = Demand::NOTHING;
+    let mut payload_bytes = 0;
+
+    for edits in edits.chunk_by(|first, second| first.has_same_log(second)) {
+        let log = &edits[0].log;
+        let contents = &log.state.lock().contents;
+        encode_section(&log.name, contents.last_record, edits, &mut summary);
+
+        let mut value_bytes: usize = 0;
+        for Edit { operation, .. } in edits {
+            payload_bytes += operation.payloads.bytes.len() as u64;
+            demand.bytes += operation.entry_count() * ROW_BYTES;
+            match operation.kind {
+                Kind::Append => demand.purpose = Purpose::Append,
+                Kind::Move => demand.purpose = Purpose::Move,
+                Kind::SetValue => value_bytes = operation.payloads.bytes.len(),
+                Kind::TruncateFront | Kind::TruncateBack | Kind::Delete => {}
+            }
+        }
+
+        demand.snapshot_growth += value_bytes.saturating_sub(contents.value.len()) as u64;
+        if !contents.is_stored() {
+            demand.snapshot_growth += log.name.len() as u64 + 2 * snapshot::ITEM_BYTES;
+        }
+    }
+
+    let header = Header::new(&summary, payload_bytes);
+    demand.bytes += header.record_bytes();
+    (summary, header, demand)
+}

@@ -1,0 +1,207 @@
+//! Writing records to the newest segment.
+
+use std::io;
+
+use super::write_error;
+use crate::log::change::Edit;
+use crate::log::files::AnyFile;
+use crate::log::format::head::Head;
+use crate::log::format::record::{HEADER_BYTES, Header};
+use crate::log::format::segment::{ROW_BYTES, Segment};
+use crate::log::format::snapshot::UsedSegment;
+use crate::log::format::{PAGE_BYTES, to_usize};
+use crate::storage::StoreError;
+use crate::storage::layer::StoreFile;
+
+/// A large record is written in pieces of this size, so that the disk stores one while the next is copied.
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// Zeros are written ahead of records below this size. For larger ones, writing twice costs more than it saves.
+const MAX_PREFILLED_RECORD_BYTES: u64 = 32 << 10;
+/// How far the zeros reach. The commit that syncs them takes up to a millisecond longer.
+const PREFILL_BYTES: u64 = 256 << 10;
+/// Larger writes of zeros would make Linux cache the file in units that are slower to sync.
+static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
+
+pub(crate) struct ActiveSegment {
+    pub(crate) used: UsedSegment,
+    /// `None` in a store that has no intact segment.
+    file: Option<AnyFile>,
+    sequence: u64,
+    /// The offset after the last record. All records are synced.
+    pub(crate) end: u64,
+    /// The number of entries in the segment, each of which needs space for its row.
+    pub(crate) entry_count: u64,
+    /// Set if no record may follow, because the segment is damaged, or because its successor may exist.
+    pub(crate) is_retired: bool,
+    /// The offset up to which the blocks of the file are known to have been written, in any use of it.
+    pub(super) written_end: u64,
+    /// Set while a refused record may be on the disk.
+    has_partial_write: bool,
+    buffer: Vec<u8>,
+}
+
+impl ActiveSegment {
+    pub(crate) fn new(segment: Segment, file: AnyFile, sequence: u64, end: u64) -> Self {
+        Self {
+            used: UsedSegment::new(segment),
+            file: Some(file),
+            sequence,
+            end,
+            is_retired: false,
+            ..Self::none()
+        }
+    }
+
+    /// Returns a stand-in without space, for a store that has no intact segment.
+    pub(crate) fn none() -> Self {
+        Self {
+            used: UsedSegment::new(Segment::new(0, 0, 0)),
+            file: None,
+            sequence: 0,
+            end: 0,
+            entry_count: 0,
+            is_retired: true,
+            written_end: 0,
+            has_partial_write: false,
+            buffer: Vec::new(),
+        }
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.used.segment.size
+    }
+
+    /// Returns the space for further records and their rows.
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        if self.is_retired { 0 } else { self.size().saturating_sub(self.end + self.entry_count * ROW_BYTES) }
+    }
+
+    pub(crate) fn head(&self) -> Head {
+        let Segment { number, salt, .. } = *self.used.segment;
+        Head { number, sequence: self.sequence, salt, synced: self.end, is_closed: false }
+    }
+
+    pub(crate) fn file(&self) -> &AnyFile {
+        self.file.as_ref().expect("a segment with space or entries has a file")
+    }
+
+    /// Syncs the file. Any error is final, because a later sync could succeed although this one has lost data.
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        self.file().sync().map_err(|error| StoreError::failed("could not sync a file", &error))
+    }
+
+    /// Writes and syncs a record with the payloads of `edits`, and returns its offset.
+    pub(super) fn append(
+        &mut self,
+        header: Header,
+        summary: &[u8],
+        edits: &[&Edit],
+    ) -> Result<u64, StoreError> {
+        if let Err(error) =
+            self.write(header, summary, edits).map_err(write_error("could not write to a file"))
+        {
+            if error.is_retryable() {
+                self.has_partial_write = true;
+                match self.undo_partial_write() {
+                    // Until it is undone, the record could survive a crash.
+                    Err(undo) if undo.is_retryable() => return Err(StoreError::Dropped),
+                    undone => undone?,
+                }
+            }
+            return Err(error);
+        }
+
+        let offset = self.end;
+        self.prefill(header.record_bytes());
+        self.sync()?;
+        self.end += header.record_bytes();
+        self.entry_count += edits.iter().map(|edit| edit.operation.entry_count()).sum::<u64>();
+        Ok(offset)
+    }
+
+    /// Erases the header of a refused record, if there is one.
+    pub(super) fn undo_partial_write(&mut self) -> Result<(), StoreError> {
+        if self.has_partial_write {
+            self.erase_next_header().map_err(write_error("could not undo a partial write"))?;
+            self.sync()?;
+            self.has_partial_write = false;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn erase_next_header(&self) -> io::Result<()> {
+        self.file().write_at(self.end, &ZEROS[..2 * HEADER_BYTES])
+    }
+
+    fn write(&mut self, header: Header, summary: &[u8], edits: &[&Edit]) -> io::Result<()> {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        let mut offset = self.end;
+        buffer.clear();
+        header.encode(self.used.segment.salt, offset, summary, &mut buffer);
+
+        let is_large = header.record_bytes() > PIECE_BYTES;
+        for edit in edits {
+            let mut rest = &edit.operation.payloads.bytes[..];
+            loop {
+                let position = offset + buffer.len() as u64;
+                let piece_end = (position + 1).next_multiple_of(PIECE_BYTES);
+                let length = to_usize(piece_end - position);
+                if !is_large || rest.len() <= length {
+                    break;
+                }
+
+                self.write_piece(offset, &mut buffer, &rest[..length])?;
+                rest = &rest[length..];
+                offset = piece_end;
+            }
+            buffer.extend_from_slice(rest);
+        }
+
+        // Writing only the start of a page that is not cached would first read the rest of it from the disk.
+        let end = self.end + header.record_bytes();
+        let enters_page = end > self.end.next_multiple_of(PAGE_BYTES);
+        let padded_end = if enters_page { end.next_multiple_of(PAGE_BYTES) } else { end };
+        buffer.resize(to_usize(padded_end - offset), 0);
+        self.file().write_at(offset, &buffer)?;
+
+        self.buffer = buffer;
+        Ok(())
+    }
+
+    /// Writes and empties `buffer`, followed by `payload`, and starts moving both to the disk.
+    fn write_piece(&self, offset: u64, buffer: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
+        let mut piece = payload;
+        if !buffer.is_empty() {
+            buffer.extend_from_slice(payload);
+            piece = buffer;
+        }
+
+        self.file().write_at(offset, piece)?;
+        self.file().start_writeback(offset..offset + piece.len() as u64);
+        buffer.clear();
+        Ok(())
+    }
+
+    /// Writes zeros ahead of a small record that has reached new blocks.
+    ///
+    /// The first write to a preallocated block changes the file's extents, which a sync must also persist. That can
+    /// double the time of a small commit. The zeros make one such change serve many commits.
+    fn prefill(&mut self, record_bytes: u64) {
+        let mut offset = (self.end + record_bytes).next_multiple_of(PAGE_BYTES);
+        if offset <= self.written_end || record_bytes >= MAX_PREFILLED_RECORD_BYTES {
+            return;
+        }
+
+        self.written_end = (offset + PREFILL_BYTES).min(self.size());
+        while offset < self.written_end {
+            let end = (offset + 1).next_multiple_of(ZEROS.len() as u64).min(self.written_end);
+
+            // The segment is valid without the zeros.
+            if self.file().write_at(offset, &ZEROS[..to_usize(end - offset)]).is_err() {
+                return;
+            }
+            offset = end;
+        }
+    }
+}
