@@ -52,6 +52,13 @@ impl Adapter {
         let mut benchmarks = self.criterion.benchmark_group(format!("{path} ({label})"));
         // Linear sampling would need at least 55 trials for 10 samples.
         benchmarks.sampling_mode(SamplingMode::Flat);
+        if block.shares_runs {
+            // Limit the warm-up and each sample to one trial, so that all blocks use the same runs. Criterion
+            // would otherwise use up the finished runs in its warm-up, because their trials return at once.
+            let shortest = Duration::from_nanos(1);
+            benchmarks.warm_up_time(shortest).measurement_time(shortest);
+        }
+
         for &name in cases {
             let id = format!("{path}/{name}");
             let Some(index) = block.cases.iter().position(|case| case.name() == name) else {

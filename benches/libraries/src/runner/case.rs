@@ -80,12 +80,16 @@ pub struct Block {
     pub name: String,
     /// The cases to compare.
     pub cases: Vec<Case>,
+    /// Whether the cases report parts of runs that they share with other blocks.
+    ///
+    /// A trial returns at once if its run has finished, so its duration does not predict that of the next trial.
+    pub shares_runs: bool,
 }
 
 impl Block {
     /// Creates a block from `cases`.
     pub fn new(name: impl Into<String>, cases: Vec<Case>) -> Self {
-        Self { name: name.into(), cases }
+        Self { name: name.into(), cases, shares_runs: false }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The blocks of the group, and their targets.
 
+use super::node;
 use super::okaywal::OkayWal;
 use super::ours::{Ours, on_tasks};
 use super::raft_engine::RaftEngine;
@@ -47,8 +48,8 @@ const SETTINGS: [Setting; 3] = [
 ];
 
 pub(super) fn group() -> Group {
-    let blocks = SETTINGS.iter().map(block).collect();
-    let targets = SETTINGS.iter().flat_map(targets).collect();
+    let blocks = SETTINGS.iter().map(block).chain(node::blocks()).collect();
+    let targets = SETTINGS.iter().flat_map(targets).chain(node::targets()).collect();
     Group { name: "wal", blocks, targets }
 }
 

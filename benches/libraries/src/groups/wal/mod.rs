@@ -1,5 +1,10 @@
 //! Benchmarks of `Log` against the write-ahead logs raft-engine and okaywal. They need the feature `wal-peers`.
 //!
+//! The blocks whose names start with `node:` time the writes, recovery and reads of one Raft node, and the module
+//! `node` describes their method. The rest of this page describes the other blocks, which vary the number of writers.
+//!
+//! # Operations
+//!
 //! One operation is a synced append of one 128-byte entry. Each writer waits for its append before it starts the
 //! next. Targets divide the rate of `Log` by a peer's, so higher is better.
 //!
@@ -19,6 +24,8 @@
 
 #[cfg(feature = "wal-peers")]
 mod blocks;
+#[cfg(feature = "wal-peers")]
+mod node;
 #[cfg(feature = "wal-peers")]
 mod okaywal;
 #[cfg(feature = "wal-peers")]

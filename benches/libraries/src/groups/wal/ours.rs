@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::path::Path;
 use std::sync::Arc;
 
-use folio_ledger::{Log, LogStore, wait};
+use folio_log::{Log, LogStore, wait};
 use tokio::runtime::Runtime;
 
 use super::trial::{Appends, Wal, Written, count};

@@ -15,14 +15,13 @@ use super::workload::{Append, number_of};
 pub(super) struct RaftEngine(Engine);
 
 /// The entry format: a protobuf message that has only the payload.
-struct Format;
+pub(super) struct Format;
 
 impl MessageExt for Format {
     type Entry = BytesValue;
 
-    /// Raft indexes start at 1.
     fn index(entry: &BytesValue) -> u64 {
-        number_of(&entry.value) + 1
+        raft_index(number_of(&entry.value))
     }
 }
 
@@ -39,13 +38,11 @@ impl Wal for RaftEngine {
     fn open(directory: &Path, _logs: usize, file_bytes: u32) -> Self {
         let file_size = ReadableSize(file_bytes.into());
         let config = Config {
-            dir: directory.to_str().expect("the path should be UTF-8").to_owned(),
-            batch_compression_threshold: ReadableSize(0),
             target_file_size: file_size,
             enable_log_recycle: true,
             prefill_for_recycle: true,
             prefill_limit: Some(file_size),
-            ..Config::default()
+            ..uncompressed_config(directory)
         };
         let engine = Engine::open(config).expect("failed to create the engine");
 
@@ -68,6 +65,20 @@ impl Wal for RaftEngine {
         let entry = self.0.get_entry::<Format>(region(append), index).expect("the read should succeed");
         entry.expect("the entry should exist").value
     }
+}
+
+/// Returns the default options for an engine in `directory`, with compression disabled.
+pub(super) fn uncompressed_config(directory: &Path) -> Config {
+    Config {
+        dir: directory.to_str().expect("the path should be UTF-8").to_owned(),
+        batch_compression_threshold: ReadableSize(0),
+        ..Config::default()
+    }
+}
+
+/// Converts an entry's zero-based number to its Raft index. Raft indexes start at 1.
+pub(super) fn raft_index(number: u64) -> u64 {
+    number + 1
 }
 
 /// Returns the region of an append. Region IDs start at 1.
