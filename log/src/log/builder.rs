@@ -38,7 +38,7 @@ impl LogStoreBuilder {
             cache_bytes: 32 << 20,
             max_queued_bytes: 256 << 20,
             segment_bytes: 64 << 20,
-            verified_bytes: 16 << 20,
+            verified_bytes: 64 << 20,
         }
     }
 
@@ -69,11 +69,13 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Sets how many bytes of the newest entries are verified when the store is opened. Defaults to 16 MiB.
+    /// Sets how many bytes of the newest entries are verified when the store is opened. Defaults to 64 MiB.
     ///
-    /// A log with damage among them does not open. The newest file is always verified, and so are the presence and
-    /// the size of all others. Every read verifies its entries too, so damaged data is never returned. To find all
-    /// damage before the logs are used, pass `u64::MAX`, which makes each open read the whole store.
+    /// A log with damage among them does not open. The entries of the newest file count in any case, and so do those
+    /// of a file that is missing or too short. Every read verifies its entries too, so damaged data is never returned.
+    ///
+    /// With `u64::MAX`, each open reads the whole store. With 0 it verifies no entry, so that you can read the
+    /// entries after a damaged one, or truncate it.
     pub fn verified_bytes(mut self, bytes: u64) -> Self {
         self.verified_bytes = bytes;
         self

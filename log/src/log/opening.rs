@@ -85,7 +85,9 @@ pub(crate) fn open(
     let files = Arc::new(Files::new(directory.clone()));
     let recovered = recovery::recover(&files, &listing.numbers, &mut report)?;
     let mut writer = Writer::new(files, segment_bytes, recovered);
-    writer.verify_newest(verified_bytes)?;
+    if verified_bytes > 0 {
+        writer.verify_newest(verified_bytes)?;
+    }
     match writer.start() {
         // Reads work without it, and the first commit tries again.
         Err(StoreError::Full) => {}

@@ -1,13 +1,11 @@
 //! Appending, reading, truncating and deleting.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::ops::Bound;
 use std::thread;
 
-use folio_log::storage::StoreError;
-use folio_log::storage::layer::{Op, SimDirectory};
-use folio_log::{Log, LogEntry, LogError, LogStore, detach, wait};
+use folio_log::storage::layer::SimDirectory;
+use folio_log::{Log, LogEntry, LogError, LogStore, wait};
 
 use crate::support::{contents, fill, open, payload, payloads, small};
 
@@ -23,6 +21,27 @@ fn entries_survive_reopening_without_a_reader() {
         assert_eq!(contents(&log), payloads(1, 0..round * 10));
         fill(&log, 1, round * 10..round * 10 + 10);
     }
+}
+
+#[test]
+fn entries_of_any_size_are_read_from_real_files_in_each_way() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = LogStore::builder().cache_bytes(0).segment_bytes(8 << 20).open(directory.path()).unwrap();
+    let log = wait(store.log("log")).unwrap();
+
+    let sizes = [0, 1, 700, 90_000, 0, 262_144, 1_000_000, 5].into_iter().cycle();
+    let entries: Vec<_> = (0..64).zip(sizes).map(|(byte, size)| vec![byte; size]).collect();
+    for batch in entries.chunks(3) {
+        log.blocking_append_all(batch).unwrap();
+    }
+
+    for range in [0..64, 0..1, 3..12, 60..64] {
+        let indexes = range.start as u64..range.end as u64;
+        let read = wait(log.read(indexes.clone())).unwrap();
+        assert!(read.iter().map(|entry| &entry.payload).eq(&entries[range]));
+        assert!(log.blocking_read(indexes, usize::MAX).unwrap() == read);
+    }
+    assert_eq!(indexes(log.blocking_read(1.., 90_701)), [1, 2, 3, 4]);
 }
 
 #[test]
@@ -159,74 +178,6 @@ fn dropped_changes_apply_in_order() {
 
     wait(log.flush()).unwrap();
     assert_eq!((contents(&log), log.value()), (vec!["b".into(), "d".into()], "vote".into()));
-}
-
-/// Runs `work` while the store's thread is held up, so that the changes that it starts stay queued.
-fn while_stalled<T: Send + 'static>(store: &LogStore, work: impl Fn() -> T + Clone + Send + 'static) -> T {
-    let other = wait(store.log("other")).unwrap();
-    loop {
-        let (promise, result) = folio_ledger::Promise::<_, LogError>::new();
-        let append = other.append("x");
-        let work = work.clone();
-        let caller = thread::current().id();
-        // A detached future continues on the thread that completes the append, unless that came first.
-        detach(async move {
-            append.await.unwrap();
-            promise.complete(Ok((thread::current().id() != caller).then(work)));
-        });
-        if let Some(output) = wait(result).unwrap() {
-            return output;
-        }
-    }
-}
-
-#[test]
-fn waiting_appends_of_all_logs_share_syncs() {
-    let directory = SimDirectory::new();
-    let store = LogStore::builder().open_in(directory.clone()).unwrap();
-    let logs: Vec<_> = (0..20).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
-
-    let disk = directory.clone();
-    let (syncs, appends) = while_stalled(&store, move || {
-        let appends: Vec<_> = logs.iter().flat_map(|log| (0..10).map(|_| log.append("entry"))).collect();
-        (disk.count(Op::Sync), appends)
-    });
-    assert!(appends.into_iter().map(|append| wait(append).unwrap()).eq((0..10).cycle().take(200)));
-    assert_eq!(directory.count(Op::Sync) - syncs, 2, "one for each log's first append, and one for the rest");
-}
-
-#[test]
-fn changes_beyond_the_queue_limit_are_refused_until_it_drains() {
-    let store = small().max_queued_bytes(1_000).open_in(SimDirectory::new()).unwrap();
-    let log = wait(store.log("log")).unwrap();
-
-    let writer = log.clone();
-    let (appends, flush) =
-        while_stalled(&store, move || ([(); 3].map(|()| writer.append([0; 100])), writer.flush()));
-    wait(flush).unwrap();
-    let results = appends.map(wait);
-    assert!(matches!(results, [Ok(0), Ok(1), Err(LogError::Busy)]), "{results:?}");
-    assert_eq!(wait(log.append([0; 5_000])).unwrap(), 2, "a single change may exceed the limit");
-}
-
-#[test]
-fn merged_appends_fail_together_and_are_not_reported_as_truncated() {
-    let directory = SimDirectory::new();
-    let store = small().open_in(directory.clone()).unwrap();
-    let log = wait(store.log("log")).unwrap();
-
-    let writer = log.clone();
-    let disk = directory.clone();
-    let appends = while_stalled(&store, move || {
-        disk.fail(Op::Sync, 1, ErrorKind::Other);
-        ["a", "b", "c"].map(|entry| writer.append(entry))
-    });
-    let is_failure = |error| matches!(error, LogError::Store(StoreError::Failed(_)));
-    assert_eq!(appends.map(|append| wait(append).map_err(is_failure)), [Ok(0), Err(true), Err(true)]);
-    assert_eq!(contents(&log), ["a"]);
-
-    // The failed entries may be on the disk, so this must not succeed without writing.
-    assert!(is_failure(wait(log.truncate_back(1)).unwrap_err()));
 }
 
 #[test]

@@ -3,12 +3,16 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests run on real threads")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod batches;
 mod blocking;
 mod changes;
+mod closing;
+mod damage;
 mod followers;
-// ThreadSanitizer reports races inside redb.
-#[cfg(not(tsan))]
+mod hooked;
+mod migration;
 mod opening;
+mod pipelining;
 // Too slow under the sanitizers, and these histories run no unsafe code but the cache's.
 #[cfg(not(any(asan, tsan)))]
 mod power_loss;

@@ -1,23 +1,26 @@
-//! Opening the wrong directory, a damaged store, or the store of an earlier release.
+//! Opening the wrong directory, an unfinished store, or the store of an earlier release.
 
 use std::fs;
 
 use folio_log::storage::layer::{Directory, SimDirectory};
-use folio_log::storage::{Append, FileOptions, FileStorage, LogStorage, OpenError, StoreError};
-use folio_log::{LedgerFactory, Log, LogError, LogStore, ask, wait};
+use folio_log::storage::{FileOptions, FileStorage, LogStorage, OpenError, Seed, ask};
+use folio_log::{LogError, LogStore, WriteBatch, wait};
 
-use crate::support::{contents, fill, open, payload, payloads, small};
-
-fn open_file_store(directory: &SimDirectory) -> FileStorage<SimDirectory> {
-    let options = FileOptions { segment_bytes: 128 << 10, ..FileOptions::default() };
-    FileStorage::open(directory.clone(), options).unwrap().0
-}
+use crate::support::{contents, edit, fill, open, payloads, small};
 
 #[test]
-fn file_store_of_another_program_is_refused() {
-    let directory = SimDirectory::new();
-    wait(ask(|done| open_file_store(&directory).create("log", 2, 1, done))).unwrap();
-    assert!(matches!(small().open_in(directory), Err(LogError::NotALogStore { .. })));
+fn file_stores_and_stores_of_logs_refuse_each_other() {
+    let options = FileOptions { segment_bytes: 128 << 10, ..FileOptions::default() };
+    let ledgers = SimDirectory::new();
+    let (store, _) = FileStorage::open(ledgers.clone(), options.clone()).unwrap();
+    wait(ask(|done| store.create("log", 2, 1, done))).unwrap();
+    drop(store);
+    assert!(matches!(small().open_in(ledgers), Err(LogError::NotALogStore { .. })));
+
+    // A release that knows only format 1 opens a store of logs in this way.
+    let logs = SimDirectory::new();
+    fill(&open(small(), &logs), 1, 0..3);
+    assert!(matches!(FileStorage::open(logs, options), Err(OpenError::NotAStore { .. })));
 }
 
 #[test]
@@ -36,66 +39,51 @@ fn unusable_directories_and_options_are_named() {
 }
 
 #[test]
-fn newer_format_and_missing_chunk_are_refused() {
+fn newer_format_is_refused() {
     let directory = SimDirectory::new();
-    fill(&open(small(), &directory), 1, 0..30);
+    fill(&open(small(), &directory), 1, 0..3);
+    edit(&directory, "wal-head", |bytes| {
+        bytes[8] = 3;
+        let checksum = crc32fast::hash(&bytes[..64]);
+        bytes[64..68].copy_from_slice(&checksum.to_le_bytes());
+    });
 
-    let store = open_file_store(&directory);
-    let second_chunk = wait(ask(|done| store.list("log", done))).unwrap()[1].ledger;
-    wait(ask(|done| store.delete(second_chunk, 1, done))).unwrap();
-    wait(ask(|done| store.create("newer", 100, 1, done))).unwrap();
-    let append = Append { ledger: 100, epoch: 1, first: 0, entries: vec![vec![2; 9].into()] };
-    wait(ask(|done| store.append(append, done))).unwrap();
-    drop(store);
-
-    let store = small().open_in(directory).unwrap();
-    let message = |name| wait(store.log(name)).unwrap_err().to_string();
-    assert!(message("log").contains("entries are missing"));
-    assert!(message("newer").contains("format"));
-    fill(&wait(store.log("intact")).unwrap(), 1, 0..1);
-
-    wait(store.delete("log")).unwrap();
-    assert_eq!(wait(store.names()).unwrap(), ["intact", "newer"]);
-    fill(&wait(store.log("log")).unwrap(), 2, 0..1);
+    let opened = small().open_in(directory);
+    assert!(matches!(opened, Err(LogError::Open(OpenError::Format { found: 3, supported: 2, .. }))));
 }
 
 #[test]
-fn damaged_entry_is_reported_and_never_returned() {
-    for (index, is_in_newest_segment) in [(3, false), (298, true)] {
+fn interrupted_creation_leaves_a_new_store() {
+    for number in 0.. {
         let directory = SimDirectory::new();
-        fill(&open(small(), &directory), 1, 0..300);
+        directory.power_off_after(number / 4);
+        let has_finished = small().open_in(directory.clone()).is_ok();
+        directory.crash(&mut Seed::new(number));
 
-        let entry = payload(1, index);
-        for file in directory.list().unwrap() {
-            let mut bytes = directory.bytes(&file);
-            if let Some(offset) = bytes.windows(entry.len()).position(|window| window == entry.as_bytes()) {
-                bytes[offset] ^= 1;
-                directory.put(&file, bytes);
-            }
+        fill(&open(small(), &directory), 1, 0..1);
+        if has_finished {
+            break;
         }
-
-        let store = small().open_in(directory);
-        assert_eq!(store.is_err(), is_in_newest_segment);
-        let read = store.and_then(|store| wait(wait(store.log("log")).unwrap().read(..)));
-        assert!(matches!(read, Err(LogError::Store(StoreError::Damaged(_)))), "{read:?}");
     }
 }
 
-/// The only file of a store in format 1, as [`write_fixture`] left it.
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/log/format-1.segment");
+/// A store in format 2, as [`write_fixture`] left it.
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/log/format-2");
 
 #[test]
-fn store_in_format_1_opens_whole() {
+fn store_in_format_2_opens_whole() {
     let directory = SimDirectory::new();
-    directory.put("segment-00000000", fs::read(FIXTURE).unwrap());
+    for file in fs::read_dir(FIXTURE).unwrap().map(Result::unwrap) {
+        directory.put(file.file_name().to_str().unwrap(), fs::read(file.path()).unwrap());
+    }
     let store = LogStore::builder().open_in(directory).unwrap();
     assert_eq!(wait(store.names()).unwrap(), ["empty", "log"]);
     assert_eq!(wait(store.log("empty")).unwrap().indexes(), 500..500);
 
     let log = wait(store.log("log")).unwrap();
-    assert_eq!((log.indexes(), log.value()), (9..28, "vote 2".into()));
-    fill(&log, 3, 28..29);
-    assert_eq!(contents(&log), [payloads(1, 9..25), payloads(2, 25..28), payloads(3, 28..29)].concat());
+    assert_eq!((log.indexes(), log.value()), (9..198, "vote 2".into()));
+    fill(&log, 3, 198..199);
+    assert_eq!(contents(&log), [payloads(1, 9..195), payloads(2, 195..198), payloads(3, 198..199)].concat());
 }
 
 #[test]
@@ -103,17 +91,22 @@ fn store_in_format_1_opens_whole() {
 fn write_fixture() {
     let directory = SimDirectory::new();
     let store = small().open_in(directory.clone()).unwrap();
-    wait(wait(store.log("empty")).unwrap().truncate_front(500)).unwrap();
-
-    let log = wait(store.log("log")).unwrap();
+    let [log, empty, deleted] = ["log", "empty", "deleted"].map(|name| wait(store.log(name)).unwrap());
+    wait(empty.truncate_front(500)).unwrap();
     wait(log.set_value("vote 1")).unwrap();
-    fill(&log, 1, 0..30);
-    wait(log.truncate_back(25)).unwrap();
-    wait(log.set_value("vote 2")).unwrap();
-    fill(&log, 2, 25..28);
-    wait(log.truncate_front(9)).unwrap();
+    fill(&deleted, 1, 0..1);
+    fill(&log, 1, 0..200);
 
-    // The store is still open, so the file has no shutdown marker.
-    fs::File::create_new(FIXTURE).unwrap();
-    fs::write(FIXTURE, directory.bytes("segment-00000000")).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.truncate_back(&log, 195).append_all(&log, payloads(2, 195..198)).set_value(&log, "vote 2");
+    batch.truncate_front(&log, 9).delete(&deleted).blocking_commit().unwrap();
+
+    // The store is still open. Its free files are left out.
+    fs::create_dir(FIXTURE).unwrap();
+    for file in directory.list().unwrap() {
+        let bytes = directory.bytes(&file);
+        if bytes.iter().any(|&byte| byte != 0) {
+            fs::write(format!("{FIXTURE}/{file}"), bytes).unwrap();
+        }
+    }
 }

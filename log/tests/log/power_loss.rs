@@ -1,157 +1,73 @@
-//! Random changes to several logs, through power losses, kills and full disks, against a model.
+//! Pipelined batches to several logs, through power losses, kills, I/O errors and full disks, against a model.
 //!
 //! The store's threads are real, so a seed fixes the changes and the faults, but not exactly where they meet.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::pin::Pin;
+mod model;
 
-use folio_log::storage::layer::{Crash, SimDirectory};
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use folio_log::storage::layer::{Crash, Op, SimDirectory};
 use folio_log::storage::{Seed, StoreError};
 use folio_log::{Log, LogError, wait};
 use folio_test_support::{count, env_number};
 
-use crate::support::{contents, payloads, small};
-
-const LOGS: usize = 3;
-
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Model {
-    first: u64,
-    entries: VecDeque<String>,
-    value: String,
-}
-
-#[derive(Debug)]
-enum Change {
-    Append(Vec<String>),
-    TruncateFront(u64),
-    TruncateBack(u64),
-    SetValue(String),
-    Delete,
-}
-
-impl Model {
-    fn of(log: &Log) -> Self {
-        let value = String::from_utf8(log.value().into()).unwrap();
-        Self { first: log.indexes().start, entries: contents(log).into(), value }
-    }
-
-    fn end(&self) -> u64 {
-        self.first + self.entries.len() as u64
-    }
-
-    fn after(&self, change: &Change) -> Self {
-        let mut next = self.clone();
-        let count_before =
-            |index: u64| usize::try_from(index.clamp(self.first, self.end()) - self.first).unwrap();
-        match change {
-            Change::Append(entries) => next.entries.extend(entries.iter().cloned()),
-            Change::TruncateFront(index) => {
-                next.entries.drain(..count_before(*index));
-                next.first = self.first.max(*index);
-            }
-            Change::TruncateBack(index) => next.entries.truncate(count_before(*index)),
-            Change::SetValue(value) => next.value.clone_from(value),
-            Change::Delete => next = Self::default(),
-        }
-        next
-    }
-
-    /// Returns `true` if `found` is a state that the documentation allows after `change` has failed.
-    fn allows_after_failure(&self, change: &Change, found: &Self, was_full: bool) -> bool {
-        let has_lost_oldest_before =
-            |index: u64| found.first <= index && *found == self.after(&Change::TruncateFront(found.first));
-        let is_partly_applied = match change {
-            Change::Append(entries) => (1..entries.len())
-                .any(|count| *found == self.after(&Change::Append(entries[..count].to_vec()))),
-            Change::TruncateFront(index) => was_full && has_lost_oldest_before(*index),
-            Change::Delete => {
-                has_lost_oldest_before(self.end()) || (found.entries.is_empty() && found.value == self.value)
-            }
-            Change::TruncateBack(_) | Change::SetValue(_) => false,
-        };
-        found == self || *found == self.after(change) || is_partly_applied
-    }
-
-    /// Draws a change. `term` makes its payloads unique.
-    fn draw_change(&self, term: u64, seed: &mut Seed) -> Change {
-        let length = self.entries.len() as u64;
-        match seed.below(100) {
-            0..66 => Change::Append(payloads(term, self.end()..self.end() + 1 + seed.below(12))),
-            66..74 => Change::TruncateFront(self.first + seed.below(length / 4 + 1)),
-            74..76 => Change::TruncateFront(self.end() + seed.below(3)),
-            76..86 => Change::TruncateBack(self.end() - seed.below(length.min(20) + 1)),
-            86..88 => Change::TruncateBack(self.first + seed.below(length + 1)),
-            88..99 => Change::SetValue(format!("{term:<300}")),
-            _ => Change::Delete,
-        }
-    }
-}
-
-impl Change {
-    fn start(&self, log: &Log) -> Pin<Box<dyn Future<Output = Result<(), LogError>>>> {
-        match self {
-            Self::Append(entries) if entries.len() % 3 == 0 => {
-                Box::pin(std::future::ready(log.blocking_append_all(entries).map(drop)))
-            }
-            Self::Append(entries) => {
-                let append = log.append_all(entries);
-                Box::pin(async { append.await.map(drop) })
-            }
-            Self::TruncateFront(index) => Box::pin(log.truncate_front(*index)),
-            Self::TruncateBack(index) => Box::pin(log.truncate_back(*index)),
-            Self::SetValue(value) => Box::pin(log.set_value(value)),
-            Self::Delete => Box::pin(log.delete()),
-        }
-    }
-
-    fn kind(&self) -> &'static str {
-        match self {
-            Self::Append(_) => "interrupted append",
-            Self::TruncateFront(_) => "interrupted front truncation",
-            Self::TruncateBack(_) => "interrupted back truncation",
-            Self::SetValue(_) => "interrupted value",
-            Self::Delete => "interrupted deletion",
-        }
-    }
-}
-
-/// What is known about one log.
-#[derive(Default)]
-struct Tracked {
-    model: Model,
-    /// The change that failed when the power went, and may or may not be stored.
-    interrupted: Option<Change>,
-}
+use self::model::{Batch, LOGS, LogModel, Model, pick};
+use crate::support::small;
 
 struct Simulation<'a> {
     number: u64,
     seed: Seed,
     directory: SimDirectory,
-    tracked: [Tracked; LOGS],
-    has_small_disk: bool,
-    next_term: u64,
+    model: Model,
+    /// The batches that failed with the store. Any prefix of them may be stored.
+    interrupted: Vec<Batch>,
+    /// Whether a write can find the disk full although its space was allocated.
+    has_write_faults: bool,
     counts: &'a mut BTreeMap<&'static str, u64>,
 }
 
 impl Simulation<'_> {
-    /// Opens the store, checks what has survived, and makes changes until the power goes.
+    /// Opens the store, checks what has survived, and makes changes until it fails.
     fn run_until_crash(&mut self) {
-        // The disk may be too full for the files that a start needs.
-        self.directory.set_room(None);
-        let cache_bytes = [0, 2_000, 1 << 20][usize::try_from(self.seed.below(3)).unwrap()];
+        if self.seed.happens(300) {
+            self.directory.power_off_after(self.seed.below(40));
+            let is_interrupted = small().open_in(self.directory.clone()).is_err();
+            self.count("interrupted open", is_interrupted);
+            self.restart();
+        }
+
+        let cache_bytes = [0, 5_000, 1 << 20][pick(&mut self.seed, 3)];
         let store = small().cache_bytes(cache_bytes).open_in(self.directory.clone()).unwrap();
+        assert_eq!(store.recovery().damages, [], "seed {}", self.number);
+        self.count("reported cut", store.recovery().cut.is_some());
         let logs: [Log; LOGS] = std::array::from_fn(|n| wait(store.log(&n.to_string())).unwrap());
         self.check_recovered(&logs);
 
-        if self.has_small_disk {
-            self.directory.set_room(Some(self.directory.used()));
+        self.schedule_faults();
+        while self.interrupted.is_empty() && self.seed.below(100) > 0 {
+            self.run_batches(&logs);
         }
-        self.directory.power_off_after(self.seed.below(250));
-        while self.change_each(&logs) {}
-
         drop((logs, store));
-        if self.seed.happens(800) {
+        self.restart();
+    }
+
+    fn schedule_faults(&mut self) {
+        self.directory.power_off_after(self.seed.below(400));
+        if self.seed.happens(200) {
+            self.directory.fail(Op::Sync, self.seed.below(60), ErrorKind::Other);
+        }
+
+        self.has_write_faults = self.seed.happens(300);
+        if self.has_write_faults {
+            for start in (0..200).step_by(20) {
+                self.directory.fail(Op::Write, start + self.seed.below(15), ErrorKind::StorageFull);
+            }
+        }
+    }
+
+    fn restart(&mut self) {
+        if self.seed.happens(700) {
             let crash = self.directory.crash(&mut self.seed);
             self.count("power loss that lost data", crash != Crash::default());
         } else {
@@ -159,58 +75,68 @@ impl Simulation<'_> {
         }
     }
 
-    fn check_recovered(&mut self, logs: &[Log]) {
-        for (Tracked { model, interrupted }, log) in self.tracked.iter_mut().zip(logs) {
-            let found = Model::of(log);
-            let is_allowed = match &interrupted {
-                Some(change) => model.allows_after_failure(change, &found, self.has_small_disk),
-                None => found == *model,
-            };
-            assert!(is_allowed, "seed {}: {interrupted:?} turned {model:?} into {found:?}", self.number);
+    fn check_recovered(&mut self, logs: &[Log; LOGS]) {
+        let found = logs.each_ref().map(LogModel::of);
+        self.count("interrupted batch that was stored", found != self.model);
 
-            *model = found;
-            *interrupted = None;
+        for batch in std::mem::take(&mut self.interrupted) {
+            if found != self.model
+                && let Some(next) = batch.applied_to(&self.model)
+            {
+                self.model = next;
+            }
+        }
+        assert!(found == self.model, "seed {}: no prefix of the batches gives {logs:?}", self.number);
+    }
+
+    /// Starts a few batches without waiting, and then checks their results in order.
+    fn run_batches(&mut self, logs: &[Log; LOGS]) {
+        let mut planned = self.model.clone();
+        let mut batches = Vec::new();
+        for _ in 0..=self.seed.below(4) {
+            let batch = Batch::draw(&planned, &mut self.seed);
+            planned = batch.applied_to(&planned).unwrap_or(planned);
+            batches.push(batch);
+        }
+
+        let (queued, blocking) = batches.split_at(batches.len() - pick(&mut self.seed, 2));
+        let commits: Vec<_> = queued.iter().map(|batch| batch.prepare(logs).commit()).collect();
+        let last = blocking.first().map(|batch| batch.prepare(logs).blocking_commit());
+        let number = pick(&mut self.seed, LOGS);
+        let unsynced = self.seed.happens(200).then(|| wait(logs[number].read_unsynced(.., usize::MAX)));
+
+        let mut went_as_planned = true;
+        for (batch, result) in batches.into_iter().zip(commits.into_iter().map(wait).chain(last)) {
+            went_as_planned &= !matches!(result, Err(LogError::Store(_)));
+            self.check_result(batch, result);
+        }
+
+        for (log, model) in logs.iter().zip(&self.model) {
+            assert_eq!(log.indexes(), model.first..model.end(), "seed {}", self.number);
+            assert_eq!(log.unsynced_indexes(), log.indexes(), "seed {}", self.number);
+        }
+        if went_as_planned && let Some(Ok(entries)) = unsynced {
+            assert!(
+                entries.iter().map(|entry| &entry.payload).eq(&planned[number].entries),
+                "seed {}",
+                self.number
+            );
+            self.count("unsynced read", true);
         }
     }
 
-    /// Makes one change to each log at once. Returns `false` if the store has failed.
-    fn change_each(&mut self, logs: &[Log]) -> bool {
-        let mut started = Vec::new();
-        for (tracked, log) in self.tracked.iter().zip(logs) {
-            self.next_term += 1;
-            let change = tracked.model.draw_change(self.next_term, &mut self.seed);
-            started.push((change.start(log), change));
-        }
-
-        let mut is_alive = true;
-        for (n, (future, change)) in started.into_iter().enumerate() {
-            let result = wait(future);
-            let model = &mut self.tracked[n].model;
-            match result {
-                Ok(()) => *model = model.after(&change),
-                Err(LogError::Store(StoreError::Full)) => {
-                    let first = logs[n].indexes().start;
-                    let is_partial = first != model.first;
-                    assert!(!is_partial || matches!(change, Change::TruncateFront(index) if first <= index));
-
-                    *model = model.after(&Change::TruncateFront(first));
-                    self.count("refusal on a full disk", true);
-                    self.count("truncation by deleting chunks", is_partial);
-                }
-                Err(LogError::Store(
-                    StoreError::Failed(_) | StoreError::ReadFailed(_) | StoreError::Dropped,
-                )) => {
-                    self.count(change.kind(), true);
-                    self.tracked[n].interrupted = Some(change);
-                    is_alive = false;
-                    continue;
-                }
-                Err(error) => panic!("seed {}: {change:?} failed: {error}", self.number),
+    fn check_result(&mut self, batch: Batch, result: Result<(), LogError>) {
+        match (result, batch.applied_to(&self.model)) {
+            (Ok(()), Some(next)) if self.interrupted.is_empty() => self.model = next,
+            (Err(LogError::NotNext { .. } | LogError::Truncated { .. }), None) => {
+                self.count("invalid batch", true)
             }
-            let model = &self.tracked[n].model;
-            assert_eq!(logs[n].indexes(), model.first..model.end(), "seed {}", self.number);
+            (Err(LogError::Store(StoreError::Full)), _) if self.has_write_faults || !batch.only_removes() => {
+                self.count("refusal on a full disk", !self.has_write_faults);
+            }
+            (Err(LogError::Store(StoreError::Failed(_))), _) => self.interrupted.push(batch),
+            (result, _) => panic!("seed {}: unexpected {result:?}", self.number),
         }
-        is_alive && self.seed.below(200) > 0
     }
 
     fn count(&mut self, what: &'static str, has_happened: bool) {
@@ -219,9 +145,9 @@ impl Simulation<'_> {
 }
 
 #[test]
-fn successful_changes_survive_and_interrupted_ones_are_atomic() {
+fn successful_batches_survive_and_interrupted_ones_are_atomic() {
     let seeds =
-        env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 9, 300), |seed| seed..seed + 1);
+        env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 24, 1_000), |seed| seed..seed + 1);
     let mut counts = BTreeMap::new();
 
     for number in seeds.clone() {
@@ -229,28 +155,29 @@ fn successful_changes_survive_and_interrupted_ones_are_atomic() {
             number,
             seed: Seed::new(number),
             directory: SimDirectory::new(),
-            tracked: Default::default(),
-            has_small_disk: number % 3 == 2,
-            next_term: 0,
+            model: Model::default(),
+            interrupted: Vec::new(),
+            has_write_faults: false,
             counts: &mut counts,
         };
-        for _ in 0..12 {
+        if number % 2 == 1 {
+            simulation.directory.set_room(Some((100 + simulation.seed.below(200)) << 10));
+        }
+        for _ in 0..20 {
             simulation.run_until_crash();
         }
     }
 
     println!("{counts:#?}");
-    let seed_count = seeds.end - seeds.start;
-    for (kind, min_seeds) in [
-        ("interrupted append", 9),
-        ("interrupted back truncation", 9),
-        ("interrupted front truncation", 9),
-        ("interrupted value", 9),
-        ("power loss that lost data", 9),
-        ("refusal on a full disk", 9),
-        ("interrupted deletion", 100),
-        ("truncation by deleting chunks", 100),
+    for kind in [
+        "interrupted batch that was stored",
+        "interrupted open",
+        "invalid batch",
+        "power loss that lost data",
+        "refusal on a full disk",
+        "reported cut",
+        "unsynced read",
     ] {
-        assert!(seed_count < min_seeds || counts.get(kind) > Some(&0), "no {kind}");
+        assert!(seeds.end - seeds.start < 24 || counts.get(kind) > Some(&0), "no {kind}");
     }
 }

@@ -1,20 +1,20 @@
-//! Disk space: small stores, growing stores and full disks.
+//! Disk space: stores that grow and shrink, and full disks.
 
 use folio_log::storage::StoreError;
-use folio_log::storage::layer::{Directory, Op, SimDirectory};
-use folio_log::{Log, LogError, LogStore, wait};
+use folio_log::storage::layer::SimDirectory;
+use folio_log::{Log, LogError, LogStore, WriteBatch, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
 use crate::support::{contents, fill, open, payload, payloads, small};
 
 #[test]
-fn ten_entries_take_a_quarter_of_a_megabyte() {
+fn ten_entries_take_288_kibibytes() {
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open(directory.path()).unwrap();
     fill(&log, 1, 0..10);
 
     let files = std::fs::read_dir(directory.path()).unwrap();
-    assert_eq!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>(), 256 << 10);
+    assert_eq!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>(), 288 << 10);
 }
 
 #[test]
@@ -48,9 +48,9 @@ fn zeros_are_written_once_ahead_of_small_commits_and_not_of_large_ones() {
 
     // The first entry makes the segments large enough for all that follow.
     written_by(1, 512 << 10);
-    assert!((400_000..410_000).contains(&written_by(10, 40_000)));
+    assert!((400_000..450_000).contains(&written_by(10, 40_000)));
     assert!((260_000..270_000).contains(&written_by(1, 1_000)));
-    assert!((100_000..110_000).contains(&written_by(100, 1_000)));
+    assert!((100_000..220_000).contains(&written_by(100, 1_000)));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn large_entry_fits_into_a_new_store() {
 }
 
 #[test]
-fn thousands_of_logs_outgrow_the_segments_and_reach_the_archive() {
+fn thousands_of_logs_outgrow_the_segments() {
     let directory = SimDirectory::new();
     let count = quick_or_long(1_000, 20_000);
     for round in 0..2 {
@@ -77,73 +77,132 @@ fn thousands_of_logs_outgrow_the_segments_and_reach_the_archive() {
         }
         assert_eq!(wait(store.names()).unwrap().len(), count);
     }
-    assert!(directory.list().unwrap().iter().any(|file| file.starts_with("manifest-")));
 }
 
-#[test]
-fn archived_entries_are_truncated_at_both_ends_and_their_space_returns() {
+fn disk_of(bytes: u64) -> SimDirectory {
     let directory = SimDirectory::new();
-    let store = small().open_in(directory.clone()).unwrap();
-    let logs: Vec<_> = (0..8).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
-
-    // Interleaved logs make the store sort its segments into the archive.
-    let mut end = 0;
-    wait_until("entries are archived", || {
-        for _ in 0..20 {
-            let appends: Vec<_> = logs.iter().map(|log| log.append_all(payloads(1, end..end + 3))).collect();
-            end = appends.into_iter().map(|append| wait(append).unwrap().end).max().unwrap();
-        }
-        end > 1_500 && directory.list().unwrap().iter().any(|file| file.starts_with("manifest-"))
-    });
-
-    let used = directory.used();
-    for log in &logs {
-        wait(log.truncate_back(40)).unwrap();
-        fill(log, 2, 40..42);
-        wait(log.truncate_front(30)).unwrap();
-    }
-    drop((logs, store));
-
-    let store = small().open_in(directory.clone()).unwrap();
-    assert_eq!(contents(&wait(store.log("5")).unwrap()), [payloads(1, 30..40), payloads(2, 40..42)].concat());
-    wait_until("the space returns", || directory.used() < used / 2);
+    directory.set_room(Some(bytes));
+    directory
 }
 
 #[test]
-fn truncation_frees_a_full_disk() {
-    // The first disk fills while the segments still grow.
-    for room in [200 << 10, 2 << 20] {
-        let directory = SimDirectory::new();
-        directory.set_room(Some(room));
-        let store = small().open_in(directory.clone()).unwrap();
-        let log = wait(store.log("log")).unwrap();
+fn bursts_and_large_entries_fit_on_small_disks() {
+    for (disk_bytes, count, entry_bytes) in
+        [(30 << 20, 400, 20_000), (60 << 20, 1, 5 << 20), (6 << 20, 1, 5 << 20)]
+    {
+        let log = open(LogStore::builder(), &disk_of(disk_bytes));
+        let appends: Vec<_> = (0..count).map(|_| log.append(vec![1; entry_bytes])).collect();
+        assert!(appends.into_iter().map(|append| wait(append).unwrap()).eq(0..count));
+    }
+}
 
-        let mut end = 0;
-        for batch in [10, 1] {
-            loop {
-                match wait(log.append_at(end, payloads(1, end..end + batch))) {
-                    Ok(indexes) => end = indexes.end,
-                    Err(LogError::Store(StoreError::Full)) => break,
-                    Err(error) => panic!("{error}"),
-                }
+#[test]
+fn files_shrink_after_a_burst() {
+    for is_reopened in [true, false] {
+        let directory = disk_of(100 << 20);
+        let mut log = open(LogStore::builder(), &directory);
+        log.blocking_append_all(["a".repeat(8_000_000), "last".into()]).unwrap();
+        wait(log.truncate_front(1)).unwrap();
+
+        if is_reopened {
+            drop(log);
+            assert!(directory.used() < 400_000, "{}", directory.used());
+            log = open(LogStore::builder(), &directory);
+        }
+        wait_until("the store is small", || directory.used() < 400_000);
+        assert_eq!(contents(&log), ["last"]);
+    }
+}
+
+#[test]
+fn slow_log_does_not_retain_the_space_of_a_busy_one() {
+    let directory = SimDirectory::new();
+    let store = small().cache_bytes(0).open_in(directory.clone()).unwrap();
+    let [slow, busy] = ["slow", "busy"].map(|name| wait(store.log(name)).unwrap());
+
+    let count = quick_or_long(600, 20_000);
+    for index in 0..count {
+        let mut batch = WriteBatch::new();
+        batch.append_all(&slow, [payload(1, index)]).append_all(&busy, [[0; 15_000]]);
+        batch.truncate_front(&busy, index).blocking_commit().unwrap();
+    }
+
+    wait_until("the space returns", || directory.used() < 700_000 + 300 * count);
+    assert!(directory.bytes_written() < 2 * 15_000 * count, "{}", directory.bytes_written());
+    drop((slow, busy, store));
+    assert_eq!(
+        contents(&wait(small().open_in(directory).unwrap().log("slow")).unwrap()),
+        payloads(1, 0..count)
+    );
+}
+
+/// Appends to the logs in turn until the disk has no space for one more entry.
+fn fill_disk(logs: &[Log]) {
+    for count in [10, 1] {
+        for log in logs.iter().cycle() {
+            let end = log.indexes().end;
+            match log.blocking_append_all(payloads(1, end..end + count)) {
+                Ok(_) => {}
+                Err(LogError::Store(StoreError::Full)) => break,
+                Err(error) => panic!("{error}"),
             }
         }
-
-        // Retries of a change that needs a new ledger must not use up the reserve.
-        let other = wait(store.log("other")).unwrap();
-        let syncs = directory.count(Op::Sync);
-        for _ in 0..100 {
-            assert!(matches!(wait(other.append([0; 500])), Err(LogError::Store(StoreError::Full))));
-        }
-        assert!(directory.count(Op::Sync) - syncs < 50);
-        assert_eq!(contents(&log), payloads(1, 0..end));
-
-        wait_until("the truncation succeeds", || wait(log.truncate_front(end - 5)).is_ok());
-        wait_until("an append succeeds", || wait(log.append_at(end, [payload(2, end)])).is_ok());
-        let expected = [payloads(1, end - 5..end), payloads(2, end..end + 1)].concat();
-        assert_eq!(contents(&log), expected);
-
-        drop((log, other, store));
-        assert_eq!(contents(&open(small(), &directory)), expected);
     }
+}
+
+#[test]
+fn full_disk_takes_any_number_of_votes_and_a_truncation_frees_it() {
+    for room in [200 << 10, 2 << 20] {
+        let directory = disk_of(room);
+        let mut log = open(small(), &directory);
+        for round in 0..3 {
+            fill_disk(std::slice::from_ref(&log));
+            let indexes = log.indexes();
+            assert!((indexes.end - indexes.start) * 135 > room / 2, "{indexes:?} in {room} bytes");
+
+            if round == 1 {
+                drop(log);
+                log = open(small(), &directory);
+            }
+            for term in 0..500 {
+                wait(log.set_value(payload(term, 0))).unwrap();
+            }
+
+            wait(log.truncate_front(indexes.end - 5)).unwrap();
+            fill(&log, 1, indexes.end..indexes.end + 100);
+            assert_eq!(contents(&log), payloads(1, indexes.end - 5..indexes.end + 100));
+        }
+    }
+}
+
+#[test]
+fn deleting_one_of_three_interleaved_logs_frees_a_full_disk() {
+    let store = small().open_in(disk_of(2 << 20)).unwrap();
+    let logs = ["a", "b", "c"].map(|name| wait(store.log(name)).unwrap());
+    fill_disk(&logs);
+    let count = logs[0].indexes().end;
+
+    let message = wait(logs[0].append([0; 16_000])).unwrap_err().to_string();
+    assert_eq!(message, "the store is out of space; add disk space or quota, or truncate a log");
+
+    wait(logs[0].delete()).unwrap();
+    fill_disk(&logs[..1]);
+    assert!(logs[0].indexes().end > count / 2, "{:?} after {count}", logs[0]);
+    for log in &logs {
+        assert_eq!(contents(log), payloads(1, log.indexes()));
+    }
+}
+
+#[test]
+fn open_files_are_bounded_and_yield_to_the_limit_of_the_process() {
+    let directory = SimDirectory::new();
+    let log = open(small().segment_bytes(32 << 10).cache_bytes(0), &directory);
+    let entry = "e".repeat(4_000);
+    for _ in 0..1_200 {
+        log.blocking_append(&entry).unwrap();
+    }
+    assert!((100..135).contains(&directory.most_open_files()));
+
+    directory.set_open_files(Some(5));
+    assert!(contents(&log) == vec![entry; 1_200]);
 }

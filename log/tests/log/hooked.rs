@@ -1,0 +1,157 @@
+//! A simulated directory whose syncs a test can count, hold up or fail.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use folio_log::storage::layer::{Directory, Hold, Mode, Op, SimDirectory, StoreFile};
+use folio_log::{Log, LogError, LogStore, LogStoreBuilder, wait};
+use folio_sync::{Arc, Mutex, arc_dyn};
+use folio_test_support::wait_until;
+
+type Hook = Arc<dyn Fn() + Send + Sync>;
+
+/// A directory or a file that calls a hook before each sync of a segment.
+#[derive(Clone)]
+pub(crate) struct Hooked<T> {
+    pub(crate) inner: T,
+    hook: Arc<Mutex<Option<Hook>>>,
+    syncs: Arc<AtomicU64>,
+}
+
+pub(crate) struct Stall(Arc<AtomicBool>);
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
+impl Hooked<SimDirectory> {
+    pub(crate) fn open_store(options: LogStoreBuilder) -> (Self, LogStore) {
+        let directory = Self { inner: SimDirectory::new(), hook: Arc::default(), syncs: Arc::default() };
+        let store = options.open_in(directory.clone()).unwrap();
+        (directory, store)
+    }
+
+    /// Holds up the writer in a sync until the result is dropped, so that further changes stay queued.
+    ///
+    /// The change in progress is an empty value of the log `stalled`, which counts 320 bytes.
+    pub(crate) fn stall(&self, store: &LogStore) -> Stall {
+        let is_stalled = Arc::new(AtomicBool::new(false));
+        let own_flag = Arc::clone(&is_stalled);
+        let hold = move || {
+            own_flag.store(true, Ordering::Relaxed);
+            wait_until("the stall ends", || !own_flag.load(Ordering::Relaxed));
+        };
+        *self.hook.lock() = Some(arc_dyn!(hold => dyn Fn() + Send + Sync));
+
+        drop(wait(store.log("stalled")).unwrap().set_value(""));
+        wait_until("the writer syncs", || is_stalled.load(Ordering::Relaxed));
+        *self.hook.lock() = None;
+        Stall(is_stalled)
+    }
+
+    /// Returns the number of syncs of segments.
+    pub(crate) fn syncs(&self) -> u64 {
+        self.syncs.load(Ordering::Relaxed)
+    }
+
+    /// Makes the sync of a segment fail, after `skipped` others.
+    pub(crate) fn fail_sync(&self, skipped: u64) {
+        let failing = self.syncs() + skipped + 1;
+        let syncs = Arc::clone(&self.syncs);
+        let disk = self.inner.clone();
+        let fail = move || {
+            if syncs.load(Ordering::Relaxed) == failing {
+                disk.fail(Op::Sync, 0, io::ErrorKind::Other);
+            }
+        };
+        *self.hook.lock() = Some(arc_dyn!(fail => dyn Fn() + Send + Sync));
+    }
+
+    /// Appends to `log` until an append syncs on this thread, and calls `hook` within that sync.
+    ///
+    /// Returns that append's result. An earlier one may find that the store's thread has not parked yet.
+    pub(crate) fn append_here(
+        &self,
+        log: &Log,
+        hook: impl Fn() + Send + Sync + 'static,
+    ) -> Result<u64, LogError> {
+        let caller = thread::current().id();
+        let has_run = Arc::new(AtomicBool::new(false));
+        let own_flag = Arc::clone(&has_run);
+        let once = move || {
+            if thread::current().id() == caller && !own_flag.swap(true, Ordering::Relaxed) {
+                hook();
+            }
+        };
+        *self.hook.lock() = Some(arc_dyn!(once => dyn Fn() + Send + Sync));
+
+        let mut result = None;
+        wait_until("an append syncs on its caller's thread", || {
+            result = Some(log.blocking_append("entry"));
+            has_run.load(Ordering::Relaxed)
+        });
+        *self.hook.lock() = None;
+        result.unwrap()
+    }
+}
+
+impl<D: Directory> Directory for Hooked<D> {
+    type File = Hooked<D::File>;
+    type Lock = D::Lock;
+
+    fn open(&self, name: &str, mode: Mode) -> io::Result<Self::File> {
+        let inner = self.inner.open(name, mode)?;
+
+        // The head is synced by the clock, which must not change the result of a test.
+        if name == "wal-head" {
+            return Ok(Hooked { inner, hook: Arc::default(), syncs: Arc::default() });
+        }
+        Ok(Hooked { inner, hook: Arc::clone(&self.hook), syncs: Arc::clone(&self.syncs) })
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.inner.list()
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.inner.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.inner.sync()
+    }
+
+    fn lock(&self, name: &str, mode: Hold) -> io::Result<Self::Lock> {
+        self.inner.lock(name, mode)
+    }
+}
+
+impl<F: StoreFile> StoreFile for Hooked<F> {
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.inner.write_at(offset, bytes)
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.inner.read_at(offset, buffer)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        let hook = self.hook.lock().clone();
+        if let Some(hook) = hook {
+            hook();
+        }
+        self.inner.sync()
+    }
+
+    fn preallocate(&self, bytes: u64) -> io::Result<()> {
+        self.inner.preallocate(bytes)
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        self.inner.size()
+    }
+}

@@ -1,0 +1,109 @@
+//! Opening stores in write-ahead log format 1.
+
+use std::ops::Range;
+
+use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::{Append, FileOptions, FileStorage, LogStorage, Seed, ask};
+use folio_log::{LogStore, wait};
+
+use crate::support::{contents, damage_of, fill, flip, payload, payloads, small};
+
+/// The only file of a store that the first release with format 1 had open.
+const FIXTURE: &[u8] = include_bytes!("format-1.segment");
+const FIXTURE_FILE: &str = "segment-00000000";
+
+fn fixture() -> SimDirectory {
+    let directory = SimDirectory::new();
+    directory.put(FIXTURE_FILE, FIXTURE.into());
+    directory
+}
+
+fn check_fixture(store: &LogStore) {
+    assert_eq!(wait(store.log("empty")).unwrap().indexes(), 500..500);
+
+    let log = wait(store.log("log")).unwrap();
+    assert_eq!((log.indexes(), log.value()), (9..28, "vote 2".into()));
+    fill(&log, 3, 28..29);
+    assert_eq!(contents(&log), [payloads(1, 9..25), payloads(2, 25..28), payloads(3, 28..29)].concat());
+}
+
+/// Adds a chunk of the log `name` to a store in format 1. Its ledger ID is also the term of its entries.
+fn add_chunk(directory: &SimDirectory, name: &str, ledger: i64, indexes: Range<u64>) {
+    let options = FileOptions { segment_bytes: 32 << 10, ..FileOptions::default() };
+    let (store, _) = FileStorage::open(directory.clone(), options).unwrap();
+    wait(ask(|done| store.create(name, ledger, 1, done))).unwrap();
+
+    let header = [&[1][..], &indexes.start.to_be_bytes()].concat();
+    let entries = payloads(ledger.cast_unsigned(), indexes).into_iter().map(String::into_bytes);
+    for (first, entry) in (0..).zip([header].into_iter().chain(entries)) {
+        wait(ask(|done| store.append(Append { ledger, epoch: 1, first, entries: vec![entry.into()] }, done)))
+            .unwrap();
+    }
+}
+
+#[test]
+fn store_in_format_1_opens_whole_wherever_its_migration_is_interrupted() {
+    for number in 0.. {
+        let directory = fixture();
+        directory.power_off_after(number / 3);
+        let has_finished = small().open_in(directory.clone()).is_ok();
+        if number % 3 == 0 {
+            directory.kill();
+        } else {
+            directory.crash(&mut Seed::new(number));
+        }
+
+        let store = small().open_in(directory.clone()).unwrap();
+        assert_eq!(wait(store.names()).unwrap(), ["empty", "log"]);
+        check_fixture(&store);
+        assert!(directory.bytes(FIXTURE_FILE).is_empty());
+        if has_finished {
+            break;
+        }
+    }
+}
+
+#[test]
+fn migration_without_space_changes_nothing() {
+    let directory = fixture();
+    directory.set_room(Some(directory.used() + 20_000));
+    let message = small().open_in(directory.clone()).unwrap_err().to_string();
+    assert!(message.contains("needs free space"), "{message}");
+    assert_eq!(directory.list().unwrap(), ["LOCK", FIXTURE_FILE]);
+    assert!(directory.bytes(FIXTURE_FILE) == FIXTURE);
+
+    directory.set_room(None);
+    check_fixture(&LogStore::builder().open_in(directory).unwrap());
+}
+
+#[test]
+fn old_files_that_are_copied_into_a_migrated_store_are_not_removed() {
+    let directory = fixture();
+    drop(small().open_in(directory.clone()).unwrap());
+    directory.put(FIXTURE_FILE, FIXTURE.into());
+
+    assert!(small().open_in(directory.clone()).unwrap_err().to_string().contains("two stores"));
+    assert!(directory.bytes(FIXTURE_FILE) == FIXTURE);
+}
+
+#[test]
+fn damage_stays_confined_to_its_entry_or_its_log() {
+    let directory = fixture();
+    add_chunk(&directory, "long", 100, 0..600);
+    add_chunk(&directory, "gap", 102, 0..5);
+    add_chunk(&directory, "gap", 104, 8..9);
+    flip(&directory, &payload(100, 40));
+
+    assert_eq!(small().open_in(directory.clone()).unwrap().recovery().damages.len(), 2);
+
+    let store = small().verified_bytes(0).open_in(directory).unwrap();
+    check_fixture(&store);
+    assert_eq!(damage_of(wait(store.log("gap"))).log(), Some("gap"));
+
+    let long = wait(store.log("long")).unwrap();
+    assert_eq!(damage_of(wait(long.read(..))).index(), Some(40));
+    assert!(wait(long.read(41..)).unwrap().into_iter().map(|entry| entry.payload).eq(payloads(100, 41..600)));
+
+    let report = wait(store.salvage()).unwrap();
+    assert!(report.logs.into_iter().map(|log| log.indexes).eq([0..5, 0..40]));
+}

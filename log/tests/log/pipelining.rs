@@ -1,0 +1,180 @@
+//! Changes that wait in the queue: sharing syncs, reading them early, and waiting for room.
+
+use std::io::ErrorKind;
+use std::pin::pin;
+use std::thread;
+
+use folio_log::storage::StoreError;
+use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::{Log, LogError, LogStore, WriteBatch, wait};
+
+use crate::hooked::Hooked;
+use crate::support::{contents, is_pending, open, payloads, small};
+
+/// Joins the entries from `start` on.
+fn unsynced(log: &Log, start: u64, max_bytes: usize) -> String {
+    let entries = wait(log.read_unsynced(start.., max_bytes)).unwrap();
+    assert!(entries.iter().zip(start..).all(|(entry, index)| entry.index == index));
+    entries.iter().map(|entry| str::from_utf8(&entry.payload).unwrap()).collect()
+}
+
+#[test]
+fn waiting_changes_of_all_logs_share_one_sync() {
+    let (directory, store) = Hooked::open_store(LogStore::builder());
+    let logs: Vec<_> = (0..20).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+
+    let stall = directory.stall(&store);
+    let syncs = directory.syncs();
+    let vote = logs[0].set_value("vote");
+    let appends: Vec<_> = logs.iter().flat_map(|log| (0..10).map(|_| log.append("entry"))).collect();
+    drop(stall);
+
+    wait(vote).unwrap();
+    assert!(appends.into_iter().map(|append| wait(append).unwrap()).eq((0..10).cycle().take(200)));
+    assert_eq!(directory.syncs() - syncs, 1);
+}
+
+#[test]
+fn queued_changes_are_visible_only_on_request() {
+    for cache_bytes in [0, 1 << 20] {
+        let (directory, store) = Hooked::open_store(small().cache_bytes(cache_bytes));
+        let log = wait(store.log("log")).unwrap();
+        log.blocking_append_all(["a", "bbb", "c"]).unwrap();
+
+        let stall = directory.stall(&store);
+        drop(log.append_all(["d", "e"]));
+        assert_eq!(
+            [unsynced(&log, 0, 99), unsynced(&log, 4, 99), unsynced(&log, 9, 99)],
+            ["abbbcde", "e", ""]
+        );
+        assert_eq!([unsynced(&log, 0, 2), unsynced(&log, 0, 6)], ["a", "abbbcd"]);
+
+        drop(WriteBatch::new().truncate_back(&log, 4).append_all(&log, ["f"]).commit());
+        assert_eq!(unsynced(&log, 2, 99), "cdf");
+        drop(
+            WriteBatch::new().truncate_back(&log, 2).append_all(&log, ["g"]).truncate_front(&log, 1).commit(),
+        );
+        assert_eq!((log.unsynced_indexes(), unsynced(&log, 1, 99)), (1..3, "bbbg".into()));
+        assert!(matches!(wait(log.read_unsynced(0.., 99)), Err(LogError::Truncated { index: 0, first: 1 })));
+
+        assert_eq!(contents(&log), ["a", "bbb", "c"]);
+        drop(stall);
+        wait(log.flush()).unwrap();
+        assert_eq!(contents(&log), ["bbb", "g"]);
+    }
+}
+
+#[test]
+fn changes_after_a_refused_append_are_planned_without_it() {
+    let (directory, store) = Hooked::open_store(LogStore::builder());
+    let log = wait(store.log("log")).unwrap();
+    directory.inner.set_room(Some(directory.inner.used()));
+
+    let stall = directory.stall(&store);
+    let appends = [log.append_all([vec![0; 1 << 20]]), log.append_at(1, ["a"]), log.append_all(["b"])];
+    drop(stall);
+
+    let [large, conditional, plain] = appends.map(wait);
+    assert!(matches!(large, Err(LogError::Store(StoreError::Full))));
+    assert!(matches!(conditional, Err(LogError::NotNext { index: 1, next: 0 })));
+    assert_eq!((plain.unwrap(), unsynced(&log, 0, 99)), (0..1, "b".into()));
+}
+
+#[test]
+fn append_that_is_refused_after_a_partial_write_does_not_reappear() {
+    // Most of a write that enters a new page is padding, so its first half can hold the whole record.
+    let mut refusals = 0;
+    for filler in (3_500..4_100).step_by(50) {
+        let directory = SimDirectory::new();
+        let log = open(small(), &directory);
+        log.blocking_append(vec![0; filler]).unwrap();
+        let mut refused = Ok(0);
+        for _ in 0..5 {
+            directory.fail(Op::Write, 0, ErrorKind::StorageFull);
+            refused = log.blocking_append([1; 100]);
+            if refused.is_err() {
+                break;
+            }
+        }
+        refusals += u32::from(matches!(refused, Err(LogError::Store(StoreError::Full))));
+
+        let indexes = log.indexes();
+        directory.kill();
+        drop(log);
+        assert_eq!(open(small(), &directory).indexes(), indexes);
+    }
+    assert!(refusals > 6, "{refusals}");
+}
+
+#[test]
+fn appends_of_a_failed_sync_fail_together_and_are_not_reported_as_truncated() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    log.blocking_append("a").unwrap();
+
+    let stall = directory.stall(&store);
+    directory.fail_sync(0);
+    let appends = ["b", "c"].map(|entry| log.append(entry));
+    drop(stall);
+
+    let is_failure = |error| matches!(error, LogError::Store(StoreError::Failed(_)));
+    assert_eq!(appends.map(|append| wait(append).map_err(is_failure)), [Err(true), Err(true)]);
+    assert_eq!(unsynced(&log, 0, 99), "a");
+
+    // The failed entries may be on the disk, so this must not succeed without writing.
+    assert!(is_failure(wait(log.truncate_back(1)).unwrap_err()));
+}
+
+#[test]
+fn changes_beyond_the_queue_limit_are_refused_until_it_drains() {
+    let (directory, store) = Hooked::open_store(small().max_queued_bytes(1_300));
+    let log = wait(store.log("log")).unwrap();
+
+    let stall = directory.stall(&store);
+    let appends = [(); 3].map(|()| log.append([0; 100]));
+    let flush = log.flush();
+    drop(stall);
+
+    wait(flush).unwrap();
+    let results = appends.map(wait);
+    assert!(matches!(results, [Ok(0), Ok(1), Err(LogError::Busy)]), "{results:?}");
+    assert_eq!(wait(log.append([0; 5_000])).unwrap(), 2, "a single change may exceed the limit");
+}
+
+#[test]
+fn waiting_appends_start_in_order_and_a_cancelled_one_has_no_effect() {
+    let (directory, store) = Hooked::open_store(small().max_queued_bytes(1_000));
+    let log = wait(store.log("log")).unwrap();
+    let large = "l".repeat(2_000);
+
+    let stall = directory.stall(&store);
+    let mut cancelled = Box::pin(log.append_when_ready([&large]));
+    let mut first = pin!(log.append_when_ready([&large]));
+    let mut second = pin!(log.append_when_ready(["small"]));
+    assert!(is_pending(cancelled.as_mut()) && is_pending(first.as_mut()) && is_pending(second.as_mut()));
+    assert!(matches!(wait(log.append("overtakes")), Err(LogError::Busy)));
+    drop((cancelled, stall));
+
+    assert!(is_pending(second.as_mut()));
+    let appends = [wait(first), wait(second)];
+    assert_eq!(appends.map(|append| wait(append).unwrap()), [0..1, 1..2]);
+    assert_eq!(contents(&log), [&large, "small"]);
+}
+
+#[test]
+fn producers_that_wait_for_room_are_never_refused() {
+    let store = small().max_queued_bytes(1_000).open_in(SimDirectory::new()).unwrap();
+    let produce = |term: u64| {
+        let log = wait(store.log(&term.to_string())).unwrap();
+        thread::spawn(move || {
+            let start = |entry| wait(WriteBatch::new().append_all(&log, [entry]).commit_when_ready());
+            let commits: Vec<_> = payloads(term, 0..200).into_iter().map(start).collect();
+            commits.into_iter().try_for_each(wait).unwrap();
+            assert_eq!(contents(&log), payloads(term, 0..200));
+        })
+    };
+
+    for producer in [0, 1, 2, 3].map(produce) {
+        producer.join().unwrap();
+    }
+}
