@@ -43,6 +43,8 @@ impl LogStoreBuilder {
     }
 
     /// Sets the payload bytes of recent entries that all logs together keep in memory. Defaults to 32 MiB.
+    ///
+    /// After 4 MiB of appends without a read, a log is not cached until it is read again.
     pub fn cache_bytes(mut self, bytes: u64) -> Self {
         self.cache_bytes = bytes;
         self

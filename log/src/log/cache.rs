@@ -3,6 +3,9 @@
 //! A cached entry never changes: once an append does not continue its log's run, the log starts a run with a new
 //! key. Truncated entries are left to eviction, because they share a buffer with the rest of their append, and
 //! removing only some would free no memory.
+//!
+//! Many logs are read only after a restart. Caching them would evict the entries of others, and make each append copy
+//! its entries to memory that the processor has not cached. A log is therefore cached only for a while after a read.
 
 use std::ops::Range;
 
@@ -15,15 +18,23 @@ use super::read::Collector;
 
 /// The maximum number of entries in one read of the cache, which cannot stop at a number of bytes.
 const MAX_READ_ENTRIES: u64 = 256;
+/// The payload bytes of a log that are cached without a read in between.
+const MAX_UNREAD_BYTES: usize = 4 << 20;
 
 /// The consecutive appends of a log that are cached under one key.
 #[derive(Clone, Default)]
 pub(crate) struct CachedRun {
     key: i64,
     indexes: Range<u64>,
+    /// The payload bytes that were cached since the last read of the log.
+    unread_bytes: usize,
 }
 
 impl CachedRun {
+    pub(crate) fn note_read(&mut self) {
+        self.unread_bytes = 0;
+    }
+
     pub(crate) fn contains(&self, index: u64) -> bool {
         self.indexes.contains(&index)
     }
@@ -53,10 +64,13 @@ impl Cache {
         }
         run.indexes.end = indexes.end;
 
-        // Any one entry would retain the whole buffer.
-        if append.payloads.bytes.len() as u64 > self.entries.budget() {
+        // Any one entry of an append that exceeds the budget would retain its whole buffer.
+        let bytes = append.payloads.bytes.len();
+        if run.unread_bytes >= MAX_UNREAD_BYTES || bytes as u64 > self.entries.budget() {
             return;
         }
+
+        run.unread_bytes += bytes;
         for (index, payload) in indexes.zip(append.payloads.slices(0)) {
             // An entry that is not cached is read from the disk.
             let _cached = self.entries.put(run.position(index), payload);

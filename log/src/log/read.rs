@@ -142,8 +142,9 @@ impl Request {
         core.check_open()?;
 
         let control = self.includes_unsynced.then(|| core.control.lock());
-        let state = log.shared.state.lock();
+        let mut state = log.shared.state.lock();
         drop(control);
+        state.cached.note_read();
         let (synced, queued) = self.split(&state)?;
 
         if synced.is_empty() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::thread;
 
-use folio_log::storage::layer::SimDirectory;
+use folio_log::storage::layer::{Op, SimDirectory};
 use folio_log::{Log, LogEntry, LogError, LogStore, wait};
 
 use crate::support::{contents, fill, open, payload, payloads, small};
@@ -42,6 +42,19 @@ fn entries_of_any_size_are_read_from_real_files_in_each_way() {
         assert!(log.blocking_read(indexes, usize::MAX).unwrap() == read);
     }
     assert_eq!(indexes(log.blocking_read(1.., 90_701)), [1, 2, 3, 4]);
+}
+
+#[test]
+fn log_is_cached_only_while_it_is_read() {
+    let directory = SimDirectory::new();
+    let log = open(LogStore::builder(), &directory);
+    let is_last_cached_after = |appends: u8| {
+        let index = (0..appends).map(|byte| log.blocking_append(vec![byte; 1 << 20]).unwrap()).max().unwrap();
+        let reads = directory.count(Op::Read);
+        assert!(wait(log.read(index..)).unwrap()[0].payload == vec![appends - 1; 1 << 20]);
+        directory.count(Op::Read) == reads
+    };
+    assert_eq!([4, 5, 1].map(is_last_cached_after), [true, false, true]);
 }
 
 #[test]
