@@ -87,6 +87,10 @@ impl Change {
         self.edits.iter().any(|edit| edit.operation.kind == Kind::Append)
     }
 
+    pub(crate) fn is_only_value(&self) -> bool {
+        matches!(&self.edits[..], [edit] if edit.operation.kind == Kind::SetValue)
+    }
+
     /// Returns the edits that must be written.
     pub(crate) fn effective_edits(&self) -> impl Iterator<Item = &Edit> {
         self.edits.iter().filter(|edit| edit.has_effect && self.error.is_none())

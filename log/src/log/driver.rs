@@ -7,6 +7,8 @@
 //!
 //! Locks are taken in this order: [`Control`], the registry, one log. No waker runs under any of them.
 
+mod pairing;
+
 use std::task::Waker;
 
 use folio_sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +17,7 @@ use folio_sync::time::{Clock, Instant, SystemClock};
 use folio_sync::unwind::{self, for_each_contained};
 use folio_sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use self::pairing::Pairing;
 use super::TARGET;
 use super::cache::Cache;
 use super::change::Change;
@@ -47,6 +50,7 @@ pub(crate) struct Control {
     idle_writer: Option<Box<Writer>>,
     /// Set while the store's thread waits for a caller to put the writer back.
     is_writer_wanted: bool,
+    pairing: Pairing,
     maintenance_at: Option<Instant>,
     salvages: Vec<Promise<Salvage, LogError>>,
     is_closing: bool,
@@ -102,6 +106,9 @@ impl Core {
             return self.enqueue(control, change);
         };
 
+        if !control.queue.is_empty() {
+            control.pairing.note_pair();
+        }
         control.queue.push(change);
         let last = self.commit_next(control, &mut writer);
         if self.put_back(writer) {
@@ -116,10 +123,11 @@ impl Core {
             return refuse(control, change, StoreError::Shut.into());
         }
 
+        let awaits_append = control.pairing.is_polling() && change.is_only_value();
+        let must_wake = control.idle_writer.is_some() && !awaits_append;
         control.queue.push(change);
-        let is_idle = control.idle_writer.is_some();
         drop(control);
-        if is_idle {
+        if must_wake {
             self.wake();
         }
     }
@@ -193,9 +201,11 @@ impl Core {
 
             if let Some(writer) = control.idle_writer.take_if(|_| has_work) {
                 control.is_writer_wanted = false;
+                control.pairing = Pairing::default();
                 return (control, writer);
             }
             control.is_writer_wanted = has_work;
+            let delay = control.pairing.before_parking().or(delay);
             drop(control);
 
             match delay {
