@@ -102,7 +102,10 @@ pub use folio_log::storage::callback::{Done, Unanswered, detach};
 pub use folio_log::storage::{ParsePositionError, Position, ask};
 #[cfg(not(any(loom, shuttle)))]
 #[doc(inline)]
-pub use folio_log::{Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog, WriteBatch, wait};
+pub use folio_log::{
+    Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog, WriteBatch,
+    wait,
+};
 pub use future::{AppendFuture, Promise, Promises};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;

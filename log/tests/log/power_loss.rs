@@ -129,7 +129,7 @@ impl Simulation<'_> {
         match (result, batch.applied_to(&self.model)) {
             (Ok(()), Some(next)) if self.interrupted.is_empty() => self.model = next,
             (Err(LogError::NotNext { .. } | LogError::Truncated { .. }), None) => {
-                self.count("invalid batch", true)
+                self.count("invalid batch", true);
             }
             (Err(LogError::Store(StoreError::Full)), _) if self.has_write_faults || !batch.only_removes() => {
                 self.count("refusal on a full disk", !self.has_write_faults);
