@@ -87,8 +87,12 @@ impl Change {
         self.edits.iter().any(|edit| edit.operation.kind == Kind::Append)
     }
 
+    pub(crate) fn has_value(&self) -> bool {
+        self.edits.iter().any(|edit| edit.operation.kind == Kind::SetValue)
+    }
+
     pub(crate) fn is_only_value(&self) -> bool {
-        matches!(&self.edits[..], [edit] if edit.operation.kind == Kind::SetValue)
+        self.edits.len() == 1 && self.has_value()
     }
 
     /// Returns the edits that must be written.

@@ -238,17 +238,17 @@ impl Core {
             match self.guarded(writer, |writer| writer.commit(edits, Some(&self.cache))) {
                 // Fewer changes may fit, and a truncation must not fail because of an append.
                 Err(StoreError::Full) if group.len() > 1 => {
-                    self.control.lock().queue.put_back(group.split_off(group.len() / 2));
+                    self.control.lock().queue.halve(&mut group);
                 }
                 result => break result,
             }
         };
 
         let mut control = self.control.lock();
-        if let Err(error) = &result {
-            control.queue.fail(&mut group, error);
+        match result {
+            Ok(()) => control.queue.succeed(&group, &self.registry),
+            Err(error) => control.queue.fail(&mut group, &error, &self.registry),
         }
-        control.queue.retire(&group, &self.registry);
         let waiter = control.queue.take_first_waker();
         drop(control);
         for_each_contained(waiter, Waker::wake);

@@ -85,7 +85,7 @@ impl fmt::Display for LogError {
             Self::Store(StoreError::TooManyFiles) => {
                 write!(f, "too many open files; raise the process limit")
             }
-            Self::Store(StoreError::Damaged(damage)) if damage.log().is_some() => {
+            Self::Store(StoreError::Damaged(damage)) => {
                 write!(f, "{damage}; see `LogStore::salvage`")
             }
 

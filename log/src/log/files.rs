@@ -40,6 +40,10 @@ impl StoreFile for AnyFile {
         self.0.preallocate(bytes)
     }
 
+    fn fill_holes(&self) {
+        self.0.fill_holes();
+    }
+
     fn size(&self) -> io::Result<u64> {
         self.0.size()
     }

@@ -5,7 +5,7 @@
 //! | `wal-00000001`, … | A [`segment`], or a free file |
 //! | `wal-head` | The [`head`], which says how far the newest segment is synced |
 //! | `wal-creating` | Empty. The store is being created or migrated, and its other `wal-` files mean nothing yet. |
-//! | `wal-migrated` | Empty. The files of format 1 have been copied, and are being removed. |
+//! | `wal-migrated` | Empty. The files of format 1 have been copied, and are yet to be removed. |
 //!
 //! A segment starts with a [`snapshot`] of all logs, and each commit adds one [`record`]. The newest segment thus
 //! describes the whole store, and the others only hold entries.

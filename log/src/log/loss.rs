@@ -44,7 +44,7 @@ impl Loss {
             Cause::Value => (&*segment, "its value fails its checksum"),
             Cause::NewestSegment => (&*segment, "the newest file is missing, or has a corrupt start"),
             Cause::Head => (HEAD_FILE, "the record of the last sync is corrupt or missing"),
-            Cause::Migration => ("", "its records of format 1 were corrupt or missing"),
+            Cause::Migration => ("", "records of format 1 were corrupt or missing"),
             Cause::Salvage => ("", "an unfinished salvage has found damaged entries"),
         };
         Damage { offset: self.offset, ..Damage::new(file, what) }

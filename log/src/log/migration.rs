@@ -35,6 +35,8 @@ const MAX_READ_ENTRIES: u64 = 4096;
 pub(crate) struct OldStore {
     store: ReadOnlyStore<AnyDirectory>,
     names: Vec<String>,
+    /// Whether its recovery has found damage, which may have taken changes of any log.
+    is_damaged: bool,
 }
 
 /// What the ledgers of a log say.
@@ -59,17 +61,17 @@ impl OldStore {
             Err(OpenError::NotFound { .. }) => return Ok(None),
             opened => opened?,
         };
-        if let Some(damage) = found.damages.into_iter().next() {
-            return Err(StoreError::Damaged(damage).into());
+        let summary = store.summary()?;
+        if let (None, Some(damage)) = (summary.store_id, found.damages.first()) {
+            return Err(StoreError::Damaged(damage.clone()).into());
         }
 
-        let summary = store.summary()?;
         let is_new = summary.store_id.is_none() && found.ledgers == 0;
         if !is_new && summary.store_id != Some(STORE_ID) {
             return Err(LogError::NotALogStore { path: directory.place() });
         }
         report.cut = found.cut;
-        Ok(Some(Self { store, names: summary.groups }))
+        Ok(Some(Self { store, names: summary.groups, is_damaged: !found.damages.is_empty() }))
     }
 
     pub(crate) fn copy_to(&self, writer: &mut Writer) -> Result<(), StoreError> {
@@ -85,16 +87,18 @@ impl OldStore {
                 self.copy_chunk(chunk, old.first_index, &log, &mut output)?;
             }
 
-            if old.is_damaged {
+            if old.is_damaged || self.is_damaged {
                 damaged.push(log);
             }
         }
         output.flush()?;
 
+        let loss = Loss::without_segment(Cause::Migration);
         for log in &damaged {
-            log.state.lock().contents.loss = Some(Loss::without_segment(Cause::Migration));
+            log.state.lock().contents.loss = Some(loss);
         }
-        if damaged.is_empty() { Ok(()) } else { writer.write_snapshot() }
+        *writer.registry.loss.lock() = self.is_damaged.then_some(loss);
+        if self.is_damaged || !damaged.is_empty() { writer.write_snapshot() } else { Ok(()) }
     }
 
     fn load(&self, name: &str) -> Result<OldLog, StoreError> {
@@ -102,11 +106,14 @@ impl OldStore {
         let (chunks, states): (Vec<_>, Vec<_>) = ledgers.partition(|info| info.ledger % 2 == 0);
         let mut log = OldLog::default();
 
-        if let Some(state) = states.last() {
-            match self.read_record(state.ledger, state.last)? {
-                Some(record) => (log.first_index, log.value) = record,
-                None => log.is_damaged = true,
+        // If the current state is damaged, a salvage gets the newest one that is not.
+        let records = states.iter().flat_map(|info| (0..=info.last).map(|entry| (info.ledger, entry)));
+        for (ledger, entry) in records.rev() {
+            if let Some(record) = self.read_record(ledger, entry)? {
+                (log.first_index, log.value) = record;
+                break;
             }
+            log.is_damaged = true;
         }
 
         for info in chunks {

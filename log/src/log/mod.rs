@@ -237,7 +237,7 @@ impl Log {
     /// If `index` is after the last entry, the log becomes empty and the next append gets `index`. Use that to
     /// install a snapshot, or to start a new log at index 1.
     ///
-    /// This works on a full disk, and the next append can use the space that it frees.
+    /// This works on a full disk. The next append can use the space of each file of which an eighth is then free.
     pub fn truncate_front(&self, index: u64) -> Answer<(), LogError> {
         self.submit_removal(Kind::TruncateFront, Some(index))
     }

@@ -73,10 +73,9 @@ pub(crate) fn open(
         listing = Listing::read(directory).map_err(io_error)?;
     }
 
-    if listing.is_migrated {
-        remove_durably(directory, &listing.old_files).map_err(io_error)?;
-        remove_durably(directory, [MIGRATED_FILE]).map_err(io_error)?;
-    } else if let Some(file) = listing.old_files.first() {
+    if !listing.is_migrated
+        && let Some(file) = listing.old_files.first()
+    {
         let message =
             format!("it holds two stores: the `wal-` files, and an older one with {file}; remove one");
         return Err(io_error(io::Error::other(message)));
@@ -95,8 +94,17 @@ pub(crate) fn open(
     }
 
     report.damages.extend(writer.registry.loss.lock().map(super::loss::Loss::to_damage));
+    let mut has_losses = !report.damages.is_empty();
     for log in writer.registry.all() {
-        report.damages.extend(log.state.lock().contents.damage(&log.name));
+        let contents = &log.state.lock().contents;
+        report.damages.extend(contents.damage(&log.name));
+        has_losses |= contents.loss.is_some();
+    }
+
+    // The old files can have intact entries that were not copied, which only a salvage or a deletion may give up.
+    if listing.is_migrated && !has_losses {
+        remove_durably(directory, &listing.old_files).map_err(io_error)?;
+        remove_durably(directory, [MIGRATED_FILE]).map_err(io_error)?;
     }
     Ok((writer, report))
 }

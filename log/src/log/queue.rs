@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
 use super::change::Change;
-use super::operation::Kind;
-use super::registry::Registry;
+use super::registry::{LogState, Registry};
 use super::unsynced::Unsynced;
 use crate::storage::StoreError;
 
@@ -18,6 +17,8 @@ pub(crate) struct Queue {
     /// The size of the changes that are queued or being written.
     bytes: usize,
     max_bytes: usize,
+    /// Low after a group has found the disk full, so that the next ones need not be halved as often.
+    max_group_changes: usize,
     next_ticket: u64,
     /// The tasks that wait for room, by ticket. A task's waker is taken when it is woken.
     pub(crate) waiters: BTreeMap<u64, Option<Waker>>,
@@ -25,7 +26,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, ..Self::default() }
+        Self { max_bytes, max_group_changes: usize::MAX, ..Self::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -75,7 +76,7 @@ impl Queue {
             is_first || bytes <= max_bytes
         });
 
-        let count = fitting.count();
+        let count = fitting.take(self.max_group_changes).count();
         let group = self.changes.drain(..count).collect();
         if self.changes.is_empty() {
             self.changes.shrink_to(IDLE_CAPACITY);
@@ -83,35 +84,52 @@ impl Queue {
         group
     }
 
-    /// Returns the last changes of a group to the front of the queue.
-    pub(crate) fn put_back(&mut self, changes: Vec<Change>) {
-        for change in changes.into_iter().rev() {
+    /// Returns the second half of a group to the front of the queue.
+    pub(crate) fn halve(&mut self, group: &mut Vec<Change>) {
+        self.max_group_changes = group.len() / 2;
+        for change in group.drain(self.max_group_changes..).rev() {
             self.changes.push_front(change);
+        }
+    }
+
+    /// Ends a group that was stored.
+    pub(crate) fn succeed(&mut self, group: &[Change], registry: &Registry) {
+        self.max_group_changes = self.max_group_changes.saturating_mul(2);
+        for change in group {
+            self.release(change, registry, |state| state.unsynced.retire(change.ticket));
         }
     }
 
     /// Sets the error of a group that was not stored, and plans the queued changes without it.
     ///
-    /// The following changes that would fail in the same way join the group, so that a long queue is not planned
-    /// again for each of them.
-    pub(crate) fn fail(&mut self, group: &mut Vec<Change>, error: &StoreError) {
-        let refused_bytes = group[0].queued_bytes;
-        let fails_too = |change: &&Change| {
-            let only_adds =
-                change.edits.iter().all(|edit| matches!(edit.operation.kind, Kind::Append | Kind::SetValue));
-            let is_like_refused =
-                only_adds && change.has_append() && change.queued_bytes >= refused_bytes / 2;
-            !error.is_retryable() || (*error == StoreError::Full && is_like_refused)
-        };
-        let count = self.changes.iter().take_while(fails_too).count();
-        group.extend(self.changes.drain(..count));
+    /// The queued changes that would fail in the same way join the group, so that a long queue is not planned again
+    /// for each of them.
+    pub(crate) fn fail(&mut self, group: &mut Vec<Change>, error: &StoreError, registry: &Registry) {
+        // No plan depends on a value.
+        if !group.iter().all(Change::is_only_value) {
+            let refused = &group[0];
+            let fails_too = |change: &Change| match error {
+                StoreError::Full if refused.has_append() => {
+                    change.has_append() && change.queued_bytes >= refused.queued_bytes / 2
+                }
+                StoreError::Full if refused.has_value() => change.has_value(),
+                _ => true,
+            };
+            let failing;
+            (failing, self.changes) = self.changes.drain(..).partition(fails_too);
+            group.extend(failing);
 
-        // A flush does not report the errors of other changes.
-        for change in group.iter_mut().filter(|change| !change.edits.is_empty()) {
-            change.set_error(error.clone().into());
-            forget_plan(change);
+            group.iter().for_each(forget_plan);
+            self.replan();
         }
-        self.replan();
+
+        for change in group {
+            // A flush does not report the errors of other changes.
+            if !change.edits.is_empty() {
+                change.set_error(error.clone().into());
+            }
+            self.release(change, registry, |_| {});
+        }
     }
 
     /// Plans the queued changes again, from the synced states of their logs. No commit may be in progress.
@@ -120,16 +138,14 @@ impl Queue {
         self.changes.iter_mut().for_each(Change::plan);
     }
 
-    /// Ends the accounting of a group that has succeeded or failed.
-    pub(crate) fn retire(&mut self, group: &[Change], registry: &Registry) {
-        for change in group {
-            self.bytes -= change.queued_bytes;
-            for edit in &change.edits {
-                registry.release(&edit.log, |state| {
-                    state.unsynced.retire(change.ticket);
-                    state.pending_edits -= 1;
-                });
-            }
+    /// Ends the accounting of a change, and calls `update` for the log of each edit.
+    fn release(&mut self, change: &Change, registry: &Registry, update: impl Fn(&mut LogState)) {
+        self.bytes -= change.queued_bytes;
+        for edit in &change.edits {
+            registry.release(&edit.log, |state| {
+                update(state);
+                state.pending_edits -= 1;
+            });
         }
     }
 }

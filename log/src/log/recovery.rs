@@ -45,10 +45,15 @@ pub(crate) fn recover(
     report: &mut Recovery,
 ) -> Result<Recovered, OpenError> {
     let (head_file, head) = HeadFile::read(&files.directory)?;
+    report.was_interrupted = report.cut.is_some() || !head.is_some_and(|head| head.is_closed);
+
     let mut found = BTreeMap::new();
     for &number in numbers {
         let file = files.get(number)?;
         found.insert(number, FoundFile { length: file.size()?, header: Header::read(&file)? });
+
+        // A copy of a store can be sparse, and a full disk could then not be truncated.
+        file.fill_holes();
     }
 
     let (mut active, mut snapshot) =

@@ -1,6 +1,6 @@
 //! The logs of a store, by name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use folio_sync::unwind::for_each_contained;
 use folio_sync::{Arc, Mutex};
@@ -52,6 +52,8 @@ pub(crate) struct Registry {
     logs: Mutex<BTreeMap<Arc<str>, Arc<SharedLog>>>,
     /// Set if damage may have taken whole logs, so that an unknown name cannot be trusted to be new.
     pub(crate) loss: Mutex<Option<Loss>>,
+    /// The logs that this process has deleted during such a loss, and which are thus known to be new.
+    deleted: Mutex<BTreeSet<Arc<str>>>,
 }
 
 impl Registry {
@@ -60,6 +62,7 @@ impl Registry {
         Self {
             logs: Mutex::new(shared.map(|log| (Arc::clone(&log.name), log)).collect()),
             loss: Mutex::new(loss),
+            deleted: Mutex::default(),
         }
     }
 
@@ -90,6 +93,23 @@ impl Registry {
         if logs.get(&log.name).is_some_and(|listed| listed.state.lock().is_unused()) {
             logs.remove(&log.name);
         }
+    }
+
+    /// Returns the loss, if any, that may be the reason why no log with this name is stored.
+    pub(crate) fn loss_of_unknown(&self, name: &str) -> Option<Loss> {
+        let loss = *self.loss.lock();
+        loss.filter(|_| !self.deleted.lock().contains(name))
+    }
+
+    pub(crate) fn note_deletion(&self, name: &Arc<str>) {
+        if self.loss_of_unknown(name).is_some() {
+            self.deleted.lock().insert(Arc::clone(name));
+        }
+    }
+
+    pub(crate) fn clear_loss(&self) {
+        *self.loss.lock() = None;
+        self.deleted.lock().clear();
     }
 
     /// Returns all logs, in the order of their names.

@@ -73,7 +73,7 @@ impl LogStore {
             log.flush().await?;
         }
 
-        let store_loss = *self.0.core.registry.loss.lock();
+        let store_loss = self.0.core.registry.loss_of_unknown(name);
         let damage = match &log.0.shared.state.lock().contents {
             contents if contents.is_stored() => contents.damage(name),
             _ => store_loss.map(|loss| loss.to_damage().in_log(name, None)),

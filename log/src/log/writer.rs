@@ -201,6 +201,9 @@ impl Writer {
                 if matches!(kind, Kind::TruncateBack | Kind::Delete) {
                     state.followers.rewind(state.contents.indexes.end);
                 }
+                if kind == Kind::Delete {
+                    self.registry.note_deletion(&log.name);
+                }
                 if !matches!(kind, Kind::Append | Kind::SetValue) {
                     self.truncated.insert(Arc::clone(&log.name), Arc::clone(log));
                     self.schedule.has_removals |= kind != Kind::Move;

@@ -154,6 +154,7 @@ fn torn_last_write_is_cut_whole_and_reported_once() {
         let log = open(small(), &directory);
         let recovery = log.store().recovery().clone();
         assert_eq!(recovery.cut.is_some(), !cut_logs.is_empty());
+        assert_eq!(recovery.was_interrupted, recovery.cut.is_some());
         assert_eq!(recovery.cut_logs, cut_logs);
         assert_eq!((contents(&log), log.value()), (payloads(1, 0..2), "".into()));
     }
@@ -198,6 +199,10 @@ fn after_an_erased_write_only_logs_that_prove_themselves_open_and_the_others_sta
         fill(&whole, 1, start..start + 400);
         assert_eq!(contents(&whole), payloads(1, 0..start + 400));
     }
+
+    let store = small().open_in(directory).unwrap();
+    wait(store.delete("hit")).unwrap();
+    fill(&wait(store.log("hit")).unwrap(), 4, 0..1);
 }
 
 #[test]
@@ -225,6 +230,31 @@ fn damaged_entry_is_named_by_log_and_index() {
     assert!(!report.logs[0].may_be_stale && !report.may_lack_logs);
     fill(&log, 2, 70_123..70_125);
     assert_eq!(contents(&log), [payloads(1, 70_100..70_123), payloads(2, 70_123..70_125)].concat());
+}
+
+#[test]
+fn file_that_is_partly_within_the_verified_bytes_is_verified() {
+    let directory = two_logs(false);
+    flip(&directory, &payload(0, 30));
+    assert_eq!(small().verified_bytes(20_000).open_in(directory).unwrap().recovery().damages.len(), 1);
+}
+
+#[test]
+fn read_error_in_an_entry_stops_only_its_log_and_cuts_nothing() {
+    let original = two_logs(false);
+    let mut confined = 0;
+    for reads in 0..30 {
+        let directory = copy_of(&original);
+        directory.fail(Op::Read, reads, std::io::ErrorKind::Other);
+        if let Ok(store) = small().open_in(directory)
+            && store.recovery().damages.len() == 1
+        {
+            confined += 1;
+            assert!(wait(store.salvage()).unwrap().is_empty());
+            assert_eq!([remains(&store, 0, "a"), remains(&store, 1, "b")], [(ENTRIES, true); 2]);
+        }
+    }
+    assert!(confined >= 4, "{confined}");
 }
 
 #[test]

@@ -107,3 +107,20 @@ fn damage_stays_confined_to_its_entry_or_its_log() {
     let report = wait(store.salvage()).unwrap();
     assert!(report.logs.into_iter().map(|log| log.indexes).eq([0..5, 0..40]));
 }
+
+#[test]
+fn damaged_store_retains_its_old_files_until_it_is_salvaged() {
+    let directory = fixture();
+    flip(&directory, &payload(1, 20));
+    let damaged = directory.bytes(FIXTURE_FILE);
+
+    let store = small().open_in(directory.clone()).unwrap();
+    assert_eq!(damage_of(wait(store.log("log"))).log(), Some("log"));
+    assert!(directory.bytes(FIXTURE_FILE) == damaged);
+    assert!(wait(store.salvage()).unwrap().may_lack_logs);
+    drop(store);
+
+    let log = wait(small().open_in(directory.clone()).unwrap().log("log")).unwrap();
+    assert_eq!((contents(&log), log.value()), (payloads(1, 9..20), "vote 2".into()));
+    assert!(directory.bytes(FIXTURE_FILE).is_empty());
+}

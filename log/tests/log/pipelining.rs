@@ -81,6 +81,26 @@ fn changes_after_a_refused_append_are_planned_without_it() {
 }
 
 #[test]
+fn full_disk_refuses_queued_appends_at_once_and_stores_the_values_between_them() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    directory.inner.set_room(Some(directory.inner.used()));
+    while log.blocking_append([0; 5_000]).is_ok() {}
+
+    let stall = directory.stall(&store);
+    let attempts = directory.inner.count(Op::Preallocate);
+    let pairs: Vec<_> =
+        (0..1_000_u32).map(|term| (log.append([0; 5_000]), log.set_value(term.to_le_bytes()))).collect();
+    drop(stall);
+
+    for (append, value) in pairs {
+        assert!(matches!(wait(append), Err(LogError::Store(StoreError::Full))));
+        wait(value).unwrap();
+    }
+    assert!(directory.inner.count(Op::Preallocate) - attempts < 200);
+}
+
+#[test]
 fn append_that_is_refused_after_a_partial_write_does_not_reappear() {
     // Most of a write that enters a new page is padding, so its first half can hold the whole record.
     let mut refusals = 0;

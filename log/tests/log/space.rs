@@ -1,7 +1,7 @@
 //! Disk space: stores that grow and shrink, and full disks.
 
-use folio_log::storage::StoreError;
 use folio_log::storage::layer::SimDirectory;
+use folio_log::storage::{Seed, StoreError};
 use folio_log::{Log, LogError, LogStore, WriteBatch, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
@@ -158,7 +158,10 @@ fn full_disk_takes_any_number_of_votes_and_a_truncation_frees_it() {
         for round in 0..3 {
             fill_disk(std::slice::from_ref(&log));
             let indexes = log.indexes();
-            assert!((indexes.end - indexes.start) * 135 > room / 2, "{indexes:?} in {room} bytes");
+            assert!(
+                (indexes.end - indexes.start) * 135 > (room - 100_000) / 4 * 3,
+                "{indexes:?} in {room} bytes"
+            );
 
             if round == 1 {
                 drop(log);
@@ -176,9 +179,9 @@ fn full_disk_takes_any_number_of_votes_and_a_truncation_frees_it() {
 }
 
 #[test]
-fn deleting_one_of_three_interleaved_logs_frees_a_full_disk() {
+fn deleting_one_of_five_interleaved_logs_frees_a_full_disk() {
     let store = small().open_in(disk_of(2 << 20)).unwrap();
-    let logs = ["a", "b", "c"].map(|name| wait(store.log(name)).unwrap());
+    let logs = ["a", "b", "c", "d", "e"].map(|name| wait(store.log(name)).unwrap());
     fill_disk(&logs);
     let count = logs[0].indexes().end;
 
@@ -191,6 +194,49 @@ fn deleting_one_of_three_interleaved_logs_frees_a_full_disk() {
     for log in &logs {
         assert_eq!(contents(log), payloads(1, log.indexes()));
     }
+}
+
+#[test]
+fn values_of_the_same_size_can_always_be_replaced_on_a_full_disk() {
+    for number in 0..quick_or_long(10, 300) {
+        let seed = &mut Seed::new(number);
+        let store = LogStore::builder().open_in(disk_of((400 + seed.below(1_000)) << 10)).unwrap();
+        let logs = ["a", "b", "c"].map(|name| wait(store.log(name)).unwrap());
+        for log in &logs {
+            wait(log.set_value("")).unwrap();
+        }
+
+        for log in logs.iter().cycle().take(200) {
+            let bytes = vec![0; usize::try_from(seed.below(40_000)).unwrap()];
+            let grown = match seed.below(10) {
+                0..6 => log.blocking_append(bytes).map(drop),
+                6..9 => wait(log.set_value(bytes)),
+                _ => wait(log.truncate_front(log.indexes().start + seed.below(20))),
+            };
+            assert!(matches!(grown, Ok(()) | Err(LogError::Store(StoreError::Full))), "{grown:?}");
+            assert!(wait(log.set_value(log.value())).is_ok(), "seed {number}");
+        }
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn sparse_copy_of_a_store_gets_its_space_back() {
+    use std::os::unix::fs::MetadataExt;
+
+    let directory = tempfile::tempdir().unwrap();
+    fill(&Log::open(&directory).unwrap(), 1, 0..3);
+
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(&directory).unwrap() {
+        let file = std::fs::File::options().write(true).open(entry.unwrap().path()).unwrap();
+        let before = file.metadata().unwrap();
+        file.set_len(before.len().min(8_192)).and_then(|()| file.set_len(before.len())).unwrap();
+        files.push((file, before.blocks().min(before.len() / 512)));
+    }
+
+    assert_eq!(contents(&Log::open(&directory).unwrap()), payloads(1, 0..3));
+    assert!(files.iter().all(|(file, blocks)| file.metadata().unwrap().blocks() >= *blocks));
 }
 
 #[test]

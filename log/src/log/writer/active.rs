@@ -101,7 +101,7 @@ impl ActiveSegment {
         if let Err(error) =
             self.write(header, summary, edits).map_err(write_error("could not write to a file"))
         {
-            if error.is_retryable() {
+            if error.is_retryable() && self.may_have_next_header() {
                 self.has_partial_write = true;
                 match self.undo_partial_write() {
                     // Until it is undone, the record could survive a crash.
@@ -118,6 +118,12 @@ impl ActiveSegment {
         self.end += header.record_bytes();
         self.entry_count += edits.iter().map(|edit| edit.operation.entry_count()).sum::<u64>();
         Ok(offset)
+    }
+
+    /// Returns `false` if a failed write has not stored its start, so that nothing needs to be erased.
+    fn may_have_next_header(&self) -> bool {
+        let mut start = [0; 8];
+        self.file().read_at(self.end, &mut start).is_err() || start == self.used.segment.salt.to_le_bytes()
     }
 
     /// Erases the header of a refused record, if there is one.

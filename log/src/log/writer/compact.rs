@@ -35,7 +35,7 @@ impl Urgency {
     pub(super) fn is_sparse(self, segment: &Segment) -> bool {
         match self {
             Self::Routine => segment.live_bytes() < segment.size / 2,
-            Self::FullDisk => segment.live_bytes() < segment.size / 4 * 3,
+            Self::FullDisk => segment.live_bytes() < segment.size / 8 * 7,
         }
     }
 }

@@ -63,12 +63,12 @@ impl List {
         self.free.insert(self.free.partition_point(|other| other.size <= file.size), file);
     }
 
-    /// Returns the position of the file for each reserve.
+    /// Returns the position of the file for each reserve. Larger reserves choose first.
     ///
     /// If none is large enough, the largest stands in, because it may be all that a truncation can use.
     fn reserved(&self, reserves: Reserves) -> [Option<usize>; 3] {
         let mut taken = [None; 3];
-        for (rank, size) in reserves.into_iter().enumerate().filter(|&(_, size)| size > 0) {
+        for (rank, size) in reserves.into_iter().enumerate().rev().filter(|&(_, size)| size > 0) {
             let mut others = (0..self.free.len()).filter(|&at| !taken.contains(&Some(at)));
             taken[rank] = others.clone().find(|&at| self.free[at].size >= size).or(others.next_back());
         }

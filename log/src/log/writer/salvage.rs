@@ -10,6 +10,7 @@ use folio_sync::Arc;
 use super::Writer;
 use super::roll::Losses;
 use super::space::Demand;
+use crate::log::TARGET;
 use crate::log::fetch::Fetch;
 use crate::log::loss::{Cause, Loss};
 use crate::log::registry::SharedLog;
@@ -26,14 +27,21 @@ impl Writer {
         let mut numbers = HashSet::from([self.active.used.segment.number]);
         let mut bytes = self.active.used.segment.live_bytes();
         for used in self.sealed.iter().rev() {
-            bytes += used.segment.live_bytes();
-            if used.is_suspect || bytes <= max_bytes {
+            if used.is_suspect || bytes < max_bytes {
                 numbers.insert(used.segment.number);
             }
+            bytes += used.segment.live_bytes();
         }
 
         for log in self.registry.all() {
-            let damage = self.first_damaged_entry(&log, &numbers)?;
+            let damage = match self.first_damaged_entry(&log, &numbers) {
+                // One bad sector must not stop the other logs.
+                Err(error @ StoreError::ReadFailed(_)) => {
+                    tracing::error!(target: TARGET, %error, "cannot verify a log");
+                    Some(Damage::new("", "the disk fails to read entries").in_log(&log.name, None))
+                }
+                verified => verified?,
+            };
             log.state.lock().contents.damaged_entry = damage.map(Box::new);
         }
         Ok(())
@@ -93,7 +101,7 @@ impl Writer {
         self.roll(Demand::NOTHING, Losses::Accept)?;
         self.ensure_head_is_current()?;
 
-        *self.registry.loss.lock() = None;
+        self.registry.clear_loss();
         for log in self.registry.all() {
             let contents = &mut log.state.lock().contents;
             contents.loss = None;

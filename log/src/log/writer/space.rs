@@ -119,8 +119,7 @@ impl Writer {
     fn desired_compaction_reserve(&self) -> u64 {
         match self.segments().map(|used| used.segment.live_bytes()).max() {
             None | Some(0) => 0,
-            // Compaction leaves fuller segments alone.
-            Some(live_bytes) => live_bytes / 4 * 3 + self.state_reserve(0),
+            Some(live_bytes) => live_bytes + self.state_reserve(0),
         }
     }
 

@@ -116,6 +116,9 @@ pub trait StoreFile: Send + Sync + 'static {
     /// Returns the underlying I/O error, such as `StorageFull`.
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 
+    /// Tries to allocate disk space for any holes in the file, without changing its contents. The default does nothing.
+    fn fill_holes(&self) {}
+
     /// Returns the length of the file in bytes.
     ///
     /// # Errors
@@ -322,6 +325,12 @@ impl StoreFile for RealFile {
             }
         }
         self.0.set_len(bytes)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn fill_holes(&self) {
+        // A write to a hole reports any lack of space itself.
+        let _allocated = self.size().and_then(|bytes| platform::allocate(&self.0, bytes));
     }
 
     fn size(&self) -> io::Result<u64> {
