@@ -1,19 +1,22 @@
 //! Runs openraft's storage suite.
 
+use folio_log::LogStore;
+use folio_openraft::StateMachine;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use crate::state_machine::StateMachine;
-use crate::{RaftLog, Types, open};
+use crate::{RaftLog, Types};
 
 struct Builder;
 
 impl StoreBuilder<Types, RaftLog, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, RaftLog, StateMachine), StorageError<Types>> {
         let directory = tempfile::tempdir().unwrap();
-        let storage = open(directory.path()).await;
-        Ok((directory, storage, StateMachine::default()))
+        let store = LogStore::open(directory.path()).unwrap();
+        let storage = RaftLog::open(store.log("raft").await.unwrap()).unwrap();
+        let state_machine = StateMachine::open(store.log("snapshot").await.unwrap()).await.unwrap();
+        Ok((directory, storage, state_machine))
     }
 }
 

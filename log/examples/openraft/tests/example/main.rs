@@ -1,23 +1,30 @@
-//! Tests of the log storage: openraft's own suite, and the cases that it leaves out.
+//! Tests of the log storage alone, and of a cluster under power losses.
 
 mod batches;
+mod disk;
+mod pipelining;
+mod power_loss;
 mod recovery;
-mod state_machine;
 mod suite;
 
 use std::ops::Range;
 use std::path::Path;
 
-use folio_ledger::Log;
+use folio_log::Log;
+use folio_openraft::Types;
+use openraft::RaftLogReader;
+use openraft::storage::RaftLogStorage;
 use openraft::testing::{blank_ent, log_id};
 use openraft::type_config::alias::{EntryOf, LogIdOf};
 
-openraft::declare_raft_types!(Types: D = String, R = ());
-
 type RaftLog = folio_openraft::RaftLog<Types>;
 
-async fn open(directory: &Path) -> RaftLog {
-    RaftLog::open(Log::open(directory).unwrap()).await.unwrap()
+fn open(directory: &Path) -> RaftLog {
+    RaftLog::open(Log::open(directory).unwrap()).unwrap()
+}
+
+async fn read_all(storage: &mut RaftLog) -> Vec<EntryOf<Types>> {
+    storage.get_log_reader().await.try_get_log_entries(..).await.unwrap()
 }
 
 /// Returns the ID of an entry from node 0.

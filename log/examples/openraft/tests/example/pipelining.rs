@@ -1,0 +1,89 @@
+//! Appends that are in flight.
+
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use folio_log::LogStore;
+use folio_log::storage::layer::SimDirectory;
+use folio_openraft::Put;
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
+use openraft::type_config::TypeConfigExt;
+use openraft::type_config::alias::{EntryOf, OneshotReceiverOf};
+use openraft::{EntryPayload, RaftLogReader, Vote};
+use tokio::time::timeout;
+
+use crate::disk::Disk;
+use crate::{RaftLog, Types, entries, id, read_all};
+
+/// How long a future that must not complete is watched.
+const GRACE: Duration = Duration::from_millis(50);
+
+#[tokio::test]
+async fn entries_are_readable_before_their_sync_and_confirmed_after_it() {
+    let disk = Disk::default();
+    let store = LogStore::builder().open_in(disk.clone()).unwrap();
+    let mut storage = RaftLog::open(store.log("raft").await.unwrap()).unwrap();
+
+    let stall = disk.stall_syncs().await;
+    let mut first = append(&mut storage, entries(1, 0..3)).await;
+    let mut second = append(&mut storage, entries(1, 3..5)).await;
+    assert_eq!(read_all(&mut storage).await, entries(1, 0..5));
+    assert_eq!(storage.get_log_state().await.unwrap().last_log_id, Some(id(1, 4)));
+    assert!(timeout(GRACE, &mut first).await.is_err());
+    assert!(timeout(GRACE, &mut second).await.is_err());
+
+    drop(stall);
+    second.await.unwrap().unwrap();
+    first.try_recv().unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn append_waits_while_the_queue_is_full() {
+    let disk = Disk::default();
+    let store = LogStore::builder().max_queued_bytes(1).open_in(disk.clone()).unwrap();
+    let mut storage = RaftLog::open(store.log("raft").await.unwrap()).unwrap();
+
+    let stall = disk.stall_syncs().await;
+    let first = append(&mut storage, entries(1, 0..3)).await;
+    let mut queueing = pin!(append(&mut storage, entries(1, 3..5)));
+    assert!(timeout(GRACE, &mut queueing).await.is_err());
+
+    drop(stall);
+    let second = queueing.await;
+    first.await.unwrap().unwrap();
+    second.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn failed_append_fails_later_writes_and_reads_of_its_entries() {
+    let disk = SimDirectory::new();
+    let log = LogStore::builder().open_in(disk.clone()).unwrap().log("raft").await.unwrap();
+    let mut storage = RaftLog::open(log.clone()).unwrap();
+    storage.blocking_append(entries(1, 0..3)).await.unwrap();
+    let value = log.value();
+
+    // Only the large entry does not fit.
+    disk.set_room(Some(disk.used() + (1 << 20)));
+    let mut large = entries(1, 3..4);
+    large[0].payload = EntryPayload::Normal(Put { key: String::new(), value: "x".repeat(4 << 20) });
+    let first = append(&mut storage, large).await;
+    storage.save_committed(Some(id(1, 3))).await.unwrap();
+    let second = append(&mut storage, entries(1, 4..5)).await;
+
+    assert!(storage.save_vote(&Vote::new(2, 0)).await.is_err());
+    assert!(first.await.unwrap().is_err());
+    assert!(second.await.unwrap().is_err());
+    assert_eq!((log.indexes(), log.value()), (0..3, value));
+    assert!(storage.get_log_reader().await.try_get_log_entries(2..4).await.is_err());
+}
+
+/// Queues `entries`, and returns the receiver of the callback's result.
+async fn append(
+    storage: &mut RaftLog,
+    entries: Vec<EntryOf<Types>>,
+) -> OneshotReceiverOf<Types, io::Result<()>> {
+    let (sender, receiver) = Types::oneshot();
+    storage.append(entries, IOFlushed::signal(sender)).await.unwrap();
+    receiver
+}
