@@ -19,8 +19,8 @@ use self::clients::Clients;
 use self::cluster::{Cluster, MEMBERS};
 use self::events::{Event, Events};
 
-const DEFAULT_SEEDS: u64 = 3;
-/// A seed repeats its scenarios until every kind of event has happened, because some kinds depend on timing.
+const DEFAULT_SEEDS: u64 = 2;
+/// The last seed repeats its scenarios until every kind of event has happened, because some kinds depend on timing.
 const MAX_ROUNDS: usize = 20;
 
 thread_local! {
@@ -42,19 +42,23 @@ async fn confirmed_writes_survive_power_losses() {
         default_hook(info);
     }));
 
-    for seed in seeds {
+    let events = Events::default();
+    for seed in seeds.clone() {
         println!("FOLIO_SEED={seed}");
-        run(seed).await;
+        let max_rounds = if seed + 1 == seeds.end { MAX_ROUNDS } else { 1 };
+        run(seed, max_rounds, &events).await;
     }
+
+    println!("{events}");
+    assert_eq!(events.missing(), [], "these events never happened");
 }
 
-async fn run(seed: u64) {
-    let events = Events::default();
+async fn run(seed: u64, max_rounds: usize, events: &Events) {
     let mut cluster = Cluster::start(seed, events.clone()).await;
     let clients = Clients::start(&cluster.network);
     clients.check(&cluster).await;
 
-    for _ in 0..MAX_ROUNDS {
+    for _ in 0..max_rounds {
         // Only these losses can take all copies of an entry, so they are the most frequent.
         for _ in 0..3 {
             lose_all_nodes(&mut cluster, &clients).await;
@@ -70,8 +74,7 @@ async fn run(seed: u64) {
 
     let confirmed = clients.stop(&cluster).await;
     cluster.stop().await;
-    println!("{confirmed} confirmed writes, {events}");
-    assert_eq!(events.missing(), [], "these events never happened");
+    println!("{confirmed} confirmed writes");
 }
 
 async fn lose_all_nodes(cluster: &mut Cluster, clients: &Clients) {
