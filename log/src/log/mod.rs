@@ -315,7 +315,7 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// Fails like [`read`](Self::read).
+    /// Fails like [`read`](Self::read), and once the store has [failed](crate::storage::StoreError::Failed).
     pub async fn read_unsynced(
         &self,
         range: impl RangeBounds<u64>,

@@ -142,6 +142,14 @@ impl Request {
         core.check_open()?;
 
         let control = self.includes_unsynced.then(|| core.control.lock());
+
+        // The failure has taken the queued entries, and a caller that has counted on them must not get a shorter log.
+        if self.includes_unsynced
+            && let Some(error) = core.stopped.get()
+        {
+            return Err(error.clone().into());
+        }
+
         let mut state = log.shared.state.lock();
         drop(control);
         state.cached.note_read();

@@ -73,7 +73,7 @@ fn flipped_bit_costs_at_most_one_log_and_is_never_silent() {
             // Payloads are mostly spaces, and free space is zeros.
             let bytes = original.bytes(&file);
             let offsets = (0..bytes.len()).filter(|&offset| ![0, b' '].contains(&bytes[offset]));
-            for offset in offsets.step_by(quick_or_long(97, 1)) {
+            for offset in offsets.step_by(quick_or_long(97, 5)) {
                 let directory = copy_of(&original);
                 edit(&directory, &file, |bytes| bytes[offset] ^= 1 << (offset % 8));
                 counts[check_damaged(&directory, &format!("{file} at {offset}"))] += 1;

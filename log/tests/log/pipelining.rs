@@ -139,7 +139,8 @@ fn appends_of_a_failed_sync_fail_together_and_are_not_reported_as_truncated() {
 
     let is_failure = |error| matches!(error, LogError::Store(StoreError::Failed(_)));
     assert_eq!(appends.map(|append| wait(append).map_err(is_failure)), [Err(true), Err(true)]);
-    assert_eq!(unsynced(&log, 0, 99), "a");
+    assert!(is_failure(wait(log.read_unsynced(.., 99)).unwrap_err()));
+    assert_eq!(contents(&log), ["a"]);
 
     // The failed entries may be on the disk, so this must not succeed without writing.
     assert!(is_failure(wait(log.truncate_back(1)).unwrap_err()));

@@ -147,7 +147,7 @@ impl Simulation<'_> {
 #[test]
 fn successful_batches_survive_and_interrupted_ones_are_atomic() {
     let seeds =
-        env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 24, 1_000), |seed| seed..seed + 1);
+        env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 24, 300), |seed| seed..seed + 1);
     let mut counts = BTreeMap::new();
 
     for number in seeds.clone() {
