@@ -137,7 +137,7 @@ impl WriteBatch {
             promise.complete(error.map_or(Ok(()), Err));
             return None;
         }
-        Some((logs, Change::new(edits, Reply::Done(promise))))
+        Some((logs, Change::new(edits.into(), Reply::Done(promise))))
     }
 
     fn add(

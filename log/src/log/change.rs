@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use folio_sync::Arc;
+use smallvec::SmallVec;
 
 use super::error::LogError;
 use super::operation::{Kind, Operation, Payloads};
@@ -55,6 +56,8 @@ impl Edit {
     }
 }
 
+pub(crate) type Edits = SmallVec<[Edit; 1]>;
+
 /// The promise of a change, in the type that its method returns.
 pub(crate) enum Reply {
     Index(Promise<u64, LogError>),
@@ -64,7 +67,7 @@ pub(crate) enum Reply {
 
 pub(crate) struct Change {
     /// The edits of each log are adjacent. A flush has none.
-    pub(crate) edits: Vec<Edit>,
+    pub(crate) edits: Edits,
     /// The bytes that the change counts towards the limit on queued changes.
     pub(crate) queued_bytes: usize,
     /// The position of the change in the queue.
@@ -75,7 +78,7 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    pub(crate) fn new(mut edits: Vec<Edit>, reply: Reply) -> Self {
+    pub(crate) fn new(mut edits: Edits, reply: Reply) -> Self {
         edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
 
         let payload_weight: usize = edits.iter().map(|edit| edit.operation.payloads.weight()).sum();

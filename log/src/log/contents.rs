@@ -49,7 +49,7 @@ impl Contents {
         self.last_record = Some(place.record);
 
         match operation.kind {
-            Kind::Append => self.spans.push(Span::of(operation, place.segment, place.payloads)),
+            Kind::Append => self.spans.append(operation, place.segment, place.payloads),
             Kind::Move => self.spans.replace(Span::of(operation, place.segment, place.payloads)),
             Kind::TruncateFront | Kind::TruncateBack => self.spans.retain(&self.indexes),
             Kind::SetValue => {

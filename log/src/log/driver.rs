@@ -30,6 +30,9 @@ use super::writer::Writer;
 use crate::future::Promise;
 use crate::storage::StoreError;
 
+/// After a larger group, more changes are about to arrive, and a caller's commit would sync only the first of them.
+const MAX_UNCONTENDED_CHANGES: usize = 4;
+
 /// The state that the handles of a store share with its thread.
 pub(crate) struct Core {
     pub(crate) files: Arc<Files>,
@@ -50,6 +53,8 @@ pub(crate) struct Control {
     idle_writer: Option<Box<Writer>>,
     /// Set while the store's thread waits for a caller to put the writer back.
     is_writer_wanted: bool,
+    /// Whether the last group exceeded [`MAX_UNCONTENDED_CHANGES`].
+    is_contended: bool,
     pairing: Pairing,
     maintenance_at: Option<Instant>,
     salvages: Vec<Promise<Salvage, LogError>>,
@@ -101,7 +106,7 @@ impl Core {
         if !control.queue.admits(&change) {
             return refuse(control, change, LogError::Busy);
         }
-        let is_available = !control.is_writer_wanted && !control.is_closing;
+        let is_available = !control.is_writer_wanted && !control.is_contended && !control.is_closing;
         let Some(mut writer) = control.idle_writer.take_if(|_| is_available) else {
             return self.enqueue(control, change);
         };
@@ -228,6 +233,7 @@ impl Core {
     /// Commits the next group of changes, if any. Completes all but the last change, which it returns.
     fn commit_next(&self, mut control: MutexGuard<'_, Control>, writer: &mut Writer) -> Option<Change> {
         let mut group = control.queue.take_group(writer.max_group_bytes());
+        control.is_contended = group.len() > MAX_UNCONTENDED_CHANGES;
         drop(control);
         if group.is_empty() {
             return None;

@@ -45,7 +45,7 @@ use folio_sync::Arc;
 
 pub use self::batch::WriteBatch;
 pub use self::builder::LogStoreBuilder;
-use self::change::{Change, Edit, Reply};
+use self::change::{Change, Edit, Edits, Reply};
 use self::driver::Core;
 pub use self::error::LogError;
 pub use self::follower::Follower;
@@ -199,7 +199,7 @@ impl Log {
         let (promise, answer) = Promise::new();
         match self.append_edit(None, entries) {
             Ok(edit) => {
-                let change = Change::new(vec![edit], Reply::Indexes(promise));
+                let change = Change::new([edit].into(), Reply::Indexes(promise));
                 admission::submit_when_ready(self.0.core(), change).await;
             }
             Err(error) => promise.complete(Err(error)),
@@ -262,7 +262,7 @@ impl Log {
     /// Waits until all earlier changes have succeeded or failed. It does not report their errors.
     pub fn flush(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
-        self.0.core().submit(Change::new(Vec::new(), Reply::Done(promise)));
+        self.0.core().submit(Change::new(Edits::new(), Reply::Done(promise)));
         answer
     }
 
@@ -372,7 +372,7 @@ impl Log {
     ) -> Answer<T, LogError> {
         let (promise, answer) = Promise::new();
         match edit {
-            Ok(edit) => submit(self.0.core(), Change::new(vec![edit], reply(promise))),
+            Ok(edit) => submit(self.0.core(), Change::new([edit].into(), reply(promise))),
             Err(error) => promise.complete(Err(error)),
         }
         answer

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use folio_sync::Arc;
+use smallvec::{SmallVec, smallvec};
 
 use super::format::segment::Location;
 use super::format::to_u32;
@@ -73,11 +74,13 @@ impl Digest {
     const LOST: Self = Self { length: 0, checksum: 1 };
 }
 
+pub(crate) type Digests = SmallVec<[Digest; 2]>;
+
 /// Consecutive payloads in one buffer.
 #[derive(Default)]
 pub(crate) struct Payloads {
     pub(crate) bytes: Bytes,
-    pub(crate) digests: Vec<Digest>,
+    pub(crate) digests: Digests,
 }
 
 impl Payloads {
@@ -91,7 +94,7 @@ impl Payloads {
 
     /// Returns one entry that cannot be read.
     pub(crate) fn lost() -> Self {
-        Self { bytes: Bytes::new(), digests: vec![Digest::LOST] }
+        Self { bytes: Bytes::new(), digests: smallvec![Digest::LOST] }
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -136,7 +139,7 @@ impl Payloads {
 #[derive(Default)]
 pub(crate) struct PayloadsBuilder {
     bytes: Vec<u8>,
-    digests: Vec<Digest>,
+    digests: Digests,
 }
 
 impl PayloadsBuilder {

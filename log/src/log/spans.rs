@@ -133,6 +133,19 @@ impl Spans {
         self.0.range(..self.position(index)).rev()
     }
 
+    /// Adds the entries of an append, which are stored at `offset` in the newest segment.
+    pub(crate) fn append(&mut self, operation: &Operation, segment: &Arc<Segment>, offset: u64) {
+        if let Some(last) = self.0.back_mut()
+            && let Locations::Memory(locations) = &mut last.locations
+        {
+            locations.extend(operation.payloads.locations(offset));
+            let indexes = last.indexes.start..operation.entry_indexes().end;
+            last.resize(indexes, last.payload_bytes + operation.payloads.total_bytes());
+        } else {
+            self.push(Span::of(operation, segment, offset));
+        }
+    }
+
     pub(crate) fn push(&mut self, span: Span) {
         // Many logs never have a second span.
         if self.0.is_empty() {

@@ -20,7 +20,7 @@ use folio_sync::Arc;
 use super::to_u32;
 use crate::encoding::{put_string, put_varint, read_string, read_varint};
 use crate::log::change::Edit;
-use crate::log::operation::{Digest, Kind, Operation, Payloads};
+use crate::log::operation::{Digest, Digests, Kind, Operation, Payloads};
 
 pub(crate) const HEADER_BYTES: usize = 24;
 /// The size of both copies of the header.
@@ -135,7 +135,7 @@ fn decode_operation(input: &mut &[u8]) -> Option<Operation> {
     let count = read_varint(input)?;
     index.checked_add(count)?;
 
-    let mut digests = Vec::new();
+    let mut digests = Digests::new();
     for _ in 0..count {
         let length = read_varint(input)?.try_into().ok()?;
         digests.push(Digest { length, checksum: input.try_get_u32_le().ok()? });
