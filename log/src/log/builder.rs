@@ -38,7 +38,7 @@ impl LogStoreBuilder {
             cache_bytes: 32 << 20,
             max_queued_bytes: 256 << 20,
             segment_bytes: 64 << 20,
-            verified_bytes: 64 << 20,
+            verified_bytes: 32 << 20,
         }
     }
 
@@ -71,7 +71,7 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Sets how many bytes of the newest entries are verified when the store is opened. Defaults to 64 MiB.
+    /// Sets how many bytes of the newest entries are verified when the store is opened. Defaults to 32 MiB.
     ///
     /// A log with damage among them does not open. The entries of the newest file count in any case, and so do those
     /// of a file that is missing or too short. Every read verifies its entries too, so damaged data is never returned.

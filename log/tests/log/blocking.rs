@@ -14,6 +14,9 @@ fn change_that_arrives_during_a_callers_commit_is_not_forgotten() {
     let log = wait(store.log("log")).unwrap();
     let other = wait(store.log("other")).unwrap();
 
+    // Until its first tick, the store's thread would wake by itself, and hide a lost wake-up.
+    std::thread::sleep(std::time::Duration::from_millis(1_200));
+
     let writer = other.clone();
     let appended = directory.append_here(&log, move || drop(writer.append("meanwhile")));
     assert_eq!(appended.unwrap() + 1, log.indexes().end);

@@ -9,7 +9,7 @@ use folio_log::storage::layer::{Op, SimDirectory};
 use folio_log::{Log, LogError, LogStore, WriteBatch, wait};
 
 use crate::hooked::Hooked;
-use crate::support::{contents, is_pending, open, payloads, small};
+use crate::support::{contents, copy_of, is_pending, open, payloads, small};
 
 /// Joins the entries from `start` on.
 fn unsynced(log: &Log, start: u64, max_bytes: usize) -> String {
@@ -102,28 +102,20 @@ fn full_disk_refuses_queued_appends_at_once_and_stores_the_values_between_them()
 
 #[test]
 fn append_that_is_refused_after_a_partial_write_does_not_reappear() {
+    let directory = SimDirectory::new();
+    let log = open(small(), &directory);
+
     // Most of a write that enters a new page is padding, so its first half can hold the whole record.
     let mut refusals = 0;
-    for filler in (3_500..4_100).step_by(50) {
-        let directory = SimDirectory::new();
-        let log = open(small(), &directory);
-        log.blocking_append(vec![0; filler]).unwrap();
-        let mut refused = Ok(0);
-        for _ in 0..5 {
-            directory.fail(Op::Write, 0, ErrorKind::StorageFull);
-            refused = log.blocking_append([1; 100]);
-            if refused.is_err() {
-                break;
-            }
-        }
-        refusals += u32::from(matches!(refused, Err(LogError::Store(StoreError::Full))));
+    for _ in 0..80 {
+        directory.fail(Op::Write, 0, ErrorKind::StorageFull);
+        let result = log.blocking_append([1; 100]);
+        refusals += u32::from(matches!(result, Err(LogError::Store(StoreError::Full))));
 
-        let indexes = log.indexes();
-        directory.kill();
-        drop(log);
-        assert_eq!(open(small(), &directory).indexes(), indexes);
+        assert_eq!(open(small(), &copy_of(&directory)).indexes(), log.indexes());
+        log.blocking_append([2; 100]).unwrap();
     }
-    assert!(refusals > 6, "{refusals}");
+    assert!(refusals > 60, "{refusals}");
 }
 
 #[test]

@@ -18,8 +18,10 @@ const PIECE_BYTES: u64 = 256 << 10;
 
 /// Zeros are written ahead of records below this size. For larger ones, writing twice costs more than it saves.
 const MAX_PREFILLED_RECORD_BYTES: u64 = 32 << 10;
-/// How far the zeros reach. The commit that syncs them takes up to a millisecond longer.
-const PREFILL_BYTES: u64 = 256 << 10;
+/// The zeros cover this many records like the last, within the two bounds. Their sync can take a few milliseconds.
+const PREFILLED_RECORDS: u64 = 64;
+const MIN_PREFILL_BYTES: u64 = 256 << 10;
+const MAX_PREFILL_BYTES: u64 = 1 << 20;
 /// Larger writes of zeros would make Linux cache the file in units that are slower to sync.
 static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
 
@@ -199,7 +201,8 @@ impl ActiveSegment {
             return;
         }
 
-        self.written_end = (offset + PREFILL_BYTES).min(self.size());
+        let bytes = (PREFILLED_RECORDS * record_bytes).clamp(MIN_PREFILL_BYTES, MAX_PREFILL_BYTES);
+        self.written_end = (offset + bytes).next_multiple_of(PAGE_BYTES).min(self.size());
         while offset < self.written_end {
             let end = (offset + 1).next_multiple_of(ZEROS.len() as u64).min(self.written_end);
 
