@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Mutex, arc_dyn};
 
 use super::format::file_name;
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile, is_too_many_files};
@@ -74,7 +74,7 @@ pub(crate) type AnyDirectory = Locked<dyn Directory<File = AnyFile, Lock = ()>>;
 
 impl AnyDirectory {
     pub(crate) fn new(directory: impl Directory) -> Self {
-        Self(Arc::new(Locked(Arc::new(directory))))
+        Self(arc_dyn!(Locked(Arc::new(directory)) => dyn Directory<File = AnyFile, Lock = ()>))
     }
 }
 
@@ -89,7 +89,7 @@ impl<D: Directory + ?Sized> Directory for Locked<D> {
     type Lock = ();
 
     fn open(&self, name: &str, mode: Mode) -> io::Result<AnyFile> {
-        Ok(AnyFile(Arc::new(self.0.open(name, mode)?)))
+        Ok(AnyFile(arc_dyn!(self.0.open(name, mode)? => dyn StoreFile)))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

@@ -11,9 +11,12 @@ use super::follower::Followers;
 use super::loss::Loss;
 use super::unsynced::Unsynced;
 
+/// The name of a log. Under `ThreadSanitizer`, the `Arc` of `folio_sync` cannot be the key of a map.
+pub(crate) type Name = std::sync::Arc<str>;
+
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
 pub(crate) struct SharedLog {
-    pub(crate) name: Arc<str>,
+    pub(crate) name: Name,
     pub(crate) state: Mutex<LogState>,
 }
 
@@ -49,18 +52,18 @@ impl SharedLog {
 }
 
 pub(crate) struct Registry {
-    logs: Mutex<BTreeMap<Arc<str>, Arc<SharedLog>>>,
+    logs: Mutex<BTreeMap<Name, Arc<SharedLog>>>,
     /// Set if damage may have taken whole logs, so that an unknown name cannot be trusted to be new.
     pub(crate) loss: Mutex<Option<Loss>>,
     /// The logs that this process has deleted during such a loss, and which are thus known to be new.
-    deleted: Mutex<BTreeSet<Arc<str>>>,
+    deleted: Mutex<BTreeSet<Name>>,
 }
 
 impl Registry {
     pub(crate) fn new(stored: BTreeMap<String, Contents>, loss: Option<Loss>) -> Self {
         let shared = stored.into_iter().map(|(name, contents)| SharedLog::new(&name, contents));
         Self {
-            logs: Mutex::new(shared.map(|log| (Arc::clone(&log.name), log)).collect()),
+            logs: Mutex::new(shared.map(|log| (log.name.clone(), log)).collect()),
             loss: Mutex::new(loss),
             deleted: Mutex::default(),
         }
@@ -71,7 +74,7 @@ impl Registry {
         let mut logs = self.logs.lock();
         let log = logs.get(name).cloned().unwrap_or_else(|| {
             let log = SharedLog::new(name, Contents::default());
-            logs.insert(Arc::clone(&log.name), Arc::clone(&log));
+            logs.insert(log.name.clone(), Arc::clone(&log));
             log
         });
 
@@ -101,9 +104,9 @@ impl Registry {
         loss.filter(|_| !self.deleted.lock().contains(name))
     }
 
-    pub(crate) fn note_deletion(&self, name: &Arc<str>) {
+    pub(crate) fn note_deletion(&self, name: &Name) {
         if self.loss_of_unknown(name).is_some() {
-            self.deleted.lock().insert(Arc::clone(name));
+            self.deleted.lock().insert(name.clone());
         }
     }
 

@@ -34,7 +34,7 @@ use super::format::segment::ROW_BYTES;
 use super::format::snapshot::{self, UsedSegment};
 use super::format::to_usize;
 use super::operation::Kind;
-use super::registry::{Registry, SharedLog};
+use super::registry::{Name, Registry, SharedLog};
 use crate::storage::StoreError;
 use crate::storage::file::capacity_error;
 
@@ -59,7 +59,7 @@ pub(crate) struct Writer {
     /// The size of the file that appends leave free for compaction.
     compaction_reserve: u64,
     /// The logs that may have spans that are not measured.
-    truncated: BTreeMap<Arc<str>, Arc<SharedLog>>,
+    truncated: BTreeMap<Name, Arc<SharedLog>>,
     compaction: Compaction,
     schedule: Schedule,
 }
@@ -88,7 +88,7 @@ impl Writer {
             let contents = &log.state.lock().contents;
             logs_snapshot_bytes += snapshot::estimate_log(&log.name, contents);
             if contents.spans.iter().any(|span| !span.is_measured()) {
-                truncated.insert(Arc::clone(&log.name), Arc::clone(&log));
+                truncated.insert(log.name.clone(), Arc::clone(&log));
             }
         }
 
@@ -205,7 +205,7 @@ impl Writer {
                     self.registry.note_deletion(&log.name);
                 }
                 if !matches!(kind, Kind::Append | Kind::SetValue) {
-                    self.truncated.insert(Arc::clone(&log.name), Arc::clone(log));
+                    self.truncated.insert(log.name.clone(), Arc::clone(log));
                     self.schedule.has_removals |= kind != Kind::Move;
                 }
             }

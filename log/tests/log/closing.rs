@@ -1,12 +1,10 @@
 //! Closing a store that still has handles, or that has failed.
 
-use std::sync::Arc;
-
 use folio_log::storage::callback::detach;
 use folio_log::storage::layer::SimDirectory;
 use folio_log::storage::{Seed, StoreError};
 use folio_log::{Log, LogError, wait};
-use folio_sync::Mutex;
+use folio_sync::{Arc, Mutex};
 use folio_test_support::wait_until;
 
 use crate::hooked::Hooked;

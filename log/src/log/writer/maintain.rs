@@ -217,7 +217,7 @@ impl Writer {
             self.measure_spans(&log);
         }
 
-        for used in self.sealed.extract_if(.., |used| Arc::get_mut(&mut used.segment).is_some()) {
+        for used in self.sealed.extract_if(.., |used| Arc::strong_count(&used.segment) == 1) {
             let Segment { number, size, .. } = *used.segment;
             if used.is_suspect {
                 self.free.discard(number);

@@ -79,7 +79,7 @@ impl Writer {
                 contents.spans.retain(&contents.indexes);
                 state.unsynced = Unsynced::new(contents);
                 state.followers.rewind(index);
-                self.truncated.insert(Arc::clone(&log.name), Arc::clone(log));
+                self.truncated.insert(log.name.clone(), Arc::clone(log));
             }
             report.logs.push(SalvagedLog {
                 name: log.name.to_string(),
