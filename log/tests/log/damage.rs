@@ -65,6 +65,7 @@ fn check_damaged(directory: &SimDirectory, case: &str) -> usize {
 }
 
 #[test]
+#[cfg_attr(any(asan, tsan), ignore = "opens too many stores for a sanitizer")]
 fn flipped_bit_costs_at_most_one_log_and_is_never_silent() {
     let mut counts = [0; 3];
     for is_killed in [false, true] {
