@@ -11,7 +11,8 @@ use super::follower::Followers;
 use super::loss::Loss;
 use super::unsynced::Unsynced;
 
-/// The name of a log. Under `ThreadSanitizer`, the `Arc` of `folio_sync` cannot be the key of a map.
+/// The name of a log.
+#[allow(unused_qualifications, reason = "under ThreadSanitizer, `folio_sync::Arc` cannot be a key")]
 pub(crate) type Name = std::sync::Arc<str>;
 
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
