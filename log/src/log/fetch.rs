@@ -11,7 +11,6 @@ use super::files::{Files, read_padded};
 use super::format::segment::{Location, ROW_BYTES, Segment};
 use super::format::{file_name, to_usize};
 use super::read::{Collector, LogEntry};
-use super::registry::Name;
 use super::spans::{Locations, Span, Spans};
 use crate::storage::layer::{StoreFile, is_too_many_files};
 use crate::storage::{Damage, StoreError};
@@ -47,14 +46,14 @@ struct Piece {
 
 /// A read from the disk. It retains its segments, so it sees one state of the log whatever happens meanwhile.
 pub(crate) struct Fetch {
-    name: Name,
+    name: Box<str>,
     pieces: VecDeque<Piece>,
     pub(crate) collector: Collector,
 }
 
 impl Fetch {
     /// Plans to read the entries in `range` until their payloads would exceed `max_bytes`.
-    pub(crate) fn new(name: &Name, spans: &Spans, range: &Range<u64>, max_bytes: usize) -> Self {
+    pub(crate) fn new(name: &str, spans: &Spans, range: &Range<u64>, max_bytes: usize) -> Self {
         let mut pieces = VecDeque::new();
 
         // This is a lower bound, because the lengths of sealed entries are on the disk.
@@ -66,7 +65,7 @@ impl Fetch {
             }
             pieces.push_back(Piece::new(span, indexes, &mut planned_bytes, max_bytes as u64));
         }
-        Self { name: name.clone(), pieces, collector: Collector::new(max_bytes) }
+        Self { name: name.into(), pieces, collector: Collector::new(max_bytes) }
     }
 
     pub(crate) fn is_finished(&self) -> bool {

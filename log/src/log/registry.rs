@@ -11,13 +11,9 @@ use super::follower::Followers;
 use super::loss::Loss;
 use super::unsynced::Unsynced;
 
-/// The name of a log.
-#[allow(unused_qualifications, reason = "under ThreadSanitizer, `folio_sync::Arc` cannot be a key")]
-pub(crate) type Name = std::sync::Arc<str>;
-
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
 pub(crate) struct SharedLog {
-    pub(crate) name: Name,
+    pub(crate) name: Box<str>,
     pub(crate) state: Mutex<LogState>,
 }
 
@@ -53,11 +49,11 @@ impl SharedLog {
 }
 
 pub(crate) struct Registry {
-    logs: Mutex<BTreeMap<Name, Arc<SharedLog>>>,
+    logs: Mutex<BTreeMap<Box<str>, Arc<SharedLog>>>,
     /// Set if damage may have taken whole logs, so that an unknown name cannot be trusted to be new.
     pub(crate) loss: Mutex<Option<Loss>>,
     /// The logs that this process has deleted during such a loss, and which are thus known to be new.
-    deleted: Mutex<BTreeSet<Name>>,
+    deleted: Mutex<BTreeSet<Box<str>>>,
 }
 
 impl Registry {
@@ -105,9 +101,9 @@ impl Registry {
         loss.filter(|_| !self.deleted.lock().contains(name))
     }
 
-    pub(crate) fn note_deletion(&self, name: &Name) {
+    pub(crate) fn note_deletion(&self, name: &str) {
         if self.loss_of_unknown(name).is_some() {
-            self.deleted.lock().insert(name.clone());
+            self.deleted.lock().insert(name.into());
         }
     }
 

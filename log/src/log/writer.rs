@@ -34,7 +34,7 @@ use super::format::segment::ROW_BYTES;
 use super::format::snapshot::{self, UsedSegment};
 use super::format::to_usize;
 use super::operation::Kind;
-use super::registry::{Name, Registry, SharedLog};
+use super::registry::{Registry, SharedLog};
 use crate::storage::StoreError;
 use crate::storage::file::capacity_error;
 
@@ -59,7 +59,7 @@ pub(crate) struct Writer {
     /// The size of the file that appends leave free for compaction.
     compaction_reserve: u64,
     /// The logs that may have spans that are not measured.
-    truncated: BTreeMap<Name, Arc<SharedLog>>,
+    truncated: BTreeMap<Box<str>, Arc<SharedLog>>,
     compaction: Compaction,
     schedule: Schedule,
 }
