@@ -38,7 +38,7 @@ impl LogStoreBuilder {
             cache_bytes: 32 << 20,
             max_queued_bytes: 256 << 20,
             segment_bytes: 64 << 20,
-            verified_bytes: 32 << 20,
+            verified_bytes: u64::MAX,
         }
     }
 
@@ -71,13 +71,13 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Sets how many bytes of the newest entries are verified when the store is opened. Defaults to 32 MiB.
+    /// Limits the verification at an open to this many bytes of the newest entries. By default, all are verified.
     ///
-    /// A log with damage among them does not open. The entries of the newest file count in any case, and so do those
-    /// of a file that is missing or too short. Every read verifies its entries too, so damaged data is never returned.
+    /// A limit makes a large store open faster. A log with an older damaged entry then opens, and the reads of that
+    /// entry fail, so damaged data is never returned. The entries of the newest file are verified in any case, and so
+    /// are those of a file that is missing or too short.
     ///
-    /// With `u64::MAX`, each open reads the whole store. With 0 it verifies no entry, so that you can read the
-    /// entries after a damaged one, or truncate it.
+    /// With 0, no entry is verified, so that you can read the entries after a damaged one, or truncate it.
     pub fn verified_bytes(mut self, bytes: u64) -> Self {
         self.verified_bytes = bytes;
         self

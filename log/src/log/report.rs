@@ -12,14 +12,12 @@ pub struct Recovery {
     /// The incomplete write that was removed from the end of the store, if there was one.
     ///
     /// Normally a crash has interrupted that write, and none of its changes had succeeded. However, damage to the
-    /// last write before a power loss looks the same.
+    /// last write before a power loss looks the same, and so do several writes of the last second if the disk has
+    /// erased all of them. A Raft node can guard against both by not voting until it has caught up with a leader.
     pub cut: Option<Cut>,
     /// The names of the logs in the removed write. Empty if that part of the write is unreadable too.
     pub cut_logs: Vec<String>,
     /// Whether the store's last user did not close it, because it crashed or the store failed.
-    ///
-    /// Only then can damage go unnoticed, if it erases the writes of the last second before a power loss without a
-    /// trace. A Raft node can guard against that, and against a cut, by not voting until it has caught up with a leader.
     pub was_interrupted: bool,
     /// The damage of each log that must be [salvaged](crate::LogStore::salvage) or deleted before it can be opened.
     ///

@@ -10,6 +10,7 @@ mod maintain;
 mod roll;
 mod salvage;
 mod space;
+mod verify;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -162,6 +162,61 @@ fn torn_last_write_is_cut_whole_and_reported_once() {
 }
 
 #[test]
+fn erased_votes_are_reported_although_the_head_is_behind() {
+    let original = SimDirectory::new();
+    let log = open(small(), &original);
+    let head = original.bytes("wal-head");
+    for vote in 0..80 {
+        wait(log.set_value(format!("vote {vote:02}"))).unwrap();
+    }
+    let original = copy_of(&original);
+    original.put("wal-head", head);
+
+    // Without damage, an interrupted store has nothing to report.
+    let recovery = small().open_in(copy_of(&original)).unwrap().recovery().clone();
+    assert!(recovery.was_interrupted && recovery.cut.is_none() && recovery.damages.is_empty());
+
+    let (file, last) = locate(&original, "vote 79");
+    for (offset, filler) in (0..=last).step_by(quick_or_long(56, 1)).zip([0, 0xA5].into_iter().cycle()) {
+        let directory = copy_of(&original);
+        edit(&directory, &file, |bytes| bytes[offset..].fill(filler));
+
+        let recovery = small().open_in(directory).unwrap().recovery().clone();
+        assert!(recovery.cut.is_some() || !recovery.damages.is_empty(), "silent at {offset}");
+    }
+}
+
+#[test]
+fn killed_store_reports_no_cut_wherever_its_last_write_has_ended() {
+    let directory = SimDirectory::new();
+    let log = open(small(), &directory);
+    let cut_after_kill = || small().open_in(copy_of(&directory)).unwrap().recovery().cut.clone();
+
+    assert_eq!(cut_after_kill(), None);
+    for length in 0..100 {
+        log.blocking_append(vec![b'x'; length]).unwrap();
+        assert_eq!(cut_after_kill(), None, "{length}");
+    }
+}
+
+#[test]
+fn oldest_damaged_entry_of_a_large_store_is_found_by_default() {
+    let directory = SimDirectory::new();
+    let log = open(LogStore::builder(), &directory);
+    for index in 0..48 {
+        let mut entry = payload(1, index).into_bytes();
+        entry.resize(1 << 20, 0);
+        log.blocking_append(entry).unwrap();
+    }
+    drop(log);
+    flip(&directory, &payload(1, 5));
+    flip(&directory, &payload(1, 1));
+
+    let store = LogStore::builder().open_in(directory).unwrap();
+    assert_eq!(damage_of(wait(store.log("log"))).index(), Some(1));
+}
+
+#[test]
 fn later_write_proves_that_an_erased_one_was_synced() {
     let directory = after_power_loss();
     let (file, offset) = locate(&directory, &payload(1, 0));

@@ -6,6 +6,10 @@
 //! A record is written only after the one before it is synced. It thus proves that any damage before it is no torn
 //! write.
 //!
+//! The write of a record also stores an [`end_mark`] after it, which the next record overwrites. Without the mark,
+//! records that a disk has erased would look like free space. A store without marks is valid, but reports a cut if it
+//! was not closed.
+//!
 //! The summary of a commit has a [`Section`] for each changed log. Its integers are varints, except the checksums.
 //!
 //! | Item | Fields |
@@ -26,6 +30,12 @@ pub(crate) const HEADER_BYTES: usize = 24;
 /// The size of both copies of the header.
 pub(crate) const HEADERS_BYTES: u64 = 2 * HEADER_BYTES as u64;
 pub(crate) const ALIGN: u64 = 8;
+pub(crate) const END_MARK_BYTES: u64 = 8;
+
+/// Returns the bytes which prove that no record was written at `offset`. They never equal the salt.
+pub(crate) fn end_mark(salt: u64, offset: u64) -> [u8; 8] {
+    (!salt ^ offset).to_le_bytes()
+}
 
 /// Stored as the segment's salt, these fields with 32 bits each, and a checksum that also depends on the offset.
 #[derive(Clone, Copy)]

@@ -1,7 +1,8 @@
 //! Replaying the records of the newest segment onto its snapshot.
 //!
 //! A record is known to be synced if the head says so, or if another record follows it. An unreadable record that is
-//! synced leaves a *gap*. Any other is a torn write, and is cut off.
+//! synced leaves a *gap*. Any other is a torn write, and is cut off. Erased records leave no trace, so a missing end
+//! mark is reported as a cut too.
 //!
 //! After a gap, a log is whole only if its next record refers to its last one before the gap.
 
@@ -59,12 +60,13 @@ impl<'a> Replay<'a> {
     pub(super) fn run(mut self, later_loss: Option<Loss>, report: &mut Recovery) -> io::Result<()> {
         let torn = self.apply_records()?;
         let end = self.active.end;
+        let lacks_mark = self.active.has_room_for_record() && !self.scanner.has_end_mark(end)?;
 
         // A file that has lost its end may have had more records, unless the store was closed before them.
         let is_short = self.active.file().size()? < self.active.used.segment.size;
         if end < self.synced || (is_short && !self.is_closed) {
             self.last_gap = Some(self.gap_at(end));
-        } else if self.scanner.has_trace(end)? {
+        } else if self.scanner.has_trace(end)? || (lacks_mark && !self.is_closed) {
             report.cut = Some(Cut::new(file_name(self.active.used.segment.number), end, 0));
             report.cut_logs =
                 torn.into_iter().flat_map(|torn| torn.sections).map(|section| section.name).collect();
@@ -81,7 +83,7 @@ impl<'a> Replay<'a> {
         self.active.used.is_suspect = self.active.is_retired;
 
         // A damaged store stays as it is, so that its files can be restored.
-        self.persist_end(report.cut.is_some() && !self.active.is_retired)
+        self.persist_end((lacks_mark || report.cut.is_some()) && !self.active.is_retired)
     }
 
     /// Applies the records up to the end of the segment. Returns the torn one after them, if its summary is intact.
@@ -165,8 +167,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Makes the last record durable, and erases the header of a torn one after it if `has_cut`.
-    fn persist_end(&mut self, has_cut: bool) -> io::Result<()> {
+    /// Makes the last record durable, and replaces whatever follows it with the end mark if `needs_mark`.
+    fn persist_end(&mut self, needs_mark: bool) -> io::Result<()> {
         let header = self.scanner.header(self.last_record)?.ok_or_else(changed_during_recovery)?;
         let is_synced = self.is_synced(self.last_record, header)?
             || self.last_gap.is_some_and(|gap| gap.offset > self.last_record);
@@ -174,10 +176,10 @@ impl<'a> Replay<'a> {
         if !is_synced {
             self.rewrite_last_record()?;
         }
-        if has_cut {
-            self.active.erase_next_header()?;
+        if needs_mark {
+            self.active.mark_end()?;
         }
-        if !is_synced || has_cut {
+        if !is_synced || needs_mark {
             self.active.file().sync()?;
         }
 

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::log::files::{AnyFile, read_padded};
-use crate::log::format::record::{ALIGN, HEADER_BYTES, HEADERS_BYTES, Header};
+use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, end_mark};
 use crate::log::format::segment::Segment;
 use crate::log::format::to_usize;
 
@@ -60,6 +60,11 @@ impl Scanner {
     pub(super) fn has_trace(&mut self, offset: u64) -> io::Result<bool> {
         let salt = self.salt.to_le_bytes();
         Ok(self.bytes(offset, HEADERS_BYTES)?.chunks(HEADER_BYTES).any(|copy| copy.starts_with(&salt)))
+    }
+
+    pub(super) fn has_end_mark(&mut self, offset: u64) -> io::Result<bool> {
+        let expected = end_mark(self.salt, offset);
+        Ok(self.bytes(offset, END_MARK_BYTES)? == expected)
     }
 
     /// Returns the offset of the first intact header after `offset`.

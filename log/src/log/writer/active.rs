@@ -6,7 +6,7 @@ use super::write_error;
 use crate::log::change::Edit;
 use crate::log::files::AnyFile;
 use crate::log::format::head::Head;
-use crate::log::format::record::{HEADER_BYTES, Header};
+use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, end_mark};
 use crate::log::format::segment::{ROW_BYTES, Segment};
 use crate::log::format::snapshot::UsedSegment;
 use crate::log::format::{PAGE_BYTES, to_usize};
@@ -131,15 +131,38 @@ impl ActiveSegment {
     /// Erases the header of a refused record, if there is one.
     pub(super) fn undo_partial_write(&mut self) -> Result<(), StoreError> {
         if self.has_partial_write {
-            self.erase_next_header().map_err(write_error("could not undo a partial write"))?;
+            self.mark_end().map_err(write_error("could not undo a partial write"))?;
             self.sync()?;
             self.has_partial_write = false;
         }
         Ok(())
     }
 
-    pub(crate) fn erase_next_header(&self) -> io::Result<()> {
-        self.file().write_at(self.end, &ZEROS[..2 * HEADER_BYTES])
+    /// Returns `false` if no record can follow, in which case the table may have overwritten the end mark.
+    pub(crate) fn has_room_for_record(&self) -> bool {
+        self.remaining_bytes() >= HEADERS_BYTES
+    }
+
+    /// Writes the end mark, and erases any header in its place.
+    pub(crate) fn mark_end(&self) -> io::Result<()> {
+        let mut bytes = end_mark(self.used.segment.salt, self.end).to_vec();
+        bytes.resize(2 * HEADER_BYTES, 0);
+        self.file().write_at(self.end, &bytes)
+    }
+
+    /// Completes `buffer`, which will be written at `offset`, after the last byte of a record.
+    pub(super) fn finish_write(&self, offset: u64, buffer: &mut Vec<u8>) {
+        let end = (offset + buffer.len() as u64).next_multiple_of(ALIGN);
+        buffer.resize(to_usize(end - offset), 0);
+        if end < self.size() {
+            buffer.extend(end_mark(self.used.segment.salt, end));
+        }
+
+        // Writing only the start of a page that is not cached would first read the rest of it from the disk.
+        let page_end = (offset + buffer.len() as u64).next_multiple_of(PAGE_BYTES);
+        if page_end > offset.next_multiple_of(PAGE_BYTES) {
+            buffer.resize(to_usize(page_end - offset), 0);
+        }
     }
 
     fn write(&mut self, header: Header, summary: &[u8], edits: &[&Edit]) -> io::Result<()> {
@@ -166,11 +189,7 @@ impl ActiveSegment {
             buffer.extend_from_slice(rest);
         }
 
-        // Writing only the start of a page that is not cached would first read the rest of it from the disk.
-        let end = self.end + header.record_bytes();
-        let enters_page = end > self.end.next_multiple_of(PAGE_BYTES);
-        let padded_end = if enters_page { end.next_multiple_of(PAGE_BYTES) } else { end };
-        buffer.resize(to_usize(padded_end - offset), 0);
+        self.finish_write(offset, &mut buffer);
         self.file().write_at(offset, &buffer)?;
 
         self.buffer = buffer;
@@ -196,7 +215,7 @@ impl ActiveSegment {
     /// The first write to a preallocated block changes the file's extents, which a sync must also persist. That can
     /// double the time of a small commit. The zeros make one such change serve many commits.
     fn prefill(&mut self, record_bytes: u64) {
-        let mut offset = (self.end + record_bytes).next_multiple_of(PAGE_BYTES);
+        let mut offset = (self.end + record_bytes + END_MARK_BYTES).next_multiple_of(PAGE_BYTES);
         if offset <= self.written_end || record_bytes >= MAX_PREFILLED_RECORD_BYTES {
             return;
         }

@@ -8,7 +8,7 @@ use folio_sync::Arc;
 use super::space::{Demand, Purpose};
 use super::{ActiveSegment, FreeFile, Writer, write_error};
 use crate::log::format::segment::{self, ROW_BYTES, Row, SNAPSHOT_OFFSET, Segment};
-use crate::log::format::{PAGE_BYTES, record, snapshot, to_usize};
+use crate::log::format::{record, snapshot};
 use crate::log::registry::SharedLog;
 use crate::log::spans::Locations;
 use crate::storage::StoreError;
@@ -148,7 +148,7 @@ impl Writer {
 
         let mut bytes = segment::Header { sequence, salt, size }.encode();
         header.encode(salt, SNAPSHOT_OFFSET, summary, &mut bytes);
-        bytes.resize(to_usize(end.next_multiple_of(PAGE_BYTES)), 0);
+        active.finish_write(0, &mut bytes);
         active.file().write_at(0, &bytes).map_err(write_error("could not write a snapshot"))?;
         active.sync()?;
         Ok(active)
