@@ -109,10 +109,11 @@ fn run_in_parallel(tasks: Vec<Task>, files: &Arc<Files>, threads: usize) -> Vec<
     let files = Arc::clone(files);
     let work = move || {
         let mut failures = Vec::new();
+        let mut buffer = Vec::new();
         for task in std::iter::from_fn(|| tasks.lock().next()) {
             let Task { log, indexes, .. } = &task;
             let fetch = Fetch::new(&log.name, &log.state.lock().contents.spans, indexes, usize::MAX);
-            if let Err(error) = fetch.verify(&files) {
+            if let Err(error) = fetch.verify(&files, &mut buffer) {
                 failures.push((task, error));
             }
         }
