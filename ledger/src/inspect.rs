@@ -17,13 +17,17 @@ use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{count_acks, cursor_key};
 use crate::error::Mismatch;
 use crate::managed::LedgerRecord;
+use crate::storage::backup::extent;
 use crate::storage::layer::RealDirectory;
-use crate::storage::{Contents, CursorReport, Inspection, LedgerReport, ManagedReport, OpenError};
+use crate::storage::{
+    BackupMarks, Contents, CursorReport, Inspection, LedgerReport, ManagedReport, OpenError,
+};
 
 /// Checks every record of the log and every metadata value in a directory, and compares the two.
 ///
 /// Harmless traces of a crash are not reported: an incomplete index, or one torn copy of the newest segment's
-/// header. The store must not be open. Nothing is written.
+/// header. The store must not be open. Nothing is written. A backup, or an unused copy of one, must also have all that
+/// was backed up.
 ///
 /// If the metadata is kept elsewhere, use [`inspect_log`](crate::storage::inspect_log) and
 /// [`RedbMetadata::check`](crate::storage::RedbMetadata::check) instead.
@@ -52,6 +56,10 @@ impl CheckedStore {
     /// Fails like [`inspect`].
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let (log, mut findings) = Inspection::check_log(RealDirectory::new(path))?;
+        let mut differences = extent::differences(path, &BackupMarks::read(path)?, findings.cut.as_ref())?;
+        differences.retain(|difference| findings.damages.iter().all(|damage| damage.file != difference.file));
+        findings.damages.extend(differences);
+
         let Some((metadata, mut report)) = CheckedMetadata::open(path)? else {
             findings.mismatches.extend(findings.store_id.map(|_| Mismatch::MissingMetadata.to_string()));
             return Ok(Self { findings, log, metadata: None });

@@ -4,3 +4,4 @@
 pub use folio_log::unstable::platform::sync_all;
 
 pub use crate::inspect::CheckedStore;
+pub use crate::repair::{RestoreError, StoredBackup};

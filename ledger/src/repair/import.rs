@@ -22,10 +22,11 @@ use self::items::{Item, READ_LIMITS};
 use crate::encoding::Properties;
 use crate::error::Mismatch;
 use crate::managed::parse_record_key;
+use crate::storage::backup::extent;
 use crate::storage::layer::RealDirectory;
 use crate::storage::{
-    Change, Expected, FileOptions, FileStorage, LogStorage, MetadataLimits, MetadataReader, MetadataStore,
-    OpenError, StoreError,
+    BackupMarks, Change, Expected, FileOptions, FileStorage, LogStorage, MetadataLimits, MetadataReader,
+    MetadataStore, OpenError, StoreError,
 };
 
 /// Adapts what an application has stored to the destination of an import. Errors are messages for the operator.
@@ -135,7 +136,8 @@ impl ImportSource {
         limits: MetadataLimits,
     ) -> Result<Self, ImportError> {
         let options = FileOptions { read_only: true, ..FileOptions::default() };
-        let (log, report) = FileStorage::open(RealDirectory::new(path), options)?;
+        let (log, mut report) = FileStorage::open(RealDirectory::new(path), options)?;
+        report.damages.extend(extent::differences(path, &BackupMarks::read(path)?, report.cut.as_ref())?);
         if !report.damages.is_empty() {
             return Err(OpenError::Damaged(report.damages).into());
         }

@@ -1,4 +1,5 @@
-//! Copies everything intact from a damaged store into a new one, or [imports](import) a sound one.
+//! Copies everything intact from a damaged store into a new one, [imports](import) a sound one, or [restores](restore)
+//! a backup.
 
 mod appender;
 mod copy;
@@ -6,6 +7,7 @@ mod import;
 mod plan;
 mod release;
 mod report;
+mod restore;
 mod salvaged;
 
 use std::collections::BTreeMap;
@@ -20,11 +22,14 @@ pub use self::import::{ImportConversion, ImportError, ImportSource, ImportSurvey
 use self::plan::Plan;
 pub use self::release::release_rescued;
 pub use self::report::{RepairError, RepairReport};
+pub use self::restore::{RestoreError, StoredBackup};
 use self::salvaged::Adjust;
 pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
-use crate::storage::OpenError;
+use crate::managed::first_id_after_restore;
+use crate::storage::backup::extent;
 use crate::storage::layer::{Directory, RealDirectory};
+use crate::storage::{BackupMarks, OpenError};
 
 type Source = SalvageReader<RealDirectory>;
 
@@ -117,6 +122,18 @@ fn copy_intact(
     let mut report = RepairReport::default();
     let mut plan = Plan::new(&log, Catalog::read(source)?, &mut report);
     plan.adjust(adjust);
+
+    // The repair of a backup is a restore too. Damage can make a backup look used.
+    let marks = BackupMarks::read(source)?;
+    if marks.is_unused_backup() || marks.extent.is_some() {
+        plan.next_ledger_id = first_id_after_restore(plan.next_ledger_id);
+    }
+    match extent::differences(source, &marks, None) {
+        Ok(damages) => {
+            report.other_losses.extend(damages.iter().map(|damage| format!("possibly entries: {damage}")))
+        }
+        Err(error) => report.other_losses.push(format!("possibly entries: {error}")),
+    }
 
     create_durably(&resolved).map_err(|error| failed_at(into, error))?;
     let ledgers = plan.managed.values().flat_map(|managed| managed.ledgers.values());

@@ -12,6 +12,7 @@ use crate::catalog::{Catalog, StoredCursor};
 use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
 use crate::error::{MAX_NAME_BYTES, Mismatch};
 use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, RECENT_LEDGER_IDS, parse_record_key};
+use crate::storage::HISTORY_KEY;
 use crate::storage::{METADATA_FILE, MetadataReport};
 
 pub(super) struct Plan {
@@ -84,7 +85,8 @@ impl Plan {
         let known_ids = ids_known_to(&catalog);
         let Catalog { report: checked, pairing, records, mut cursors, mut other_values, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
-        other_values.retain(|key, _| key != NEXT_LEDGER_KEY && !key.starts_with("cursors/"));
+        other_values
+            .retain(|key, _| key != NEXT_LEDGER_KEY && key != HISTORY_KEY && !key.starts_with("cursors/"));
         let mut plan =
             Self { managed: BTreeMap::new(), other_values, next_ledger_id: next_id, is_incomplete: false };
 

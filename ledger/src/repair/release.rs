@@ -6,7 +6,7 @@ use std::path::Path;
 use folio_log::storage::ask;
 use folio_log::wait;
 
-use crate::managed::{LedgerRecord, parse_record_key, record_key};
+use crate::managed::{LedgerRecord, adopt_if_backup, parse_record_key, record_key};
 use crate::storage::{
     Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
 };
@@ -31,6 +31,8 @@ fn release_selected(path: &Path, select: &mut dyn FnMut(&str) -> bool) -> Result
     if !file.exists() {
         return Err(OpenError::NotFound { path: file.display().to_string() });
     }
+    adopt_if_backup(path, false)?;
+
     let metadata = RedbMetadata::open(&file, &RedbOptions::default())?;
     let released = wait(async {
         let mut names = Vec::new();

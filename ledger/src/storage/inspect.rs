@@ -58,7 +58,7 @@ impl Inspection {
     }
 
     /// Returns the damage found in both the log and the metadata.
-    fn all_damages(&self) -> impl Iterator<Item = &Damage> {
+    pub(crate) fn all_damages(&self) -> impl Iterator<Item = &Damage> {
         self.damages.iter().chain(self.metadata.iter().flat_map(|metadata| &metadata.damages))
     }
 }

@@ -38,7 +38,9 @@ pub use folio_log::storage::{
 pub use folio_log::storage::{Seed, Stepper};
 
 #[cfg(not(any(loom, shuttle)))]
-pub(crate) use self::redb::{MetadataReader, salvage as salvage_metadata, value_damage};
+pub(crate) use self::redb::{
+    BackupMarks, HISTORY_KEY, MetadataReader, RESTORED_KEY, salvage as salvage_metadata, value_damage,
+};
 #[cfg(not(any(loom, shuttle)))]
 pub use self::redb::{MetadataReport, RedbMetadata, RedbOptions};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]

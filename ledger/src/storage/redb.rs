@@ -25,6 +25,7 @@ mod copy;
 mod error;
 mod format;
 mod headroom;
+mod marks;
 mod overlay;
 mod progress;
 mod reader;
@@ -65,7 +66,8 @@ use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_chang
 use super::{Damage, Done, METADATA_FILE, OpenError, StoreError};
 
 pub(super) use copy::{EarlierCopy, MetadataCopy};
-pub(crate) use format::value_damage;
+pub(crate) use format::{HISTORY_KEY, RESTORED_KEY, value_damage};
+pub(crate) use marks::{BackupMarks, Extent, FileExtent};
 pub(crate) use reader::MetadataReader;
 pub(crate) use salvage::salvage;
 pub(super) use snapshot::MetadataSnapshots;

@@ -1,5 +1,7 @@
 //! `folio backup`, and the backups of an embedded server and broker.
 
+mod restoring;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
@@ -35,10 +37,15 @@ fn restore(backup: &Path) -> TempDir {
     assert!(inspection.is_sound(), "{inspection}");
 
     let copy = TempDir::new("backup-restored");
-    for file in fs::read_dir(backup.join("data")).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
-    }
+    copy_files(&backup.join("data"), copy.path());
     copy
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), to.join(file.file_name())).unwrap();
+    }
 }
 
 #[test]
@@ -105,8 +112,41 @@ fn a_backup_in_format_1_is_restored_and_repeated() {
         assert!(consumer.message().2.ends_with(b"first"));
         assert!(consumer.message().2.ends_with(b"second"));
 
-        server.backup(backup.path()).unwrap();
+        assert_eq!(server.backup(backup.path()).unwrap().kept_backup, None);
     }
+}
+
+/// SMB refuses such a rename.
+#[test]
+#[cfg(target_os = "linux")]
+fn no_file_of_the_last_backup_is_open_when_its_directory_is_renamed() {
+    use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+
+    let root = TempDir::new("backup-renames");
+    let backup = root.path().join("backup");
+    let server = Server::builder().open(root.path().join("data")).unwrap();
+    assert_eq!(run(&server, &backup, &[]).0, Some(0));
+
+    let watcher = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+    let watched = WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::MOVE_SELF;
+    inotify::add_watch(&watcher, backup.join("data"), watched).unwrap();
+    assert_eq!(run(&server, &backup, &[]).0, Some(0));
+
+    let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
+    let mut events = inotify::Reader::new(&watcher, &mut buffer);
+    let mut open = BTreeSet::new();
+    loop {
+        let event = events.next().expect("the directory is renamed");
+        let name = event.file_name().map(ToOwned::to_owned);
+        if event.events().contains(ReadFlags::MOVE_SELF) {
+            break;
+        } else if event.events().contains(ReadFlags::OPEN) {
+            open.insert(name);
+        } else {
+            open.remove(&name);
+        }
+    }
+    assert_eq!(open, BTreeSet::new());
 }
 
 #[test]

@@ -116,7 +116,8 @@ class Server(Process):
         self.http_address = f"127.0.0.1:{self.http_port}"
         self.url = f"pulsar://{address}"
         self.http_url = f"http://{self.http_address}"
-        self._command = [*command, "--data", directory / "data", "--listen", address, "--http", self.http_address]
+        self.data = directory / "data"
+        self._command = [*command, "--data", self.data, "--listen", address, "--http", self.http_address]
 
     def ensure_running(self) -> None:
         """Starts the server if it is stopped, and waits until it is ready. Fails if it exited on its own."""

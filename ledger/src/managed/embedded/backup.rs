@@ -10,10 +10,14 @@ impl LedgerFactory {
     ///
     /// `directory/data` then has the store as a crash at the start of this call would have left it, with every
     /// completed append and every [flushed](crate::ManagedCursor::flush) acknowledgement. To restore it, open a copy.
+    /// That fails if the copy is incomplete or damaged, and gives later entries positions that were never used.
     /// Each backup sets its own metadata key `restored` to a new random `u64` in decimal text, so a restore shows.
     ///
-    /// The directory must be new, empty, or a backup of this store, in which case only the changes are copied. Do not
-    /// call this from a callback, whose thread the backup may need.
+    /// The directory must be new, empty, or a backup of this store, in which case only the changes are copied. A last
+    /// backup that may have data which the store lacks is [kept](BackupReport::kept_backup). To tell that, the store
+    /// counts its backups under the metadata key `folio-backups`.
+    ///
+    /// Do not call this from a callback, whose thread the backup may need.
     ///
     /// # Errors
     /// Fails if the factory was not [opened on a directory](Self::open_dir), or is closed meanwhile. See

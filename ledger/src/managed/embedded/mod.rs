@@ -2,6 +2,7 @@
 
 mod backup;
 mod detachable;
+pub(super) mod restored;
 
 use std::fmt;
 use std::io;
@@ -131,7 +132,7 @@ impl FactoryBuilder {
 
     /// Opens the store in the directory `path`, and creates both if necessary.
     ///
-    /// Blocks while the store is recovered.
+    /// Blocks while the store is recovered. The first open of a [backup](LedgerFactory::backup) verifies all of it.
     ///
     /// # Errors
     /// Fails if an option is invalid, or if the store is open elsewhere, damaged or inaccessible. A directory
@@ -148,6 +149,8 @@ impl FactoryBuilder {
 
         self.start(None, || {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
+            restored::adopt_if_backup(path, files.read_only)?;
+
             let (log, report) =
                 FileStorage::open_tuned(RealDirectory::new(path), files, log_memory, allow_inline)?;
             if let Some(cut) = report.cut {

@@ -14,14 +14,35 @@ use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock};
 
 const FORMAT_PREFIX: &str = "folio-backup-format=";
 const FORMAT: &str = "1";
-const INSTRUCTIONS: &str =
-    "To restore this backup, copy the directory `data`, and run `folio serve --data COPY`.";
+const INSTRUCTIONS: &str = "To restore this backup, run `folio restore THIS_DIRECTORY --data NEW_DIRECTORY`.";
 
 /// The name of the last backup between two renames, on a file system that cannot exchange directories.
 pub const PREVIOUS: &str = "previous";
+const KEPT_PREFIX: &str = "kept-";
+pub(crate) const STAGING: &str = "staging";
+/// The staged file that is being replaced. Stores ignore names that start with a dot.
+pub(super) const OUTDATED_FILE: &str = ".outdated";
+
+pub(super) const BEING_READ: &str = "another command is reading its directory `data`";
+
+/// Returns the name of the directory with a [kept backup](super::BackupReport::kept_backup).
+pub fn kept_name(number: u32) -> String {
+    format!("{KEPT_PREFIX}{number}")
+}
+
+/// Returns `false` if `marker` names no format, and fails with the reason if it names an unsupported one.
+pub(crate) fn check_format(marker: &[u8]) -> Result<bool, String> {
+    match String::from_utf8_lossy(marker).lines().next().and_then(|line| line.strip_prefix(FORMAT_PREFIX)) {
+        Some(FORMAT) => Ok(true),
+        Some(other) => {
+            Err(format!("it has backup format {other}, but this release supports format {FORMAT}"))
+        }
+        None => Ok(false),
+    }
+}
 
 /// Returns the options to open or create a file that only its owner can read. A store has messages and credentials.
-pub(super) fn private_file() -> OpenOptions {
+pub(crate) fn private_file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     #[cfg(unix)]
@@ -30,7 +51,7 @@ pub(super) fn private_file() -> OpenOptions {
 }
 
 /// Creates a private directory and its lock file, unless they exist.
-fn create_private_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent().filter(|_| !path.exists()) {
         create_directory(parent)?;
 
@@ -44,13 +65,17 @@ fn create_private_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the names in a directory, except its lock and the files that stores ignore. A missing one has none.
-pub(super) fn list(directory: &Path) -> Result<Vec<String>, BackupError> {
+pub(crate) fn list_names(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = match RealDirectory::new(directory).list() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        listed => listed.map_err(BackupError::at(directory))?,
+        listed => listed?,
     };
     names.retain(|name| name != LOCK_FILE && !is_ignored_file(name));
     Ok(names)
+}
+
+pub(super) fn list(directory: &Path) -> Result<Vec<String>, BackupError> {
+    list_names(directory).map_err(BackupError::at(directory))
 }
 
 /// A backup's directory, which is locked against other backups.
@@ -74,7 +99,7 @@ impl Destination {
         let root = resolve(path).map_err(io_error)?;
         let mut destination = Self {
             data: root.join("data"),
-            staging: root.join("staging"),
+            staging: root.join(STAGING),
             root,
             margin_bytes: 0,
             root_lock: None,
@@ -84,8 +109,11 @@ impl Destination {
         destination.check_links()?;
 
         create_private_directory(&destination.root).map_err(io_error)?;
-        destination.root_lock =
-            destination.lock(&destination.root, Hold::Alone, "another backup or an import is using it")?;
+        destination.root_lock = destination.lock(
+            &destination.root,
+            Hold::Alone,
+            "another backup or an import is using it, or a restore",
+        )?;
         destination.check_or_write_marker()?;
 
         destination.finish_renames().map_err(io_error)?;
@@ -150,21 +178,13 @@ impl Destination {
         let io_error = BackupError::at(&path);
         let mut marker = private_file().open(&path).map_err(io_error)?;
 
-        let text = fs::read_to_string(&path).map_err(io_error)?;
-        match text.lines().next().and_then(|line| line.strip_prefix(FORMAT_PREFIX)) {
-            Some(FORMAT) => Ok(()),
-            Some(other) => Err(self
-                .refuse(format!("it has backup format {other}, but this release supports format {FORMAT}"))),
-            // The file is new, or a crash has interrupted its creation.
-            None => {
-                let written =
-                    marker.write_all(format!("{FORMAT_PREFIX}{FORMAT}\n{INSTRUCTIONS}\n").as_bytes());
-                written
-                    .and_then(|()| platform::sync_all(&marker))
-                    .and_then(|()| self.sync())
-                    .map_err(io_error)
-            }
+        if check_format(&fs::read(&path).map_err(io_error)?).map_err(|reason| self.refuse(reason))? {
+            return Ok(());
         }
+
+        // The file is new, or a crash has interrupted its creation.
+        let written = marker.write_all(format!("{FORMAT_PREFIX}{FORMAT}\n{INSTRUCTIONS}\n").as_bytes());
+        written.and_then(|()| platform::sync_all(&marker)).and_then(|()| self.sync()).map_err(io_error)
     }
 
     /// Fails if writing `bytes` more would leave less than the margin free.
@@ -189,25 +209,39 @@ impl Destination {
         }
     }
 
-    /// Creates a staged file. An existing one is unlinked, because the last backup may share it.
+    /// Creates a staged file. An existing one, which the last backup may share, becomes [`OUTDATED_FILE`].
+    ///
+    /// It cannot be opened and unlinked instead, because SMB does not free the name of an open file.
     pub(super) fn create(&self, name: &str) -> io::Result<File> {
-        self.unstage(name)?;
-        private_file().create_new(true).open(self.staging.join(name))
+        let path = self.staging.join(name);
+        self.unstage(OUTDATED_FILE)?;
+        if path.symlink_metadata().is_ok() {
+            fs::rename(&path, self.staging.join(OUTDATED_FILE))?;
+        }
+        private_file().create_new(true).open(path)
     }
 
-    /// Makes the staged files, which must be durable, the backup. The staging directory then has the earlier one.
-    pub(super) fn commit(&mut self) -> Result<(), BackupError> {
-        // A reader opens files by name, and would mix the two backups.
+    /// Makes the staged files, which must be durable, the backup.
+    ///
+    /// The earlier backup moves to the staging directory. If `must_keep`, it is kept under the returned number instead.
+    pub(super) fn commit(&mut self, must_keep: bool) -> Result<Option<u32>, BackupError> {
+        let staging = RealDirectory::new(&self.staging);
+        self.unstage(OUTDATED_FILE).and_then(|()| staging.sync()).map_err(BackupError::at(&self.staging))?;
+
+        self.close_data()?;
+        self.swap(must_keep).map_err(BackupError::at(&self.data))
+    }
+
+    /// Releases the lock of `data`, because SMB and Windows cannot rename a directory that has an open file.
+    fn close_data(&mut self) -> Result<(), BackupError> {
         self.data_lock = None;
-        let lock = self.lock(&self.data, Hold::Alone, "another command is reading its directory `data`")?;
-        // Windows cannot rename a directory that has an open file.
-        let _lock = lock.filter(|_| !cfg!(windows));
 
-        self.swap().map_err(BackupError::at(&self.data))
+        // A reader opens files by name, and would mix the two backups.
+        self.lock(&self.data, Hold::Alone, BEING_READ).map(drop)
     }
 
-    fn swap(&self) -> io::Result<()> {
-        RealDirectory::new(&self.staging).sync()?;
+    fn swap(&self, must_keep: bool) -> io::Result<Option<u32>> {
+        let kept = if must_keep { Some(self.keep_data()?) } else { None };
 
         if !self.data.try_exists()? {
             fs::rename(&self.staging, &self.data)?;
@@ -216,7 +250,21 @@ impl Destination {
             self.sync()?;
             fs::rename(&self.staging, &self.data)?;
         }
-        self.finish_renames()
+        self.finish_renames()?;
+        Ok(kept)
+    }
+
+    /// Moves the last backup to a directory whose number follows those of all kept backups, and returns that number.
+    fn keep_data(&self) -> io::Result<u32> {
+        let names = list_names(&self.root)?;
+        let numbers = names.iter().filter_map(|name| name.strip_prefix(KEPT_PREFIX)?.parse::<u32>().ok());
+        let number = numbers.max().unwrap_or(0).saturating_add(1);
+
+        let path = self.root.join(kept_name(number));
+        fs::rename(&self.data, &path)?;
+        self.sync()?;
+        tracing::warn!(path = %path.display(), "kept the last backup, which may have data that the store lacks");
+        Ok(number)
     }
 
     /// Makes the renames of a commit durable, and completes or undoes them if they were interrupted.

@@ -7,6 +7,7 @@
 //! | `store` | The store's ID |
 //! | `metadata.redb` | A digest of that file, which every start of a server changes |
 //! | A file of the log | A [stamp](file_stamp) of the copy, seeded with the source's, so a change to either shows |
+//! | The same with `#` at its end | The digest of that file, as in the extent. Earlier releases do not write it. |
 //!
 //! A lost or torn line of a log file only makes the next backup compare that file's contents.
 
@@ -46,13 +47,18 @@ impl Inventory {
         stamp_of_copy(directory, file).is_ok_and(|stamp| self.0.get(&file.name) == Some(&stamp))
     }
 
+    pub(super) fn digest_of(&self, file: &SourceFile) -> Option<u64> {
+        self.0.get(&digest_name(file)).copied()
+    }
+
     /// Adds the copy of `file` in `directory`, which must be verified and durable.
-    pub(super) fn add(&mut self, directory: &Path, file: &SourceFile) -> io::Result<()> {
+    pub(super) fn add(&mut self, directory: &Path, file: &SourceFile, digest: u64) -> io::Result<()> {
         let stamp = stamp_of_copy(directory, file)?;
         self.0.insert(file.name.clone(), stamp);
+        self.0.insert(digest_name(file), digest);
 
         let mut stored = private_file().append(true).open(directory.join(INVENTORY_FILE))?;
-        stored.write_all(line(&file.name, stamp).as_bytes())
+        stored.write_all([line(&digest_name(file), digest), line(&file.name, stamp)].concat().as_bytes())
     }
 
     /// Replaces the stored inventory, which may have lines of earlier attempts, and syncs it.
@@ -63,6 +69,10 @@ impl Inventory {
         }
         platform::sync_all(&stored.into_inner()?)
     }
+}
+
+fn digest_name(file: &SourceFile) -> String {
+    format!("{}#", file.name)
 }
 
 fn line(name: &str, number: u64) -> String {

@@ -10,9 +10,14 @@
 //!
 //! The [copy] fetches the snapshot with small [requests](protocol), one at a time, into a staging directory. Once that
 //! is verified and durable, it replaces the last backup in the [destination]. No file of that backup is ever written.
+//! If it is not in the store's [history], it is kept instead.
+//!
+//! The backup's metadata records the [extent] of its log, against which a restore checks each file.
 
 mod copy;
 mod destination;
+pub(crate) mod extent;
+mod history;
 mod inventory;
 mod protocol;
 mod session;
@@ -23,13 +28,16 @@ use std::path::{Path, PathBuf};
 
 pub use folio_log::unstable::{LOCK_FILE, MARKER_FILE};
 
-pub use self::copy::back_up;
-pub use self::destination::PREVIOUS;
+pub use self::copy::{back_up, back_up_at};
+pub use self::destination::{PREVIOUS, kept_name};
+pub(crate) use self::destination::{
+    STAGING, check_format, create_private_directory, list_names, private_file,
+};
 pub use self::session::Exchange;
 pub use self::source::BackupSource;
 use super::{Damage, StoreError};
 
-/// The sizes of a backup.
+/// What a backup has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupReport {
@@ -37,6 +45,22 @@ pub struct BackupReport {
     pub total_bytes: u64,
     /// The part of `total_bytes` that was copied from the store, because the directory did not have it.
     pub copied_bytes: u64,
+    /// The number of files that the backup's disk had damaged, and that were replaced.
+    pub repaired_files: u64,
+    /// If the last backup was moved to the subdirectory `kept-N` instead of being replaced, the number `N`.
+    ///
+    /// That backup may have data that the store lacks, as when the store was restored to an older state. No later
+    /// backup removes it.
+    pub kept_backup: Option<u32>,
+}
+
+/// How a backup shares the disk and the CPUs with the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// It works in small steps, and pauses after each.
+    Throttled,
+    /// It never pauses, and verifies what it writes instead of reading it back.
+    Unthrottled,
 }
 
 /// The state of a running backup.
@@ -46,6 +70,13 @@ pub enum Progress {
     Metadata {
         /// The number of values so far.
         values: u64,
+    },
+    /// The log's unchanged files are being checked.
+    Reusing {
+        /// The number of files so far, whether they have changed or not.
+        done_files: usize,
+        /// The number of files in the log.
+        total_files: usize,
     },
     /// The log's new and changed files are being copied.
     Log {
@@ -86,7 +117,7 @@ pub enum BackupError {
         error: io::Error,
     },
     /// The copy has failed its verification.
-    #[error("the copy is damaged: {0}; check the store and the earlier backup with `folio inspect`")]
+    #[error("the copy is damaged: {0}; check the store with `folio inspect`")]
     Damaged(Damage),
     /// The store could not be read, or has ended the backup, for the given reason.
     #[error("{0}")]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use folio_sync::thread;
 use folio_sync::time::{Clock, Instant, SystemClock};
 
-use super::BackupError;
 use super::protocol::{Contents, Request, seal, unseal};
+use super::{BackupError, Pace};
 
 /// The longest pause. A slower step has mostly waited for the network, or for a disk that is not the store's.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
@@ -19,6 +19,7 @@ pub type Exchange<'a> = &'a mut dyn FnMut(&[u8]) -> Result<Vec<u8>, BackupError>
 /// The use of a source. Dropping it releases the snapshot.
 pub(super) struct Session<'a> {
     exchange: Exchange<'a>,
+    pace: Pace,
     /// 0 while there is no snapshot.
     snapshot: u64,
     clock: SystemClock,
@@ -28,10 +29,10 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Fails if the source cannot be reached, or does not allow backups.
-    pub(super) fn connect(exchange: Exchange<'a>) -> Result<Self, BackupError> {
+    pub(super) fn connect(exchange: Exchange<'a>, pace: Pace) -> Result<Self, BackupError> {
         let clock = SystemClock::new();
         let now = clock.now();
-        let mut session = Self { exchange, snapshot: 0, clock, requested_at: now, step_start: now };
+        let mut session = Self { exchange, pace, snapshot: 0, clock, requested_at: now, step_start: now };
         session.request(&Request::Ping, |_| Some(()))?;
         Ok(session)
     }
@@ -56,9 +57,15 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Ends a step, and pauses for as long as it took, because the store may share the disk and the CPUs.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.pace == Pace::Throttled
+    }
+
+    /// Ends a step. If throttled, pauses for as long as it took, because the store may share the disk and the CPUs.
     pub(super) fn pace(&mut self) -> Result<(), BackupError> {
-        thread::sleep(self.clock.now().since(self.step_start).min(MAX_PAUSE));
+        if self.is_throttled() {
+            thread::sleep(self.clock.now().since(self.step_start).min(MAX_PAUSE));
+        }
         self.step_start = self.clock.now();
 
         if self.snapshot != 0 && self.step_start.since(self.requested_at) >= RENEWAL_INTERVAL {

@@ -7,10 +7,10 @@ use std::{fmt, io};
 use folio_log::unstable::{Lease, LeaseEnd, LogPinner, PinnedFile, PinnedLog, random_id};
 use folio_sync::{Arc, Mutex};
 
-use super::BackupError;
 use super::protocol::{
-    Contents, Request, SourceFile, Values, chunk_digest, file_stamp, seal, unseal, value_digest,
+    Contents, Request, SourceFile, Values, chunk_digest, file_stamp, is_zeros, seal, unseal, value_digest,
 };
+use super::{BackupError, history};
 use crate::storage::layer::{Directory, Mode, StoreFile};
 use crate::storage::redb::{MetadataSnapshots, RedbMetadata};
 use crate::storage::{Done, FileStorage, StoreError};
@@ -24,6 +24,8 @@ pub struct BackupSource {
 struct State {
     log: LogPinner,
     metadata: MetadataSnapshots,
+    /// Identifies this use of the store in its [history].
+    run_id: u64,
     /// The latest snapshot, whose lease may have ended.
     snapshot: Option<Snapshot>,
 }
@@ -37,11 +39,12 @@ struct Snapshot {
 impl BackupSource {
     /// Creates a source that keeps the stores' files locked until it is dropped.
     pub fn new(log: &FileStorage, metadata: &RedbMetadata) -> Self {
-        let state = State { log: log.pinner(), metadata: metadata.snapshots(), snapshot: None };
+        let state =
+            State { log: log.pinner(), metadata: metadata.snapshots(), run_id: random_id(), snapshot: None };
         Self { state: Mutex::new(Some(state)) }
     }
 
-    /// Answers a request of [`back_up`](super::back_up). Blocks for one commit or one read.
+    /// Answers a request of [`back_up`](super::back_up). Blocks for two commits or one read.
     ///
     /// # Errors
     /// Fails if the request is malformed, its snapshot has ended, or the store cannot be read.
@@ -94,6 +97,11 @@ impl State {
             return Err(BackupError::InProgress);
         }
         self.release();
+
+        // A store that can no longer write needs its backup most.
+        if let Err(error) = self.metadata.update_history(|stored| history::add_backup(stored, self.run_id)) {
+            tracing::warn!(%error, "could not record the backup in the store");
+        }
 
         let lease = Arc::new(Lease::default());
         let contents = self.take_snapshot(&lease).inspect_err(|_| lease.end(LeaseEnd::Released))?;
@@ -181,10 +189,16 @@ impl State {
 
         let mut chunk = vec![0; file.chunk_len(offset)];
         opened.read_at(offset, &mut chunk)?;
-        if chunk_digest(&chunk) == known {
+
+        let is_known = if known == 0 { is_zeros(&chunk) } else { chunk_digest(&chunk) == known };
+        if is_known {
             chunk.clear();
         }
-        Ok(seal(|out| out.append(&mut chunk)))
+        Ok(seal(|out| {
+            // Otherwise, adding the digest would move the chunk again.
+            out.reserve_exact(chunk.len() + size_of::<u64>());
+            out.append(&mut chunk);
+        }))
     }
 
     fn release(&mut self) {

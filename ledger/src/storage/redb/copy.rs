@@ -5,18 +5,18 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use folio_log::unstable::random_id;
+use folio_log::unstable::{platform, random_id};
 use redb::{Builder, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
 use super::format::{
-    DIGEST_SUM_KEY, LAST_VERSION_KEY, RESTORED_KEY, STORE_TABLE, VALUES_TABLE, begin_write, encode_value,
-    file_damage, key_digest,
+    DIGEST_SUM_KEY, EXTENT_TABLE, LAST_VERSION_KEY, RESTORED_KEY, STORE_TABLE, VALUES_TABLE, begin_write,
+    encode_value, file_damage, key_digest,
 };
 use super::headroom::HeadroomBackend;
 use super::overlay::OverlayBackend;
 use super::snapshot::Page;
-use super::{RedbMetadata, open_database_with};
+use super::{BackupMarks, Extent, RedbMetadata, open_database_with};
 use crate::storage::{METADATA_FILE, OpenError};
 
 /// Both files are accessed in key order, so a small cache is enough.
@@ -41,13 +41,17 @@ impl EarlierCopy {
 }
 
 /// A metadata file that is being written.
-pub(crate) struct MetadataCopy(GuardedDatabase);
+pub(crate) struct MetadataCopy {
+    database: GuardedDatabase,
+    file: File,
+}
 
 impl MetadataCopy {
     /// Initializes an empty `file` with the source file's own `fields`.
     pub(crate) fn create(file: File, fields: &[(String, u64)]) -> io::Result<Self> {
+        let clone = file.try_clone()?;
         let created = catch_redb_panic(|| {
-            let backend = HeadroomBackend::for_copy(file)?;
+            let backend = HeadroomBackend::for_copy(clone)?;
             let database = GuardedDatabase::new(
                 Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend)?,
             );
@@ -57,7 +61,7 @@ impl MetadataCopy {
                 write.open_table(STORE_TABLE)?.insert(name.as_str(), value)?;
             }
             write.commit()?;
-            Ok(Self(database))
+            Ok(Self { database, file })
         });
         created.map_err(into_io_error)
     }
@@ -65,7 +69,7 @@ impl MetadataCopy {
     /// Adds values, and makes them durable.
     pub(crate) fn insert(&self, values: &BTreeMap<String, Vec<u8>>) -> io::Result<()> {
         let inserted = catch_redb_panic(|| {
-            let write = begin_write(&self.0)?;
+            let write = begin_write(&self.database)?;
             let mut table = write.open_table(VALUES_TABLE)?;
             for (key, stored) in values {
                 table.insert(key.as_str(), stored.as_slice())?;
@@ -76,11 +80,21 @@ impl MetadataCopy {
         inserted.map_err(into_io_error)
     }
 
-    /// Sets [`RESTORED_KEY`] to a new random number, as a commit would. Call this after the last `insert`.
-    pub(crate) fn mark_restored(&self) -> io::Result<()> {
+    /// Returns the marks of the source, once all its values are inserted.
+    pub(crate) fn marks(&self) -> BackupMarks {
+        BackupMarks::of(&self.database)
+    }
+
+    /// Records `extent`, sets [`RESTORED_KEY`] to a new random number as a commit would, and closes the file.
+    pub(crate) fn finish(self, extent: &Extent) -> io::Result<()> {
         let marked = catch_redb_panic(|| {
-            let write = begin_write(&self.0)?;
+            let write = begin_write(&self.database)?;
             {
+                let mut files = write.open_table(EXTENT_TABLE)?;
+                for (name, file) in extent {
+                    files.insert(name.as_str(), [file.size, file.used_bytes, file.digest])?;
+                }
+
                 let mut values = write.open_table(VALUES_TABLE)?;
                 let mut store = write.open_table(STORE_TABLE)?;
                 let version: u64 = store.get(LAST_VERSION_KEY)?.map_or(0, |last| last.value()) + 1;
@@ -94,12 +108,18 @@ impl MetadataCopy {
             }
             Ok(write.commit()?)
         });
-        marked.map_err(into_io_error)
-    }
+        marked.map_err(into_io_error)?;
 
-    /// Checks each value of a closed copy, and that its keys match the source's digest of them.
-    pub(crate) fn verify(path: &Path) -> Result<(), OpenError> {
-        let mut report = RedbMetadata::check(path)?;
+        // Closing the database writes to its file, and reports no error.
+        drop(self.database);
+        platform::sync_all(&self.file)
+    }
+}
+
+impl RedbMetadata {
+    /// Checks each value of the closed file in `directory`, and that its keys match the digest of them.
+    pub(crate) fn verify(directory: &Path) -> Result<(), OpenError> {
+        let mut report = Self::check(directory.join(METADATA_FILE))?;
         if !report.are_keys_intact {
             report.damages.push(file_damage(METADATA_FILE, "missing or damaged keys"));
         }

@@ -14,13 +14,17 @@ use crate::storage::{Damage, OpenError};
 
 pub(super) const VALUES_TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 pub(super) const STORE_TABLE: TableDefinition<'_, &str, u64> = TableDefinition::new("store");
+/// Only in a backup: the fields of a [`FileExtent`](super::FileExtent) for each file of its log.
+pub(super) const EXTENT_TABLE: TableDefinition<'_, &str, [u64; 3]> = TableDefinition::new("extent");
 /// The key of the most recently assigned version.
 pub(super) const LAST_VERSION_KEY: &str = "version";
 /// The key of the wrapping sum of every [`key_digest`]. Format 1 does not have it.
 pub(super) const DIGEST_SUM_KEY: &str = "keys";
 pub(super) const FORMAT_KEY: &str = "format";
 /// The key in [`VALUES_TABLE`] by which an application can tell that its store was restored, and from which backup.
-pub(super) const RESTORED_KEY: &str = "restored";
+pub(crate) const RESTORED_KEY: &str = "restored";
+/// The key in [`VALUES_TABLE`] under which a store counts its backups.
+pub(crate) const HISTORY_KEY: &str = "folio-backups";
 /// The newest version of Folio's metadata format, which is independent of redb's file format.
 ///
 /// A file has it only once a caller has [asked for it](crate::storage::Change::raise_format).
@@ -98,6 +102,9 @@ pub(super) fn create_or_upgrade_tables(
     {
         let mut store = write.open_table(STORE_TABLE)?;
         write.open_table(VALUES_TABLE)?;
+
+        // From now on, the log may differ from the backup that it came from.
+        write.delete_table(EXTENT_TABLE)?;
 
         let format = store.get(FORMAT_KEY)?.map_or(0, |format| format.value());
         store.insert(FORMAT_KEY, format.max(INITIAL_FORMAT.into()))?;

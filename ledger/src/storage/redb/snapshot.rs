@@ -11,14 +11,17 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use bytes::Bytes;
+use folio_log::storage::ask;
 use folio_log::unstable::{Lease, LeaseEnd};
+use folio_log::wait;
 use folio_sync::Arc;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable};
 
 use super::error::{GuardedDatabase, RedbError, catch_redb_panic};
-use super::format::{RESTORED_KEY, STORE_TABLE, VALUES_TABLE};
+use super::format::{HISTORY_KEY, RESTORED_KEY, STORE_TABLE, VALUES_TABLE, decode_value};
 use super::{CommitRequest, RedbMetadata, Shared};
-use crate::storage::StoreError;
+use crate::storage::{Change, Expected, StoreError};
 
 const ENDED: StoreError = StoreError::Invalid("the snapshot of the metadata has ended");
 
@@ -53,8 +56,8 @@ impl Page {
                 continue;
             }
 
-            // A store and its backup differ in this key, but their pages must end alike to be compared.
-            if key.value() != RESTORED_KEY {
+            // A store and its backup differ in these keys, but their pages must end alike to be compared.
+            if ![RESTORED_KEY, HISTORY_KEY].contains(&key.value()) {
                 bytes += key.value().len() + stored.value().len();
                 count += 1;
             }
@@ -184,6 +187,17 @@ impl RedbMetadata {
 }
 
 impl MetadataSnapshots {
+    /// Replaces the value of [`HISTORY_KEY`], which counts as empty if it is missing or damaged. Blocks for the commit.
+    pub(crate) fn update_history(&self, update: impl FnOnce(&[u8]) -> Bytes) -> Result<(), StoreError> {
+        let stored = self.0.read(|values| {
+            Ok(values.get(HISTORY_KEY)?.and_then(|stored| decode_value(HISTORY_KEY, stored.value())))
+        })?;
+        let value = Some(update(&stored.map(|stored| stored.value).unwrap_or_default()));
+
+        let changes = vec![Change { key: HISTORY_KEY.to_owned(), expected: Expected::Any, value }];
+        wait(ask(|done| self.0.enqueue(CommitRequest { changes, is_expendable: true, done }))).map(drop)
+    }
+
     /// Does the part of taking a snapshot that can block: reopening the file after a failure.
     pub(crate) fn prepare(&self, lease: Arc<Lease>) -> Result<PreparedSnapshot, StoreError> {
         // Registered first, so that any failure of this handle ends the lease.

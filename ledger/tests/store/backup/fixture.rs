@@ -86,6 +86,7 @@ impl Store {
             contents.values.insert(key, value);
         }
         contents.restored = contents.values.remove("restored");
+        contents.values.remove("folio-backups");
         contents
     }
 
@@ -135,11 +136,15 @@ impl Store {
     }
 }
 
-pub(super) fn restore(backup: &Path, to: &Path) -> Store {
+pub(super) fn copy_store(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
-    for file in fs::read_dir(backup.join("data")).unwrap().map(Result::unwrap) {
+    for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), to.join(file.file_name())).unwrap();
     }
+}
+
+pub(super) fn restore(backup: &Path, to: &Path) -> Store {
+    copy_store(&backup.join("data"), to);
     Store::open(to)
 }
 

@@ -1,6 +1,7 @@
 //! Backups of an open store.
 
 mod fixture;
+mod replacing;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,6 +15,9 @@ use folio_sync::time::Instant;
 use tempfile::TempDir;
 
 use self::fixture::{SEGMENT_BYTES, STARTED, Store, assert_restores, restore};
+
+/// The size of the value in which a store counts its backups, with its key. Each backup changes it.
+const HISTORY_BYTES: u64 = 41;
 
 /// Returns a directory, a store in it that has archived, recent and active segments, and a path for its backup.
 fn set_up() -> (TempDir, Store, PathBuf) {
@@ -100,8 +104,8 @@ fn a_repetition_copies_only_the_changes() {
     let first = store.back_up(&backup).unwrap();
     assert_eq!(first.copied_bytes, first.total_bytes);
 
-    // Two pages of metadata and the active segment are compared, and no other file is read.
-    assert_eq!(store.back_up_until(&backup, STARTED + 5).unwrap().copied_bytes, 0);
+    // Two pages of metadata and the active segment are compared, and no other file is fetched.
+    assert_eq!(store.back_up_until(&backup, STARTED + 5).unwrap().copied_bytes, HISTORY_BYTES);
 
     store.set((0..2_500).step_by(500), Some(&[2; 100]));
     assert!((500..1_000).contains(&store.back_up(&backup).unwrap().copied_bytes));
@@ -124,7 +128,7 @@ fn each_backup_has_a_new_number_under_the_key_restored() {
     assert!(store.contents().restored.is_none());
 
     let values = [first, second, of_first].map(|copy| copy.contents().restored.unwrap());
-    assert_eq!(values.each_ref().map(|stored| stored.version), [11, 11, 12]);
+    assert_eq!(values.each_ref().map(|stored| stored.version), [12, 13, 14]);
 
     let numbers = values.map(|stored| str::from_utf8(&stored.value).unwrap().parse::<u64>().unwrap());
     assert_eq!(BTreeSet::from(numbers).len(), 3);
@@ -148,7 +152,7 @@ fn a_repair_preserves_the_key_restored() {
 }
 
 #[test]
-fn a_restored_store_that_has_diverged_replaces_the_backup() {
+fn a_restored_store_that_has_diverged_reuses_no_different_file() {
     let (root, mut store, backup) = set_up();
     store.back_up(&backup).unwrap();
     let mut restored = restore(&backup, &root.path().join("restored"));
@@ -302,13 +306,13 @@ fn a_changed_or_missing_file_of_the_backup_is_copied_again() {
 
     fs::write(backup.join("data/segment-00000000"), vec![9; SEGMENT_BYTES as usize]).unwrap();
     fs::remove_file(backup.join("data/segment-00000001")).unwrap();
-    assert_eq!(store.back_up(&backup).unwrap().copied_bytes, 2 * u64::from(SEGMENT_BYTES));
+    assert_eq!(store.back_up(&backup).unwrap().copied_bytes, 2 * u64::from(SEGMENT_BYTES) + HISTORY_BYTES);
     assert_restores(&backup, &store.contents());
 }
 
 #[test]
-fn a_backup_that_was_used_as_a_store_is_not_replaced() {
-    let (root, mut store, backup) = set_up();
+fn a_backup_that_was_used_as_a_store_is_kept() {
+    let (_root, mut store, backup) = set_up();
     store.back_up(&backup).unwrap();
 
     let mut in_place = Store::open(&backup.join("data"));
@@ -317,11 +321,12 @@ fn a_backup_that_was_used_as_a_store_is_not_replaced() {
     let only_there = in_place.contents();
     drop(in_place);
 
-    assert_fails(store.back_up(&backup), "has changed since the last backup");
-    assert_restores(&backup, &only_there);
+    assert_eq!(store.back_up(&backup).unwrap().kept_backup, Some(1));
+    assert!(Store::open(&backup.join("kept-1")).contents() == only_there);
 
-    fs::rename(backup.join("data"), root.path().join("moved")).unwrap();
-    store.back_up(&backup).unwrap();
+    for file in fs::read_dir(backup.join("kept-1")).unwrap() {
+        fs::write(file.unwrap().path(), "overwritten in place").unwrap();
+    }
     assert_restores(&backup, &store.contents());
 }
 
@@ -380,7 +385,7 @@ fn backup_format_1_is_written_and_later_ones_are_refused() {
     fs::write(backup.join("data/metadata.redb"), "abc").unwrap();
     fs::write(backup.join("data/.inventory"), "metadata.redb 44bc2cf5ad770999\nstore 0000000000000007\n")
         .unwrap();
-    store.back_up(&backup).unwrap();
+    assert_eq!(store.back_up(&backup).unwrap().kept_backup, None);
 
     fs::write(backup.join("FOLIO-BACKUP"), "folio-backup-format=2\n").unwrap();
     assert_fails(store.back_up(&backup), "backup format 2");

@@ -293,7 +293,8 @@ impl fmt::Display for OpenError {
             ),
             Self::Backup { path } => write!(
                 f,
-                "{path} is a backup, whose store is {path}/data; to restore it, copy that directory and use the copy"
+                "{path} is a backup, whose store is {path}/data; to restore it, run `folio restore`, or copy that \
+                 directory and use the copy"
             ),
         }
     }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use clap::{Arg, ArgMatches, Command, ValueHint, value_parser};
-use folio_broker::ledger::storage::backup::{Progress, back_up};
+use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, value_parser};
+use folio_broker::ledger::storage::backup::{Pace, Progress, back_up_at, kept_name};
 use folio_broker::{BackupError, BackupReport};
 use hyper::StatusCode;
 
@@ -22,7 +22,7 @@ const ROUTE: &str = "/admin/v2/backup";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 const HELP: &str = "\
-DIR/data is always the last complete backup. To restore it, copy that directory, and run `folio serve --data COPY`.
+DIR/data is always the last complete backup. `folio restore DIR` verifies or restores it.
 A repetition copies only what has changed, and continues an interrupted backup. The credentials must be a superuser's.
 The variables FOLIO_TOKEN and PULSAR_CLIENT_CONF apply as they do to `folio admin`.
 
@@ -39,11 +39,16 @@ pub fn command() -> Command {
         .value_parser(value_parser!(PathBuf))
         .required(true)
         .help("A directory on this machine that is new, empty, or an earlier backup of the same server");
+    let unthrottled = Arg::new("unthrottled")
+        .long("unthrottled")
+        .action(ArgAction::SetTrue)
+        .help("Copy as fast as possible, even if that delays publishing");
 
     Command::new("backup")
         .about("Back up a running server to a directory")
         .after_help(HELP)
         .arg(directory)
+        .arg(unthrottled)
         .args(OPTIONS.iter().map(argument))
         .mut_arg("admin-url", |url| url.long("url").visible_alias("admin-url"))
 }
@@ -63,15 +68,9 @@ pub fn run(arguments: &ArgMatches) -> ExitCode {
     });
 
     match result {
-        Ok(BackupReport { total_bytes, copied_bytes, .. }) => {
-            // The exit code describes the backup, even if this line cannot be written.
-            let _written = writeln!(
-                Escaped(io::stdout()),
-                "Backed up {} to {}, of which {} had to be copied.",
-                size(total_bytes),
-                directory.join("data").display(),
-                size(copied_bytes),
-            );
+        Ok(report) => {
+            // The exit code describes the backup, even if this cannot be written.
+            let _written = print_report(directory, report);
             ExitCode::SUCCESS
         }
         Err(cause) => {
@@ -79,6 +78,34 @@ pub fn run(arguments: &ArgMatches) -> ExitCode {
             ExitCode::from(if printed_at.is_some() { 1 } else { 2 })
         }
     }
+}
+
+fn print_report(directory: &Path, report: BackupReport) -> io::Result<()> {
+    let mut out = Escaped(io::stdout());
+    writeln!(
+        out,
+        "Backed up {} to {}, of which {} had to be copied.",
+        size(report.total_bytes),
+        directory.join("data").display(),
+        size(report.copied_bytes),
+    )?;
+
+    if report.repaired_files > 0 {
+        writeln!(
+            out,
+            "Replaced damaged files of the last backup: {}. Check its disk.",
+            report.repaired_files
+        )?;
+    }
+    if let Some(number) = report.kept_backup {
+        writeln!(
+            out,
+            "Kept the last backup in {}, because it may have messages that the server lacks: it is newer than the \
+             state that the server was restored to, or its metadata has changed. Delete it once you do not need it.",
+            directory.join(kept_name(number)).display(),
+        )?;
+    }
+    Ok(())
 }
 
 fn copy(
@@ -102,7 +129,9 @@ fn copy(
             .map(|response| Vec::from(response.body))
             .map_err(|failure| BackupError::Source(explain(failure)))
     };
-    back_up(directory, &mut exchange, progress).map_err(|error| error.to_string())
+
+    let pace = if arguments.get_flag("unthrottled") { Pace::Unthrottled } else { Pace::Throttled };
+    back_up_at(pace, directory, &mut exchange, progress).map_err(|error| error.to_string())
 }
 
 fn explain(failure: Failure) -> String {
@@ -121,6 +150,9 @@ fn explain(failure: Failure) -> String {
 fn describe(progress: Progress) -> String {
     match progress {
         Progress::Metadata { values } => format!("Copying the metadata: {values} values"),
+        Progress::Reusing { done_files, total_files } => {
+            format!("Checking the last backup: {done_files} of {total_files} files")
+        }
         Progress::Log { done_bytes, total_bytes } => {
             format!("Copying the log: {} of {}", size(done_bytes), size(total_bytes))
         }

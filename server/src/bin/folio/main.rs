@@ -12,6 +12,7 @@ mod owner;
 mod perf;
 mod produce;
 mod repair;
+mod restore;
 mod serve;
 mod shell;
 mod sources;
@@ -96,6 +97,8 @@ enum Command {
     ///
     /// Exits with code 1 if a named topic or managed ledger holds no rescued entries.
     Release(repair::Release),
+    /// Verify a backup, and make a data directory of it.
+    Restore(restore::Restore),
     /// Copy a stopped server's store, or a backup, into an empty cluster.
     Import(import::Import),
     /// Print a script that completes the commands and options of `folio` in a shell.
@@ -136,6 +139,7 @@ fn main() -> ExitCode {
         Command::Inspect { dir, json } => inspect::run(&dir, json, &mut good),
         Command::Release(command) => command.run(),
         Command::Repair(command) => command.run(&mut good),
+        Command::Restore(command) => command.run(),
         Command::Import(command) => command.run(),
         Command::Completions { shell } => print_completions(shell),
     };

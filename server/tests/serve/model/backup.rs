@@ -12,9 +12,12 @@ use crate::process::Process;
 
 const DIRECTORY: &str = "online-backup";
 
-fn command(world: &World) -> Command {
+fn command(world: &mut World) -> Command {
     let mut command = folio("backup");
     command.arg(world.path(DIRECTORY)).arg(format!("--url=http://{}", world.server.http_address()));
+    if world.random.one_in(2) {
+        command.arg("--unthrottled");
+    }
     command
 }
 
@@ -50,6 +53,12 @@ pub(super) fn back_up(world: &mut World) -> Option<()> {
         output = command(world).output().unwrap();
     }
     assert!(output.status.success(), "{output:?}");
+    if String::from_utf8_lossy(&output.stdout).contains("Kept") {
+        assert!(
+            world.report().contains("restore the backup"),
+            "only a restore makes a backup newer than its store"
+        );
+    }
     assert_sound(&data);
 
     // The backup is the store as after a crash. Any later step may restore it.

@@ -139,8 +139,22 @@ pub(super) fn restore(world: &mut World) -> Option<()> {
         replication::stop_remote(world);
     }
     shut_down(world, false);
-    world.note("restore the backup");
-    copy_store(&world.path("backup"), &world.path("data"));
+
+    if world.random.one_in(2) {
+        world.note("restore the backup by copying it");
+        copy_store(&world.path("backup"), &world.path("data"));
+    } else {
+        world.note("restore the backup with `folio restore`");
+        fs::remove_dir_all(world.path("data")).unwrap();
+        let output = folio("restore")
+            .arg(world.path("backup"))
+            .arg("--data")
+            .arg(world.path("data"))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
     world.model = backup;
     replication::allow_duplicates(world);
     start(world);

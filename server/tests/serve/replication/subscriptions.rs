@@ -191,47 +191,55 @@ fn a_replay_lasts_until_the_consumers_have_moved_to_another_cluster() {
 }
 
 #[test]
-fn a_receiver_that_reuses_positions_keeps_its_new_messages() {
-    let [mut us, mut eu] = mesh(["us", "eu"]);
-    eu.share("A");
-    eu.back_up();
-    eu.share("BC");
-    us.consume("ABC");
-    eu.expect("");
-    let lost = eu.messages()[1].position;
+fn a_restored_receiver_keeps_its_new_messages() {
+    for reuses_positions in [true, false] {
+        let [mut us, mut eu] = mesh(["us", "eu"]);
+        eu.share("A");
+        eu.back_up();
+        eu.share("BC");
+        us.consume("ABC");
+        eu.expect("");
+        let lost = eu.messages()[1].position;
 
-    us.stop();
-    eu.restore();
-    eu.publish("DE");
-    assert_eq!(eu.messages()[1].position, lost);
-    us.start();
-    eu.share("");
-    us.consume("D");
-    wait_until("the update arrives", || !eu.backlog().contains('D'));
-    assert!(eu.backlog().ends_with('E'));
+        us.stop();
+        if reuses_positions {
+            eu.restore();
+        } else {
+            eu.restore_with_new_ids();
+        }
+        eu.publish("DE");
+        assert_eq!(eu.messages()[1].position == lost, reuses_positions);
+        us.start();
+        eu.share("");
+        us.consume("D");
+        wait_until("the update arrives", || !eu.backlog().contains('D'));
+        assert!(eu.backlog().ends_with('E'));
 
-    eu.recreate_topic();
-    eu.share("FG");
-    us.consume("EF");
-    eu.expect("G");
+        eu.recreate_topic();
+        eu.share("FG");
+        us.consume("EF");
+        eu.expect("G");
+    }
 }
 
 #[test]
 fn messages_that_a_restored_sender_has_lost_are_spared() {
-    let [mut us, eu] = mesh(["us", "eu"]);
-    us.share("a");
-    eu.share("A");
-    us.consume("aA");
-    eu.expect("");
+    for restore in [Site::restore, Site::restore_with_new_ids] {
+        let [mut us, eu] = mesh(["us", "eu"]);
+        us.share("a");
+        eu.share("A");
+        us.consume("aA");
+        eu.expect("");
 
-    us.back_up();
-    us.share("b");
-    eu.share("B");
-    us.restore();
-    us.share("c");
-    eu.share("C");
-    us.consume("cC");
-    eu.expect("bB");
+        us.back_up();
+        us.share("b");
+        eu.share("B");
+        restore(&mut us);
+        us.share("c");
+        eu.share("C");
+        us.consume("cC");
+        eu.expect("bB");
+    }
 }
 
 #[test]

@@ -63,7 +63,8 @@ impl World {
         match operation {
             0 | 1 => site.stop(),
             2 => site.back_up(),
-            3 | 4 => site.restore(),
+            3 => site.restore(),
+            4 => site.restore_with_new_ids(),
             5 => site.repair(),
             6 => {
                 site.recreate_topic();

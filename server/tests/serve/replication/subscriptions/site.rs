@@ -7,6 +7,7 @@ use folio::Server;
 use folio_broker::ledger::ask;
 use folio_broker::{Position, Subscription, Topic, wait};
 use folio_cluster::test_util::MemoryEngines;
+use folio_ledger::unstable::StoredBackup;
 use folio_test_support::{TempDir, wait_until};
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, Metadata, message};
@@ -159,6 +160,18 @@ impl Site {
             Some(engines) => *engines = MemoryEngines::load(&fs::read(backup).unwrap()).unwrap(),
             None => copy_store(&backup, &self.path("data")),
         }
+        self.start();
+    }
+
+    /// Like [`restore`](Self::restore), but a single server then uses no position again, as after `folio restore`.
+    pub(super) fn restore_with_new_ids(&mut self) {
+        if self.engines.is_some() {
+            return self.restore();
+        }
+
+        self.stop();
+        fs::remove_dir_all(self.path("data")).unwrap();
+        StoredBackup::open(&self.path("backup")).unwrap().restore(&self.path("data"), &mut drop).unwrap();
         self.start();
     }
 
