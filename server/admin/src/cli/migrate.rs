@@ -6,17 +6,18 @@
 //! Every step reads both sides and changes only what differs. The plan is the same code without the changes, and a
 //! repetition resumes a run. A value that must be restored later is first saved in a namespace property on Folio.
 
-mod address;
-mod api;
+pub(super) mod address;
+pub(super) mod api;
 mod backlog;
 mod catalog;
 mod change;
 mod checks;
 mod compacted;
+pub(super) mod connection;
 mod cutover;
 mod gaps;
 mod namespace;
-mod options;
+pub(super) mod options;
 mod permissions;
 mod policies;
 mod replication;
@@ -55,8 +56,8 @@ impl Migrate {
     ///
     /// Fails if the command cannot start, or cannot write its output.
     pub fn run(&self, good: &mut bool) -> std::result::Result<(), String> {
-        let pulsar = self.pulsar_client()?;
-        let folio = self.folio_client()?;
+        let pulsar = self.connection.pulsar_client()?;
+        let folio = self.connection.folio_client()?;
 
         let run = async {
             let migration = Migration {

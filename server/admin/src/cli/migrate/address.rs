@@ -10,13 +10,13 @@ use super::Migration;
 use super::api::{Error, Result, encode};
 
 const LOOPBACK: &str = "localhost";
-pub(super) const URL_FIELDS: [&str; 4] =
+pub(in crate::cli) const URL_FIELDS: [&str; 4] =
     ["serviceUrl", "serviceUrlTls", "brokerServiceUrl", "brokerServiceUrlTls"];
 const PORT_SETTINGS: [&str; 4] =
     ["webServicePort", "webServicePortTls", "brokerServicePort", "brokerServicePortTls"];
 
 /// Returns the hosts and ports of `url`. Each host that means the local machine becomes [`LOOPBACK`].
-fn addresses(url: &str) -> Vec<(String, String)> {
+pub(in crate::cli) fn addresses(url: &str) -> Vec<(String, String)> {
     let parse = |address: &str| {
         let split = address.rsplit_once(':').filter(|_| !address.ends_with(']'));
         let (host, port) = split.unwrap_or((address, ""));
@@ -27,12 +27,12 @@ fn addresses(url: &str) -> Vec<(String, String)> {
     url.split('/').nth(2).unwrap_or_default().split_terminator(',').map(parse).collect()
 }
 
-fn is_loopback(url: &str) -> bool {
+pub(in crate::cli) fn is_loopback(url: &str) -> bool {
     addresses(url).iter().any(|(host, _)| host == LOOPBACK)
 }
 
 /// Returns the URL in `field` of a cluster, or in its variant for TLS if Pulsar connects with TLS.
-fn used_url<'a>(cluster: &'a Value, field: &str) -> Option<&'a str> {
+pub(in crate::cli) fn used_url<'a>(cluster: &'a Value, field: &str) -> Option<&'a str> {
     let suffix = if cluster["brokerClientTlsEnabled"] == true { "Tls" } else { "" };
     cluster[format!("{field}{suffix}")].as_str().filter(|url| !url.is_empty())
 }
@@ -60,7 +60,11 @@ impl Migration<'_> {
             let Some(url) = used_url(wanted, field) else { continue };
             let cause = if addresses(url).iter().any(|address| own.contains(address)) {
                 "is Pulsar's own address"
-            } else if is_new && given.is_none() && is_loopback(url) && !is_loopback(&self.options.from) {
+            } else if is_new
+                && given.is_none()
+                && is_loopback(url)
+                && !is_loopback(&self.options.connection.from)
+            {
                 "is a loopback address, but --from is not"
             } else {
                 continue;

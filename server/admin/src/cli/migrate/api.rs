@@ -13,7 +13,7 @@ use crate::cli::call::{Failure, RESERVED};
 use crate::cli::http::{Client, Response};
 use crate::cli::print::plain;
 
-pub(super) const RUNTIME_SETTINGS: &str = "brokers/configuration/runtime";
+pub(in crate::cli) const RUNTIME_SETTINGS: &str = "brokers/configuration/runtime";
 
 /// The pauses between attempts double, and together outlast the failover of a broker.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -21,17 +21,17 @@ const MAX_PAUSE: Duration = Duration::from_secs(15);
 /// The most characters to show of a server's reason. Pulsar's can include a stack trace.
 const MAX_REASON_CHARS: usize = 400;
 
-pub(super) type Result<T> = std::result::Result<T, Error>;
+pub(in crate::cli) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug)]
-pub(super) struct Error {
+pub(in crate::cli) struct Error {
     /// The status of the response, if a server has refused a request.
-    pub(super) status: Option<u16>,
+    pub(in crate::cli) status: Option<u16>,
     text: String,
 }
 
 impl Error {
-    pub(super) fn new(text: impl Into<String>) -> Self {
+    pub(in crate::cli) fn new(text: impl Into<String>) -> Self {
         Self { status: None, text: text.into() }
     }
 }
@@ -42,33 +42,33 @@ impl fmt::Display for Error {
     }
 }
 
-pub(super) fn encode(segment: &str) -> String {
+pub(in crate::cli) fn encode(segment: &str) -> String {
     utf8_percent_encode(segment, RESERVED).to_string()
 }
 
-pub(super) fn topic_path(topic: &TopicName) -> String {
+pub(in crate::cli) fn topic_path(topic: &TopicName) -> String {
     let domain = if topic.is_persistent { "persistent" } else { "non-persistent" };
     format!("{domain}/{}/{}", topic.namespace, encode(&topic.local))
 }
 
-pub(super) fn subscription_path(topic: &TopicName, subscription: &str) -> String {
+pub(in crate::cli) fn subscription_path(topic: &TopicName, subscription: &str) -> String {
     // The servers decode the name twice.
     format!("{}/subscription/{}", topic_path(topic), encode(&encode(subscription)))
 }
 
 /// Sends requests to paths below `/admin/v2/`.
-pub(super) struct Api<'a> {
+pub(in crate::cli) struct Api<'a> {
     /// `Pulsar` or `Folio`.
-    pub(super) name: &'static str,
-    pub(super) cluster: String,
-    pub(super) client: &'a Client,
+    pub(in crate::cli) name: &'static str,
+    pub(in crate::cli) cluster: String,
+    pub(in crate::cli) client: &'a Client,
     /// The settings at the start of the command. They can contain secrets.
     settings: Value,
 }
 
 impl<'a> Api<'a> {
     /// Reads the server's settings. The request is not repeated, so a wrong address is reported at once.
-    pub(super) async fn connect(name: &'static str, client: &'a Client) -> Result<Self> {
+    pub(in crate::cli) async fn connect(name: &'static str, client: &'a Client) -> Result<Self> {
         let mut api = Self { name, cluster: String::new(), client, settings: Value::Null };
         let response = api.send_once("GET", RUNTIME_SETTINGS, &Value::Null).await?;
 
@@ -78,11 +78,11 @@ impl<'a> Api<'a> {
         Ok(api)
     }
 
-    pub(super) fn setting(&self, name: &str) -> Option<String> {
+    pub(in crate::cli) fn setting(&self, name: &str) -> Option<String> {
         self.settings.get(name).map(plain)
     }
 
-    pub(super) fn is_enabled(&self, setting: &str) -> bool {
+    pub(in crate::cli) fn is_enabled(&self, setting: &str) -> bool {
         self.setting(setting).is_some_and(|value| value == "true")
     }
 
@@ -115,7 +115,7 @@ impl<'a> Api<'a> {
     }
 
     /// Sends a request, and repeats it after a failure that may be temporary. It has no body if `body` is `null`.
-    pub(super) fn send<'r>(
+    pub(in crate::cli) fn send<'r>(
         &'r self,
         method: &'r str,
         path: &'r str,
@@ -141,19 +141,19 @@ impl<'a> Api<'a> {
         })
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+    pub(in crate::cli) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.parse(path, &self.send("GET", path, &Value::Null).await?)
     }
 
     /// Like [`get`](Self::get), but returns the default for status 404 or an empty response.
-    pub(super) async fn find<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
+    pub(in crate::cli) async fn find<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T> {
         match self.get::<Option<T>>(path).await {
             Err(Error { status: Some(404), .. }) => Ok(T::default()),
             result => result.map(Option::unwrap_or_default),
         }
     }
 
-    pub(super) async fn post<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T> {
+    pub(in crate::cli) async fn post<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T> {
         self.parse(path, &self.send("POST", path, body).await?)
     }
 }

@@ -169,7 +169,7 @@ impl Migration<'_> {
         };
         Error::new(format!(
             "Pulsar's replicator has not advanced for {} s, with {uncopied} entries left; {cause}",
-            self.options.timeout
+            self.options.connection.timeout
         ))
     }
 

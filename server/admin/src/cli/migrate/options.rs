@@ -1,13 +1,10 @@
-//! The command line, and the client of each side.
+//! The command line.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use folio_service::names::validate_namespace;
-use serde_json::Value;
 
-use crate::cli::call::Arguments;
-use crate::cli::http::Client;
-use crate::cli::profile::Profile;
+use super::connection::Connection;
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -16,7 +13,6 @@ Exit codes:
   1  something was refused or has failed, or the sides differ
   2  the command could not start";
 
-const CREDENTIALS: &str = "Credentials, of a superuser on each side";
 const REPLICATOR: &str = "How Pulsar's brokers reach Folio";
 
 /// Something that cannot be migrated.
@@ -42,12 +38,8 @@ impl Loss {
 
 #[derive(Debug, clap::Args)]
 pub struct Migrate {
-    /// The URL of Pulsar's admin API.
-    #[arg(long, value_name = "URL")]
-    pub(super) from: String,
-    /// The URL of Folio's admin API.
-    #[arg(long, value_name = "URL")]
-    to: String,
+    #[command(flatten)]
+    pub(super) connection: Connection,
     /// A namespace to migrate. Can be repeated. Defaults to all but Pulsar's own.
     #[arg(long = "namespace", value_name = "TENANT/NAMESPACE", value_parser = parse_namespace)]
     pub(super) namespaces: Vec<String>,
@@ -60,28 +52,6 @@ pub struct Migrate {
     /// Report this loss as a warning instead of a difference. Can be repeated.
     #[arg(long = "accept", value_name = "LOSS", value_enum)]
     pub(super) accepted: Vec<Loss>,
-    /// How long to wait for a response, or for a replicator that makes no progress.
-    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(super) timeout: u32,
-
-    /// Authenticate to Pulsar with the token in this file.
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
-    from_token_file: Option<String>,
-    /// For Pulsar, trust the certificates in this PEM file instead of the system's.
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
-    from_trust_file: Option<String>,
-    /// A client.conf for Pulsar, which can also have a password or a client certificate.
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
-    from_config: Option<PathBuf>,
-    /// Authenticate to Folio with the token in this file.
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
-    to_token_file: Option<String>,
-    /// For Folio, trust the certificates in this PEM file instead of the system's.
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
-    to_trust_file: Option<String>,
-    /// A client.conf for Folio.
-    #[arg(long, value_name = "FILE", help_heading = CREDENTIALS)]
-    to_config: Option<PathBuf>,
 
     /// Folio's service URL. Defaults to the one that it advertises, with TLS if --to has TLS.
     #[arg(long, value_name = "URL", help_heading = REPLICATOR)]
@@ -100,50 +70,7 @@ pub struct Migrate {
     pub(super) update_cluster: bool,
 }
 
-fn parse_namespace(text: &str) -> Result<String, String> {
+pub(in crate::cli) fn parse_namespace(text: &str) -> Result<String, String> {
     validate_namespace(text).map_err(|refusal| refusal.message)?;
     Ok(text.to_owned())
-}
-
-impl Migrate {
-    pub(super) fn pulsar_client(&self) -> Result<Client, String> {
-        let token_file = self.from_token_file.as_deref();
-        self.client(
-            "--from",
-            &self.from,
-            token_file,
-            self.from_trust_file.as_deref(),
-            self.from_config.as_deref(),
-        )
-    }
-
-    pub(super) fn folio_client(&self) -> Result<Client, String> {
-        let token_file = self.to_token_file.as_deref();
-        self.client("--to", &self.to, token_file, self.to_trust_file.as_deref(), self.to_config.as_deref())
-    }
-
-    fn client(
-        &self,
-        flag: &str,
-        url: &str,
-        token_file: Option<&str>,
-        trust_file: Option<&str>,
-        config: Option<&Path>,
-    ) -> Result<Client, String> {
-        let options = [
-            ("admin-url", Value::from(url)),
-            ("token-file", token_file.into()),
-            ("tls-trust-cert-path", trust_file.into()),
-            ("request-timeout", self.timeout.into()),
-        ];
-
-        // The errors name the options of `folio admin`.
-        let profile = Profile::load_explicit(&Arguments(options.into()), config).map_err(|cause| {
-            cause
-                .replace("--admin-url, or `webServiceUrl` in client.conf,", flag)
-                .replace("--token-file", &format!("{flag}-token-file"))
-                .replacen("client.conf", &format!("{flag}-config"), 1)
-        })?;
-        Ok(Client::new(profile)?.reusing_connections())
-    }
 }

@@ -33,7 +33,7 @@ impl Migration<'_> {
     }
 
     pub(super) fn timeout(&self) -> Duration {
-        Duration::from_secs(self.options.timeout.into())
+        Duration::from_secs(self.options.connection.timeout.into())
     }
 
     /// Registers Folio as a cluster on Pulsar. In an existing registration, only the given options are replaced.
@@ -248,7 +248,10 @@ impl Migration<'_> {
         let deadline = Instant::now() + self.timeout();
         while !is_done().await? {
             if Instant::now() > deadline {
-                return Err(Error::new(format!("Pulsar has not {what} within {} s", self.options.timeout)));
+                return Err(Error::new(format!(
+                    "Pulsar has not {what} within {} s",
+                    self.options.connection.timeout
+                )));
             }
             sleep(POLL_INTERVAL).await;
         }
