@@ -38,6 +38,7 @@ use crate::names::{Prefix, TopicName, is_stream};
 use crate::policy::table::{SCHEMA_AUTO_UPDATE, SCHEMA_STRATEGY, SCHEMA_VALIDATION};
 use crate::policy::{Policies, Strategy};
 use crate::refusal::Refusal;
+use crate::security::warnings::WarningLimit;
 use crate::util::concurrently;
 
 /// The schema policies that apply to a topic.
@@ -113,6 +114,7 @@ pub struct Registry {
     workers: Workers,
     catalog: Arc<Catalog>,
     policies: Arc<Policies>,
+    refusal_warnings: WarningLimit,
 }
 
 impl Registry {
@@ -130,7 +132,13 @@ impl Registry {
             Some(cluster) => Storage::Shared(Arc::new(cluster.metadata())),
             None => Storage::Log(broker.ledger_factory().clone()),
         };
-        Self { storage, workers: Workers::new(share), catalog, policies }
+        Self {
+            storage,
+            workers: Workers::new(share),
+            catalog,
+            policies,
+            refusal_warnings: WarningLimit::new(),
+        }
     }
 
     pub fn of(&self, name: &TopicName) -> Schemas<'_> {
@@ -192,7 +200,14 @@ impl Registry {
         let schemas = self.of(name);
         let version = schemas
             .run_with(definition, move |history, store, new| register(history, store, new, rules, origin));
-        Ok(version.await?.to_be_bytes().to_vec())
+        let version = version.await.inspect_err(|error| {
+            // Pulsar's replicator retries forever, and its statistics do not show the cause.
+            if self.refusal_warnings.try_acquire() {
+                let error = error.to_string();
+                tracing::warn!(topic = %name, error, "refused the schema of a producer");
+            }
+        });
+        Ok(version?.to_be_bytes().to_vec())
     }
 
     /// Checks the schema of a new consumer of `topic`, or registers it if the topic is unused and has none.

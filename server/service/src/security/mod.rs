@@ -11,7 +11,7 @@ mod proxies;
 mod settings;
 pub mod tls;
 mod token;
-mod warnings;
+pub(crate) mod warnings;
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Limits the warnings that a client without credentials can cause.
+//! Limits the warnings that clients can cause.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use tokio::time::Instant;
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Allows one warning per [`INTERVAL`].
-pub(super) struct WarningLimit {
+pub(crate) struct WarningLimit {
     last_warning: Mutex<Option<Instant>>,
 }
 
 impl WarningLimit {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { last_warning: Mutex::new(None) }
     }
 
     /// Returns `true`, and starts a new interval, if the caller may log its warning.
-    pub(super) fn try_acquire(&self) -> bool {
+    pub(crate) fn try_acquire(&self) -> bool {
         let mut last_warning = self.last_warning.lock();
         let is_due = last_warning.is_none_or(|time| time.elapsed() >= INTERVAL);
         if is_due {

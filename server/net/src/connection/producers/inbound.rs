@@ -376,6 +376,7 @@ impl Connection {
             }
             _ => return,
         };
+        tracing::info!(client = %self.client.address, error = refusal.message, "replication stream refused");
         self.producers.remove(&key.id);
         self.refuse(request_id, refusal);
     }
