@@ -94,6 +94,8 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("delete subscription", 1, subscriptions::delete),
     ("skip", 6, subscriptions::skip),
     ("acknowledge entry", 6, migration::acknowledge_entry),
+    ("list entries that are not copies", 3, migration::list_others),
+    ("list policy names", 2, migration::list_policy_names),
     ("expire", 3, subscriptions::expire),
     ("reset", 3, subscriptions::reset),
     ("set subscription properties", 4, properties::set_of_subscription),

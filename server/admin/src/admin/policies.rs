@@ -79,7 +79,29 @@ pub(super) fn add_routes(routes: &mut Routes) {
             Endpoint { policy, route }.add::<TopicPath>(routes, TOPIC, placement);
         }
     }
+    routes.at(&format!("{TOPIC}/policyNames")).get(Access::NamespaceAdmin, own_names);
     unsupported::add_routes(routes);
+}
+
+/// Responds with the names of a topic's own policies, which saves `folio migrate` a request for each of the others.
+async fn own_names(
+    State(admin): State<Admin>,
+    Path(path): Path<TopicPath>,
+) -> Result<Json<Vec<&'static str>>, Failure> {
+    let name = path.name()?;
+    let partitions = topics::existing(&admin, &name).await?;
+
+    let service = &admin.service;
+    let key = Key::topic(&name);
+    let mut own = service.policies.of_record(&key);
+    if name.is_persistent && partitions == 0 {
+        own = own.or(Target::Ledger(name).own(service).await?);
+    }
+
+    let set = table::all().filter(|policy| {
+        policy.read(own).is_some() || service.catalog.get::<Value>(&key, policy.row().name).is_some()
+    });
+    Ok(Json(set.map(|policy| policy.row().name).collect()))
 }
 
 /// Logs a warning if `policy`, which `owner` has just set, has no effect. Omits the value, which may be secret.

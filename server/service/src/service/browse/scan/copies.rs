@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use folio_broker::ledger::Entry;
-use folio_broker::{Position, Subscription, Topic};
+use folio_broker::{Position, Subscription, Topic, TransactionState};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -37,12 +37,16 @@ impl Span {
     pub fn join(positions: impl IntoIterator<Item = Position>) -> Vec<Self> {
         let mut spans: Vec<Self> = Vec::new();
         for position in positions {
-            match spans.last_mut() {
-                Some(last) if last.range().end == position => last.count += 1,
-                _ => spans.push(Self::of(position)),
-            }
+            Self::append(&mut spans, position);
         }
         spans
+    }
+
+    fn append(spans: &mut Vec<Self>, position: Position) {
+        match spans.last_mut() {
+            Some(last) if last.range().end == position => last.count += 1,
+            _ => spans.push(Self::of(position)),
+        }
     }
 
     pub fn range(self) -> Range<Position> {
@@ -70,6 +74,8 @@ pub struct Run {
 #[serde(rename_all = "camelCase")]
 pub struct Copies {
     pub runs: Vec<Run>,
+    /// The entries that consumers receive, but that are not copies from the cluster.
+    pub others: Vec<Span>,
     /// The number of copies that do not state their position, because their replicator is too old.
     pub without_position: u64,
     /// The position at which the next request starts.
@@ -79,15 +85,19 @@ pub struct Copies {
 }
 
 impl Copies {
-    fn add(&mut self, entry: &Entry, cluster: &str) {
+    fn add(&mut self, topic: &Topic, entry: &Entry, cluster: &str) {
         let Ok(folio_wire::Entry { metadata, .. }) = folio_wire::Entry::parse_trusted(&entry.payload) else {
-            return;
+            return Span::append(&mut self.others, entry.position);
         };
+        if metadata.marker_type.is_some() {
+            return;
+        }
+
         // An application that republishes a copy passes on its properties, but not `replicated_from`.
-        if metadata.replicated_from != Some(cluster)
-            || metadata.marker_type.is_some()
-            || !is_stamped(&metadata)
-        {
+        if metadata.replicated_from != Some(cluster) || !is_stamped(&metadata) {
+            if topic.transaction_state(entry) != TransactionState::Aborted {
+                Span::append(&mut self.others, entry.position);
+            }
             return;
         }
 
@@ -133,7 +143,7 @@ async fn find(
             last_visited = last_read.position;
             visited += entries.len();
             for entry in entries.iter().filter(|entry| is_needed(entry.position)) {
-                copies.add(entry, cluster);
+                copies.add(topic, entry, cluster);
             }
         }
 
