@@ -1,8 +1,11 @@
 //! `folio migrate`, with a mock of Pulsar. `ci/migration` runs it with the real one.
 
 mod cutover;
+mod downtime;
 mod mock;
+mod refusals;
 mod routes;
+mod surplus;
 
 use std::process;
 
@@ -65,6 +68,8 @@ fn backlog(server: &Server) -> String {
 struct Fixture {
     pulsar: Pulsar,
     folio: Server,
+    /// The value of `--to`.
+    to: String,
     directory: TempDir,
 }
 
@@ -82,7 +87,8 @@ impl Fixture {
         if !letters.is_empty() {
             store(&folio, Some("old"), letters);
         }
-        Self { pulsar: Pulsar::start(folio.http_address()), folio, directory }
+        let to = format!("http://{}", folio.http_address());
+        Self { pulsar: Pulsar::start(folio.http_address()), folio, to, directory }
     }
 
     /// Runs the command, and checks its exit code and that its output has each of `texts`.
@@ -92,7 +98,7 @@ impl Fixture {
             .current_dir(self.directory.path())
             .args(["migrate", "--from-token-file", "pulsar.jwt"])
             .args(["--from", &format!("http://{}", self.pulsar.address)])
-            .args(["--to", &format!("http://{}", self.folio.http_address())])
+            .args(["--to", &self.to])
             .args(flags)
             .output()
             .unwrap();
@@ -144,12 +150,12 @@ fn only_copies_that_pulsar_has_acknowledged_or_resent_are_acknowledged() {
     store(&fixture.folio, Some("old"), "cdcdefgh");
 
     fixture.pulsar.state().set_cursor("s", "7:1", "[(7:2..9:0], (9:1..9:2]]");
-    fixture.apply(0, &[r#""s": a backlog of 3"#, "Copies compared: 10."]);
+    fixture.apply(1, &["2 entries on Folio that have no original", "Copies compared: 10."]);
     assert_eq!(backlog(&fixture.folio), "ABcfh");
     assert_eq!(get(&fixture.folio, "persistent/shop/eu"), json!([TOPIC_NAME]));
 
     fixture.pulsar.state().set_cursor("s", "9:2", "[]");
-    fixture.apply(0, &["Changes: 0.", "Copies compared: 3."]);
+    fixture.run(&["--apply", "--accept=unmatched"], 0, &["Changes: 0.", "Copies compared: 3."]);
     assert_eq!(backlog(&fixture.folio), "ABh");
 
     // A seek on Pulsar.
@@ -166,19 +172,18 @@ fn an_unknown_form_of_ranges_is_not_guessed() {
 
 #[test]
 fn an_entry_without_a_copy_is_a_difference_if_a_consumer_needs_it() {
-    let fixture = Fixture::new("abcdefh");
-    *fixture.pulsar.state().at(&format!("{NAMESPACE}/messageTTL")) = json!(60);
-
     for (header, code, text) in [
         ("X-Pulsar-marker-type: 10", 0, "agree"),
         ("X-Pulsar-txn-aborted: true", 0, "agree"),
-        ("X-Pulsar-replicated-from: new", 0, "agree"),
+        ("X-Pulsar-replicated-from: new", 1, "1 on Pulsar that came from Folio"),
         ("X-Pulsar-publish-time: 2020-01-02T03:04:05.6-08:00", 0, "agree"),
         ("X-Pulsar-publish-time: 2999-01-02T03:04:05Z", 1, "9:2: published before replication began"),
         ("X-Pulsar-txn-aborted: false", 1, "9:2: published before replication began"),
         ("X-Pulsar-replicated-from: third", 1, "9:2: Pulsar does not pass on copies from the cluster third"),
         ("X-Pulsar-replicated-to: __local__", 1, "9:2: the producer has disabled"),
     ] {
+        let fixture = Fixture::new("abcdefh");
+        *fixture.pulsar.state().at(&format!("{NAMESPACE}/messageTTL")) = json!(60);
         fixture.pulsar.state().headers.insert(format!("{TOPIC}/ledger/9/entry/2"), header);
         fixture.apply(code, &[text]);
     }
@@ -251,12 +256,14 @@ fn replication_does_not_start_if_it_could_harm_either_side() {
         (SETTINGS, "maxMessageSize", json!("5242880"), 2, "`maxMessageSize` of at least 5243904"),
         (SETTINGS, "backlogQuotaDefaultLimitBytes", json!("700"), 1, "its backlog quota is 700"),
         (&format!("{TOPIC}/backlogQuotaMap"), "destination_storage", quota, 1, "its backlog quota is 500"),
+        (NAMESPACE, "allowed_clusters", json!(["third"]), 1, "do not include old"),
+        ("tenants/shop", "allowedClusters", json!(["third"]), 1, "do not include old"),
         (NAMESPACE, "replication_clusters", json!(["third"]), 1, "do not include old"),
     ] {
         let fixture = Fixture::new("");
         fixture.pulsar.state().at(path)[field] = value;
         fixture.apply(code, &[text]);
-        assert!(fixture.pulsar.state().changes.iter().all(|change| change.starts_with("PUT clusters/new")));
+        assert_eq!(fixture.pulsar.state().changes, [""; 0]);
     }
 }
 
@@ -268,7 +275,7 @@ fn bad_arguments_and_refusals_name_their_cause_but_no_secret() {
     fixture.run(&["--replicator-url", "token-for"], 2, &["--replicator-url must be"]);
 
     fixture.pulsar.state().refused = Some("clusters/new".to_owned());
-    fixture.run(&["--apply", "--replicator-token-file", "replicator.jwt"], 2, &["token:<secret>"]);
+    fixture.run(&["--apply", "--replicator-token-file", "replicator.jwt"], 1, &["token:<secret>"]);
 }
 
 #[test]
@@ -288,14 +295,15 @@ fn pulsar_is_not_made_to_replicate_to_itself() {
 fn a_registration_with_another_url_needs_confirmation() {
     let fixture = Fixture::new("abcdefgh");
     fixture.pulsar.state().at("clusters/new")["brokerServiceUrl"] = json!("pulsar://a.invalid:1");
-    let moved = "--replicator-url=pulsar://b.invalid:1";
+    let url = format!("pulsar://{}", fixture.folio.address());
+    let moved = &format!("--replicator-url={url}");
     fixture.apply(2, &["already has a cluster new"]);
     fixture.run(&["--apply", moved], 2, &["already has a cluster new"]);
     assert_eq!(fixture.pulsar.state().changes, [""; 0]);
 
     fixture.run(&["--apply", "--replicator-url=pulsar://a.invalid:1"], 0, &[]);
-    fixture.run(&["--apply", "--update-cluster", moved, "--replicator-admin-url=http://b.invalid:2"], 0, &[]);
-    assert_eq!(fixture.pulsar.state().at("clusters/new")["brokerServiceUrl"], "pulsar://b.invalid:1");
+    fixture.run(&["--apply", "--update-cluster", moved, "--replicator-admin-url", &fixture.to], 0, &[]);
+    assert_eq!(fixture.pulsar.state().at("clusters/new")["brokerServiceUrl"], url);
 }
 
 #[test]

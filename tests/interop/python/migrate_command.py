@@ -2,19 +2,25 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
+import time
 import uuid
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
+import pulsar
 import pytest
-from pulsar.schema import Integer, JsonSchema, Record, String
+from pulsar.schema import Integer, JsonSchema, Record, String, StringSchema
 
 from support.admin import Admin, topic_path
 from support.certificates import Authority, TlsServer
+from support.counting import counting_proxy
 from support.messages import (
     EARLIEST,
     SHARED,
@@ -23,6 +29,8 @@ from support.messages import (
     connect,
     numbered,
     payloads,
+    read,
+    read_available,
     receive,
     send,
     wait_until,
@@ -68,8 +76,8 @@ class Move:
     def topic(self) -> str:
         return f"persistent://{self.namespace}/orders"
 
-    def command(self, *flags: str, to: str | None = None) -> list[str]:
-        sides = ["--from", self.old.http_url, "--to", to or self.new.http_url]
+    def command(self, *flags: str, to: str | None = None, source: str | None = None) -> list[str]:
+        sides = ["--from", source or self.old.http_url, "--to", to or self.new.http_url]
         return [os.environ["FOLIO_BIN"], "migrate", *sides, "--namespace", self.namespace, *flags]
 
     def apply(self, *flags: str, code: int = 0) -> str:
@@ -199,12 +207,12 @@ def test_positions_of_unloaded_partitions_and_what_appears_later(move: Move) -> 
     with connect(move.new.url) as client:
         client.create_producer(move.topic).send(b"on Folio")
     move.acknowledge(values[100::7], kept=[values[107]])
-    assert f"Copies compared: {len(values[100::7])}." in move.apply()
+    assert f"Copies compared: {len(values[100::7])}." in move.apply("--accept=unmatched")
 
     later = f"{move.topic}-later"
     move.publish([b"later"], later)
     move.acknowledge(values, kept=values[-2:], subscription=odd_name)
-    move.apply()
+    move.apply("--accept=unmatched")
     assert sorted(move.backlog(2)) == [values[107], b"on Folio"]
     assert sorted(move.backlog(3, odd_name)) == [*values[-2:], b"on Folio"]
     assert move.backlog(1, topic=later) == [b"later"]
@@ -333,26 +341,231 @@ def test_copying_again(move: Move) -> None:
     assert move.backlog(len(values)) == values
 
 
-def test_values_that_only_the_compacted_ledger_has_differ(move: Move) -> None:
-    # Pulsar may keep the ledger that has the last entry.
-    for keys in ("abc", "d"):
-        with connect(move.old.url) as client:
-            send(client.create_producer(move.topic, batching_enabled=False), numbered(len(keys)), keys)
-        Admin(move.old.http_url).compact(move.topic)
-        change(move.old, "PUT", topic_path(move.topic, "unload"))
+def compact_and_trim(move: Move, topic: str) -> None:
+    """Leaves all values of `topic` only in its compacted ledger, and adds the value `last` to its log."""
+    for is_last in (False, True):
+        if is_last:
+            # Pulsar may keep the ledger that has the last entry.
+            with connect(move.old.url) as client:
+                client.create_producer(topic).send(b"last", partition_key="last")
+        Admin(move.old.http_url).compact(topic)
+        change(move.old, "PUT", topic_path(topic, "unload"))
 
     def is_trimmed() -> bool:
-        change(move.old, "POST", topic_path(move.topic, "trim"))
-        return bool(get(move.old, topic_path(move.topic, "internalStats"))["numberOfEntries"] <= 1)
+        change(move.old, "POST", topic_path(topic, "trim"))
+        return bool(get(move.old, topic_path(topic, "internalStats"))["numberOfEntries"] <= 1)
 
     wait_until(is_trimmed, "the log is trimmed")
-    output = move.apply(code=1)
-    assert "may be only in its compacted ledger" in output
-    assert "Errors: 0." in output
+
+
+def compacted_view(server: Server, topic: str) -> list[bytes]:
+    with connect(server.url) as client:
+        return read_available(client.create_reader(topic, pulsar.MessageId.earliest, is_read_compacted=True))
+
+
+@pytest.mark.parametrize("deduplicates", [False, True])
+def test_compacted_values_precede_the_log(move: Move, deduplicates: bool) -> None:
+    values = numbered(1500)
+    keys = [value.decode() for value in values]
+    with connect(move.old.url) as client:
+        send(batching_producer(client, move.topic, 10), values[:20], keys[:20])
+        producer = client.create_producer(move.topic, batching_enabled=False, block_if_queue_full=True)
+        send(producer, values[15:], keys[15:])
+    compact_and_trim(move, move.topic)
+    change(move.old, "POST", f"{move.path}/deduplication", deduplicates)
+    with connect(move.old.url) as client:
+        client.subscribe(move.topic, "s").close()
+        send(client.create_producer(move.topic, batching_enabled=False), [b"", b"newer"], keys[-2:])
+
+    assert "copy the values that only the compacted ledger has" in run(move.command())
+    move.apply()
+    assert sorted(get(move.old, topic_path(move.topic, "subscriptions"))) == ["__compaction", "s"]
+    assert "Pulsar and Folio agree." in move.apply("--final")
+
+    wait_until(lambda: get(move.new, topic_path(move.topic, "compaction"))["status"] == "SUCCESS", "it is compacted")
+    # The Python client returns a message that was removed from its batch as an empty one.
+    assert [value for value in compacted_view(move.new, move.topic) if value] == [*values[:-2], b"last", b"newer"]
+    assert move.backlog(2) == [b"", b"newer"]
+
+
+def test_compacted_values_of_a_partition_keep_their_metadata_and_schema(move: Move) -> None:
+    partition = f"{move.topic}-partition-1"
+    change(move.old, "PUT", topic_path(move.topic, "partitions"), 2)
+    # After this deletion, the versions have other numbers on Folio.
+    change(
+        move.old, "POST", f"schemas/{move.namespace}/orders/schema", {"type": "INT32", "schema": "", "properties": {}}
+    )
+    change(move.old, "DELETE", f"schemas/{move.namespace}/orders/schema")
+    with connect(move.old.url) as client:
+        producer = client.create_producer(partition, schema=StringSchema())
+        producer.send("value", partition_key="ключ", properties={"colour": "red"}, event_timestamp=7)
+    compact_and_trim(move, partition)
+    Admin(move.old.http_url).compact(f"{move.topic}-partition-0")
+
+    move.apply("--final")
+    with connect(move.new.url) as client:
+        [message] = read(client.create_reader(partition, pulsar.MessageId.earliest, is_read_compacted=True), 1)
+        assert (message.data(), message.partition_key(), message.event_timestamp()) == (b"value", "ключ", 7)
+        assert message.properties()["colour"] == "red"
+        assert message.schema_version().encode() == bytes(8)
+
+
+def test_compacted_values_outlive_the_ttl(move: Move) -> None:
+    with connect(move.old.url) as client:
+        send(client.create_producer(move.topic, batching_enabled=False), numbered(3), "abc")
+    Admin(move.old.http_url).compact(move.topic)
+    change(move.old, "POST", f"{move.path}/messageTTL", 1)
+    time.sleep(1)
+
+    move.apply("--final")
+    assert compacted_view(move.new, move.topic) == numbered(3)
+
+
+def test_a_compacted_value_without_a_copy_differs_until_that_is_accepted(move: Move) -> None:
+    with connect(move.old.url) as client:
+        client.create_producer(move.topic).send(b"local", partition_key="a", disable_replication=True)
+    compact_and_trim(move, move.topic)
+
+    for flags in ([], ["--final"]):
+        assert "Folio lacks 1 entries that a compacted reader receives" in move.apply(*flags, code=1)
+    move.apply("--accept=compacted")
+    move.apply("--final")
+
+
+def test_consumed_messages_do_not_return_after_the_last_step(move: Move) -> None:
+    move.publish(numbered(100))
+    move.apply("--final")
+    change(move.new, "POST", topic_path(move.topic, "subscription/s/skip_all"))
+    change(move.old, "POST", f"{move.path}/replication", ["standalone"])
+
+    assert "could bring back messages" in move.apply(code=1)
+    assert get(move.old, f"{move.path}/replication") == ["standalone"]
+    assert get(move.new, move.path).get("retention_policies") is None
+    assert move.backlog(0) == []
+
+
+def test_messages_that_took_the_way_back_differ(move: Move, name: str) -> None:
+    values = numbered(110)
+    move.publish([])
+    move.apply("--final")
+    clusters = get(move.old, f"{move.path}/replication")
+    change(move.new, "PUT", "clusters/standalone", {"serviceUrl": move.old.http_url, "brokerServiceUrl": move.old.url})
+    change(move.new, "POST", f"tenants/{name}", {"allowedClusters": clusters})
+    change(move.new, "POST", f"{move.path}/replication", clusters)
+    with connect(move.new.url) as client:
+        send(client.create_producer(move.topic, batching_enabled=False), values[:100])
+    move.acknowledge(values[:100], kept=[])
+    move.publish(values[100:])
+
+    output = move.apply("--final", code=1)
+    assert "100 entries on Folio that have no original on Pulsar" in output
+    assert "equal " not in output
+
+    change(move.new, "POST", topic_path(move.topic, "subscription/s/skip/100"))
+    move.apply("--final")
+    assert move.backlog(10) == values[100:]
+
+
+@pytest.mark.parametrize("strategy", ["FULL", "ALWAYS_INCOMPATIBLE"])
+def test_python_strings_migrate_without_schema_updates(move: Move, strategy: str) -> None:
+    with connect(move.old.url) as client:
+        client.subscribe(move.topic, "s", schema=StringSchema()).close()
+        client.create_producer(move.topic, schema=StringSchema()).send("text")
+    change(move.old, "POST", f"{move.path}/isAllowAutoUpdateSchema", False)
+    change(move.old, "PUT", f"{move.path}/schemaCompatibilityStrategy", strategy)
+
+    move.apply()
+    assert "Pulsar and Folio agree." in move.apply("--final")
+    assert get(move.new, f"{move.path}/isAllowAutoUpdateSchema") is False
+    assert move.backlog(1) == [b"text"]
 
     with connect(move.new.url) as client:
-        send(client.create_producer(move.topic, batching_enabled=False), numbered(4), "abcd")
-    assert "may be only in its compacted ledger" in move.apply("--final", "--accept=compacted")
+        client.create_producer(move.topic, schema=StringSchema()).send("more")
+        with pytest.raises(pulsar.IncompatibleSchema):
+            client.create_producer(f"{move.topic}-new", schema=StringSchema())
+    wait_until(lambda: "refused the schema of a producer" in move.new.log_text(), "the refusal is logged")
+
+
+def test_names_that_pulsar_decodes_twice_keep_their_schemas(move: Move) -> None:
+    names = ["100%", "a+b"]
+    with connect(move.old.url) as client:
+        for name in names:
+            client.create_producer(f"persistent://{move.namespace}/{name}", schema=StringSchema())
+
+    move.apply("--final")
+    for name in names:
+        assert get(move.new, f"schemas/{move.namespace}/{quote(name)}/schema/0")["data"] == "null"
+
+
+def test_excluded_and_failed_topics_stay_behind_until_a_later_run(move: Move) -> None:
+    excluded = f"{move.topic}-excluded"
+    failing = f"{move.topic}-failing"
+    change(move.old, "PUT", topic_path(excluded, "partitions"), 2)
+    for topic in (move.topic, excluded, failing):
+        move.publish(numbered(100), topic)
+    change(move.old, "POST", topic_path(failing, "backlogQuota"), {"limitSize": 1000, "policy": "producer_exception"})
+
+    assert "not a partition" in move.apply(f"--exclude={excluded}-partition-0", code=2)
+    assert "Errors: 1." in move.apply(f"--exclude={excluded}", code=1)
+    assert move.backlog(100) == numbered(100)
+    for topic in (f"{excluded}-partition-0", failing):
+        assert get(move.old, topic_path(topic, "stats"))["replication"] == {}
+
+    change(move.old, "DELETE", topic_path(failing, "backlogQuota"))
+    assert "it is excluded" in move.apply(f"--exclude={excluded}")
+    assert move.backlog(100, topic=failing) == numbered(100)
+    assert "excluded" not in str(get(move.new, f"persistent/{move.namespace}"))
+
+    move.apply("--final")
+    assert sorted(move.backlog(100, topic=excluded)) == numbered(100)
+
+
+def test_the_final_run_sends_at_most_five_requests_for_each_topic(move: Move) -> None:
+    topics = [f"{move.topic}-{index}" for index in range(10)]
+    change(move.old, "PUT", topic_path(topics[0], "partitions"), 1)
+    for topic in topics:
+        move.publish(numbered(10), topic)
+    change(move.old, "POST", topic_path(topics[0], "retention"), RETAIN_ALL)
+    move.apply()
+    assert get(move.new, topic_path(topics[1], "properties")) == {}, "a topic without policies needs no saved state"
+
+    with counting_proxy(move.old.http_port) as proxy:
+        output = run(move.command("--apply", "--final", source=proxy.url))
+
+    assert output.count("a backlog of 10") == len(topics)
+    counts = Counter("".join(re.findall(r"orders-\d+", request)) for request in proxy.requests)
+    assert counts.pop("") <= 25, "the requests that name no topic"
+    assert len(counts) == len(topics)
+    assert max(counts.values()) <= 5
+    assert get(move.new, topic_path(topics[0], "retention")) == RETAIN_ALL
+
+
+def test_the_final_run_copies_what_has_changed_since_the_previous_run(move: Move) -> None:
+    local, shared, removed = (f"{move.topic}-{suffix}" for suffix in ("ключ", "global", "removed"))
+    for topic in (move.topic, local, shared, removed):
+        move.publish([b"first"], topic)
+    change(move.old, "POST", topic_path(removed, "maxProducers"), 3)
+    move.apply()
+
+    changes: list[tuple[str, str, object]] = [
+        ("POST", topic_path(local, "retention"), RETAIN_ALL),
+        ("POST", topic_path(shared, "maxConsumers?isGlobal=true"), 9),
+        ("POST", f"{move.path}/messageTTL", 86400),
+        ("PUT", topic_path(move.topic, "properties"), {"colour": "red"}),
+        ("PUT", topic_path(move.topic, "subscription/s/properties"), {"size": "large"}),
+    ]
+    for method, path, value in changes:
+        change(move.old, method, path, value)
+    schema = f"schemas/{move.namespace}/orders/schema"
+    change(move.old, "POST", schema, {"type": "INT32", "schema": "", "properties": {}})
+    change(move.old, "DELETE", topic_path(removed, "maxProducers"))
+    change(move.old, "PUT", topic_path(move.topic, "subscription/later"), {"ledgerId": -1, "entryId": -1})
+
+    assert "only Folio sets maxProducers" in move.apply("--final")
+    for _, path, value in changes:
+        assert get(move.new, path.partition("?")[0]) == value, path
+    assert get(move.new, schema)["type"] == "INT32"
+    assert move.backlog(1, "later") == [b"first"]
 
 
 def test_a_copy_that_would_exceed_pulsars_quota_is_refused(move: Move) -> None:
@@ -380,6 +593,10 @@ def test_folio_with_tls_and_authorization(move: Move, name: str, tmp_path: Path)
     with TlsServer(authority, tmp_path, clusterName=name, maxMessageSize=MAX_MESSAGE_SIZE).running() as secure:
         command = move.command(f"--to-trust-file={authority.pem('ca')}", to=f"https://localhost:{secure.https_port}")
         assert "with 401" in run(command, code=2)
+
+        (tmp_path / "wrong").write_text(token[:-8])
+        wrong = [f"--to-config={tmp_path / 'client.conf'}", f"--replicator-token-file={tmp_path / 'wrong'}"]
+        assert "it refuses the token" in run([*command, "--apply", *wrong], code=2)
 
         replicator = [f"--replicator-token-file={tmp_path / 'token'}", f"--replicator-trust-path={authority.pem('ca')}"]
         output = run([*command, "--apply", f"--to-config={tmp_path / 'client.conf'}", *replicator])

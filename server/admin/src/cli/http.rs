@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::error::Error;
+use std::io;
 
 use bytes::Bytes;
 use folio_service::security::http::{Cause, ConnectError, Connection, is_https, read_body};
@@ -96,6 +97,29 @@ impl Client {
 
     pub(super) fn uses_tls(&self) -> bool {
         self.profile.urls.iter().any(|url| url.starts_with("https:"))
+    }
+
+    pub(super) fn profile(&self) -> &Profile {
+        &self.profile
+    }
+
+    /// Returns the host of the first server, as it is written in a URL.
+    pub(super) fn host(&self) -> String {
+        let url = self.profile.urls.first().and_then(|url| parse_url(url).ok());
+        url.as_ref().and_then(Uri::host).unwrap_or_default().to_owned()
+    }
+
+    /// Sends GET without credentials to `url`, which need not be on one of the servers. Returns any response.
+    pub(super) async fn probe(&self, url: &Uri) -> io::Result<Response> {
+        let tls = is_https(url).then(|| self.profile.tls()).transpose().map_err(io::Error::other)?;
+        let opened = Connection::open(url, tls.as_ref(), None).await;
+        let mut connection =
+            opened.map_err(|(ConnectError::Socket(cause) | ConnectError::Tls(cause))| cause)?;
+
+        let response = connection.send(Request::builder(), Bytes::new()).await.map_err(io::Error::other)?;
+        let (head, body) = response.into_parts();
+        let body = read_body(body, MAX_RESPONSE_BYTES).await.map_err(io::Error::other)?;
+        Ok(Response { status: head.status, headers: head.headers, body })
     }
 
     /// Returns the response if it is a success.
@@ -208,6 +232,10 @@ impl Client {
         }
         if let Some(value) = self.profile.authorization() {
             request = request.header(header::AUTHORIZATION, value);
+        }
+        // Pulsar requires this header if it has `strictAuthMethod`.
+        if let Some(method) = self.profile.auth_method() {
+            request = request.header("x-pulsar-auth-method-name", method);
         }
 
         let (head, body) = connection.send(request, body).await?.into_parts();

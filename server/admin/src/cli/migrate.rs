@@ -9,22 +9,31 @@
 pub(super) mod address;
 pub(super) mod api;
 mod backlog;
+mod binary;
 mod catalog;
 mod change;
 mod checks;
 mod compacted;
 pub(super) mod connection;
 mod cutover;
+mod exclusion;
 mod gaps;
+mod markers;
 mod namespace;
 pub(super) mod options;
 mod permissions;
 mod policies;
+mod policy_cache;
+mod registration;
 mod replication;
 mod report;
+mod rounds;
 mod source;
 mod subscriptions;
+mod surplus;
+mod topic;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
@@ -35,6 +44,8 @@ use serde_json::Value;
 use self::api::{Api, Error, Result, encode};
 use self::options::Loss;
 pub use self::options::{EXIT_CODES, Migrate};
+use self::policy_cache::PolicyCache;
+use self::registration::Registration;
 use self::report::Report;
 
 /// The number of topics in progress at a time.
@@ -49,6 +60,8 @@ struct Migration<'a> {
     pulsar: Api<'a>,
     folio: Api<'a>,
     report: Report,
+    registration: RefCell<Registration>,
+    policies: RefCell<PolicyCache>,
 }
 
 impl Migrate {
@@ -65,6 +78,8 @@ impl Migrate {
                 pulsar: Api::connect("Pulsar", &pulsar).await?,
                 folio: Api::connect("Folio", &folio).await?,
                 report: Report::default(),
+                registration: RefCell::default(),
+                policies: RefCell::default(),
             };
             tokio::select! {
                 result = migration.run() => result?,
@@ -79,9 +94,11 @@ impl Migrate {
 
 impl Migration<'_> {
     async fn run(&self) -> Result<()> {
-        self.check_servers()?;
+        self.report.begin_step("checking both servers");
+        self.check_servers().await?;
         let namespaces = self.select_namespaces().await?;
-        self.register_cluster().await?;
+        self.check_exclusions(&namespaces).await?;
+        Box::pin(self.plan_registration()).await?;
 
         let tenants: BTreeSet<_> = if self.options.namespaces.is_empty() {
             self.list_tenants().await?
@@ -98,6 +115,14 @@ impl Migration<'_> {
                 if let Err(error) = Box::pin(self.migrate_namespace(namespace)).await {
                     self.report.fail(namespace, error);
                 }
+            }
+        }
+
+        if self.report.problems() == 0 {
+            // No namespace has needed it if all are empty.
+            self.register_cluster().await?;
+            if self.options.is_final {
+                self.remove_checkpoints().await?;
             }
         }
         Ok(())
@@ -151,7 +176,7 @@ impl Migration<'_> {
     ) -> Result<Vec<(&'t T, R)>> {
         self.report.begin_stage(stage, topics.len());
         let step = &step;
-        let steps = stream::iter(topics).map(|topic| async move { (topic, step(topic).await) });
+        let steps = stream::iter(topics).map(|topic| async move { (topic, Box::pin(step(topic)).await) });
         let mut steps = steps.buffer_unordered(CONCURRENCY);
 
         let mut results = Vec::new();

@@ -208,6 +208,16 @@ impl Profile {
         }
     }
 
+    /// Returns the method and the data with which to authenticate in the binary protocol.
+    pub(super) fn proof(&self) -> Option<(&'static str, Vec<u8>)> {
+        self.login.proof.clone()
+    }
+
+    /// Returns the name of the authentication method, if there are credentials.
+    pub(super) fn auth_method(&self) -> Option<&'static str> {
+        self.login.proof.as_ref().map(|(method, _)| *method)
+    }
+
     pub(super) fn tls(&self) -> Result<ClientTls, String> {
         let tls = self.login.tls(&self.files, None)?;
         Ok(if self.allows_insecure { tls.unverified() } else { tls })

@@ -64,7 +64,7 @@ fn an_entry_that_is_published_during_the_final_run_differs_unless_it_is_a_marker
         let examined = format!("{TOPIC}/ledger/9/entry/2");
         fixture.pulsar.state().headers.insert(examined.clone(), marker);
         fixture.pulsar.state().headers.insert(format!("{TOPIC}/ledger/9/entry/4"), header);
-        fixture.pulsar.state().publishes_on = Some(examined);
+        fixture.pulsar.state().trigger = Some((examined, |stats| stats["lastConfirmedEntry"] = json!("9:4")));
         fixture.finish(code, &[text]);
     }
 }
@@ -113,7 +113,7 @@ fn a_server_without_replicated_subscriptions_can_finish() {
 }
 
 #[test]
-fn only_a_compaction_before_the_replicator_differs_until_it_is_accepted() {
+fn compacted_values_that_cannot_be_read_are_refused_until_their_loss_is_accepted() {
     let compact = |fixture: &Fixture| {
         fixture.pulsar.state().at(&format!("{TOPIC}/internalStats"))["compactedLedger"] =
             json!({ "ledgerId": 8, "entries": 2 });
@@ -123,7 +123,8 @@ fn only_a_compaction_before_the_replicator_differs_until_it_is_accepted() {
     compact(&early);
     early.apply(1, &["--accept compacted"]);
     early.finish(1, &["--accept compacted"]);
-    early.run(&["--apply", "--accept=compacted"], 0, &["only in its compacted ledger"]);
+    assert_eq!(early.pulsar.state().changes, [""; 0]);
+    early.run(&["--apply", "--accept=compacted"], 0, &["compacted values cannot be copied"]);
     early.finish(0, &[]);
 
     let late = Fixture::new("abcdefgh");

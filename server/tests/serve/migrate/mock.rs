@@ -14,6 +14,8 @@ use crate::http::Request;
 pub(super) const TOKEN: &str = "token-for-pulsar";
 pub(super) const SETTINGS: &str = "brokers/configuration/runtime";
 
+pub(super) type Edit = fn(&mut Value);
+
 #[derive(Default)]
 pub(super) struct State {
     /// The response to GET on each path. PUT and POST replace it.
@@ -22,10 +24,12 @@ pub(super) struct State {
     pub(super) headers: BTreeMap<String, &'static str>,
     /// The requests other than GET, as `METHOD PATH BODY`.
     pub(super) changes: Vec<String>,
+    /// The paths of the GET requests.
+    pub(super) reads: Vec<String>,
     /// A path whose changes are refused, with a reason that quotes the body.
     pub(super) refused: Option<String>,
-    /// A path whose request adds the entry 9:4 to the topic.
-    pub(super) publishes_on: Option<String>,
+    /// A path whose request changes the topic's `internalStats`.
+    pub(super) trigger: Option<(String, Edit)>,
     /// The address of Folio's admin API.
     folio: Option<SocketAddr>,
 }
@@ -50,10 +54,11 @@ impl State {
     }
 
     fn respond(&mut self, method: &str, path: &str, body: &str) -> (u16, Value) {
-        if self.publishes_on.as_deref() == Some(path) {
-            self.at(&format!("{TOPIC}/internalStats"))["lastConfirmedEntry"] = json!("9:4");
+        if let Some((_, edit)) = self.trigger.take_if(|(trigger, _)| trigger == path) {
+            edit(self.at(&format!("{TOPIC}/internalStats")));
         }
         if method == "GET" {
+            self.reads.push(path.to_owned());
             let status =
                 if self.values.contains_key(path) || self.headers.contains_key(path) { 200 } else { 404 };
             return (status, self.values.get(path).cloned().unwrap_or_default());
@@ -99,6 +104,7 @@ impl Pulsar {
             "topicLevelPoliciesEnabled": "true",
             "systemTopicEnabled": "true",
         });
+        *state.at("brokers/version") = json!("5.0.1");
         *state.at("brokers/old") = json!(["broker:8080"]);
         *state.at("tenants") = json!(["pulsar", "shop"]);
         *state.at("tenants/shop") = json!({ "adminRoles": ["ops"], "allowedClusters": ["old"] });
@@ -159,6 +165,8 @@ fn answer(socket: &mut BufReader<TcpStream>, state: &Mutex<State>, owner: Option
     let mut extra = state.headers.get(path).map(|line| format!("{line}\r\n")).unwrap_or_default();
     let (status, value) = if header("authorization: Bearer ") != Some(TOKEN) {
         (401, json!({ "reason": "unknown token" }))
+    } else if header("x-pulsar-auth-method-name: ") != Some("token") {
+        (401, json!({ "reason": "`strictAuthMethod` needs the name of the method" }))
     } else if let Some(owner) = owner.filter(|_| path.starts_with(TOPIC)) {
         extra = format!("location: http://{owner}{target}\r\n");
         (307, Value::Null)

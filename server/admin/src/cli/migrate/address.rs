@@ -38,14 +38,16 @@ pub(in crate::cli) fn used_url<'a>(cluster: &'a Value, field: &str) -> Option<&'
 }
 
 impl Migration<'_> {
-    /// Fails if Pulsar has `registered` Folio's name with another URL than the `expected` one.
-    pub(super) fn check_registration(&self, registered: &Value, expected: Option<&str>) -> Result<()> {
+    /// Fails if Pulsar has `registered` Folio's name with another URL than an `expected` one.
+    pub(super) fn check_registration(&self, registered: &Value, expected: &[&str]) -> Result<()> {
         match used_url(registered, "brokerServiceUrl").or_else(|| used_url(registered, "serviceUrl")) {
-            Some(url) if Some(url) != expected && !self.options.update_cluster => Err(Error::new(format!(
-                "Pulsar already has a cluster {} at {url}. If that is this Folio, pass it as --replicator-url. If \
+            Some(url) if !expected.contains(&url) && !self.options.update_cluster => {
+                Err(Error::new(format!(
+                    "Pulsar already has a cluster {} at {url}. If that is this Folio, pass it as --replicator-url. If \
                  Folio has moved, pass --update-cluster. Otherwise, give Folio another `clusterName`",
-                self.folio.cluster
-            ))),
+                    self.folio.cluster
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -83,12 +85,8 @@ impl Migration<'_> {
         let mut own: Vec<_> = urls.flat_map(addresses).collect();
 
         let host = self.pulsar.setting("advertisedAddress").unwrap_or_default();
-        for setting in PORT_SETTINGS.into_iter().filter_map(|name| self.pulsar.setting(name)) {
-            // Pulsar may print a port as `Optional[6650]`.
-            let port = setting.trim_matches(|character: char| !character.is_ascii_digit());
-            if !port.is_empty() {
-                own.extend(addresses(&format!("//{LOOPBACK}:{port},{host}:{port}")));
-            }
+        for port in PORT_SETTINGS.into_iter().filter_map(|name| self.pulsar.port(name)) {
+            own.extend(addresses(&format!("//{LOOPBACK}:{port},{host}:{port}")));
         }
         Ok(own)
     }

@@ -86,6 +86,16 @@ impl<'a> Api<'a> {
         self.setting(setting).is_some_and(|value| value == "true")
     }
 
+    /// Returns the port in `setting`, which Pulsar may print as `Optional[6650]`.
+    pub(super) fn port(&self, setting: &str) -> Option<u16> {
+        self.setting(setting)?.trim_matches(|character: char| !character.is_ascii_digit()).parse().ok()
+    }
+
+    /// Like [`get`](Self::get), but does not repeat the request.
+    pub(super) async fn get_once<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.parse(path, &Box::pin(self.send_once("GET", path, &Value::Null)).await?)
+    }
+
     async fn send_once(&self, method: &str, path: &str, body: &Value) -> Result<Response> {
         let text = if body.is_null() { String::new() } else { body.to_string() };
         let result =

@@ -15,7 +15,7 @@ use super::catalog::strings;
 use super::change::Change;
 use super::cutover::Compared;
 use super::options::Loss;
-use super::source::{Ledger, Positions, Stats, count, without};
+use super::source::{Ledger, Observed, Positions, Stats, count, without};
 use super::subscriptions::subject;
 use super::{Migration, POLL_INTERVAL};
 
@@ -30,6 +30,8 @@ struct Backlog {
     /// Their positions in Pulsar.
     sources: Positions,
     is_reordered: bool,
+    /// The number of unacknowledged entries that are not copies from Pulsar.
+    others: u64,
     /// The number of acknowledgements that did not fit in the stored cursor.
     unpersisted: u64,
 }
@@ -53,6 +55,11 @@ impl Backlog {
         }
         Span::join(surplus)
     }
+
+    /// Returns the sources of the copies whose entries `ledger` does not have.
+    fn unknown_to(&self, ledger: &Ledger) -> Positions {
+        without(&self.sources, &ledger.entries())
+    }
 }
 
 /// What one read of a topic on Folio has found.
@@ -61,39 +68,83 @@ struct Pass {
     backlogs: BTreeMap<String, Backlog>,
     /// The positions in Pulsar of all copies. It is filled only for a topic without subscriptions.
     retained: Positions,
+    /// The number of entries that are not copies from Pulsar.
+    others: u64,
 }
 
 fn total(spans: &[Span]) -> u64 {
     spans.iter().map(|span| u64::from(span.count)).sum()
 }
 
-impl Migration<'_> {
-    /// Brings the subscriptions of `part` to their positions on Pulsar.
-    pub(super) async fn copy_backlogs(&self, part: &TopicName) -> Result<Compared> {
-        let Some(ledger) = self.ledger(part).await? else {
-            return Ok(Compared::new(part, &Stats::default(), None));
-        };
-        let mut stats = self.stats(part).await?;
+/// Describes the entries that cannot be paired. Folio's copies on Pulsar do not state the positions of their originals.
+fn describe_unmatched(on_folio: u64, on_pulsar: u64) -> Option<String> {
+    (on_folio + on_pulsar > 0).then(|| {
+        format!(
+            "{on_folio} entries on Folio that have no original on Pulsar, and {on_pulsar} on Pulsar that came \
+             from Folio"
+        )
+    })
+}
 
+impl Migration<'_> {
+    /// Brings the subscriptions of a part to their positions on Pulsar. `prepared` is its state during the preparation.
+    pub(super) async fn copy_backlogs(&self, prepared: &Observed) -> Result<Compared> {
         if !self.options.apply {
-            self.plan_backlogs(part, &stats, &ledger);
-            self.copy_compaction(part, &stats).await?;
-            return Ok(Compared::new(part, &stats, Some(&ledger)));
+            if let Some(ledger) = &prepared.ledger {
+                self.plan_backlogs(&prepared.name, &prepared.stats, ledger);
+            }
+            self.copy_compaction(prepared).await?;
+            return Ok(Compared::new(prepared));
         }
 
-        for _ in 0..MAX_PASSES {
-            self.create_subscriptions(part, &stats).await?;
-            let pass = self.follow(part, &stats, ledger.last).await?;
+        // The clients have stopped, and the last check of a final run notices any change since the preparation.
+        if self.options.is_final && !self.lacks_replicator(prepared) {
+            return self.copy_observed(prepared).await;
+        }
 
-            stats = self.stats(part).await?;
-            if stats.durable().all(|(name, _)| pass.backlogs.contains_key(name)) {
-                let mut compared = Compared::new(part, &stats, Some(&ledger));
-                compared.is_in_use |= self.compare(part, &stats, &pass, ledger.last).await?;
-                self.copy_compaction(part, &stats).await?;
+        let mut part = self.observe(prepared.name.clone()).await?;
+        for _ in 0..MAX_PASSES {
+            self.create_subscriptions(&part.name, &part.stats).await?;
+            let compared = self.copy_observed(&part).await?;
+
+            part = self.observe(part.name).await?;
+            if part.stats.durable().all(|(name, _)| compared.has_subscription(name)) {
                 return Ok(compared);
             }
         }
         Err(Error::new("it keeps gaining subscriptions on Pulsar, so repeat the command"))
+    }
+
+    async fn copy_observed(&self, part: &Observed) -> Result<Compared> {
+        let mut compared = Compared::new(part);
+        let Some(mut ledger) = part.ledger.clone() else { return Ok(compared) };
+        if !self.lacks_replicator(part) {
+            self.remove_guard(&part.name, &ledger).await?;
+        }
+        self.check_termination(&part.name, &ledger).await?;
+
+        let last = ledger.last;
+        let pass = self.follow(&part.name, &part.stats, &mut ledger).await?;
+        let has_newer_copies = pass.backlogs.values().any(|backlog| !backlog.unknown_to(&ledger).is_empty());
+        if has_newer_copies || !self.options.is_final {
+            ledger = self.existing_ledger(&part.name).await?;
+        }
+
+        if pass.backlogs.is_empty() {
+            self.compare_retained(&part.name, &pass, &ledger.entries_through(last)).await?;
+        } else {
+            compared.is_in_use |= self.compare(&part.name, &pass, ledger, last).await?;
+        }
+        self.copy_compaction(part).await?;
+        Ok(compared)
+    }
+
+    async fn check_termination(&self, part: &TopicName, ledger: &Ledger) -> Result<()> {
+        let found: Value = self.folio.find(&format!("{}/internalStats", topic_path(part))).await?;
+        if found["state"] == "Terminated" && ledger.state != "Terminated" {
+            self.report.differ(part, "it is terminated only on Folio");
+        }
+        Ok(())
     }
 
     fn plan_backlogs(&self, part: &TopicName, stats: &Stats, ledger: &Ledger) {
@@ -115,12 +166,11 @@ impl Migration<'_> {
         }
     }
 
-    async fn existing_ledger(&self, part: &TopicName) -> Result<Ledger> {
-        self.ledger(part).await?.ok_or_else(|| Error::new("it was deleted on Pulsar meanwhile"))
-    }
-
-    /// Reads and acknowledges copies as they arrive, until Pulsar has replicated the entries through `last`.
-    async fn follow(&self, part: &TopicName, stats: &Stats, last: Position) -> Result<Pass> {
+    /// Reads and acknowledges copies as they arrive, until Pulsar has replicated the entries of `ledger`.
+    ///
+    /// Updates `ledger` whenever it asks Pulsar again.
+    async fn follow(&self, part: &TopicName, stats: &Stats, ledger: &mut Ledger) -> Result<Pass> {
+        let last = ledger.last;
         let mut pass = Pass::default();
         pass.backlogs = stats.durable().map(|(name, _)| (name.clone(), Backlog::default())).collect();
         let cluster = encode(&self.pulsar.cluster);
@@ -132,11 +182,10 @@ impl Migration<'_> {
         let mut advanced_at = Instant::now();
         loop {
             // Pulsar is read first, so that the page includes every copy that has had its receipt.
-            let ledger = self.existing_ledger(part).await?;
             let uncopied = ledger.backlog(&self.replicator_cursor(), last);
             let uncopied = count(&uncopied.unwrap_or_else(|| ledger.entries_through(last)));
             let page: Copies = self.folio.get(&format!("{route}{start}")).await?;
-            self.apply_page(part, &page, &ledger, &mut pass).await?;
+            self.apply_page(part, &page, ledger, &mut pass).await?;
             start = format!("&start={}", encode(&page.next));
 
             if uncopied < fewest_uncopied {
@@ -149,13 +198,15 @@ impl Migration<'_> {
             if uncopied == 0 && (page.complete || is_past_last) {
                 return Ok(pass);
             }
-            if !page.complete {
-                continue;
+            if page.complete {
+                if advanced_at.elapsed() > self.timeout() {
+                    return Err(self.explain_stall(&self.stats(part).await?, uncopied));
+                }
+                sleep(POLL_INTERVAL).await;
             }
-            if advanced_at.elapsed() > self.timeout() {
-                return Err(self.explain_stall(&self.stats(part).await?, uncopied));
+            if uncopied > 0 || !self.options.is_final {
+                *ledger = self.existing_ledger(part).await?;
             }
-            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -165,7 +216,7 @@ impl Migration<'_> {
         } else if stats.replication[&self.folio.cluster]["connected"] == true {
             "it is connected, so see the logs of both servers, or unload the topic on Pulsar"
         } else {
-            "it is not connected, so check the --replicator options, and the logs of both servers"
+            "it is not connected, so look for a refusal in Folio's log, and then check the --replicator options"
         };
         Error::new(format!(
             "Pulsar's replicator has not advanced for {} s, with {uncopied} entries left; {cause}",
@@ -188,6 +239,7 @@ impl Migration<'_> {
 
         let spans = Span::join(page.runs.iter().flat_map(|run| run.local.positions()));
         self.report.count_compared(total(&spans));
+        pass.others += total(&page.others);
         if pass.backlogs.is_empty() {
             pass.retained.extend(page.runs.iter().map(|run| run.source.range()));
         }
@@ -196,6 +248,7 @@ impl Migration<'_> {
             // The subscription may have been deleted. Otherwise, the comparison reports it.
             let Some(acked) = ledger.cursors.get(name) else { continue };
             let path = subscription_path(part, name);
+            backlog.others += count(&self.unacknowledged(&path, &page.others).await?);
             let surplus = backlog.add(&page.runs, &self.unacknowledged(&path, &spans).await?, acked);
             if !surplus.is_empty() {
                 self.stop_replicating(part, name).await?;
@@ -223,44 +276,72 @@ impl Migration<'_> {
         Ok(unacked)
     }
 
-    /// Compares the backlogs through `last`. Returns `true` if Pulsar has had acknowledgements since they were copied.
-    async fn compare(&self, part: &TopicName, stats: &Stats, pass: &Pass, last: Position) -> Result<bool> {
-        let ledger = self.existing_ledger(part).await?;
-        if pass.backlogs.is_empty() {
-            let absent = without(&ledger.entries_through(last), &pass.retained);
-            for text in self.explain_gaps(part, &absent).await?.describe(&absent) {
-                let text = format!("it has no subscription, and readers on Folio would miss {text}");
-                if self.has_retention(part).await? {
-                    self.report_loss(Loss::Retained, part, text);
-                } else {
-                    self.report.warn(part, text);
-                }
+    /// Compares a topic without subscriptions, which retains `entries` on Pulsar.
+    async fn compare_retained(&self, part: &TopicName, pass: &Pass, entries: &Positions) -> Result<()> {
+        let absent = without(entries, &pass.retained);
+        let gaps = self.explain_gaps(part, &absent).await?;
+        for text in gaps.describe(&absent) {
+            let text = format!("it has no subscription, and readers on Folio would miss {text}");
+            if self.has_retention(part).await? {
+                self.report_loss(Loss::Retained, part, text);
+            } else {
+                self.report.warn(part, text);
             }
-            return Ok(false);
         }
 
+        if let Some(text) = describe_unmatched(pass.others, count(&gaps.from_folio)) {
+            self.report.warn(part, format!("it retains {text}"));
+        }
+        Ok(())
+    }
+
+    /// Compares the backlogs through `last`. Returns `true` if Pulsar has had acknowledgements since they were copied.
+    async fn compare(
+        &self,
+        part: &TopicName,
+        pass: &Pass,
+        mut ledger: Ledger,
+        last: Position,
+    ) -> Result<bool> {
         let absent_from = |ledger: &Ledger, name: &str| {
-            let expected = ledger.backlog(name, last).unwrap_or_else(|| ledger.entries_through(last));
-            without(&expected, &pass.backlogs[name].sources)
+            without(&ledger.backlog(name, last).unwrap_or_default(), &pass.backlogs[name].sources)
         };
-        let absent: Positions = stats.durable().flat_map(|(name, _)| absent_from(&ledger, name)).collect();
+        let absent: Positions = pass.backlogs.keys().flat_map(|name| absent_from(&ledger, name)).collect();
         let gaps = self.explain_gaps(part, &absent).await?;
 
         // Pulsar may have acknowledged and trimmed entries while they were examined.
-        let ledger = if absent.is_empty() { ledger } else { self.existing_ledger(part).await? };
+        if !gaps.describe(&absent).is_empty() {
+            ledger = self.existing_ledger(part).await?;
+        }
         let mut has_changed = false;
-        for (name, _) in stats.durable() {
-            let backlog = &pass.backlogs[name];
-            let outdated = ledger.cursors.get(name).map_or(0, |acked| count(&(&backlog.sources & acked)));
+        for (name, backlog) in &pass.backlogs {
+            let subject = subject(part, name);
+            let Some(acked) = ledger.cursors.get(name) else {
+                self.report.differ(subject, "it was deleted on Pulsar meanwhile, so repeat the command");
+                continue;
+            };
+            let outdated = count(&(&backlog.sources & acked));
             has_changed |= outdated > 0;
 
-            let missing = gaps.describe(&absent_from(&ledger, name));
-            self.report_backlog(&subject(part, name), backlog, &missing, outdated);
+            let absent = absent_from(&ledger, name);
+            let only_on_folio = backlog.others + count(&without(&backlog.unknown_to(&ledger), acked));
+            let unmatched = describe_unmatched(only_on_folio, count(&(&gaps.from_folio & &absent)));
+            self.report_backlog(&subject, backlog, &gaps.describe(&absent), unmatched.as_deref(), outdated);
         }
         Ok(has_changed)
     }
 
-    fn report_backlog(&self, subject: &str, backlog: &Backlog, missing: &[String], outdated: u64) {
+    fn report_backlog(
+        &self,
+        subject: &str,
+        backlog: &Backlog,
+        missing: &[String],
+        unmatched: Option<&str>,
+        outdated: u64,
+    ) {
+        if let Some(text) = unmatched {
+            self.report_loss(Loss::Unmatched, subject, format!("its backlog has {text}"));
+        }
         for text in missing {
             self.report.differ(subject, format!("its backlog on Folio lacks {text}"));
         }
@@ -273,15 +354,15 @@ impl Migration<'_> {
             self.report.differ(subject, "its backlog has another order on Folio");
         } else if outdated > 0 {
             self.report.warn(subject, format!("Pulsar has acknowledged {outdated} more entries meanwhile"));
-        } else if missing.is_empty() {
+        } else if missing.is_empty() && unmatched.is_none() {
             self.report.line("equal", subject, format!("a backlog of {}", count(&backlog.sources)));
         }
     }
 
     /// Compacts `part` if Pulsar has done so. Its copies must have arrived.
-    async fn copy_compaction(&self, part: &TopicName, stats: &Stats) -> Result<()> {
-        let path = topic_path(part);
-        if stats.is_compacted() {
+    async fn copy_compaction(&self, part: &Observed) -> Result<()> {
+        let path = topic_path(&part.name);
+        if part.is_compacted() {
             // From its first compaction on, a topic keeps the last value of each key, whatever its retention.
             let change = Change::new(part, "compact it", "PUT", &format!("{path}/compaction"));
             let is_compacted = |found: &Value| strings(found).contains(COMPACTION_SUBSCRIPTION);

@@ -32,6 +32,18 @@ struct Schema {
 }
 
 impl Schema {
+    /// Returns the definition that Pulsar's replicator sends in place of this one, if that differs.
+    ///
+    /// The Python client defines a string as `null`, and the replicator uses the empty definition of the Java client.
+    fn replicated_form(&self) -> Option<Self> {
+        (self.r#type == "STRING" && !self.data.is_empty()).then(|| Self {
+            version: self.version,
+            r#type: self.r#type.clone(),
+            data: String::new(),
+            properties: self.properties.clone(),
+        })
+    }
+
     fn has_same_definition(&self, other: &Self) -> bool {
         // The servers lay out the definition of a key and a value differently.
         let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
@@ -101,14 +113,19 @@ impl Migration<'_> {
         owner: &str,
         mut wanted: Map<String, Value>,
     ) -> Result<()> {
-        wanted.retain(|key, _| !key.starts_with("#pulsar.internal.") && !key.starts_with(SAVED_PREFIX));
-        if wanted.is_empty() {
+        let is_copied = |key: &str| !key.starts_with("#pulsar.internal.") && !key.starts_with(SAVED_PREFIX);
+        wanted.retain(|key, _| is_copied(key));
+
+        let path = format!("{owner}/properties");
+        let mut merged: Map<_, _> = self.folio.find(&path).await?;
+        for key in merged.keys().filter(|key| is_copied(key) && !wanted.contains_key(*key)) {
+            self.report.warn(&subject, format!("only Folio sets the property {key:?}"));
+        }
+        if wanted.iter().all(|(key, value)| merged.get(key) == Some(value)) {
             return Ok(());
         }
 
         // The request replaces all properties of a subscription.
-        let path = format!("{owner}/properties");
-        let mut merged: Map<_, _> = self.folio.find(&path).await?;
         merged.extend(wanted.clone());
 
         // The values may be secret.
@@ -122,15 +139,24 @@ impl Migration<'_> {
     /// Their numbers can differ from Pulsar's. The replicator looks each definition up, and renumbers its copies.
     pub(super) async fn copy_schemas(&self, topic: &TopicName) -> Result<()> {
         let path = format!("schemas/{}/{}", topic.namespace, encode(&topic.local));
-        let list = format!("{path}/schemas");
-        let mut wanted = self.pulsar.find::<Schemas>(&list).await?.versions;
-        if wanted.is_empty() {
-            return Ok(());
+        // Unlike Folio, Pulsar decodes the name twice on this route.
+        let on_pulsar = format!("schemas/{}/{}/schemas", topic.namespace, encode(&encode(&topic.local)));
+        let mut wanted = self.pulsar.find::<Schemas>(&on_pulsar).await?.versions;
+        wanted.sort_by_key(|schema| schema.version);
+        if let Some(replicated) = wanted.iter().find_map(Schema::replicated_form)
+            && !wanted.iter().any(|schema| schema.has_same_definition(&replicated))
+        {
+            wanted.push(replicated);
         }
 
-        let present = self.folio.find::<Schemas>(&list).await?.versions;
+        let present = self.folio.find::<Schemas>(&format!("{path}/schemas")).await?.versions;
+        for schema in
+            present.iter().filter(|schema| !wanted.iter().any(|other| schema.has_same_definition(other)))
+        {
+            self.report.warn(topic, format!("only Folio has its version {} of the schema", schema.version));
+        }
+
         wanted.retain(|schema| !present.iter().any(|other| schema.has_same_definition(other)));
-        wanted.sort_by_key(|schema| schema.version);
         for Schema { version, r#type, data, properties } in wanted {
             // Pulsar may have accepted the version under a strategy that has changed since.
             let text = format!("register version {version} of the schema");

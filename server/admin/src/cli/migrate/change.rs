@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use folio_service::names::TopicName;
 use serde_json::{Value, json};
 
-use super::api::{Api, Error, Result};
+use super::api::{Api, Error, Result, topic_path};
 use super::{Migration, POLL_INTERVAL};
 
 /// The prefix of the properties in which the command stores its state on Folio.
@@ -84,9 +85,23 @@ impl Migration<'_> {
 
     /// Returns the value that [`save`](Self::save) has stored for `name`, if any.
     pub(super) async fn saved(&self, namespace: &str, name: &str) -> Result<Option<Value>> {
-        let key = saved_key(name);
+        self.read_saved(&format!("namespaces/{namespace}"), name).await
+    }
+
+    pub(super) async fn saved_on_topic(&self, topic: &TopicName, name: &str) -> Result<Option<Value>> {
+        self.read_saved(&topic_path(topic), name).await
+    }
+
+    /// Returns the names under which values are saved on `topic`.
+    pub(super) async fn saved_names(&self, topic: &TopicName) -> Result<Vec<String>> {
         let properties: BTreeMap<String, String> =
-            self.folio.find(&format!("namespaces/{namespace}/properties")).await?;
+            self.folio.find(&format!("{}/properties", topic_path(topic))).await?;
+        Ok(properties.keys().filter_map(|key| key.strip_prefix(SAVED_PREFIX)).map(str::to_owned).collect())
+    }
+
+    async fn read_saved(&self, owner: &str, name: &str) -> Result<Option<Value>> {
+        let key = saved_key(name);
+        let properties: BTreeMap<String, String> = self.folio.find(&format!("{owner}/properties")).await?;
 
         let value = properties.get(&key).map(|text| serde_json::from_str(text)).transpose();
         value.map_err(|error| Error::new(format!("the property {key} on Folio must be JSON: {error}")))
@@ -97,6 +112,24 @@ impl Migration<'_> {
         if self.options.apply {
             let body = json!({ saved_key(name): value.to_string() });
             self.folio.send("PUT", &format!("namespaces/{namespace}/properties"), &body).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores `value` in a property of `topic`, or removes that property.
+    pub(super) async fn save_on_topic(
+        &self,
+        topic: &TopicName,
+        name: &str,
+        value: Option<Value>,
+    ) -> Result<()> {
+        if self.options.apply {
+            let path = format!("{}/properties", topic_path(topic));
+            let key = saved_key(name);
+            match value {
+                Some(value) => self.folio.send("PUT", &path, &json!({ key: value.to_string() })).await?,
+                None => self.folio.send("DELETE", &format!("{path}?key={key}"), &Value::Null).await?,
+            };
         }
         Ok(())
     }

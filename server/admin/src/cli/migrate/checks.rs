@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::Migration;
 use super::api::{Api, Error, Result};
+use super::binary::first_address;
 use super::replication::{REPLICATOR_PREFIX, START_AT};
 use super::source::Ledger;
 
@@ -24,6 +25,7 @@ const COMPARED_SETTINGS: &[&str] = &[
     "backlogQuotaDefaultLimitSecond",
     "brokerDeduplicationEnabled",
     "brokerServiceCompactionThresholdInBytes",
+    "isAllowAutoUpdateSchemaEnabled",
     "isSchemaValidationEnforced",
     "schemaCompatibilityStrategy",
     "subscriptionExpirationTimeMinutes",
@@ -42,8 +44,41 @@ pub(super) fn number(side: &Api<'_>, setting: &str) -> i64 {
     side.setting(setting).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
+/// Returns whether the copies of a Pulsar `version` state their positions, or `None` if its form is unknown.
+fn has_positions(version: &str) -> Option<bool> {
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
+    let version = (numbers.next()??, numbers.next()??, numbers.next()??);
+    Some(matches!(version, (3, 0, 11..) | (3, 3, 6..)) || version >= (4, 0, 4))
+}
+
 impl Migration<'_> {
-    pub(super) fn check_servers(&self) -> Result<()> {
+    async fn check_version(&self) -> Result<()> {
+        let response = self.pulsar.send("GET", "brokers/version", &Value::Null).await?;
+        let version = String::from_utf8_lossy(&response.body);
+        let version = version.trim().trim_matches('"');
+
+        let needed = "3.0.11, 3.3.6 or a later patch of either, or 4.0.4 or later";
+        match has_positions(version) {
+            Some(true) => {}
+            Some(false) => {
+                return Err(Error::new(format!(
+                    "the copies of Pulsar {version} do not state their positions; upgrade it to {needed}"
+                )));
+            }
+            None => self
+                .report
+                .warn("Pulsar", format!("its version {version:?} is unknown, and must be {needed}")),
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_servers(&self) -> Result<()> {
+        if self.options.from_service_url.as_deref().is_some_and(|url| first_address(url).is_none()) {
+            return Err(Error::new(
+                "--from-service-url must be pulsar://HOST:PORT or pulsar+ssl://HOST:PORT",
+            ));
+        }
+
         let is_folio = |side: &Api<'_>| side.setting("etcdQuotaBytes").is_some();
         if is_folio(&self.pulsar) {
             return Err(Error::new("--from must name Apache Pulsar, but names a Folio server"));
@@ -51,6 +86,7 @@ impl Migration<'_> {
         if !is_folio(&self.folio) {
             return Err(Error::new("--to must name a Folio server"));
         }
+        self.check_version().await?;
         if self.pulsar.setting(START_AT).is_none() {
             return Err(Error::new(format!(
                 "this Pulsar cannot replicate a backlog, because it lacks the setting `{START_AT}`; upgrade it first"

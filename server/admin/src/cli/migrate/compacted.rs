@@ -1,42 +1,174 @@
-//! Reports the values that only a compacted ledger may have, which Pulsar's replicator does not read.
+//! Copies the values that only a compacted ledger has, which Pulsar's replicator does not read.
 //!
-//! Only a compaction before the replicator's start matters, because its cursor retains all later entries. Pulsar does
-//! not show whether a log was trimmed, so such a topic is marked on Folio until the user accepts the loss.
+//! They are stored before the replicator starts, so that newer values follow them. Until then, a temporary subscription
+//! keeps Pulsar from trimming entries that neither would copy. Later compactions do not matter, because the
+//! replicator's cursor retains the log.
+//!
+//! The topic is marked on Folio until each entry of Pulsar's compacted view has a copy, or the user accepts the loss.
 
-use serde_json::{Value, json};
+mod transfer;
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use folio_broker::Position;
+use folio_service::names::TopicName;
+use folio_wire::Entry;
+use serde_json::json;
+
+use self::transfer::{Reader, Writer};
 use super::Migration;
-use super::api::{Result, topic_path};
-use super::change::SAVED_PREFIX;
+use super::api::{Error, Result, subscription_path};
+use super::binary::{Session, has_tls};
+use super::change::Change;
 use super::options::Loss;
-use super::source::Topic;
+use super::source::{Ledger, Topic};
+use super::subscriptions::subject;
+
+/// The name of the temporary subscription.
+pub(super) const GUARD: &str = "__folio_migrate";
+/// The name under which a topic is marked.
+pub(super) const MARK: &str = "compacted";
 
 impl Migration<'_> {
-    /// Reports `topic` if it `was_compacted` before its replicator started, or if an earlier run has found that.
-    pub(super) async fn report_compacted(&self, topic: &Topic, was_compacted: bool) -> Result<()> {
-        if !topic.name.is_persistent {
-            return Ok(());
-        }
+    async fn open_reader(&self, part: &TopicName) -> Result<Reader> {
+        let url = self.options.from_service_url.clone().unwrap_or_else(|| {
+            let (scheme, setting) = if self.pulsar.client.uses_tls() {
+                ("pulsar+ssl", "brokerServicePortTls")
+            } else {
+                ("pulsar", "brokerServicePort")
+            };
+            let number = self.pulsar.port(setting).unwrap_or_default();
+            format!("{scheme}://{}:{number}", self.pulsar.client.host())
+        });
 
-        let path = format!("{}/properties", topic_path(&topic.name));
-        let key = format!("{SAVED_PREFIX}compacted");
-        let is_marked = self.folio.find::<Value>(&path).await?.get(&key).is_some();
-        if !is_marked && !was_compacted {
-            return Ok(());
-        }
+        let session = Session::to_owner(&self.pulsar, &url, part).await;
+        let session = session.map_err(|error| Error::new(format!("{error}; see --from-service-url")))?;
+        Reader::open(session, part).await
+    }
 
-        let text = "some values may be only in its compacted ledger, which Pulsar does not replicate. Unless it \
-                    retains all its messages, publish each key's value again";
-        self.report_loss(Loss::Compacted, topic, text);
+    async fn connect_to_folio(&self, part: &TopicName) -> Result<Session> {
+        let mut urls = self.registration.borrow().service_urls.clone();
+        urls.retain(|url| has_tls(url) || !self.folio.client.uses_tls());
+
+        let mut result = Err(Error::new("--to has TLS, but Folio has no service URL with TLS"));
+        for url in urls {
+            result = Session::to_owner(&self.folio, &url, part).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Returns whether the compacted values of `part` can be copied. Fails instead unless their loss is accepted.
+    pub(super) async fn can_copy_compacted(&self, part: &TopicName) -> Result<bool> {
+        let check = async {
+            self.open_reader(part).await?.close().await?;
+            if self.options.apply {
+                self.connect_to_folio(part).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        let Err(error) = Box::pin(check).await else { return Ok(true) };
+
+        let text = format!("its compacted values cannot be copied: {error}");
+        if !self.options.accepted.contains(&Loss::Compacted) {
+            return Err(Error::new(format!("{text}. To proceed without them, pass --accept compacted")));
+        }
+        self.report.warn(part, text);
+        Ok(false)
+    }
+
+    /// Copies the values that the replicator of `part` will not send. It must not have started.
+    pub(super) async fn copy_compacted(&self, part: &TopicName) -> Result<()> {
+        let text = "retain the log with this subscription until the replicator has started";
+        let guard = Change::new(subject(part, GUARD), text, "PUT", &subscription_path(part, GUARD));
+        match self.change(&self.pulsar, &guard.body(json!({ "ledgerId": -1, "entryId": -1 }))).await {
+            Err(error) if error.status == Some(409) => {}
+            result => result?,
+        }
+        self.report.change(self.folio.name, part, "copy the values that only the compacted ledger has");
         if !self.options.apply {
             return Ok(());
         }
 
-        if !self.options.accepted.contains(&Loss::Compacted) {
-            self.folio.send("PUT", &path, &json!({ key: "true" })).await?;
-        } else if is_marked {
-            self.folio.send("DELETE", &format!("{path}?key={key}"), &Value::Null).await?;
+        let ledger = self.existing_ledger(part).await?;
+        let log_start = ledger.entries().first().map_or(ledger.last.next(), |range| range.start);
+        let resume_at = self.stored_copies(part).await?.last().map_or(Position::EARLIEST, |range| range.end);
+        // The replicator also skips expired entries, whose values a compacted reader still receives.
+        let ttl = u64::try_from(self.ttl_seconds(part).await?).ok().filter(|seconds| *seconds > 0);
+        let expiry = ttl.and_then(|seconds| SystemTime::now().checked_sub(Duration::from_secs(seconds)));
+        let expiry = expiry.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+
+        let mut reader = self.open_reader(part).await?;
+        let session = self.connect_to_folio(part).await?;
+        let mut writer = Writer::open(session, &mut reader, part, &self.pulsar.cluster).await?;
+        while let Some((position, bytes)) = reader.next().await? {
+            self.report.count_examined();
+            let mut entry = Entry::parse(&bytes)?;
+            if position >= log_start && Duration::from_millis(entry.metadata.publish_time_ms) >= expiry {
+                break;
+            }
+            if position >= resume_at && self.may_copy(&entry) {
+                writer.write(&mut reader, position, &mut entry).await?;
+            }
+        }
+        writer.close().await?;
+        reader.close().await
+    }
+
+    /// Returns `false` if the entry's producer has kept it from Folio.
+    fn may_copy(&self, entry: &Entry<'_>) -> bool {
+        let mut clusters = entry.metadata.replicate_to().peekable();
+        clusters.peek().is_none() || clusters.any(|cluster| cluster == self.folio.cluster)
+    }
+
+    /// Deletes the temporary subscription, if `part` has it.
+    pub(super) async fn remove_guard(&self, part: &TopicName, ledger: &Ledger) -> Result<()> {
+        if self.options.apply && ledger.cursors.contains_key(GUARD) {
+            self.pulsar.send("DELETE", &subscription_path(part, GUARD), &serde_json::Value::Null).await?;
         }
         Ok(())
+    }
+
+    /// Checks that Folio has the compacted values of a marked topic, and then removes the mark.
+    pub(super) async fn compare_compacted(&self, topic: &Topic) -> Result<()> {
+        let mut is_complete = true;
+        for part in topic.parts() {
+            let text = match Box::pin(self.count_missing_values(&part)).await {
+                Ok(0) => continue,
+                Ok(count) => format!(
+                    "Folio lacks {count} entries that a compacted reader receives on Pulsar. Publish their values \
+                     again and compact the topic there, or copy the namespace again"
+                ),
+                Err(error) => format!("its compacted values cannot be compared: {error}"),
+            };
+            self.report_loss(Loss::Compacted, part, text);
+            is_complete = false;
+        }
+
+        if is_complete || self.options.accepted.contains(&Loss::Compacted) {
+            self.save_on_topic(&topic.name, MARK, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn count_missing_values(&self, part: &TopicName) -> Result<u64> {
+        let Some(ledger) = self.ledger(part).await? else { return Ok(0) };
+        let passed = ledger.cursors.get(&self.replicator_cursor());
+        let passed = passed.ok_or_else(|| Error::new("it has no replicator"))?;
+        let copies = self.stored_copies(part).await?;
+
+        let mut reader = self.open_reader(part).await?;
+        let mut missing = 0;
+        while let Some((position, entry)) = reader.next().await?
+            && passed.contains(&position)
+        {
+            self.report.count_examined();
+            let is_from_folio = Entry::parse(&entry)?.metadata.replicated_from == Some(&self.folio.cluster);
+            missing += u64::from(!is_from_folio && !copies.contains(&position));
+        }
+        reader.close().await?;
+        Ok(missing)
     }
 }

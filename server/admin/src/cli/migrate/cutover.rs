@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use folio_broker::Position;
-use folio_service::names::TopicName;
+use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use folio_service::policy::table::{BACKLOG_AGE_QUOTA, BACKLOG_QUOTA};
 use serde_json::Value;
 
 use super::Migration;
 use super::api::{Result, topic_path};
 use super::change::Change;
+use super::compacted::GUARD;
 use super::policies::Setting;
-use super::source::{Ledger, Stats, without};
+use super::replication::REPLICATOR_PREFIX;
+use super::source::{Ledger, Observed, Positions, without};
 
 /// The postponed policies, by their namespace or topic and their name.
 type Policies<'a> = BTreeMap<(&'a str, &'a str), &'a Value>;
@@ -20,7 +22,9 @@ type Policies<'a> = BTreeMap<(&'a str, &'a str), &'a Value>;
 /// The state of a topic or partition on Pulsar when it was compared.
 pub(super) struct Compared {
     part: TopicName,
-    last: Position,
+    /// `None` if it did not exist.
+    last: Option<Position>,
+    backlogs: BTreeMap<String, Positions>,
     /// Whether each durable subscription is replicated.
     subscriptions: BTreeMap<String, bool>,
     is_terminated: bool,
@@ -28,15 +32,31 @@ pub(super) struct Compared {
     pub(super) is_in_use: bool,
 }
 
+/// Returns the backlogs through `last` of the subscriptions and readers of applications.
+fn backlogs(ledger: &Ledger, last: Position) -> BTreeMap<String, Positions> {
+    let is_internal = |name: &str| {
+        [COMPACTION_SUBSCRIPTION, GUARD, "pulsar.dedup"].contains(&name)
+            || name.starts_with(REPLICATOR_PREFIX)
+    };
+    let names = ledger.cursors.keys().filter(|name| !is_internal(name));
+    names.map(|name| (name.clone(), ledger.backlog(name, last).unwrap_or_default())).collect()
+}
+
 impl Compared {
-    pub(super) fn new(part: &TopicName, stats: &Stats, ledger: Option<&Ledger>) -> Self {
+    pub(super) fn new(Observed { name, stats, ledger }: &Observed) -> Self {
+        let ledger = ledger.as_ref();
         Self {
-            part: part.clone(),
-            last: ledger.map_or(Position::EARLIEST, |ledger| ledger.last),
+            part: name.clone(),
+            last: ledger.map(|ledger| ledger.last),
+            backlogs: ledger.map(|ledger| backlogs(ledger, ledger.last)).unwrap_or_default(),
             subscriptions: stats.durable().map(|(name, each)| (name.clone(), each.is_replicated)).collect(),
             is_terminated: ledger.is_some_and(|ledger| ledger.state == "Terminated"),
             is_in_use: stats.has_clients(),
         }
+    }
+
+    pub(super) fn has_subscription(&self, name: &str) -> bool {
+        self.subscriptions.contains_key(name)
     }
 }
 
@@ -52,7 +72,7 @@ impl Migration<'_> {
         &self,
         namespace: &str,
         parts: &[Compared],
-        postponed: &[Setting],
+        postponed: &[&Setting],
     ) -> Result<()> {
         let policies: Policies<'_> =
             postponed.iter().map(|each| ((each.subject.as_str(), each.name()), &each.value)).collect();
@@ -66,15 +86,31 @@ impl Migration<'_> {
 
     async fn check_idle(&self, compared: &Compared) -> Result<()> {
         let part = &compared.part;
-        // In this order, so that a producer that disconnects in between is noticed.
-        let stats = self.stats(part).await?;
-        let Some(ledger) = self.ledger(part).await? else { return Ok(()) };
-        let newer = without(&ledger.entries(), &ledger.entries_through(compared.last));
+        let Some(ledger) = self.ledger(part).await? else {
+            if compared.last.is_some() {
+                self.report.differ(part, "it was deleted on Pulsar during this run, so repeat the command");
+            }
+            return Ok(());
+        };
+        let last = compared.last.unwrap_or(Position::EARLIEST);
+        let newer = without(&ledger.entries(), &ledger.entries_through(last));
+        let backlogs = backlogs(&ledger, last);
 
-        let cause = if compared.is_in_use || stats.has_clients() {
+        // Only the statistics tell a new subscription from the cursor that a closed reader has left.
+        let has_new_subscriptions = backlogs.keys().any(|name| !compared.has_subscription(name)) && {
+            let stats = self.stats(part).await?;
+            stats.has_clients() || stats.durable().any(|(name, _)| !compared.has_subscription(name))
+        };
+
+        let cause = if compared.is_in_use {
             "it is still in use on Pulsar"
-        } else if stats.durable().any(|(name, _)| !compared.subscriptions.contains_key(name)) {
+        } else if has_new_subscriptions {
             "it has gained subscriptions on Pulsar during this run"
+        } else if compared.subscriptions.keys().any(|name| backlogs.get(name) != compared.backlogs.get(name))
+        {
+            "its subscriptions have changed on Pulsar during this run"
+        } else if compared.is_terminated != (ledger.state == "Terminated") {
+            "it was terminated on Pulsar during this run"
         } else if self.explain_gaps(part, &newer).await?.describe(&newer).is_empty() {
             return Ok(());
         } else {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::Migration;
 use super::api::{Result, topic_path};
 use super::checks::number;
-use super::source::{Positions, count, without};
+use super::source::{Positions, count, positions, whole_topic, without};
 
 /// The number of missing entries of a topic after which the others are not examined, because each takes a request.
 const MAX_MISSING: usize = 100;
@@ -28,6 +28,17 @@ impl Headers {
         self.0.get(name)?.to_str().ok()
     }
 
+    /// Returns the key of an entry that has one message.
+    pub(super) fn key(&self) -> Option<&str> {
+        let is_single = self.get("x-pulsar-num-batch-message").is_none_or(|count| count == "1");
+        self.get("x-pulsar-partition-key").filter(|_| is_single)
+    }
+
+    /// Returns `true` for an entry that no consumer receives.
+    fn is_hidden(&self) -> bool {
+        self.get("x-pulsar-marker-type").is_some() || self.get("x-pulsar-txn-aborted") == Some("true")
+    }
+
     pub(super) fn is_older_than(&self, seconds: i64) -> bool {
         let age = self.get("x-pulsar-publish-time").and_then(parse_time).and_then(|time| time.elapsed().ok());
         age > Some(Duration::from_secs(seconds.unsigned_abs()))
@@ -36,11 +47,7 @@ impl Headers {
     /// Returns why the entry is missing in the cluster `folio`, or `None` if no consumer needs it there.
     fn cause(&self, folio: &str, ttl_seconds: i64) -> Option<String> {
         let origin = self.get("x-pulsar-replicated-from");
-        if self.get("x-pulsar-marker-type").is_some()
-            || self.get("x-pulsar-txn-aborted") == Some("true")
-            || origin == Some(folio)
-            || ttl_seconds > 0 && self.is_older_than(ttl_seconds)
-        {
+        if ttl_seconds > 0 && self.is_older_than(ttl_seconds) {
             return None;
         }
 
@@ -77,6 +84,8 @@ pub(super) struct Gaps {
     examined: Positions,
     /// The examined entries that consumers need, by the cause of their absence.
     missing: BTreeMap<String, Positions>,
+    /// The examined messages that Folio has replicated to Pulsar.
+    pub(super) from_folio: Positions,
 }
 
 impl Gaps {
@@ -112,31 +121,50 @@ impl Migration<'_> {
             return Ok(gaps);
         }
 
-        let ttl_seconds = self.ttl_seconds(part).await?;
-        let positions = absent.iter().flat_map(|range| {
-            (range.start.entry..range.end.entry).map(|entry| Position { entry, ..range.start })
-        });
-        let reads = stream::iter(positions)
+        let saved = self.saved_markers(part).await?;
+        let unknown = without(absent, &saved);
+        let mut markers = absent & &saved;
+        gaps.examined.clone_from(&markers);
+
+        let reads = stream::iter(positions(&unknown))
             .map(|position| async move { (position, self.entry_headers(part, position).await) });
         let mut reads = reads.buffered(CONCURRENT_READS);
 
         let mut missing = 0;
+        let mut ttl_seconds = None;
         while missing < MAX_MISSING
             && let Some((position, headers)) = reads.next().await
         {
             self.report.count_examined();
             gaps.examined.insert(position..position.next());
-            if let Some(cause) = headers?.cause(&self.folio.cluster, ttl_seconds) {
+            let headers = headers?;
+            if headers.is_hidden() {
+                markers.insert(position..position.next());
+                continue;
+            }
+            if headers.get("x-pulsar-replicated-from") == Some(&self.folio.cluster) {
+                gaps.from_folio.insert(position..position.next());
+                continue;
+            }
+
+            if ttl_seconds.is_none() {
+                ttl_seconds = Some(self.ttl_seconds(part).await?);
+            }
+            if let Some(cause) = headers.cause(&self.folio.cluster, ttl_seconds.unwrap_or_default()) {
                 gaps.missing.entry(cause).or_default().insert(position..position.next());
                 missing += 1;
             }
+        }
+
+        if !self.options.is_final && markers != saved {
+            self.save_markers(part, &markers).await?;
         }
         Ok(gaps)
     }
 
     /// Returns the TTL on Pulsar, whose replicator skips an expired message before the subscriptions do.
-    async fn ttl_seconds(&self, part: &TopicName) -> Result<i64> {
-        let topic = part.parent().map_or_else(|| part.clone(), |(parent, _)| parent);
+    pub(super) async fn ttl_seconds(&self, part: &TopicName) -> Result<i64> {
+        let topic = whole_topic(part);
         let of_topic = self.topic_policy(&topic, "messageTTL").await?.as_i64();
         let of_namespace: Option<i64> =
             self.pulsar.find(&format!("namespaces/{}/messageTTL", part.namespace)).await?;
@@ -147,7 +175,7 @@ impl Migration<'_> {
 
     /// Returns `true` if Pulsar retains the messages of `part` that no subscription needs.
     pub(super) async fn has_retention(&self, part: &TopicName) -> Result<bool> {
-        let topic = part.parent().map_or_else(|| part.clone(), |(parent, _)| parent);
+        let topic = whole_topic(part);
         let mut policy = self.topic_policy(&topic, "retention").await?;
         if policy.is_null() {
             policy = self.pulsar.find(&format!("namespaces/{}/retention", part.namespace)).await?;

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use folio_service::names::validate_namespace;
+use folio_service::names::{TopicName, validate_namespace};
 
 use super::connection::Connection;
+use super::source::parse_name;
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -18,12 +19,14 @@ const REPLICATOR: &str = "How Pulsar's brokers reach Folio";
 /// Something that cannot be migrated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Loss {
-    /// Values that only a compacted ledger has.
+    /// Compacted values that cannot be copied.
     Compacted,
     /// Missing messages of topics that have a retention, but no subscription.
     Retained,
     /// The rule that a subscription's name starts with its role.
     SubscriptionAuthMode,
+    /// Messages in a backlog that were published on Folio, or whose topic or subscription only Folio has.
+    Unmatched,
 }
 
 impl Loss {
@@ -32,6 +35,7 @@ impl Loss {
             Self::Compacted => "compacted",
             Self::Retained => "retained",
             Self::SubscriptionAuthMode => "subscription-auth-mode",
+            Self::Unmatched => "unmatched",
         }
     }
 }
@@ -43,6 +47,12 @@ pub struct Migrate {
     /// A namespace to migrate. Can be repeated. Defaults to all but Pulsar's own.
     #[arg(long = "namespace", value_name = "TENANT/NAMESPACE", value_parser = parse_namespace)]
     pub(super) namespaces: Vec<String>,
+    /// A topic to leave out, with all its partitions. Can be repeated. Pass it in every run.
+    #[arg(long = "exclude", value_name = "TENANT/NAMESPACE/TOPIC", value_parser = parse_name)]
+    pub(super) excluded: Vec<TopicName>,
+    /// Pulsar's service URL, for reading compacted topics. Defaults to the host in --from, with its brokers' port.
+    #[arg(long, value_name = "URL")]
+    pub(super) from_service_url: Option<String>,
     /// Make the changes, instead of only printing them. Repeat it to carry over the latest positions.
     #[arg(long)]
     pub(super) apply: bool,
@@ -53,10 +63,10 @@ pub struct Migrate {
     #[arg(long = "accept", value_name = "LOSS", value_enum)]
     pub(super) accepted: Vec<Loss>,
 
-    /// Folio's service URL. Defaults to the one that it advertises, with TLS if --to has TLS.
+    /// Folio's service URL. Defaults to the host in --to with Folio's port, and with TLS if --to has TLS.
     #[arg(long, value_name = "URL", help_heading = REPLICATOR)]
     pub(super) replicator_url: Option<String>,
-    /// The URL of Folio's admin API. Defaults to the one that it advertises.
+    /// The URL of Folio's admin API. Defaults to --to.
     #[arg(long, value_name = "URL", help_heading = REPLICATOR)]
     pub(super) replicator_admin_url: Option<String>,
     /// A file with the token for Folio. Pulsar stores the token.

@@ -85,6 +85,9 @@ impl Migration<'_> {
         }
 
         for (path, Grant { subject, text, mut values, obstacle }) in wanted {
+            if TopicName::parse(subject).is_ok_and(|topic| self.is_excluded(&topic)) {
+                continue;
+            }
             if let Some(obstacle) = obstacle {
                 self.report.warn(subject, format!("{text} are left out, because {obstacle}"));
                 continue;

@@ -1,5 +1,7 @@
 //! Copies the policies of namespaces and topics, by the rows of the policy table.
 
+use std::collections::BTreeSet;
+
 use folio_service::names::TopicName;
 use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, UNDEFINED, Unset, table};
 use folio_service::util::unknown::is_unset;
@@ -20,6 +22,7 @@ const POSTPONED: &[&str] = &[
     "inactiveTopicPolicies",
     "maxTopicsPerNamespace",
     "maxSubscriptionsPerTopic",
+    "isAllowAutoUpdateSchema",
 ];
 
 /// The fields of a namespace that are copied elsewhere, or only place its topics on Pulsar's brokers and clusters.
@@ -88,6 +91,13 @@ impl Setting {
     }
 }
 
+/// Returns `true` if two `Policies` objects of a namespace have the same policies and properties.
+pub(super) fn has_same_policies(first: &Value, second: &Value) -> bool {
+    let mut fields = [first, second].into_iter().filter_map(Value::as_object).flat_map(|all| all.keys());
+    first["properties"] == second["properties"]
+        && fields.all(|field| OTHER_FIELDS.contains(&field.as_str()) || first[field] == second[field])
+}
+
 impl Migration<'_> {
     /// Copies the policies in a namespace's `Policies` object. Returns those that are postponed because it `is_held`.
     pub(super) async fn copy_namespace_policies(
@@ -137,12 +147,18 @@ impl Migration<'_> {
     }
 
     /// Copies the policies of a topic. Returns those that are postponed because its namespace `is_held`.
-    pub(super) async fn copy_topic_policies(&self, topic: &TopicName, is_held: bool) -> Result<Vec<Setting>> {
+    pub(super) async fn copy_topic_policies(
+        &self,
+        topic: &TopicName,
+        subscriptions: &BTreeSet<String>,
+        is_held: bool,
+    ) -> Result<Vec<Setting>> {
         // On both sides, a topic that is only named like a partition has no policies of its own.
         if topic.parent().is_some() {
             return Ok(Vec::new());
         }
 
+        self.report_dispatch_rates(topic, subscriptions).await?;
         for route in UNSUPPORTED_ROUTES {
             if !is_unset(&self.topic_policy(topic, route).await?) {
                 self.report.warn(topic, format!("{route} is left out, because Folio does not have it"));
@@ -158,6 +174,11 @@ impl Migration<'_> {
                 self.topic_policy(topic, &format!("{}{suffix}", route.name.unwrap_or(row.name))).await?;
             settings.extend(Setting::split(&topic.to_string(), &topic_path(topic), policy, route, &value));
         }
+        self.save_policies(topic).await?;
+
+        let on_folio: BTreeSet<String> =
+            self.folio.find(&format!("{}/policyNames", topic_path(topic))).await?;
+        settings.retain(|setting| setting.is_set(&setting.value) || on_folio.contains(setting.name()));
         self.copy_settings(settings, is_held).await
     }
 
@@ -166,10 +187,15 @@ impl Migration<'_> {
         for setting in settings {
             let name = setting.name();
             let subject = &setting.subject;
-            let is_postponed = is_held && POSTPONED.contains(&name);
+            // Allowing schema updates blocks nothing.
+            let is_postponed = is_held && POSTPONED.contains(&name) && setting.value != true;
 
             if !setting.is_set(&setting.value) {
-                if !(is_postponed && name == table::RETENTION.name()) {
+                // The hold sets a retention on the namespace, but on no topic.
+                let is_of_hold = is_postponed
+                    && name == table::RETENTION.name()
+                    && setting.path.starts_with("namespaces/");
+                if !is_of_hold {
                     self.warn_if_only_on_folio(&setting).await?;
                 }
             } else if setting.policy.row().is_inert {

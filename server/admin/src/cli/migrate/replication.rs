@@ -1,22 +1,20 @@
-//! Makes Pulsar replicate to Folio. These are the only changes to Pulsar.
+//! Makes Pulsar replicate to Folio.
 //!
 //! Pulsar deletes a topic whose list of clusters lacks the local one, so a list is only ever extended.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
-use folio_service::security::Plugin;
+use folio_service::names::TopicName;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::address::URL_FIELDS;
 use super::api::{Error, RUNTIME_SETTINGS, Result, encode, topic_path};
 use super::catalog::strings;
 use super::change::Change;
-use super::source::Topic;
+use super::source::{Topic, list_topics};
 use super::{Migration, POLL_INTERVAL, tenant_of};
-use crate::cli::http::parse_url;
-use crate::cli::read_token;
 
 /// Pulsar's setting for the position of a new replicator.
 pub(super) const START_AT: &str = "replicationStartAt";
@@ -36,90 +34,38 @@ impl Migration<'_> {
         Duration::from_secs(self.options.connection.timeout.into())
     }
 
-    /// Registers Folio as a cluster on Pulsar. In an existing registration, only the given options are replaced.
-    pub(super) async fn register_cluster(&self) -> Result<()> {
-        let cluster = &self.folio.cluster;
-        let path = format!("clusters/{}", encode(cluster));
-        let registered: Value = self.pulsar.find(&path).await?;
-        let advertised: Value = self.folio.get(&path).await?;
-
-        let is_new = !registered.is_object();
-        let mut wanted = if is_new { json!({}) } else { registered.clone() };
-        if is_new {
-            for field in URL_FIELDS {
-                wanted[field] = advertised[field].clone();
-            }
-            wanted["brokerClientTlsEnabled"] = self.folio.client.uses_tls().into();
-        }
-        self.apply_replicator_options(&mut wanted)?;
-
-        let field =
-            if wanted["brokerClientTlsEnabled"] == true { "brokerServiceUrlTls" } else { "brokerServiceUrl" };
-        let Some(url) = wanted[field].as_str() else {
-            return Err(Error::new(format!("the cluster {cluster} has no `{field}`; pass --replicator-url")));
-        };
-        let expected = self.options.replicator_url.as_deref().or_else(|| advertised[field].as_str());
-        self.check_registration(&registered, expected)?;
-        self.check_addresses(&wanted, is_new).await?;
-
-        let has_credentials = wanted["authenticationParameters"].is_string();
-        if self.folio.is_enabled("authenticationEnabled") && !has_credentials {
-            let text =
-                "without --replicator-token-file, Folio must accept the credentials of Pulsar's own brokers";
-            self.report.warn(cluster, text);
-        }
-        if wanted == registered {
-            return Ok(());
-        }
-
-        let (verb, method) = if is_new { ("register", "PUT") } else { ("update", "POST") };
-        let text =
-            format!("{verb} the cluster at {url}{}", if has_credentials { ", with credentials" } else { "" });
-        self.change(&self.pulsar, &Change::new(cluster, text, method, &path).body(wanted)).await
+    /// Fails if Folio cannot be added to the allowed clusters of `namespace`, whose `Policies` object is `document`.
+    pub(super) async fn check_allowed_clusters(&self, namespace: &str, document: &Value) -> Result<()> {
+        let tenant: Value = self.pulsar.get(&format!("tenants/{}", encode(tenant_of(namespace)))).await?;
+        self.extended(&tenant["allowedClusters"])?;
+        self.extended(&document["allowed_clusters"]).map(drop)
     }
 
-    fn apply_replicator_options(&self, cluster: &mut Value) -> Result<()> {
-        let options = self.options;
-        if let Some(url) = &options.replicator_url {
-            let has_tls = url.starts_with("pulsar+ssl://");
-            if !has_tls && !url.starts_with("pulsar://") || url.contains('@') {
-                return Err(Error::new(
-                    "--replicator-url must be pulsar://HOST:PORT or pulsar+ssl://HOST:PORT",
-                ));
-            }
-            cluster[if has_tls { "brokerServiceUrlTls" } else { "brokerServiceUrl" }] = json!(url);
-            cluster["brokerClientTlsEnabled"] = has_tls.into();
-        }
-        if let Some(url) = &options.replicator_admin_url {
-            parse_url(url).map_err(|rule| Error::new(format!("--replicator-admin-url {rule}")))?;
-            cluster[if url.starts_with("https:") { "serviceUrlTls" } else { "serviceUrl" }] = json!(url);
-        }
+    /// Gives the topics of `namespace` a replicator, except those that are `left_out` or `started`.
+    ///
+    /// A new replicator starts at the topic's first retained entry.
+    pub(super) async fn start_replicators(
+        &self,
+        namespace: &str,
+        left_out: &BTreeSet<TopicName>,
+        started: &BTreeSet<TopicName>,
+    ) -> Result<()> {
+        self.report.begin_step(format!("adding Folio to the clusters of {namespace}"));
+        let clusters: Value = self.pulsar.get(&format!("namespaces/{namespace}/replication")).await?;
+        let is_new = self.extended(&clusters)?.is_some();
+        let followers = if is_new { self.find_followers(left_out).await? } else { Vec::new() };
 
-        if let Some(file) = &options.replicator_token_file {
-            let token = read_token(Some(file))
-                .map_err(|cause| Error::new(cause.replace("--token-file", "--replicator-token-file")))?;
-            let [(token_plugin, _), ..] = Plugin::NAMES;
-            cluster["authenticationPlugin"] = token_plugin.into();
-            cluster["authenticationParameters"] = format!("token:{}", token.unwrap_or_default()).into();
+        self.register_cluster().await?;
+        for topic in followers {
+            self.pin_clusters(topic, &clusters).await?;
         }
-        if let Some(path) = &options.replicator_trust_path {
-            if cluster["brokerClientTlsEnabled"] != true {
-                return Err(Error::new("--replicator-trust-path needs a --replicator-url with TLS"));
-            }
-            cluster["brokerClientTrustCertsFilePath"] = json!(path);
-        }
-        Ok(())
-    }
-
-    /// Gives each topic of `namespace` a replicator. A new one starts at the topic's first retained entry.
-    pub(super) async fn start_replicators(&self, namespace: &str) -> Result<()> {
         self.allow_cluster(tenant_of(namespace)).await?;
         let path = format!("namespaces/{namespace}");
         let allowed = &self.pulsar.get::<Value>(&path).await?["allowed_clusters"];
         self.extend_list(namespace, "allowed", &format!("{path}/allowedClusters"), allowed).await?;
 
         let earlier = self.start_at_earliest(namespace).await?;
-        let started = self.add_replicators(namespace).await;
+        let started = self.add_replicators(namespace, &(left_out | started)).await;
 
         let Some(earlier) = earlier else { return started };
         // A topic that Pulsar has not loaded yet would skip its backlog.
@@ -142,7 +88,7 @@ impl Migration<'_> {
     }
 
     /// Returns `list` with Folio added, or `None` if it has Folio or is not set.
-    fn extended(&self, list: &Value) -> Result<Option<Value>> {
+    pub(super) fn extended(&self, list: &Value) -> Result<Option<Value>> {
         let mut clusters = strings(list);
         if clusters.is_empty() || !clusters.insert(&self.folio.cluster) {
             return Ok(None);
@@ -159,12 +105,13 @@ impl Migration<'_> {
         self.change(&self.pulsar, &Change::new(subject, text, "POST", path).body(list)).await
     }
 
-    async fn add_replicators(&self, namespace: &str) -> Result<()> {
+    async fn add_replicators(&self, namespace: &str, skipped: &BTreeSet<TopicName>) -> Result<()> {
         let path = format!("namespaces/{namespace}/replication");
         self.extend_list(namespace, "replication", &path, &self.pulsar.get(&path).await?).await?;
 
         // The topics are listed again, because a newer one needs the setting too.
-        let topics = self.list_topics(namespace).await?;
+        let mut topics = list_topics(&self.pulsar, namespace, &BTreeMap::new()).await?;
+        topics.retain(|topic| !skipped.contains(&topic.name));
         let stage = format!("starting the replicators of {namespace}");
         let started = self.for_each(stage, &topics, async |topic| self.add_replicator(topic).await).await?;
         if started.len() < topics.len() {
@@ -176,7 +123,7 @@ impl Migration<'_> {
     async fn add_replicator(&self, topic: &Topic) -> Result<()> {
         if topic.name.is_persistent && topic.name.parent().is_none() {
             // A topic's own list replaces that of its namespace.
-            let list = self.topic_policy(&topic.name, "replication").await?;
+            let list = self.read_topic_policy(&topic.name, "replication").await?;
             let path = format!("{}/replication", topic_path(&topic.name));
             if self.extended(&list)?.is_some() && self.pulsar.find::<Vec<String>>(&path).await?.is_empty() {
                 let text = "it gets a local list of clusters on Pulsar, which hides its global list";
@@ -233,6 +180,7 @@ impl Migration<'_> {
             return Ok(());
         }
 
+        self.report.begin_step(format!("waiting for Pulsar's brokers to apply `{START_AT}`"));
         let is_applied = async || Ok(self.pulsar.get::<Value>(RUNTIME_SETTINGS).await?[START_AT] == value);
         self.wait_until(&format!("applied `{START_AT}`"), is_applied).await?;
 
@@ -244,7 +192,7 @@ impl Migration<'_> {
         Ok(())
     }
 
-    async fn wait_until(&self, what: &str, is_done: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    pub(super) async fn wait_until(&self, what: &str, is_done: impl AsyncFn() -> Result<bool>) -> Result<()> {
         let deadline = Instant::now() + self.timeout();
         while !is_done().await? {
             if Instant::now() > deadline {

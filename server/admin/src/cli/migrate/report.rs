@@ -1,6 +1,7 @@
 //! Prints changes and findings to standard output, and progress to standard error.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::time::Duration;
@@ -22,7 +23,8 @@ struct State {
     examined: u64,
     acknowledged: u64,
     changes: u64,
-    warnings: u64,
+    /// The printed warnings. A step that is repeated within a run does not print them again.
+    warnings: BTreeSet<String>,
     differences: u64,
     errors: u64,
     /// A failed write does not interrupt the changes, and is reported at the end.
@@ -48,8 +50,10 @@ impl Report {
 
     /// Reports something that is not migrated, or behaves differently on Folio.
     pub(super) fn warn(&self, subject: impl Display, text: impl Display) {
-        self.0.borrow_mut().warnings += 1;
-        self.line("warning", subject, text);
+        let is_new = self.0.borrow_mut().warnings.insert(format!("{subject}: {text}"));
+        if is_new {
+            self.line("warning", subject, text);
+        }
     }
 
     /// Reports something that should be equal on both sides, and is not.
@@ -76,6 +80,11 @@ impl Report {
         state.finished_topics = 0;
     }
 
+    /// Begins a stage that does not work topic by topic.
+    pub(super) fn begin_step(&self, text: impl Into<String>) {
+        self.begin_stage(text.into(), 0);
+    }
+
     pub(super) fn count_topic(&self) {
         self.0.borrow_mut().finished_topics += 1;
     }
@@ -97,19 +106,19 @@ impl Report {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             let State { stage, topics, finished_topics, compared, examined, .. } = &*self.0.borrow();
-            if !stage.is_empty() {
-                let _written = writeln!(
-                    Escaped(io::stderr()),
-                    "  {stage}: {finished_topics} of {topics} topics; {compared} copies compared; \
-                     {examined} other entries examined"
-                );
-            }
+            let topics =
+                if *topics > 0 { format!("{finished_topics} of {topics} done; ") } else { String::new() };
+            let _written = writeln!(
+                Escaped(io::stderr()),
+                "  {stage}: {topics}{compared} copies compared; {examined} other entries examined"
+            );
         }
     }
 
     /// Prints the totals. Returns `true` if there was no difference and no error.
     pub(super) fn finish(&self, is_applied: bool, is_final: bool) -> Result<bool> {
-        let State { compared, acknowledged, changes, warnings, differences, errors, .. } = *self.0.borrow();
+        let State { compared, acknowledged, changes, differences, errors, .. } = *self.0.borrow();
+        let warnings = self.0.borrow().warnings.len();
         let is_good = differences + errors == 0;
 
         self.print("");

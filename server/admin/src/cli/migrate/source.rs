@@ -6,14 +6,23 @@ use std::ops::Range;
 
 use folio_broker::Position;
 use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use percent_encoding::percent_decode_str;
 use rangemap::RangeSet;
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-use super::Migration;
-use super::api::{Error, Result, topic_path};
+use super::api::{Api, Error, Result, topic_path};
+use super::compacted::GUARD;
+use super::{CONCURRENCY, Migration};
+
+/// The system topic in which Pulsar stores the topic policies of a namespace.
+pub(super) const CHANGE_EVENTS: &str = "__change_events";
+/// The routes of the topic policies that return `false` if they are not set.
+const SWITCHES: [&str; 2] = ["dispatcherPauseOnAckStatePersistent", "schemaValidationEnforced"];
+/// The number of a topic's partitions that are read at a time.
+const CONCURRENT_PARTS: usize = 8;
 
 /// A set of positions.
 pub(super) type Positions = RangeSet<Position>;
@@ -28,11 +37,37 @@ pub(super) fn count(entries: &Positions) -> u64 {
     entries.iter().map(|range| range.end.entry.abs_diff(range.start.entry)).sum()
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// Iterates over `entries`. Each of its ranges must lie within one ledger.
+pub(super) fn positions(entries: &Positions) -> impl Iterator<Item = Position> {
+    entries
+        .iter()
+        .flat_map(|range| (range.start.entry..range.end.entry).map(|entry| Position { entry, ..range.start }))
+}
+
+/// Returns the partitioned topic of a partition, or else `part` itself.
+pub(super) fn whole_topic(part: &TopicName) -> TopicName {
+    part.parent().map_or_else(|| part.clone(), |(parent, _)| parent)
+}
+
+/// Parses the name of a topic on Pulsar, even if Folio would refuse its last part.
+pub(super) fn parse_name(text: &str) -> std::result::Result<TopicName, String> {
+    let non_persistent = text.strip_prefix("non-persistent://");
+    let path = non_persistent.or(text.strip_prefix("persistent://")).unwrap_or(text);
+    let (slash, _) = path.match_indices('/').nth(1).ok_or("expected TENANT/NAMESPACE/TOPIC")?;
+    Ok(TopicName {
+        is_persistent: non_persistent.is_none(),
+        namespace: path[..slash].to_owned(),
+        local: path[slash + 1..].to_owned(),
+    })
+}
+
+#[derive(Clone)]
 pub(super) struct Topic {
     pub(super) name: TopicName,
     /// 0 if the topic is not partitioned.
     pub(super) partitions: u32,
+    /// Empty if the topic is not partitioned.
+    pub(super) properties: Map<String, Value>,
 }
 
 impl Topic {
@@ -47,6 +82,28 @@ impl Topic {
 }
 
 impl fmt::Display for Topic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(f)
+    }
+}
+
+/// The state of a topic or partition on Pulsar.
+pub(super) struct Observed {
+    pub(super) name: TopicName,
+    pub(super) stats: Stats,
+    /// `None` if it was deleted, or is a partition that was never used.
+    pub(super) ledger: Option<Ledger>,
+}
+
+impl Observed {
+    pub(super) fn is_compacted(&self) -> bool {
+        // A first compaction can finish at any time, so its subscription counts too.
+        self.stats.subscriptions.contains_key(COMPACTION_SUBSCRIPTION)
+            || self.ledger.as_ref().is_some_and(|ledger| ledger.compacted_id().is_some())
+    }
+}
+
+impl fmt::Display for Observed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.name.fmt(f)
     }
@@ -78,11 +135,9 @@ pub(super) struct Subscription {
 impl Stats {
     /// Returns the durable subscriptions of applications.
     pub(super) fn durable(&self) -> impl Iterator<Item = (&String, &Subscription)> {
-        self.subscriptions.iter().filter(|(name, each)| each.is_durable && *name != COMPACTION_SUBSCRIPTION)
-    }
-
-    pub(super) fn is_compacted(&self) -> bool {
-        self.subscriptions.contains_key(COMPACTION_SUBSCRIPTION)
+        self.subscriptions.iter().filter(|(name, each)| {
+            each.is_durable && ![COMPACTION_SUBSCRIPTION, GUARD].contains(&name.as_str())
+        })
     }
 
     pub(super) fn has_clients(&self) -> bool {
@@ -95,7 +150,7 @@ impl Stats {
 }
 
 /// The `internalStats` of a topic or partition.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Ledger {
     #[serde(rename = "lastConfirmedEntry", deserialize_with = "position")]
@@ -108,17 +163,28 @@ pub(super) struct Ledger {
     #[serde(deserialize_with = "cursors")]
     pub(super) cursors: BTreeMap<String, Positions>,
     #[serde(rename = "compactedLedger")]
-    pub(super) compacted: Option<Segment>,
+    compacted: Option<Segment>,
+    /// The topic's properties, which older releases do not include.
+    pub(super) properties: Option<Map<String, Value>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Segment {
+struct Segment {
     ledger_id: i64,
-    pub(super) entries: i64,
+    entries: i64,
 }
 
 impl Ledger {
+    /// Returns the ID of the compacted ledger, which each compaction replaces.
+    pub(super) fn compacted_id(&self) -> Option<i64> {
+        self.compacted.as_ref().map(|segment| segment.ledger_id).filter(|id| *id >= 0)
+    }
+
+    pub(super) fn has_segment(&self, id: i64) -> bool {
+        self.segments.iter().any(|segment| segment.ledger_id == id)
+    }
+
     /// Returns the retained entries.
     pub(super) fn entries(&self) -> Positions {
         self.entries_through(self.last)
@@ -180,50 +246,90 @@ fn parse_ranges(text: &str) -> Option<Vec<Range<Position>>> {
 }
 
 fn is_system_topic(name: &TopicName) -> bool {
-    let local = name.parent().map_or_else(|| name.local.clone(), |(parent, _)| parent.local);
-    local == "__change_events"
+    let local = whole_topic(name).local;
+    local == CHANGE_EVENTS
         || local.starts_with("__transaction_buffer_snapshot")
         || local.ends_with("__transaction_pending_ack")
 }
 
-impl Migration<'_> {
-    /// Returns the topics of applications. A non-persistent topic is stored only if it is partitioned.
-    pub(super) async fn list_topics(&self, namespace: &str) -> Result<Vec<Topic>> {
-        // In this order, so that a new partitioned topic is listed if any of its partitions is.
-        let stored = self.list_names(&format!("persistent/{namespace}")).await?;
-        let mut partitioned = self.list_names(&format!("persistent/{namespace}/partitioned")).await?;
-        partitioned.extend(self.list_names(&format!("non-persistent/{namespace}/partitioned")).await?);
+/// The topics of applications in a namespace. A non-persistent topic is stored only if it is partitioned.
+pub(super) struct Names {
+    /// The partitions, and the topics without partitions.
+    pub(super) stored: BTreeSet<TopicName>,
+    pub(super) partitioned: BTreeSet<TopicName>,
+}
 
-        let mut counts = BTreeMap::new();
-        for name in partitioned {
-            let metadata: Value = self.pulsar.find(&format!("{}/partitions", topic_path(&name))).await?;
-            if let Some(count) = metadata["partitions"].as_u64().and_then(|count| u32::try_from(count).ok()) {
-                counts.insert(name, count);
-            }
+pub(super) async fn list_names(side: &Api<'_>, namespace: &str) -> Result<Names> {
+    let list = async |path: String| {
+        let mut names = BTreeSet::new();
+        for text in side.get::<Vec<String>>(&path).await? {
+            names.insert(parse_name(&text).map_err(|cause| Error::new(format!("{text}: {cause}")))?);
         }
+        names.retain(|name| !is_system_topic(name));
+        Ok::<_, Error>(names)
+    };
 
-        let is_partition = |name: &TopicName| {
-            name.parent()
-                .is_some_and(|(parent, index)| counts.get(&parent).is_some_and(|count| index < *count))
-        };
-        let plain =
-            stored.into_iter().filter(|name| !is_partition(name)).map(|name| Topic { name, partitions: 0 });
-        let mut topics: Vec<_> = plain.collect();
-        topics.extend(counts.into_iter().map(|(name, partitions)| Topic { name, partitions }));
-        Ok(topics)
+    // In this order, so that a new partitioned topic is listed if any of its partitions is.
+    let stored = list(format!("persistent/{namespace}")).await?;
+    let mut partitioned = list(format!("persistent/{namespace}/partitioned")).await?;
+    partitioned.extend(list(format!("non-persistent/{namespace}/partitioned")).await?);
+    Ok(Names { stored, partitioned })
+}
+
+/// Returns the topics of applications. Does not ask for the metadata of `known` topics, unless they have grown.
+pub(super) async fn list_topics(
+    side: &Api<'_>,
+    namespace: &str,
+    known: &BTreeMap<TopicName, Topic>,
+) -> Result<Vec<Topic>> {
+    #[derive(Deserialize)]
+    struct Metadata {
+        partitions: u32,
+        properties: Option<Map<String, Value>>,
     }
 
-    async fn list_names(&self, path: &str) -> Result<BTreeSet<TopicName>> {
-        let mut names = BTreeSet::new();
-        for text in self.pulsar.get::<Vec<String>>(path).await? {
-            let name = TopicName::parse(&text).map_err(|refusal| {
-                Error::new(format!("Folio cannot have one of its topics: {}", refusal.message))
-            })?;
-            if !is_system_topic(&name) {
-                names.insert(name);
-            }
+    let Names { stored, partitioned } = list_names(side, namespace).await?;
+    let describe = async |name: TopicName| {
+        let is_current =
+            |topic: &&Topic| topic.partitions > 0 && !stored.contains(&name.partition(topic.partitions));
+        if let Some(topic) = known.get(&name).filter(is_current) {
+            return Ok::<_, Error>(Some(topic.clone()));
         }
-        Ok(names)
+        let metadata: Option<Metadata> = side.find(&format!("{}/partitions", topic_path(&name))).await?;
+        Ok(metadata.map(|found| Topic {
+            name,
+            partitions: found.partitions,
+            properties: found.properties.unwrap_or_default(),
+        }))
+    };
+    let described: Vec<_> =
+        stream::iter(partitioned).map(&describe).buffered(CONCURRENCY).try_collect().await?;
+    let mut topics: Vec<_> = described.into_iter().flatten().collect();
+
+    let partitions: BTreeSet<_> = topics.iter().flat_map(Topic::parts).collect();
+    let plain = stored.difference(&partitions).cloned();
+    topics.extend(plain.map(|name| Topic { name, partitions: 0, properties: Map::new() }));
+    Ok(topics)
+}
+
+impl Migration<'_> {
+    pub(super) async fn observe(&self, name: TopicName) -> Result<Observed> {
+        // In this order, so that the ledger has the messages of a producer that the statistics no longer show.
+        let stats = self.stats(&name).await?;
+        let ledger = self.ledger(&name).await?;
+        Ok(Observed { name, stats, ledger })
+    }
+
+    pub(super) async fn observe_all(&self, topic: &Topic) -> Result<Vec<Observed>> {
+        stream::iter(topic.parts())
+            .map(|part| self.observe(part))
+            .buffered(CONCURRENT_PARTS)
+            .try_collect()
+            .await
+    }
+
+    pub(super) async fn existing_ledger(&self, part: &TopicName) -> Result<Ledger> {
+        self.ledger(part).await?.ok_or_else(|| Error::new("it was deleted on Pulsar meanwhile"))
     }
 
     /// Makes Pulsar load `part`. Returns `None` if it was deleted, or is a partition that was never used.
@@ -240,7 +346,7 @@ impl Migration<'_> {
     }
 
     /// Returns what GET on a topic's `route` returns for this cluster, or else for all clusters.
-    pub(super) async fn topic_policy(&self, topic: &TopicName, route: &str) -> Result<Value> {
+    pub(super) async fn read_topic_policy(&self, topic: &TopicName, route: &str) -> Result<Value> {
         if !self.has_topic_policies() {
             return Ok(Value::Null);
         }
@@ -249,6 +355,7 @@ impl Migration<'_> {
             match self.pulsar.find(&format!("{}/{route}{query}", topic_path(topic))).await {
                 // This version of Pulsar, or this kind of topic, does not have the policy.
                 Err(error) if error.status == Some(405) => break,
+                Ok(Value::Bool(false)) if SWITCHES.contains(&route) => break,
                 Ok(Value::Null) => {}
                 Ok(Value::Object(fields)) if fields.is_empty() => {}
                 Ok(Value::Array(items)) if items.is_empty() => {}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
+use folio_service::names::TopicName;
 use serde_json::Value;
 
 use super::Migration;
@@ -40,16 +40,12 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Warns about the dispatch rates of Pulsar's `subscriptions`, and about subscriptions that only Folio has.
-    pub(super) async fn report_subscription_settings(
+    /// Warns about the dispatch rates of Pulsar's `subscriptions`.
+    pub(super) async fn report_dispatch_rates(
         &self,
         topic: &TopicName,
         subscriptions: &BTreeSet<String>,
     ) -> Result<()> {
-        if !topic.is_persistent || topic.parent().is_some() {
-            return Ok(());
-        }
-
         for name in subscriptions {
             if !self.topic_policy(topic, &format!("{}/dispatchRate", encode(&encode(name)))).await?.is_null()
             {
@@ -58,12 +54,6 @@ impl Migration<'_> {
                     "its own dispatchRate is left out, because Folio does not have it",
                 );
             }
-        }
-
-        let present: BTreeSet<String> =
-            self.folio.find(&format!("{}/subscriptions", topic_path(topic))).await?;
-        for name in present.difference(subscriptions).filter(|name| *name != COMPACTION_SUBSCRIPTION) {
-            self.report.warn(subject(topic, name), "only Folio has this subscription");
         }
         Ok(())
     }
