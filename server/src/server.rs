@@ -147,6 +147,7 @@ impl Server {
                 consuming.handle.clone(),
                 Box::pin(stop),
             ));
+            service.replication.begin_shutdown();
             // In this order, because the consuming connections use the other runtime's timers.
             consuming.join();
             runtime.join();

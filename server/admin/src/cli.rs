@@ -7,6 +7,7 @@ pub mod backup;
 mod call;
 mod clusters;
 mod escape;
+pub mod failback;
 mod http;
 mod messages;
 pub mod migrate;

@@ -42,6 +42,7 @@ pub use self::fields::is_valid as is_valid_field;
 use self::memory::Measured;
 pub use self::memory::measure_memory;
 use self::peers::Peers;
+pub use self::replicated::failback;
 use self::watchers::Watchers;
 use crate::catalog::Catalog;
 use crate::cluster::Member;

@@ -36,6 +36,7 @@ mod delivery;
 mod disasters;
 mod dynamic;
 mod expiry;
+mod failback;
 mod import;
 mod key_ranges;
 mod lifecycle;
@@ -143,6 +144,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("stop", 2, lifecycle::stop),
     ("crash", 3, lifecycle::crash),
     ("stop remote", 2, replication::interrupt_remote),
+    ("failback needs", 4, failback::check_needs),
     ("check remote", 2, replication::check_remote),
 ];
 

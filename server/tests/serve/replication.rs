@@ -11,6 +11,8 @@ mod pulsar;
 mod repair;
 mod schemas;
 mod security;
+#[cfg(unix)]
+mod shutdown;
 mod subscriptions;
 pub(crate) mod to_pulsar;
 mod topics;

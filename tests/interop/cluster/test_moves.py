@@ -123,19 +123,12 @@ def move_in(shop: Shop, pulsar: Server, single: Broker) -> None:
     assert len(shop.read("billing").repeated) <= incomplete_batches * (BATCH_MESSAGES - 1)
 
 
-def keep_a_way_back(pulsar: Server, single: Broker) -> None:
-    admin(single, f"clusters create standalone --url {pulsar.http_url} --broker-url {pulsar.url}")
-    admin(single, "tenants update shop --allowed-clusters folio,standalone")
-    admin(single, f"namespaces set-clusters {NAMESPACE} --clusters folio,standalone")
-    replicate_subscriptions(single)
+def failback(broker: Broker, pulsar: Server, command: str) -> None:
+    sides = ["--folio", broker.http_url, "--pulsar", pulsar.http_url]
+    print(folio("failback", *command.split(), *sides, "--namespace", NAMESPACE))
 
 
-def replicate_subscriptions(broker: Broker) -> None:
-    for subscription in ("billing", "audit"):
-        admin(broker, f"topics set-replicated-subscription-status {TOPIC} --subscription {subscription} --enable")
-
-
-def back_up_and_restore(shop: Shop, single: Broker, directory: Path) -> range:
+def back_up_and_restore(shop: Shop, pulsar: Server, single: Broker, directory: Path) -> range:
     """Loses the server's disk some time after a backup. Returns the orders that are newer than the backup."""
     backup = directory / "backup"
     with shop.publishing():
@@ -151,9 +144,9 @@ def back_up_and_restore(shop: Shop, single: Broker, directory: Path) -> range:
 
     single.kill()
     shutil.rmtree(directory / "data")
-    shutil.copytree(backup / "data", directory / "data")
+    print(folio("restore", backup, "--data", directory / "data"))
     single.start()
-    replicate_subscriptions(single)
+    failback(single, pulsar, "prepare --apply --release-holds")
 
     # These orders can get positions that Pulsar has already seen.
     shop.connect(single.url)
@@ -168,20 +161,17 @@ def grow(shop: Shop, single: Broker, cluster: Cluster, data: Path, may_lack: ran
 
     print(folio("import", data, "--storage", *cluster.store))
     cluster.start()
-    replicate_subscriptions(cluster.brokers[0])
 
     shop.connect(cluster.brokers[0].url)
     assert [shop.read(subscription, may_lack) for subscription in ("billing", "audit")] == before
 
 
 def move_back(shop: Shop, pulsar: Server, broker: Broker) -> None:
-    wait_for_replication(pulsar, "folio")
-
     with shop.publishing():
         long_consumed = shop.wait_for_orders(1000)
         shop.consume("billing", shop.wait_for_orders(3000))
         shop.wait_for_orders(1000)
-    wait_for_replication(broker, "standalone")
+    failback(broker, pulsar, "check")
 
     shop.connect(pulsar.url)
     with shop.publishing():
@@ -197,7 +187,8 @@ def test_moves(servers: Servers, pulsar: Server, single: Broker, cluster: Cluste
     with run_shop(TOPIC, servers.directory / "shop.log") as shop:
         start_on_pulsar(shop, pulsar)
         move_in(shop, pulsar, single)
-        keep_a_way_back(pulsar, single)
-        newer_than_backup = back_up_and_restore(shop, single, tmp_path)
+        failback(single, pulsar, "prepare --apply")
+        newer_than_backup = back_up_and_restore(shop, pulsar, single, tmp_path)
         grow(shop, single, cluster, tmp_path / "data", newer_than_backup)
+        failback(cluster.brokers[0], pulsar, "prepare --apply --release-holds")
         move_back(shop, pulsar, cluster.brokers[0])

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod entries;
+mod failback;
 mod replicated;
 
 use std::collections::BTreeSet;
@@ -129,6 +130,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
     routes.at(&format!("{one}/resetcursor/{{number}}")).post(Access::Consume, reset_to_time);
     backlog::add_routes(routes);
     entries::add_routes(routes);
+    failback::add_routes(routes);
     replicated::add_routes(routes);
 }
 

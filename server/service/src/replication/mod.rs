@@ -17,6 +17,7 @@ mod peer;
 mod pulsar;
 mod remotes;
 mod sender;
+mod shutdown;
 mod stream;
 mod supervisor;
 
@@ -28,6 +29,7 @@ use tokio::sync::mpsc;
 
 use self::markers::Exchanges;
 use self::pulsar::baseline::StatsRequests;
+use self::shutdown::Shutdown;
 use self::stream::{Connector, DeletedCluster, Request};
 use crate::catalog::{Catalog, Key, Kind};
 use crate::config::Settings;
@@ -41,6 +43,7 @@ use crate::topics::Topics;
 pub use self::cluster::{CLUSTER_DATA, Cluster, validate_cluster_name};
 pub use self::header::{ENTRY_OVERHEAD_BYTES, StreamHeader};
 pub use self::link::REPLICATOR_NAME;
+pub use self::pulsar::baseline::PulsarLog;
 pub(crate) use self::pulsar::baseline::{Baseline, PulsarTopic, StoreIdentity};
 pub use self::remotes::{MANAGED, MANAGED_FOR_TOPIC};
 pub(crate) use self::supervisor::Supervisor;
@@ -72,6 +75,7 @@ pub struct Replication {
     pub exchanges: Arc<Exchanges>,
     pub(crate) store: StoreIdentity,
     stats_requests: StatsRequests,
+    shutdown: Arc<Shutdown>,
 }
 
 impl Replication {
@@ -101,7 +105,13 @@ impl Replication {
             exchanges: Exchanges::new(),
             store,
             stats_requests: StatsRequests::new(),
+            shutdown: Arc::default(),
         })
+    }
+
+    /// Stops reporting the failures of outgoing streams, because the server is about to cancel them.
+    pub fn begin_shutdown(&self) {
+        self.shutdown.begin();
     }
 
     pub fn cluster_exists(&self, name: &str) -> bool {
@@ -178,7 +188,7 @@ impl Registered {
             requires_tls: security.requires_peer_tls,
         };
         if self.0.get(name) != Some(&registration) {
-            let connector = Connector::new(name, registration.cluster.clone(), replication.requests.clone());
+            let connector = Connector::new(name, registration.cluster.clone(), replication);
             replication.topics.broker.register_cluster(name, connector);
             self.0.insert(name.to_owned(), registration);
         }

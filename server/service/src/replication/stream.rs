@@ -1,9 +1,9 @@
 //! Sends the entries of one topic to one cluster.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use folio_broker::ledger::Done;
+use folio_broker::ledger::{Done, LedgerState};
 use folio_broker::{
     Message, Position, RemoteConnector, RemoteError, RemoteListener, RemoteProducer, ReplicationStream,
 };
@@ -14,16 +14,20 @@ use super::link::Link;
 use super::markers::{Destination, Markers, Receipts};
 use super::peer::Peer;
 use super::sender::{Opened, Route, Sender};
+use super::shutdown::{Shutdown, guard_attempt, guard_listener};
 use super::{Cluster, ENTRY_OVERHEAD_BYTES, PulsarTopic, Replication, folio, pulsar};
 use crate::limits::Share;
 
 /// The bytes in flight on a link at which each stream sends only one entry at a time.
 const MAX_LINK_BYTES: usize = 32 << 20;
+/// The words with which Pulsar and Folio refuse a stream to a terminated topic. Folio sends no specific code.
+const TERMINATED_PHRASES: [&str; 2] = ["Topic was already terminated", "the topic is terminated"];
 
 /// Connects the broker's replicators to one cluster.
 pub(super) struct Connector {
     peer: Arc<Peer>,
     requests: mpsc::UnboundedSender<Request>,
+    shutdown: Weak<Shutdown>,
 }
 
 /// A replicator's request to connect. Each replicator has at most one.
@@ -35,8 +39,12 @@ pub(super) struct Request {
 }
 
 impl Connector {
-    pub(super) fn new(name: &str, cluster: Cluster, requests: mpsc::UnboundedSender<Request>) -> Self {
-        Self { peer: Arc::new(Peer::new(name, cluster)), requests }
+    pub(super) fn new(name: &str, cluster: Cluster, replication: &Replication) -> Self {
+        Self {
+            peer: Arc::new(Peer::new(name, cluster)),
+            requests: replication.requests.clone(),
+            shutdown: Arc::downgrade(&replication.shutdown),
+        }
     }
 }
 
@@ -47,6 +55,8 @@ impl RemoteConnector for Connector {
         listener: Box<dyn RemoteListener>,
         done: Done<Box<dyn RemoteProducer>, RemoteError>,
     ) {
+        let listener = guard_listener(Weak::clone(&self.shutdown), listener);
+        let done = guard_attempt(Weak::clone(&self.shutdown), done);
         let request = Request { peer: Arc::clone(&self.peer), stream: stream.clone(), listener, done };
         if let Err(unsent) = self.requests.send(request) {
             unsent.0.done.complete(Err(RemoteError::permanent("the server is stopping")));
@@ -143,7 +153,10 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
     let Opened { mut sender, reports, last_position, accepts_markers } =
         match Box::pin(open(&replication, &peer, &stream)).await {
             Ok(opened) => opened,
-            Err(cause) => return done.complete(Err(failed(cause))),
+            Err(cause) => {
+                let error = Box::pin(on_open_failed(&replication, &stream, failed(cause))).await;
+                return done.complete(Err(error));
+            }
         };
 
     let destination =
@@ -188,6 +201,26 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
         Err(cause) = sending => acknowledger.listener.failed(failed(cause)),
     }
     sender.close().await;
+}
+
+/// Returns the error for the replicator of a stream that could not be opened.
+async fn on_open_failed(
+    replication: &Replication,
+    stream: &ReplicationStream,
+    error: RemoteError,
+) -> RemoteError {
+    // Getting a topic can open it again, which is right only for those that the supervisor keeps open.
+    let is_supervised = |route: &Route<'_>| replication.has_destinations(&route.source);
+    let Some(route) = Route::new(replication, stream).ok().filter(is_supervised) else { return error };
+    let Ok(topic) = route.topic().await else { return error };
+
+    // The controller reports that the positions of subscriptions are not sent, and no connection has started it.
+    replication.exchanges.of(&topic).wake();
+
+    // A source that still accepts messages keeps trying, because its destination can be deleted and created again.
+    let is_finished = topic.ledger().state() == LedgerState::Terminated
+        && TERMINATED_PHRASES.iter().any(|phrase| error.to_string().contains(phrase));
+    if is_finished { RemoteError::permanent(error) } else { error }
 }
 
 async fn connect_markers(

@@ -39,6 +39,7 @@
 
 mod audit;
 mod controller;
+pub mod failback;
 mod follow;
 mod hold;
 mod losses;

@@ -34,6 +34,7 @@ pub struct Stats {
     pub connections: Total,
     pub activity: Activity,
     pub history: super::history::History,
+    pub(crate) positions: super::positions::PositionReports,
     pub(super) closed: super::closed::ClosedTopics,
     pub(super) ages: super::ages::BacklogAges,
     pub(super) resources: super::resources::Resources,

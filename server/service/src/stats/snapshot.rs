@@ -314,6 +314,11 @@ impl TopicSnapshot {
         if let Some(entry) = stats.get(topic.name()) {
             snapshot.add_clients(topic, &mut entry.lock(), &unused, with_properties, keys);
         }
+        for (name, subscription) in snapshot.subscriptions.iter_mut().filter(|(_, each)| each.is_replicated) {
+            if let Some(report) = stats.positions.get(topic, name) {
+                subscription.stalls.extend(stalls::of_position(&report));
+            }
+        }
         (snapshot.inbound.messages, snapshot.inbound.bytes) = (statistics.messages, statistics.bytes);
         snapshot.with_backlog_bytes()
     }

@@ -18,6 +18,7 @@ pub(super) use self::keys::{Keys, read_keys};
 pub(super) use self::partitions::MergedReasons;
 use self::text::{clip, entries};
 use self::words::{Subject, describe};
+use super::{PositionReport, PositionState};
 
 /// One reason why something is not advancing.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -56,6 +57,47 @@ pub(super) fn of_unused(cursor: &CursorInfo) -> Vec<Stall> {
         return Vec::new();
     }
     describe_all(&[StallCause::NoConsumer], Subject { backlog: cursor.backlog, ..Subject::NONE })
+}
+
+/// Returns why a replicated subscription is not advancing in other clusters.
+///
+/// Each code appears once, for the first cluster that it applies to, because it identifies a sample of a metric.
+pub(super) fn of_position(report: &PositionReport) -> Vec<Stall> {
+    let mut stalls: Vec<Stall> = Vec::new();
+    for stall in report.states.iter().filter_map(|(cluster, state)| of_position_in(cluster, state)) {
+        if stalls.iter().all(|earlier| earlier.code != stall.code) {
+            stalls.push(stall);
+        }
+    }
+    stalls
+}
+
+fn of_position_in(cluster: &str, state: &PositionState) -> Option<Stall> {
+    let name = text::quoted(cluster);
+    Some(match state {
+        PositionState::Held(cause) => {
+            let message = format!(
+                "The subscription is held, so its position on {name} does not advance: {}. Consume the messages \
+                 that you need there, and then run folio failback prepare --apply --release-holds.",
+                clip(cause)
+            );
+            Stall { code: "positionHeld", message }
+        }
+        PositionState::Stopped(cause) => {
+            let message = format!("The subscription's position is not sent to {name}: {}.", clip(cause));
+            Stall { code: "positionNotSent", message }
+        }
+        PositionState::AwaitsMessage => {
+            let message = format!(
+                "The subscription's position on {name} advances once the topic's next message is consumed, because \
+                 the replicator has reconnected."
+            );
+            Stall { code: "positionAwaitsMessage", message }
+        }
+        PositionState::Starting | PositionState::Sending | PositionState::Sent | PositionState::AwaitsAck => {
+            return None;
+        }
+    })
 }
 
 pub(super) fn of_producers(topic: &Topic) -> Vec<Stall> {

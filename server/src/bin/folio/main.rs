@@ -76,6 +76,8 @@ enum Command {
     /// Copy namespaces from a running Apache Pulsar, with their backlogs and subscription positions.
     #[command(after_help = folio::cli::migrate::EXIT_CODES)]
     Migrate(Box<folio::cli::migrate::Migrate>),
+    /// Prepare the way back from Folio to Apache Pulsar, or check that the clients can take it now.
+    Failback(Box<folio::cli::failback::Failback>),
     /// Run performance scenarios and verify message delivery.
     #[command(after_help = perf::EXIT_CODES)]
     Perf {
@@ -135,6 +137,7 @@ fn main() -> ExitCode {
         Command::Produce(command) => command.run(),
         Command::Consume(command) => command.run(),
         Command::Migrate(command) => command.run(&mut good).map_err(Failure::Begin),
+        Command::Failback(command) => command.run(&mut good).map_err(Failure::Begin),
         Command::Perf { command } => command.run(&mut good),
         Command::Inspect { dir, json } => inspect::run(&dir, json, &mut good),
         Command::Release(command) => command.run(),

@@ -126,3 +126,17 @@ fn nothing_is_published_to_a_folio_server_without_replication() {
     wait_for_error(&us, "orders", "does not support");
     assert_eq!(remotes(&us, "orders")[0].backlog, 1);
 }
+
+#[test]
+fn a_topic_that_is_terminated_on_both_sides_stops_reconnecting() {
+    let us = start("us");
+    let eu = start("eu");
+    for server in [&us, &eu] {
+        publish(server, "orders", "a");
+        wait(server.broker().terminate_topic("orders")).unwrap();
+    }
+
+    replicate(&us, "us", &[("eu", eu.address())]);
+    wait_for_error(&us, "orders", "terminated");
+    assert_eq!(remotes(&us, "orders")[0].state, folio_broker::RemoteState::Stopped);
+}

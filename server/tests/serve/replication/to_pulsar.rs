@@ -1,6 +1,7 @@
 //! Sending to a mock of Pulsar's broker. `ci/migration` runs the real one.
 
 mod chunks;
+mod failback;
 mod mock;
 pub(crate) mod ranges;
 

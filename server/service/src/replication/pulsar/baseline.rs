@@ -140,7 +140,7 @@ impl PulsarTopic {
         Ok(log.retained(log.first_unacked(subscription).unwrap_or(Position::EARLIEST), end))
     }
 
-    async fn log(&self) -> Result<Log, String> {
+    async fn log(&self) -> Result<PulsarLog, String> {
         let waiting = timeout(QUEUE_TIMEOUT, self.requests.0.acquire());
         let _permit = waiting.await.map_err(|_| "too many topics are waiting for the admin API")?;
 
@@ -151,9 +151,11 @@ impl PulsarTopic {
     }
 }
 
-/// The `internalStats` of a topic.
+/// The `internalStats` of a topic in Pulsar.
 #[derive(Deserialize)]
-struct Log {
+pub struct PulsarLog {
+    #[serde(default)]
+    state: String,
     #[serde(rename = "lastConfirmedEntry", deserialize_with = "position")]
     last: Position,
     ledgers: Vec<Ledger>,
@@ -172,13 +174,44 @@ struct Ledger {
 struct Cursor {
     #[serde(rename = "markDeletePosition", deserialize_with = "position")]
     mark_deleted: Position,
+    /// A list such as `[(8:3..8:5],(8:7..8:8]]`, whose ranges exclude their start and include their end.
+    #[serde(rename = "individuallyDeletedMessages", default)]
+    acked_ranges: String,
 }
 
 fn position<'de, D: Deserializer<'de>>(input: D) -> Result<Position, D::Error> {
     String::deserialize(input)?.parse().map_err(D::Error::custom)
 }
 
-impl Log {
+impl PulsarLog {
+    pub fn is_terminated(&self) -> bool {
+        self.state == "Terminated"
+    }
+
+    /// Returns all retained entries.
+    pub fn entries(&self) -> RangeSet<Position> {
+        self.retained(Position::EARLIEST, Position::LATEST)
+    }
+
+    /// Returns the entries that `subscription` has not acknowledged, or `None` if it does not exist.
+    pub fn unacked(&self, subscription: &str) -> Result<Option<RangeSet<Position>>, String> {
+        let Some(cursor) = self.cursor(subscription) else { return Ok(None) };
+        let parse = |range: &str| {
+            let (before, last) = range.trim_matches([' ', '(', ']']).split_once("..")?;
+            Some(before.parse::<Position>().ok()?.next()..last.parse::<Position>().ok()?.next())
+        };
+
+        let mut backlog = self.retained(cursor.mark_deleted.next(), Position::LATEST);
+        for text in cursor.acked_ranges.trim_matches(['[', ']']).split_terminator(',') {
+            let range = parse(text)
+                .ok_or_else(|| format!("Pulsar's acknowledged range {text} has an unknown form"))?;
+            if !range.is_empty() {
+                backlog.remove(range);
+            }
+        }
+        Ok(Some(backlog))
+    }
+
     /// Returns [`Baseline::end`] for a topic in `cluster`.
     fn baseline(&self, cluster: &str) -> Position {
         // A replicator that is created later omits the messages until then.
@@ -195,9 +228,13 @@ impl Log {
     }
 
     fn first_unacked(&self, name: &str) -> Option<Position> {
+        Some(self.cursor(name)?.mark_deleted.next())
+    }
+
+    fn cursor(&self, name: &str) -> Option<&Cursor> {
         let is_named = |encoded: &str| percent_decode_str(&encoded.replace('+', " ")).eq(name.bytes());
         let (_, cursor) = self.cursors.iter().find(|(encoded, _)| is_named(encoded.as_str()))?;
-        Some(cursor.mark_deleted.next())
+        Some(cursor)
     }
 
     /// Returns the retained entries from `start` (inclusive) to `end` (exclusive).

@@ -45,7 +45,7 @@ impl Default for Scans {
 
 impl Scans {
     /// Waits for a turn, and runs a `scan` of the topic `name` with a time limit.
-    async fn run<T>(
+    pub(in crate::service) async fn run<T>(
         &self,
         name: &TopicName,
         scan: impl Future<Output = Result<T, Refusal>>,

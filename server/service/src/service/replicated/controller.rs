@@ -39,8 +39,7 @@ impl Context {
 
     fn is_active(&self) -> bool {
         let state = self.topic().ledger().state();
-        self.service.settings.replicates_subscriptions
-            && !matches!(state, LedgerState::Closed | LedgerState::Fenced | LedgerState::FencedForDeletion)
+        !matches!(state, LedgerState::Closed | LedgerState::Fenced | LedgerState::FencedForDeletion)
     }
 }
 
@@ -88,8 +87,12 @@ pub(super) async fn run(service: Arc<Service>, exchange: Arc<Exchange>) {
             controller.step(&context, inbox, must_report).await;
             is_needed = controller.is_needed(&context);
         }
-        if !is_needed && context.exchange.try_leave() {
-            return;
+        if !is_needed {
+            // Before leaving, because a successor can start at once.
+            context.service.stats.positions.set(context.topic(), BTreeMap::new());
+            if context.exchange.try_leave() {
+                return;
+            }
         }
 
         let elapsed = controller.reported_at.map(|reported_at| reported_at.elapsed()).unwrap_or_default();
@@ -105,6 +108,8 @@ impl Controller {
     }
 
     async fn step(&mut self, context: &Context, inbox: Inbox, must_report: bool) {
+        // Without the setting, the controller only records why positions are not sent.
+        let inbox = if context.service.settings.replicates_subscriptions { inbox } else { Inbox::default() };
         for response in inbox.responses {
             self.snapshots.on_response(context, response);
         }
@@ -185,6 +190,7 @@ impl Controller {
     }
 
     async fn report(&mut self, context: &Context) -> Result<(), Refusal> {
+        let is_enabled = context.service.settings.replicates_subscriptions;
         let mut earlier = std::mem::take(&mut self.reporters);
         let mut slowest = Position::LATEST;
         let mut result = Ok(());
@@ -202,17 +208,29 @@ impl Controller {
 
             let name = cursor.name;
             let mut reporter = earlier.remove(&name).unwrap_or_default();
+            if !is_enabled {
+                reporter.on_stopped(context, "this server does not have `enableReplicatedSubscriptions`");
+                self.reporters.insert(name, reporter);
+                continue;
+            }
+
             let sent = match self.prepare_report(context, &name).await {
                 Ok(Some(subscription)) => {
                     reporter.report(context, &name, &subscription, &self.snapshots).await
                 }
                 missing => missing.map(drop),
             };
+            if let Err(refusal) = &sent {
+                reporter.on_stopped(context, &refusal.message);
+            }
             result = result.and(sent.map_err(|refusal| of_subscription(&name, &refusal)));
             self.reporters.insert(name, reporter);
         }
 
-        if !self.reporters.is_empty() {
+        let reports = self.reporters.iter().map(|(name, reporter)| (name.clone(), reporter.outcome.clone()));
+        context.service.stats.positions.set(context.topic(), reports.collect());
+
+        if is_enabled && !self.reporters.is_empty() {
             self.snapshots.request(context);
         }
         result.and(self.snapshots.maintain(context, slowest).await)

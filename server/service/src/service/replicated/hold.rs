@@ -91,6 +91,17 @@ pub(super) fn release(service: &Service, topic: &Topic, subscription: &Subscript
     approve(service, topic, subscription, state.start, service.losses.restored.clone(), must_audit)
 }
 
+/// Lets Pulsar pass the unconsumed entries before `end`, and those that the topic has never received.
+pub(super) fn release_before(
+    service: &Service,
+    topic: &Topic,
+    subscription: &Subscription,
+    end: Position,
+) -> Result<(), Refusal> {
+    let Some(state) = subscription.replication() else { return Ok(()) };
+    approve(service, topic, subscription, state.start.min(end), service.losses.restored.clone(), false)
+}
+
 /// Gives the subscription a replication state, unless it has one. It is held unless it has missed nothing.
 ///
 /// `passed_by_pulsar` is the position that the subscription is known to have reached in Pulsar.

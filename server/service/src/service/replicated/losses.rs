@@ -8,6 +8,7 @@ use folio_broker::{Position, Topic, wait};
 use folio_cluster::INTACT_FROM_KEY;
 
 use crate::error::Error;
+use crate::replication::markers::has_advanced;
 use crate::topics::Topics;
 
 /// The key in the metadata store under which each backup has a different value.
@@ -51,6 +52,11 @@ impl Losses {
     /// On a single server that is the ID of the managed ledger, which a lossy repair replaces.
     pub(super) fn generation(&self, topic: &Topic) -> u64 {
         topic.ledger().id().max(self.first_intact_ledger.load(Ordering::Relaxed) + 1)
+    }
+
+    /// Returns `true` if the store has been restored, or `topic` has entries from before a possible loss.
+    pub(super) fn may_affect(&self, topic: &Topic) -> bool {
+        self.restored.is_some() || has_advanced(topic, Position::EARLIEST, self.intact_from(topic))
     }
 
     /// Returns the position from which `topic` has lost no entry.

@@ -102,6 +102,12 @@ impl Notes {
         notes
     }
 
+    /// Returns the place of the last update that the Pulsar `cluster` is known to have stored.
+    pub(super) fn confirmed_place(state: &SubscriptionReplication, cluster: &str) -> Option<Position> {
+        let notes: Self = serde_json::from_str(&state.notes).ok()?;
+        Some(notes.confirmed.get(cluster)?.place)
+    }
+
     pub(super) fn store(&self, subscription: &Subscription) -> Result<(), Refusal> {
         subscription.set_replication_notes(serde_json::json!(self).to_string()).map_err(refusal)
     }

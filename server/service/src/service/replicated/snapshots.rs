@@ -19,6 +19,8 @@ use crate::replication::markers::{
 /// A backlog of more snapshots than this is persisted, at most once per [`STORE_INTERVAL`].
 const STORE_ABOVE: usize = 5;
 const STORE_INTERVAL: Duration = Duration::from_secs(30);
+/// The snapshot intervals after which a missing connection or response counts as a stall.
+pub(super) const PATIENCE_INTERVALS: u32 = 5;
 
 /// All that makes a new snapshot worth taking when it changes.
 #[derive(PartialEq)]
@@ -57,6 +59,9 @@ pub(super) struct Snapshots {
     started: Option<(Instant, Circumstances)>,
     /// The response on each connection in the latest snapshot. A cluster that has reconnected may have been rebuilt.
     latest: BTreeMap<u64, Response>,
+    /// When the first snapshot after the last completed one was started.
+    unanswered_since: Option<Instant>,
+    has_logged_timeout: bool,
     must_store: bool,
     stored_at: Option<Instant>,
 }
@@ -68,6 +73,8 @@ impl Snapshots {
             pending: None,
             started: None,
             latest: BTreeMap::new(),
+            unanswered_since: None,
+            has_logged_timeout: false,
             must_store: false,
             stored_at: None,
         }
@@ -87,8 +94,10 @@ impl Snapshots {
         if let Some((started_at, then)) = &self.started
             && then.connections == connections
         {
-            if let Some(pending) = self.pending.take_if(|_| started_at.elapsed() >= settings.snapshot_timeout)
+            let has_timed_out = started_at.elapsed() >= settings.snapshot_timeout;
+            if let Some(pending) = self.pending.as_ref().filter(|_| has_timed_out && !self.has_logged_timeout)
             {
+                self.has_logged_timeout = true;
                 tracing::warn!(
                     topic = topic.name(),
                     clusters = ?pending.missing,
@@ -96,7 +105,10 @@ impl Snapshots {
                      to this one"
                 );
             }
-            if self.pending.is_some() || *then == now || started_at.elapsed() < settings.snapshot_interval {
+
+            // Without a change, no snapshot would replace the pending one, so a late response must still count.
+            let is_waiting = self.pending.is_some() && !has_timed_out;
+            if is_waiting || *then == now || started_at.elapsed() < settings.snapshot_interval {
                 return;
             }
         }
@@ -116,6 +128,7 @@ impl Snapshots {
         pending.missing.extend(clusters);
 
         self.pending = Some(pending);
+        self.unanswered_since.get_or_insert_with(Instant::now);
         self.started = Some((Instant::now(), now));
     }
 
@@ -146,6 +159,8 @@ impl Snapshots {
         let responses = std::mem::take(&mut pending.responses).into_iter();
         self.latest = responses.map(|(cluster, response)| (pending.outlets[&cluster].id, response)).collect();
         self.pending = None;
+        self.unanswered_since = None;
+        self.has_logged_timeout = false;
 
         let places: Vec<_> = self.latest.values().map(|response| response.place.clone()).collect();
         if self.history.clear_if_restarted(&places) {
@@ -172,6 +187,36 @@ impl Snapshots {
             self.must_store = false;
         }
         Ok(())
+    }
+
+    /// Returns why no new places can be sent on `outlet`, if that is more than a short wait.
+    pub(super) fn obstacle(&self, context: &Context, outlet: &Outlet) -> Option<String> {
+        if self.latest.get(&outlet.id).is_some_and(|latest| !latest.has_positions) {
+            return Some(
+                "this release of Pulsar may create subscriptions at the latest message; upgrade it"
+                    .to_owned(),
+            );
+        }
+
+        let patience = context.service.settings.snapshot_interval.saturating_mul(PATIENCE_INTERVALS);
+        self.unanswered_since.filter(|since| since.elapsed() >= patience)?;
+        let cluster = self.pending.as_ref()?.missing.first()?;
+        Some(format!(
+            "the cluster {cluster:?} does not answer snapshot requests; it must replicate the topic to this one, \
+             have `enableReplicatedSubscriptions`, and not require encryption"
+        ))
+    }
+
+    /// Returns `true` if a snapshot has completed since the last entry was stored and replicated.
+    pub(super) fn is_current(&self, topic: &Topic) -> bool {
+        let is_unchanged =
+            |then: &Circumstances| then.log_end == log_end(topic) && then.remotes == remote_cursors(topic);
+        self.pending.is_none() && self.started.as_ref().is_some_and(|(_, then)| is_unchanged(then))
+    }
+
+    /// Returns `true` if a subscription at `first_unacked` has acknowledged entries that are newer than all snapshots.
+    pub(super) fn end_before(&self, topic: &Topic, first_unacked: Position) -> bool {
+        self.history.last().is_none_or(|last| has_advanced(topic, last.end, first_unacked))
     }
 
     /// Returns Pulsar's place in the latest snapshot, if that was taken on `outlet`.

@@ -3,13 +3,13 @@ use std::time::Duration;
 use folio_broker::Position;
 use serde_json::json;
 
-use super::{Log, StoreIdentity};
+use super::{PulsarLog, StoreIdentity};
 
 fn at(ledger: i64, entry: i64) -> Position {
     Position { ledger, entry }
 }
 
-fn log(closed_entries: i64, last: &str) -> Log {
+fn log(closed_entries: i64, last: &str) -> PulsarLog {
     let stats = json!({
         "lastConfirmedEntry": last,
         "ledgers": [{ "ledgerId": 3, "entries": closed_entries }, { "ledgerId": 8, "entries": 0 }],

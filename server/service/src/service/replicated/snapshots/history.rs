@@ -57,6 +57,10 @@ impl History {
         self.snapshots.iter().rfind(|snapshot| snapshot.end <= first_unacked)
     }
 
+    pub(super) fn last(&self) -> Option<&Snapshot> {
+        self.snapshots.last()
+    }
+
     /// Drops all snapshots and returns `true` if the new `places` show that a cluster's positions have decreased.
     pub(super) fn clear_if_restarted(&mut self, places: &[Place]) -> bool {
         let has_decreased = self.snapshots.last().is_some_and(|last| {

@@ -1,0 +1,177 @@
+//! Adds an admin API and replicated subscriptions to the mock of Pulsar's broker.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use folio_wire::{Entry, Metadata, Properties};
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::TOPIC;
+use crate::client::{Client, send_entry};
+use crate::replication::to_pulsar::mock::{POSITION, Pulsar};
+
+const REQUEST: i32 = 10;
+const RESPONSE: i32 = 11;
+const UPDATE: i32 = 13;
+
+#[derive(Message)]
+struct SnapshotRequest {
+    #[prost(string, required, tag = 1)]
+    id: String,
+}
+
+/// The body of a response or an update.
+#[derive(Message)]
+struct NamedPlace {
+    #[prost(string, required, tag = 1)]
+    name: String,
+    #[prost(message, required, tag = 2)]
+    place: Place,
+}
+
+#[derive(Message)]
+struct Place {
+    #[prost(string, required, tag = 1)]
+    cluster: String,
+    #[prost(message, required, tag = 2)]
+    position: Position,
+}
+
+#[derive(Message)]
+struct Position {
+    #[prost(int64, required, tag = 1)]
+    ledger: i64,
+    #[prost(int64, required, tag = 2)]
+    entry: i64,
+}
+
+/// The cluster `old`, whose topic has the ledger 3.
+pub(super) struct Standby {
+    pub(super) broker: Pulsar,
+    pub(super) admin: SocketAddr,
+    /// The last acknowledged entry of each subscription.
+    pub(super) cursors: BTreeMap<String, i64>,
+    /// The connection to Folio. Markers wait while there is none.
+    pub(super) replicator: Option<Client>,
+    pub(super) max_message_bytes: u32,
+    next_entry: usize,
+}
+
+impl Standby {
+    pub(super) fn start(replicator: Client) -> Arc<Mutex<Self>> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let standby = Arc::new(Mutex::new(Self {
+            broker: Pulsar::start(),
+            admin: listener.local_addr().unwrap(),
+            cursors: BTreeMap::from([("pulsar.repl.us".to_owned(), -1)]),
+            replicator: Some(replicator),
+            max_message_bytes: 5 << 20,
+            next_entry: 0,
+        }));
+        standby.lock().unwrap().broker.state().partitions = Some(0);
+
+        let weak = Arc::downgrade(&standby);
+        thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                let Some(standby) = weak.upgrade() else { return };
+                standby.lock().unwrap().answer(socket);
+            }
+        });
+
+        let weak = Arc::downgrade(&standby);
+        thread::spawn(move || {
+            while let Some(standby) = weak.upgrade() {
+                standby.lock().unwrap().handle_markers();
+                thread::sleep(Duration::from_millis(5));
+            }
+        });
+        standby
+    }
+
+    fn handle_markers(&mut self) {
+        let Some(replicator) = &mut self.replicator else { return };
+        let stored = self.broker.state().stored.clone();
+
+        for (index, (_, bytes)) in (0..).zip(&stored).skip(self.next_entry) {
+            let entry = Entry::parse(bytes).unwrap();
+            if entry.metadata.marker_type == Some(UPDATE) {
+                let update = NamedPlace::decode(entry.payload).unwrap();
+                let cursor = self.cursors.entry(update.name).or_insert(-1);
+                *cursor = update.place.position.entry.max(*cursor);
+            } else if entry.metadata.marker_type == Some(REQUEST) {
+                let name = SnapshotRequest::decode(entry.payload).unwrap().id;
+                let place =
+                    Place { cluster: "old".to_owned(), position: Position { ledger: 3, entry: index } };
+                let payload = NamedPlace { name, place }.encode_to_vec();
+
+                let mut metadata = Metadata::new("pulsar.marker", 0, 1);
+                metadata.marker_type = Some(RESPONSE);
+                metadata.replicated_from = Some("old");
+                metadata.properties = Properties::from(&[(POSITION, "3:0")]);
+                replicator.write(&send_entry(0, &Entry::new(metadata, &payload).encode().unwrap()));
+            }
+        }
+        self.next_entry = stored.len();
+    }
+
+    fn answer(&self, mut socket: TcpStream) {
+        let lines = BufReader::new(&socket).lines().map_while(Result::ok);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let path = head[0].strip_prefix("GET /admin/v2/").unwrap().split([' ', '?']).next().unwrap();
+
+        let (headers, body) = match path.split_once("/ledger/3/entry/") {
+            Some((_, index)) => (self.headers(index.parse().unwrap()), String::new()),
+            None => (String::new(), self.get(path).to_string()),
+        };
+        let length = body.len();
+        write!(
+            socket,
+            "HTTP/1.1 200 OK\r\n{headers}connection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        )
+        .unwrap();
+    }
+
+    fn headers(&self, index: usize) -> String {
+        let state = self.broker.state();
+        let metadata = Entry::parse(&state.stored[index].1).unwrap().metadata;
+        if let Some(kind) = metadata.marker_type {
+            return format!("x-pulsar-marker-type: {kind}\r\n");
+        }
+
+        let time =
+            humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(metadata.publish_time_ms));
+        format!(
+            "x-pulsar-replicated-from: us\r\nx-pulsar-producer-name: {}\r\nx-pulsar-sequence-id: {}\r\n\
+             x-pulsar-publish-time: {time}\r\n",
+            metadata.producer_name, metadata.sequence_id
+        )
+    }
+
+    fn get(&self, path: &str) -> Value {
+        match path.trim_start_matches(TOPIC) {
+            "brokers/configuration/runtime" => {
+                json!({ "clusterName": "old", "maxMessageSize": self.max_message_bytes })
+            }
+            "clusters/old" => json!({ "brokerServiceUrl": format!("pulsar://{}", self.broker.address) }),
+            "namespaces/public/default" => json!({}),
+            "namespaces/public/default/replication" => json!(["old", "us"]),
+            "namespaces/public/default/retention" => json!({ "retentionTimeInMinutes": -1 }),
+            "persistent/public/default/partitioned" => json!([]),
+            "/stats" => json!({ "publishers": [], "subscriptions": {} }),
+            "/internalStats" => {
+                let cursor = |(name, last)| (name, json!({ "markDeletePosition": format!("3:{last}") }));
+                json!({
+                    "lastConfirmedEntry": format!("3:{}", self.broker.state().stored.len().cast_signed() - 1),
+                    "ledgers": [{ "ledgerId": 3, "entries": 0 }],
+                    "cursors": self.cursors.iter().map(cursor).collect::<BTreeMap<_, _>>(),
+                })
+            }
+            _ => Value::Null,
+        }
+    }
+}

@@ -1,0 +1,273 @@
+"""`folio failback` to Apache Pulsar. Run these tests with `ci/migration`, which starts both servers."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from support.admin import Admin, topic_path
+from support.messages import EARLIEST, batching_producer, connect, numbered, receive, send, wait_until
+from support.replicated import FREQUENCY, PULSAR, Site, consume
+from support.server import Server
+
+pytestmark = pytest.mark.timeout(300)
+
+PULSAR_SCRIPT = Path(__file__).parents[3] / "ci" / "pulsar"
+LOST = "Pulsar has acknowledged or deleted messages"
+
+
+def run(*command: str | Path, code: int = 0) -> str:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    output = result.stdout + result.stderr
+    print(output)
+    assert result.returncode == code
+    return output
+
+
+def change(server: Server, method: str, path: str, body: object = None) -> None:
+    response = Admin(server.http_url).request(method, path, None if body is None else json.dumps(body))
+    assert response.status in (200, 204), response
+
+
+@dataclass(frozen=True)
+class Move:
+    """A topic with the subscription `s`, in a namespace that moves from Pulsar to Folio and back."""
+
+    old: Server
+    new: Server
+    namespace: str
+    name: str = "orders"
+
+    @property
+    def topic(self) -> str:
+        return f"persistent://{self.namespace}/{self.name}"
+
+    def route(self, route: str) -> str:
+        return topic_path(self.topic, route)
+
+    def folio(self, *arguments: str, code: int = 0) -> str:
+        return run(os.environ["FOLIO_BIN"], *arguments, "--namespace", self.namespace, code=code)
+
+    def migrate(self) -> None:
+        for flags in (["--apply"], ["--apply", "--final"]):
+            self.folio("migrate", "--from", self.old.http_url, "--to", self.new.http_url, *flags)
+
+    def failback(self, arguments: str, code: int = 0) -> str:
+        sides = ["--folio", self.new.http_url, "--pulsar", self.old.http_url]
+        return self.folio("failback", *arguments.split(), *sides, code=code)
+
+    def move_in(self, backlog: Sequence[bytes] = ()) -> None:
+        self.publish(self.old, backlog)
+        self.migrate()
+        self.failback("prepare --apply")
+
+    def publish(self, server: Server, values: Sequence[bytes]) -> None:
+        with connect(server.url) as client:
+            client.subscribe(self.topic, "s", initial_position=EARLIEST).close()
+            send(client.create_producer(self.topic, batching_enabled=False), values)
+
+    def consume(self, server: Server, values: Sequence[bytes]) -> None:
+        with connect(server.url) as client:
+            consumer = client.subscribe(self.topic, "s")
+            consume(consumer, values)
+            consumer.close()
+
+    def pulsar_backlog(self) -> list[bytes] | None:
+        with connect(self.old.url) as client:
+            return Site(self.old, client, self.topic).backlog()
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    server = Server(["bash", PULSAR_SCRIPT, "serve", "--no-sync", *FREQUENCY], tmp_path_factory.mktemp("pulsar"))
+    try:
+        server.ensure_running()
+        yield server
+    finally:
+        server.kill()
+
+
+@pytest.fixture
+def move(old: Server, tmp_path: Path) -> Iterator[Move]:
+    tenant = f"t{os.urandom(4).hex()}"
+    change(old, "PUT", f"tenants/{tenant}", {"allowedClusters": [PULSAR]})
+    change(old, "PUT", f"namespaces/{tenant}/eu", {"replication_clusters": [PULSAR]})
+
+    settings = [f"--set=clusterName=folio-{tenant}", "--set=maxMessageSize=5246976", *FREQUENCY]
+    new = Server([os.environ["FOLIO_BIN"], "serve", *settings], tmp_path)
+    try:
+        new.ensure_running()
+        yield Move(old, new, f"{tenant}/eu")
+    finally:
+        new.kill()
+
+
+def test_consumers_resume_on_pulsar_where_they_have_left_folio(move: Move) -> None:
+    values = numbered(20)
+    move.publish(move.old, values[:10])
+    move.consume(move.old, values[:3])
+    move.migrate()
+
+    assert "set a retention of 1440 minutes" in move.failback("prepare")
+    assert "it is not replicated" in move.failback("check", code=1)
+    move.failback("prepare --apply")
+    assert "Changes: 0." in move.failback("prepare --apply")
+    move.failback("check")
+
+    with connect(move.new.url) as client:
+        send(batching_producer(client, move.topic, 5), values[10:])
+        assert "connected to Folio" in move.failback("check", code=1)
+    move.consume(move.new, values[3:6])
+    move.failback("check")
+    assert move.pulsar_backlog() == values[6:]
+
+    move.consume(move.new, values[6:])
+    move.failback("check")
+    assert move.pulsar_backlog() == []
+
+    with connect(move.old.url) as client:
+        producer = client.create_producer(move.topic)
+        assert "already connected to Pulsar" in move.failback("check", code=1)
+        producer.close()
+
+    move.new.stop(signal.SIGTERM)
+    assert "replication failed" not in move.new.log_text()
+
+
+def test_a_skip_in_one_partition_is_shown_and_fails_the_check(move: Move) -> None:
+    change(move.old, "PUT", move.route("partitions"), 2)
+    move.move_in()
+    part = replace(move, name="orders-partition-1")
+    part.publish(move.new, [b"skipped", b"later"])
+    change(move.new, "POST", part.route("subscription/s/skip/1"))
+    part.consume(move.new, [b"later"])
+
+    def reasons() -> list[str]:
+        stats: Any = Admin(move.new.http_url).get(move.route("partitioned-stats"))
+        return [reason["code"] for reason in stats["subscriptions"]["s"]["stallReasons"]]
+
+    wait_until(lambda: reasons() == ["positionHeld"], "the hold is shown")
+    printed = run("bash", PULSAR_SCRIPT, "admin", move.new.http_url, "topics", "partitioned-stats", move.topic)
+    assert '"isReplicated" : true' in printed
+
+    assert 'orders-partition-1 "s": it is held' in move.failback("check", code=1)
+    assert "it is held" in move.failback("prepare --apply", code=1)
+    assert part.pulsar_backlog() == [b"skipped", b"later"]
+
+    move.failback("prepare --apply --release-holds")
+    move.failback("check")
+    assert part.pulsar_backlog() == []
+
+
+def test_a_late_preparation_protects_what_folio_has_passed_or_not_copied(move: Move) -> None:
+    move.publish(move.old, [b"skipped"])
+    move.migrate()
+    change(move.new, "POST", move.route("subscription/s/skip/1"))
+    move.publish(move.new, [b"early"])
+    assert "it is held" in move.failback("prepare --apply", code=1)
+
+    move.consume(move.old, [b"skipped"])
+    assert "protects no message" in move.failback("prepare --apply")
+    assert "from before the replication began" in move.failback("check", code=1)
+
+    move.consume(move.new, [b"early"])
+    move.failback("check")
+
+
+def test_a_repetition_includes_new_topics_and_subscriptions(move: Move) -> None:
+    move.move_in()
+    added = replace(move, name="added")
+    change(move.new, "PUT", added.route("partitions"), 2)
+    added.publish(move.new, [b"new"])
+    with connect(move.new.url) as client:
+        client.subscribe(move.topic, "a b+c%2F").close()
+    change(move.new, "POST", move.route("replication"), [f"folio-{move.namespace.split('/')[0]}"])
+
+    output = move.failback("check --wait 2", code=1)
+    assert "it is not a replicated subscription" in output
+    assert "orders: it is not replicated" in output
+
+    move.failback("prepare --apply")
+    move.failback("check")
+    with connect(move.old.url) as client:
+        consume(client.subscribe(added.topic, "s"), [b"new"])
+
+    change(move.old, "POST", added.route("partitions?updateLocalTopicOnly=true"), 3)
+    assert "2 partitions on Folio, but 3 on Pulsar" in move.failback("check", code=1)
+
+
+@pytest.mark.parametrize("index", [0, 1, 2], ids=["original", "first-copy", "later-copy"])
+def test_a_message_that_only_pulsar_has_acknowledged_is_unsafe(move: Move, index: int) -> None:
+    move.move_in([b"original"])
+    move.publish(move.new, numbered(3))
+    move.failback("check")
+
+    with connect(move.old.url) as client:
+        consumer = client.subscribe(move.topic, "s")
+        consumer.acknowledge(receive(consumer, 4)[index])
+        consumer.close()
+
+    # This adds markers, so that Pulsar's backlog is not the shorter one.
+    move.publish(move.new, [b"more"])
+    assert LOST in move.failback("check", code=1)
+
+
+def test_a_seek_backwards_on_folio_is_unsafe(move: Move) -> None:
+    move.move_in()
+    move.publish(move.new, [b"replayed"])
+    move.consume(move.new, [b"replayed"])
+    move.failback("check")
+
+    change(move.new, "POST", move.route("subscription/s/resetcursor/1"))
+    assert LOST in move.failback("check", code=1)
+
+
+def test_withheld_and_retained_messages_must_be_accepted(move: Move) -> None:
+    move.publish(move.old, [])
+    move.migrate()
+    with connect(move.new.url) as client:
+        client.create_producer(f"{move.topic}-for-readers").send(b"early")
+        move.failback("prepare --apply")
+        client.create_producer(move.topic, batching_enabled=False).send(b"local", disable_replication=True)
+
+    assert "--accept withheld" in move.failback("check --accept retained", code=1)
+    assert "--accept retained" in move.failback("check --accept withheld", code=1)
+    move.failback("check --accept retained --accept withheld")
+
+
+def test_a_repetition_keeps_the_hold_of_a_restore(move: Move, tmp_path: Path) -> None:
+    move.move_in()
+    run(os.environ["FOLIO_BIN"], "backup", tmp_path / "backup", "--url", move.new.http_url)
+    move.publish(move.new, [b"lost"])
+    move.failback("check")
+
+    move.new.kill()
+    shutil.rmtree(tmp_path / "data")
+    shutil.copytree(tmp_path / "backup" / "data", tmp_path / "data")
+    move.new.ensure_running()
+
+    assert "restored from a backup" in move.failback("prepare --apply", code=1)
+    assert "restored from a backup" in move.failback("check", code=1)
+    assert move.pulsar_backlog() == [b"lost"]
+
+
+def test_a_terminated_topic_is_compared_and_not_retried(move: Move) -> None:
+    move.publish(move.old, [b"last"])
+    change(move.old, "POST", move.route("terminate"))
+    move.migrate()
+    assert "it is terminated" in move.failback("prepare --apply")
+    move.failback("check")
+
+    move.consume(move.new, [b"last"])
+    assert "a terminated topic sends no positions" in move.failback("check", code=1)
+    move.failback("check --accept repeats")
+
+    wait_until(lambda: "replication stopped" in move.new.log_text(), "the replicator has stopped")
+    assert "replication failed" not in move.new.log_text()
