@@ -30,8 +30,9 @@ use super::migrate::api::{Api, Error, Result};
 const CONCURRENCY: usize = 16;
 /// The number of topics in a row that may fail before a step gives up, because a server is probably down.
 const MAX_FAILURES_IN_A_ROW: usize = 2 * CONCURRENCY;
-/// The pause before topics that are still catching up are examined again.
+/// The shortest pause before topics that are still catching up are examined again.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 struct Run<'a> {
     scope: &'a Scope,
@@ -160,6 +161,7 @@ impl Run<'_> {
         let mut results = Vec::new();
 
         loop {
+            let started_at = Instant::now();
             let round = self.for_each(&stage, std::mem::take(&mut topics), &step).await?;
             let waiting =
                 round.iter().map(|(_, (findings, _))| findings).filter(|each| each.awaited().is_some());
@@ -184,7 +186,9 @@ impl Run<'_> {
                 return Ok(results);
             }
             self.report.begin_stage(&stage, topics.len());
-            sleep(POLL_INTERVAL).await;
+
+            // Polling many topics must leave the servers time for the work that it waits for.
+            sleep(started_at.elapsed().clamp(POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
         }
     }
 }

@@ -319,6 +319,11 @@ impl Run<'_> {
             return Ok(());
         }
 
+        if self.report.is_good() {
+            self.report
+                .print("The changes are made. Clients may use Folio while the replication is verified.");
+        }
+
         // The topics are listed again, so that one that was created meanwhile is not taken for prepared.
         let mut parts = Vec::new();
         for namespace in self.namespaces() {

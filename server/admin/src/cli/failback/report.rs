@@ -34,7 +34,7 @@ fn write_line(output: impl Write, line: &str) -> io::Result<()> {
 }
 
 impl Report {
-    fn print(&self, line: &str) {
+    pub(super) fn print(&self, line: &str) {
         if let Err(error) = write_line(io::stdout(), line) {
             self.0.borrow_mut().write_error = Some(error);
         }
