@@ -52,6 +52,7 @@ use std::sync::Arc;
 
 use folio_broker::ledger::CursorError;
 use folio_broker::{SubscribeError, Subscription, Topic};
+use tokio::sync::Semaphore;
 
 pub(super) use self::losses::Losses;
 use super::Service;
@@ -117,8 +118,9 @@ impl Service {
     /// Starts a controller for each topic that needs one, until the server stops.
     pub(super) async fn run_controllers(self: Arc<Self>) {
         let Some(mut unattended) = self.replication.exchanges.unattended.lock().take() else { return };
+        let turns = Arc::new(Semaphore::new(controller::MAX_RUNNABLE));
         while let Some(exchange) = unattended.recv().await {
-            tokio::spawn(controller::run(Arc::clone(&self), exchange));
+            tokio::spawn(controller::run(Arc::clone(&self), exchange, Arc::clone(&turns)));
         }
     }
 }
