@@ -17,7 +17,6 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use self::findings::Findings;
@@ -25,11 +24,8 @@ pub use self::options::Failback;
 use self::options::{Action, Scope, rename_flags};
 use self::report::Report;
 use super::migrate::api::{Api, Error, Result};
+use super::migrate::parallel;
 
-/// The number of topics in progress at a time.
-const CONCURRENCY: usize = 16;
-/// The number of topics in a row that may fail before a step gives up, because a server is probably down.
-const MAX_FAILURES_IN_A_ROW: usize = 2 * CONCURRENCY;
 /// The shortest pause before topics that are still catching up are examined again.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -117,32 +113,7 @@ impl Run<'_> {
         step: impl AsyncFn(&T) -> Result<R>,
     ) -> Result<Vec<(T, R)>> {
         self.report.begin_stage(stage, topics.len());
-        let step = &step;
-        let steps = stream::iter(topics).map(|topic| async move { (step(&topic).await, topic) });
-        let mut steps = steps.buffer_unordered(CONCURRENCY);
-
-        let mut results = Vec::new();
-        let mut failures_in_a_row = 0;
-        while let Some((result, topic)) = steps.next().await {
-            self.report.count_topic();
-            match result {
-                Ok(value) => {
-                    failures_in_a_row = 0;
-                    results.push((topic, value));
-                }
-                Err(error) => {
-                    failures_in_a_row += 1;
-                    self.report.fail(topic, error);
-                }
-            }
-
-            if failures_in_a_row == MAX_FAILURES_IN_A_ROW {
-                return Err(Error::new(format!(
-                    "stopped, because {failures_in_a_row} topics in a row have failed"
-                )));
-            }
-        }
-        Ok(results)
+        parallel::for_each(topics, step, |topic, error| self.report.finish_topic(topic, error)).await
     }
 
     /// Like [`for_each`](Self::for_each), but reports the findings, and repeats `step` while they may be transient.

@@ -17,19 +17,22 @@ mod compacted;
 pub(super) mod connection;
 mod cutover;
 mod exclusion;
-mod gaps;
+pub(super) mod gaps;
 mod markers;
 mod namespace;
 pub(super) mod options;
+pub(super) mod output;
+pub(super) mod parallel;
 mod permissions;
 mod policies;
 mod policy_cache;
 mod registration;
 mod replication;
+pub(super) mod replicator_options;
 mod report;
 mod rounds;
-mod source;
-mod subscriptions;
+pub(super) mod source;
+pub(super) mod subscriptions;
 mod surplus;
 mod topic;
 
@@ -38,7 +41,6 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use serde_json::Value;
 
 use self::api::{Api, Error, Result, encode};
@@ -48,10 +50,6 @@ use self::policy_cache::PolicyCache;
 use self::registration::Registration;
 use self::report::Report;
 
-/// The number of topics in progress at a time.
-const CONCURRENCY: usize = 16;
-/// The number of topics in a row that may fail before the rest of their namespace is left out.
-const MAX_FAILURES_IN_A_ROW: usize = 2 * CONCURRENCY;
 /// The pause before asking a server again for something that it does in the background.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -175,32 +173,12 @@ impl Migration<'_> {
         step: impl AsyncFn(&T) -> Result<R>,
     ) -> Result<Vec<(&'t T, R)>> {
         self.report.begin_stage(stage, topics.len());
-        let step = &step;
-        let steps = stream::iter(topics).map(|topic| async move { (topic, Box::pin(step(topic)).await) });
-        let mut steps = steps.buffer_unordered(CONCURRENCY);
-
-        let mut results = Vec::new();
-        let mut failures_in_a_row = 0;
-        while let Some((topic, result)) = steps.next().await {
-            self.report.count_topic();
-            match result {
-                Ok(value) => {
-                    failures_in_a_row = 0;
-                    results.push((topic, value));
-                }
-                Err(error) => {
-                    failures_in_a_row += 1;
-                    self.report.fail(topic, error);
-                }
-            }
-
-            if failures_in_a_row == MAX_FAILURES_IN_A_ROW {
-                return Err(Error::new(format!(
-                    "stopped, because {failures_in_a_row} topics in a row have failed"
-                )));
-            }
-        }
-        Ok(results)
+        parallel::for_each(
+            topics,
+            async |topic: &&T| step(topic).await,
+            |topic, error| self.report.finish_topic(topic, error),
+        )
+        .await
     }
 }
 

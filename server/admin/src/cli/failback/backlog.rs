@@ -9,19 +9,11 @@ use folio_service::service::failback::{MessageIdentity, Needs};
 
 use super::entries::{Entries, Entry, MAX_SEARCHED, Positions, Search};
 use crate::cli::migrate::api::Result;
-
-/// Returns the positions of `entries` that `removed` lacks.
-fn without(entries: &Positions, removed: &Positions) -> Positions {
-    entries.iter().flat_map(|range| removed.gaps(range)).collect()
-}
+use crate::cli::migrate::source::{count, without};
 
 /// Returns the positions of `entries` that are after `position`.
 fn after(entries: &Positions, position: Position) -> Positions {
     without(entries, &Positions::from([Position::EARLIEST..position.next()]))
-}
-
-fn count(entries: &Positions) -> u64 {
-    entries.iter().map(|range| range.end.entry.abs_diff(range.start.entry)).sum()
 }
 
 fn is_copy_of(copy: &MessageIdentity, message: &MessageIdentity) -> bool {

@@ -12,6 +12,8 @@ use serde_json::Value;
 
 use super::Run;
 use crate::cli::migrate::api::{Error, Result, topic_path};
+use crate::cli::migrate::gaps::parse_time;
+use crate::cli::migrate::source;
 
 /// The number of entries after which a search gives up, because each takes a request.
 pub(super) const MAX_SEARCHED: usize = 2_000;
@@ -56,10 +58,7 @@ impl<'a> Entries<'a> {
         positions: &Positions,
         is_match: impl Fn(&Entry) -> bool,
     ) -> Result<Search> {
-        let mut positions = positions.iter().flat_map(|range| {
-            (range.start.entry..range.end.entry).map(|entry| Position { entry, ..range.start })
-        });
-
+        let mut positions = source::positions(positions);
         for position in positions.by_ref().take(MAX_SEARCHED) {
             let entry = self.read(position).await?;
             if is_match(&entry) {
@@ -104,13 +103,7 @@ fn classify(headers: &HeaderMap, folio: &str) -> Option<Entry> {
 
 /// Parses a time such as `2026-01-02T03:04:05.678+01:00`. Pulsar uses the time zone of its machine.
 fn parse_time_ms(text: &str) -> Option<u64> {
-    let text = text.replace('Z', "+00:00");
-    let (local, zone) = text.split_at(text.rfind(['+', '-'])?);
-    let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(UNIX_EPOCH).ok()?;
-
-    let zone = i64::from(zone.replace(':', "").parse::<i16>().ok()?);
-    let offset_minutes = zone / 100 * 60 + zone % 100;
-    u64::try_from(local.as_millis()).ok()?.checked_add_signed(-offset_minutes * 60_000)
+    parse_time(text)?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }
 
 #[cfg(test)]

@@ -1,15 +1,13 @@
 //! Checks that Folio can replicate to Pulsar, and plans the registration of Pulsar as a cluster.
 
-use folio_service::security::Plugin;
 use serde_json::{Value, json};
 
 use super::Run;
 use super::options::Prepare;
 use super::prepare::Change;
-use crate::cli::http::parse_url;
 use crate::cli::migrate::address::{URL_FIELDS, addresses, is_loopback, used_url};
 use crate::cli::migrate::api::{Api, Error, Result, encode};
-use crate::cli::read_token;
+use crate::cli::migrate::replicator_options::{ReplicatorOptions, set_admin_url};
 
 /// How far Folio's `maxMessageSize` may exceed Pulsar's.
 const MAX_EXCESS_BYTES: i64 = 8 << 10;
@@ -18,38 +16,14 @@ pub(super) fn number(side: &Api<'_>, setting: &str) -> i64 {
     side.setting(setting).and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-fn set_admin_url(cluster: &mut Value, url: &str) {
-    cluster[if url.starts_with("https:") { "serviceUrlTls" } else { "serviceUrl" }] = json!(url);
-}
-
 fn apply_options(cluster: &mut Value, options: &Prepare) -> Result<()> {
-    if let Some(url) = &options.replicator_url {
-        let has_tls = url.starts_with("pulsar+ssl://");
-        if !has_tls && !url.starts_with("pulsar://") || url.contains('@') {
-            return Err(Error::new("--replicator-url must be pulsar://HOST:PORT or pulsar+ssl://HOST:PORT"));
-        }
-        cluster[if has_tls { "brokerServiceUrlTls" } else { "brokerServiceUrl" }] = json!(url);
-        cluster["brokerClientTlsEnabled"] = has_tls.into();
-    }
-    if let Some(url) = &options.replicator_admin_url {
-        parse_url(url).map_err(|rule| Error::new(format!("--replicator-admin-url {rule}")))?;
-        set_admin_url(cluster, url);
-    }
-
-    if let Some(file) = &options.replicator_token_file {
-        let token = read_token(Some(file))
-            .map_err(|cause| Error::new(cause.replace("--token-file", "--replicator-token-file")))?;
-        let [(token_plugin, _), ..] = Plugin::NAMES;
-        cluster["authenticationPlugin"] = token_plugin.into();
-        cluster["authenticationParameters"] = format!("token:{}", token.unwrap_or_default()).into();
-    }
-    if let Some(path) = &options.replicator_trust_path {
-        if cluster["brokerClientTlsEnabled"] != true {
-            return Err(Error::new("--replicator-trust-path needs a --replicator-url with TLS"));
-        }
-        cluster["brokerClientTrustCertsFilePath"] = json!(path);
-    }
-    Ok(())
+    let given = ReplicatorOptions {
+        url: options.replicator_url.as_deref(),
+        admin_url: options.replicator_admin_url.as_deref(),
+        token_file: options.replicator_token_file.as_deref(),
+        trust_path: options.replicator_trust_path.as_deref(),
+    };
+    given.apply(cluster)
 }
 
 impl Run<'_> {

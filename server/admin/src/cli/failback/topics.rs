@@ -9,19 +9,12 @@ use serde::Deserialize;
 use super::Run;
 use super::findings::{Findings, Severity};
 use crate::cli::migrate::api::{Api, Error, Result, encode, topic_path};
+pub(super) use crate::cli::migrate::source::whole_topic;
+pub(super) use crate::cli::migrate::subscriptions::subject;
 
 #[derive(Deserialize)]
 struct Partitioning {
     partitions: u32,
-}
-
-pub(super) fn subject(part: &TopicName, subscription: &str) -> String {
-    format!("{part} {subscription:?}")
-}
-
-/// Returns the partitioned topic that `part` belongs to, or else `part` itself.
-pub(super) fn whole_topic(part: &TopicName) -> TopicName {
-    part.parent().map_or_else(|| part.clone(), |(parent, _)| parent)
 }
 
 async fn list(side: &Api<'_>, path: &str) -> Result<BTreeSet<TopicName>> {

@@ -66,7 +66,7 @@ impl Headers {
 }
 
 /// Parses a time such as `2026-01-02T03:04:05.678+01:00`. Pulsar uses the time zone of its machine.
-fn parse_time(text: &str) -> Option<SystemTime> {
+pub(in crate::cli) fn parse_time(text: &str) -> Option<SystemTime> {
     if text.ends_with('Z') {
         return humantime::parse_rfc3339(text).ok();
     }

@@ -4,7 +4,6 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use folio_service::security::Plugin;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::ErrorCode;
 use serde_json::{Value, json};
@@ -13,10 +12,10 @@ use tokio::time::timeout;
 use super::Migration;
 use super::address::{URL_FIELDS, is_loopback, used_url};
 use super::api::{Error, RUNTIME_SETTINGS, Result, encode};
-use super::binary::{Session, first_address, has_tls};
+use super::binary::{Session, first_address};
 use super::change::Change;
+use super::replicator_options::ReplicatorOptions;
 use crate::cli::http::parse_url;
-use crate::cli::read_token;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const SERVICE_URL: &str = "brokerServiceUrl";
@@ -217,34 +216,12 @@ impl Migration<'_> {
 
     fn apply_replicator_options(&self, cluster: &mut Value) -> Result<()> {
         let options = self.options;
-        if let Some(url) = &options.replicator_url {
-            let has_tls = has_tls(url);
-            if first_address(url).is_none() || url.contains('@') {
-                return Err(Error::new(
-                    "--replicator-url must be pulsar://HOST:PORT or pulsar+ssl://HOST:PORT",
-                ));
-            }
-            cluster[if has_tls { "brokerServiceUrlTls" } else { "brokerServiceUrl" }] = json!(url);
-            cluster["brokerClientTlsEnabled"] = has_tls.into();
-        }
-        if let Some(url) = &options.replicator_admin_url {
-            parse_url(url).map_err(|rule| Error::new(format!("--replicator-admin-url {rule}")))?;
-            cluster[if url.starts_with("https:") { "serviceUrlTls" } else { "serviceUrl" }] = json!(url);
-        }
-
-        if let Some(file) = &options.replicator_token_file {
-            let token = read_token(Some(file))
-                .map_err(|cause| Error::new(cause.replace("--token-file", "--replicator-token-file")))?;
-            let [(token_plugin, _), ..] = Plugin::NAMES;
-            cluster["authenticationPlugin"] = token_plugin.into();
-            cluster["authenticationParameters"] = format!("token:{}", token.unwrap_or_default()).into();
-        }
-        if let Some(path) = &options.replicator_trust_path {
-            if cluster["brokerClientTlsEnabled"] != true {
-                return Err(Error::new("--replicator-trust-path needs a --replicator-url with TLS"));
-            }
-            cluster["brokerClientTrustCertsFilePath"] = json!(path);
-        }
-        Ok(())
+        let given = ReplicatorOptions {
+            url: options.replicator_url.as_deref(),
+            admin_url: options.replicator_admin_url.as_deref(),
+            token_file: options.replicator_token_file.as_deref(),
+            trust_path: options.replicator_trust_path.as_deref(),
+        };
+        given.apply(cluster)
     }
 }

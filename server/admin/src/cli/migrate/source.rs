@@ -13,9 +13,10 @@ use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
+use super::Migration;
 use super::api::{Api, Error, Result, topic_path};
 use super::compacted::GUARD;
-use super::{CONCURRENCY, Migration};
+use super::parallel::CONCURRENCY;
 
 /// The system topic in which Pulsar stores the topic policies of a namespace.
 pub(super) const CHANGE_EVENTS: &str = "__change_events";
@@ -25,27 +26,27 @@ const SWITCHES: [&str; 2] = ["dispatcherPauseOnAckStatePersistent", "schemaValid
 const CONCURRENT_PARTS: usize = 8;
 
 /// A set of positions.
-pub(super) type Positions = RangeSet<Position>;
+pub(in crate::cli) type Positions = RangeSet<Position>;
 
 /// Returns the positions of `entries` that `removed` lacks.
-pub(super) fn without(entries: &Positions, removed: &Positions) -> Positions {
+pub(in crate::cli) fn without(entries: &Positions, removed: &Positions) -> Positions {
     entries.iter().flat_map(|range| removed.gaps(range)).collect()
 }
 
 /// Counts `entries`. Each of its ranges must lie within one ledger.
-pub(super) fn count(entries: &Positions) -> u64 {
+pub(in crate::cli) fn count(entries: &Positions) -> u64 {
     entries.iter().map(|range| range.end.entry.abs_diff(range.start.entry)).sum()
 }
 
 /// Iterates over `entries`. Each of its ranges must lie within one ledger.
-pub(super) fn positions(entries: &Positions) -> impl Iterator<Item = Position> {
+pub(in crate::cli) fn positions(entries: &Positions) -> impl Iterator<Item = Position> {
     entries
         .iter()
         .flat_map(|range| (range.start.entry..range.end.entry).map(|entry| Position { entry, ..range.start }))
 }
 
 /// Returns the partitioned topic of a partition, or else `part` itself.
-pub(super) fn whole_topic(part: &TopicName) -> TopicName {
+pub(in crate::cli) fn whole_topic(part: &TopicName) -> TopicName {
     part.parent().map_or_else(|| part.clone(), |(parent, _)| parent)
 }
 

@@ -11,7 +11,7 @@ use super::catalog::strings;
 use super::change::Change;
 use super::source::Stats;
 
-pub(super) fn subject(part: &TopicName, subscription: &str) -> String {
+pub(in crate::cli) fn subject(part: &TopicName, subscription: &str) -> String {
     format!("{part} {subscription:?}")
 }
 
