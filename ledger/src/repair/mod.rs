@@ -27,7 +27,7 @@ use self::salvaged::Adjust;
 pub use self::salvaged::SalvagedLedger;
 use crate::catalog::Catalog;
 use crate::managed::first_id_after_restore;
-use crate::storage::backup::extent;
+use crate::storage::backup::{INVENTORY_FILE, extent};
 use crate::storage::layer::{Directory, RealDirectory};
 use crate::storage::{BackupMarks, OpenError};
 
@@ -125,12 +125,13 @@ fn copy_intact(
 
     // The repair of a backup is a restore too. Damage can make a backup look used.
     let marks = BackupMarks::read(source)?;
-    if marks.is_unused_backup() || marks.extent.is_some() {
+    let has_lost_marks = marks.restored.is_none() && source.join(INVENTORY_FILE).exists();
+    if marks.is_unused_backup() || marks.extent.is_some() || has_lost_marks {
         plan.next_ledger_id = first_id_after_restore(plan.next_ledger_id);
     }
     match extent::differences(source, &marks, None) {
         Ok(damages) => {
-            report.other_losses.extend(damages.iter().map(|damage| format!("possibly entries: {damage}")))
+            report.other_losses.extend(damages.iter().map(|damage| format!("possibly entries: {damage}")));
         }
         Err(error) => report.other_losses.push(format!("possibly entries: {error}")),
     }

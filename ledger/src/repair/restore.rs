@@ -10,14 +10,13 @@ use std::path::{Path, PathBuf};
 
 use folio_log::unstable::{is_log_file, platform, resolve};
 
-use crate::inspect::CheckedStore;
-use crate::managed::{adopt, lock_for_reading};
-use crate::storage::backup::extent::{self, RESTORING_FILE};
+use crate::managed::{adopt, check_copy, lock_for_reading};
+use crate::storage::backup::extent::RESTORING_FILE;
 use crate::storage::backup::{
     MARKER_FILE, PREVIOUS, STAGING, check_format, create_private_directory, list_names, private_file,
 };
 use crate::storage::layer::{Directory, Hold, Mode, RealDirectory, RealFile, RealLock, StoreFile};
-use crate::storage::{BackupMarks, Damage, METADATA_FILE, OpenError, RedbMetadata};
+use crate::storage::{BackupMarks, Cut, Damage, METADATA_FILE, OpenError, RedbMetadata};
 
 /// The bytes that are copied between two reports of progress.
 const STEP_BYTES: u64 = 8 << 20;
@@ -99,8 +98,9 @@ impl StoredBackup {
         let has_store = |directory: &PathBuf| {
             list_names(directory).is_ok_and(|names| names.iter().any(|name| is_store_file(name)))
         };
-        let data =
-            candidates.into_iter().find(has_store).ok_or_else(|| refuse("it has no complete backup"))?;
+        let data = candidates.into_iter().find(has_store).ok_or_else(|| {
+            refuse("it has no complete backup in `data`; if it has a directory `kept-N`, name that")
+        })?;
         if data.join(RESTORING_FILE).exists() || root.is_some_and(|root| data == root.join(STAGING)) {
             return Err(refuse("it is an unfinished copy"));
         }
@@ -124,32 +124,36 @@ impl StoredBackup {
 
     /// Reads the whole backup, and changes nothing. Calls `progress` with the percentage done.
     ///
+    /// Returns the incomplete last write, which only the copy of a used store may have.
+    ///
     /// # Errors
     /// Fails if the backup is damaged or cannot be read.
-    pub fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<(), RestoreError> {
-        self.verify_copy(&self.data, progress)?;
+    pub fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<Option<Cut>, RestoreError> {
+        let cut = self.verify_copy(&self.data, progress)?;
         progress(100);
-        Ok(())
+        Ok(cut)
     }
 
-    fn verify_copy(&self, directory: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), RestoreError> {
-        if self.has_extent() {
-            return Ok(extent::verify(directory, &self.marks, progress)?);
+    fn verify_copy(
+        &self,
+        directory: &Path,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Option<Cut>, RestoreError> {
+        let findings = check_copy(directory, &self.marks, progress)?;
+        if findings.faults.is_empty() {
+            Ok(findings.cut)
+        } else {
+            Err(RestoreError::Damaged(findings.faults))
         }
-
-        // Without an extent, only the metadata can show that a part of the log is missing.
-        progress(0);
-        let findings = CheckedStore::open(directory)?.findings;
-        let damages = findings.all_damages().filter(|damage| damage.file != RESTORING_FILE);
-        let faults: Vec<_> = damages.map(Damage::to_string).chain(findings.mismatches.clone()).collect();
-        if faults.is_empty() { Ok(()) } else { Err(RestoreError::Damaged(faults)) }
     }
 
     /// Makes the new or empty directory `into` a verified, durable store. Calls `progress` with the percentage done.
     ///
+    /// Returns the incomplete last write, which only the copy of a used store may have.
+    ///
     /// # Errors
     /// Fails if `into` is unsuitable, the backup is damaged, or a file cannot be copied. No store is left then.
-    pub fn restore(&self, into: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), RestoreError> {
+    pub fn restore(&self, into: &Path, progress: &mut dyn FnMut(u64)) -> Result<Option<Cut>, RestoreError> {
         let io_error = RestoreError::at(into);
         let target = RealDirectory::new(resolve(into).map_err(io_error)?);
         self.check_target(target.path())?;
@@ -164,10 +168,13 @@ impl StoredBackup {
 
         target.remove(RESTORING_FILE).and_then(|()| target.sync()).map_err(io_error)?;
         progress(100);
-        Ok(())
+        restored
     }
 
     fn check_target(&self, target: &Path) -> Result<(), RestoreError> {
+        if target.is_symlink() {
+            return Err(refuse_target(target, "it is a symbolic link to nothing"));
+        }
         if target.starts_with(&self.data) || target.ancestors().any(|path| path.join(MARKER_FILE).exists()) {
             return Err(refuse_target(target, "it is within a backup"));
         }
@@ -182,7 +189,11 @@ impl StoredBackup {
         Err(refuse_target(target, "it is not empty; move it away, or name a new directory"))
     }
 
-    fn write_store(&self, target: &RealDirectory, progress: &mut dyn FnMut(u64)) -> Result<(), RestoreError> {
+    fn write_store(
+        &self,
+        target: &RealDirectory,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Option<Cut>, RestoreError> {
         let io_error = RestoreError::at(target.path());
         remove_store(target).map_err(io_error)?;
 
@@ -214,10 +225,11 @@ impl StoredBackup {
         }
         target.sync().map_err(io_error)?;
 
-        self.verify_copy(target.path(), &mut |percent| {
+        let cut = self.verify_copy(target.path(), &mut |percent| {
             progress(COPIED_PERCENT + (100 - COPIED_PERCENT) * percent / 100);
         })?;
-        Ok(adopt(target.path(), &self.marks)?)
+        adopt(target.path(), &self.marks)?;
+        Ok(cut)
     }
 
     fn files(&self) -> io::Result<Vec<StoredFile>> {
@@ -229,7 +241,7 @@ impl StoredBackup {
             files.push(StoredFile { name, size, used_bytes });
         }
 
-        // An earlier release ignores the marker, but refuses a log without its metadata.
+        // The metadata goes last, because every release refuses a log without it.
         files.sort_by_key(|file| file.name == METADATA_FILE);
         Ok(files)
     }

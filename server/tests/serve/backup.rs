@@ -128,8 +128,8 @@ fn no_file_of_the_last_backup_is_open_when_its_directory_is_renamed() {
     assert_eq!(run(&server, &backup, &[]).0, Some(0));
 
     let watcher = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
-    let watched = WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::MOVE_SELF;
-    inotify::add_watch(&watcher, backup.join("data"), watched).unwrap();
+    let flags = WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::MOVE_SELF;
+    inotify::add_watch(&watcher, backup.join("data"), flags).unwrap();
     assert_eq!(run(&server, &backup, &[]).0, Some(0));
 
     let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];

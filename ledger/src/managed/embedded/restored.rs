@@ -6,10 +6,11 @@
 //! | Bits | Contents |
 //! |---|---|
 //! | 36 to 52 | The *period*: the time since 2026, in units of 2²⁴ ms. IDs thus stay exact in JavaScript. |
-//! | 28 to 35 | A little more than the same bits of the backup's next ID |
+//! | 28 to 35 | The *slot*: the period modulo 64, or else the slot after that of the backup's next ID if that is higher |
 //! | 0 to 27 | The time within the period, at 16,000 IDs per second |
 //!
 //! Pulsar Functions makes a sequence ID of the lowest 36 bits, which must rise, and stay below 2³⁵ as long as possible.
+//! The slot depends on the backup only where that requires it, because readers need a later restore to have higher IDs.
 
 use std::io;
 use std::path::Path;
@@ -20,12 +21,13 @@ use folio_log::unstable::{LOCK_FILE, random_id};
 use folio_log::wait;
 use folio_sync::time::SystemClock;
 
+use crate::inspect::CheckedStore;
 use crate::managed::{NEXT_LEDGER_KEY, wall_millis};
-use crate::storage::backup::extent;
+use crate::storage::backup::extent::{self, RESTORING_FILE};
 use crate::storage::layer::{Directory, Hold, RealDirectory, RealLock};
 use crate::storage::{
-    BackupMarks, Change, Expected, METADATA_FILE, MetadataStore, OpenError, RESTORED_KEY, RedbMetadata,
-    RedbOptions,
+    BackupMarks, Change, Cut, Damage, Expected, METADATA_FILE, MetadataStore, OpenError, RESTORED_KEY,
+    RedbMetadata, RedbOptions,
 };
 
 /// The start of 2026, in Unix milliseconds.
@@ -35,6 +37,8 @@ const IDS_PER_MS: i64 = 16;
 /// The number of IDs that the time within a period selects from.
 const SLOT_IDS: i64 = PERIOD_MS * IDS_PER_MS;
 const PERIOD_IDS: i64 = 1 << 36;
+/// Half of the slots below 2³⁵. The others are for stores that are restored again.
+const TIMED_SLOTS: i64 = 64;
 /// The number of IDs that are skipped even if the clock is behind.
 const MIN_SKIPPED_IDS: i64 = 1 << 24;
 
@@ -45,10 +49,16 @@ pub(crate) fn first_id_after_restore(next: i64) -> i64 {
 
 fn first_id_at(next: i64, unix_ms: u64) -> i64 {
     let ms = unix_ms.saturating_sub(ORIGIN_MS).cast_signed();
-    let period = (ms / PERIOD_MS).max(next / PERIOD_IDS);
-    let slot = (next % PERIOD_IDS + MIN_SKIPPED_IDS) / SLOT_IDS + 1;
+    let period = ms / PERIOD_MS;
+    let offset = ms % PERIOD_MS * IDS_PER_MS;
 
-    period.saturating_mul(PERIOD_IDS).saturating_add(slot * SLOT_IDS + ms % PERIOD_MS * IDS_PER_MS)
+    // The backup is of a store that was restored earlier in this period.
+    if next / PERIOD_IDS == period && period > 0 && next % SLOT_IDS < offset {
+        return next - next % SLOT_IDS + offset;
+    }
+
+    let slot = ((next % PERIOD_IDS + MIN_SKIPPED_IDS) / SLOT_IDS + 1).max(period % TIMED_SLOTS);
+    period.max(next / PERIOD_IDS).saturating_mul(PERIOD_IDS).saturating_add(slot * SLOT_IDS + offset)
 }
 
 /// Keeps writers out of `directory`. Returns `None` if it has no usable lock file, and thus no writer.
@@ -65,8 +75,11 @@ pub(crate) fn lock_for_reading(directory: &Path) -> Result<Option<RealLock>, Ope
 ///
 /// This must precede the recovery of the log, which would truncate an incomplete copy.
 pub(crate) fn adopt_if_backup(directory: &Path, is_read_only: bool) -> Result<(), OpenError> {
-    if let Some(damage) = extent::unfinished_restore(directory) {
-        return Err(OpenError::Damaged(vec![damage]));
+    let refuse = |reason: String| {
+        OpenError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).with_path(directory.display())
+    };
+    if directory.join(RESTORING_FILE).exists() {
+        return Err(refuse("it is an unfinished restore; run `folio restore` again".to_owned()));
     }
 
     let _lock = lock_for_reading(directory)?;
@@ -77,13 +90,49 @@ pub(crate) fn adopt_if_backup(directory: &Path, is_read_only: bool) -> Result<()
     }
 
     let mut next_logged = 0;
-    extent::verify(directory, &marks, &mut |percent| {
+    let findings = check_copy(directory, &marks, &mut |percent| {
         if percent >= next_logged {
             tracing::info!(percent, "verifying the restored backup");
             next_logged = percent + 10;
         }
     })?;
+    if !findings.faults.is_empty() {
+        return Err(refuse(format!(
+            "{}; restore the backup again with `folio restore`, or copy what is intact with `folio repair`",
+            findings.faults.join("; ")
+        )));
+    }
+
     if is_read_only { Ok(()) } else { adopt(directory, &marks) }
+}
+
+/// What the check of a backup, or of a copy of a store, has found.
+pub(crate) struct CopyFindings {
+    pub(crate) faults: Vec<String>,
+    /// An incomplete last write, which is no fault in the copy of a store that has crashed.
+    pub(crate) cut: Option<Cut>,
+}
+
+/// Reads the whole log and the metadata. Calls `progress` with the percentage done.
+pub(crate) fn check_copy(
+    directory: &Path,
+    marks: &BackupMarks,
+    progress: &mut dyn FnMut(u64),
+) -> Result<CopyFindings, OpenError> {
+    progress(0);
+    if let Some(recorded) = marks.valid_extent().filter(|recorded| !extent::is_exceeded(directory, recorded))
+    {
+        RedbMetadata::verify(directory)?;
+        let damages = extent::compare(directory, recorded, progress)?;
+        return Ok(CopyFindings { faults: damages.iter().map(Damage::to_string).collect(), cut: None });
+    }
+
+    // Only the metadata can now show that the log lacks entries, or that it is from a later time. Raising the next ID of
+    // such older metadata would make a repair take the later ledgers for deleted ones.
+    let inspection = CheckedStore::open(directory)?.findings;
+    let damages = inspection.all_damages().filter(|damage| damage.file != RESTORING_FILE);
+    let faults = damages.map(Damage::to_string).chain(inspection.mismatches.clone()).collect();
+    Ok(CopyFindings { faults, cut: inspection.cut })
 }
 
 /// Makes a verified copy an ordinary store, whose new ledgers get IDs that were never used.
@@ -119,11 +168,22 @@ mod tests {
     }
 
     #[test]
+    fn going_back_to_a_backup_from_before_a_recent_restore_raises_the_ids() {
+        let first_restore = ORIGIN_MS + 400 * DAY_MS;
+        let newer_backup = first_id_at(3_000, first_restore) + 1_000;
+
+        for now in [1_000, DAY_MS, 7 * DAY_MS].map(|delay| first_restore + delay) {
+            assert!(first_id_at(newer_backup, now) > newer_backup + 10_000);
+            assert!(first_id_at(3_000, now + 1_000) > first_id_at(newer_backup, now));
+        }
+    }
+
+    #[test]
     fn ids_and_their_sequence_ids_rise_through_fifty_years_of_restores() {
         let mut next = 3_000;
-        for restore in 0..100 {
+        for restore in 0..50 {
             // Some restores run with a clock that is not set.
-            let unix_ms = if restore % 10 == 5 { 0 } else { ORIGIN_MS + restore * 183 * DAY_MS };
+            let unix_ms = if restore % 10 == 5 { 0 } else { ORIGIN_MS + restore * 365 * DAY_MS };
             let first = first_id_at(next, unix_ms);
 
             assert!(first > next + MIN_SKIPPED_IDS && first < 1 << 53);

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::{fs, io};
 
-use folio_log::unstable::{has_records, verify_log};
+use folio_log::unstable::{has_records, peek_store_id, verify_log};
 
 use super::destination::{BEING_READ, Destination, OUTDATED_FILE, list};
-use super::inventory::{INVENTORY_FILE, Inventory, STORE_ID};
+use super::inventory::{INVENTORY_FILE, Inventory, ORIGIN, STORE_ID};
 use super::protocol::{Contents, Request, Values, digest, value_digest};
 use super::session::{Exchange, Session};
 use super::{BackupError, BackupReport, Pace, Progress, history};
@@ -81,7 +81,7 @@ impl Backup<'_, '_> {
         let earlier_marks = self.read_earlier_marks()?;
 
         let contents = self.session.start(self.destination.id()?)?;
-        if self.earlier.0.get(STORE_ID).is_some_and(|&id| id != 0 && id != contents.store_id) {
+        if self.is_of_another_store(contents.store_id) {
             let reason =
                 "it has the backup of another store, or of this one before a repair; use a new directory";
             return Err(self.destination.refuse(reason));
@@ -98,8 +98,11 @@ impl Backup<'_, '_> {
         let metadata = self.copy_metadata(&contents)?;
         self.session.request(&Request::ReleaseMetadata, |_| Some(()))?;
 
+        let marks = metadata.marks();
+        let earlier_origin = self.earlier.0.get(ORIGIN).copied().unwrap_or(0);
         let is_outdated =
-            earlier_marks.is_some_and(|earlier| history::is_in_past(&earlier, &metadata.marks()));
+            earlier_marks.is_some_and(|earlier| history::is_in_past(&earlier, earlier_origin, &marks));
+        self.inventory.0.insert(ORIGIN.to_owned(), history::origin(&marks));
         self.must_keep_earlier = has_earlier && !is_outdated;
 
         self.remove_outdated_files(&contents)?;
@@ -115,6 +118,12 @@ impl Backup<'_, '_> {
             tracing::warn!(%error, "could not remove the earlier backup; the next backup tries again");
         }
         Ok(self.report)
+    }
+
+    fn is_of_another_store(&self, store_id: u64) -> bool {
+        // The inventory has no checksum, so the log must confirm a difference.
+        self.earlier.0.get(STORE_ID).is_some_and(|&id| id != 0 && id != store_id)
+            && peek_store_id(RealDirectory::new(&self.destination.data)) != Some(store_id)
     }
 
     /// Returns the marks of the last backup, unless it has been used as a store, or damage makes that unknown.

@@ -32,7 +32,11 @@ pub fn kept_name(number: u32) -> String {
 
 /// Returns `false` if `marker` names no format, and fails with the reason if it names an unsupported one.
 pub(crate) fn check_format(marker: &[u8]) -> Result<bool, String> {
-    match String::from_utf8_lossy(marker).lines().next().and_then(|line| line.strip_prefix(FORMAT_PREFIX)) {
+    match String::from_utf8_lossy(marker)
+        .split_whitespace()
+        .next()
+        .and_then(|word| word.strip_prefix(FORMAT_PREFIX))
+    {
         Some(FORMAT) => Ok(true),
         Some(other) => {
             Err(format!("it has backup format {other}, but this release supports format {FORMAT}"))

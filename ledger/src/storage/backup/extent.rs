@@ -10,7 +10,7 @@ use folio_log::unstable::is_log_file;
 use super::protocol::{CHUNK_BYTES, chunk_digest, digest, is_zeros};
 use crate::storage::layer::{Directory, Mode, RealDirectory, StoreFile};
 use crate::storage::redb::{BackupMarks, Extent, FileExtent};
-use crate::storage::{Cut, Damage, Inspection, OpenError, RedbMetadata};
+use crate::storage::{Cut, Damage, OpenError};
 
 /// Exists in a directory until the restore to it is complete.
 pub(crate) const RESTORING_FILE: &str = "FOLIO-RESTORING";
@@ -18,16 +18,11 @@ pub(crate) const RESTORING_FILE: &str = "FOLIO-RESTORING";
 const MISSING: &str = "missing file of the backup";
 const DIFFERENT: &str = "incomplete or damaged copy of the backup";
 const FOREIGN: &str = "data that does not belong to the backup";
-const UNFINISHED: &str = "unfinished restore, which `folio restore` must repeat,";
+const UNFINISHED: &str = "mark of an unfinished restore";
 
 /// Returns the digest of a file up to and including `chunk`, given the digest up to it, which starts at 0.
 pub(super) fn extend_digest(earlier: u64, chunk: &[u8]) -> u64 {
     digest(earlier, &chunk_digest(chunk).to_le_bytes())
-}
-
-/// Returns damage if a restore to `directory` is running or was interrupted.
-pub(crate) fn unfinished_restore(directory: &Path) -> Option<Damage> {
-    directory.join(RESTORING_FILE).exists().then(|| Damage::new(RESTORING_FILE, UNFINISHED))
 }
 
 /// Returns the ways in which `directory` differs from the backup that it is a copy of. A used store has none.
@@ -38,7 +33,11 @@ pub(crate) fn differences(
     marks: &BackupMarks,
     cut: Option<&Cut>,
 ) -> Result<Vec<Damage>, OpenError> {
-    let mut damages = Vec::from_iter(unfinished_restore(directory));
+    let mut damages = Vec::new();
+    if directory.join(RESTORING_FILE).exists() {
+        damages.push(Damage::new(RESTORING_FILE, UNFINISHED));
+    }
+
     match marks.valid_extent() {
         Some(extent) => damages.extend(compare(directory, extent, &mut drop)?),
         None => damages.extend(cut_in_backup(marks, cut)),
@@ -54,26 +53,19 @@ fn cut_in_backup(marks: &BackupMarks, cut: Option<&Cut>) -> Option<Damage> {
     Some(damage)
 }
 
-/// Reads the whole log and the metadata, and fails if anything is damaged. Calls `progress` with the percentage done.
-pub(crate) fn verify(
-    directory: &Path,
-    marks: &BackupMarks,
-    progress: &mut dyn FnMut(u64),
-) -> Result<(), OpenError> {
-    progress(0);
-    RedbMetadata::verify(directory)?;
-
-    let damages = if let Some(extent) = marks.valid_extent() {
-        compare(directory, extent, progress)?
-    } else {
-        let (_, mut inspection) = Inspection::check_log(RealDirectory::new(directory))?;
-        inspection.damages.extend(cut_in_backup(marks, inspection.cut.as_ref()));
-        inspection.damages
-    };
-    if damages.is_empty() { Ok(()) } else { Err(OpenError::Damaged(damages)) }
+/// Returns `true` if the log continues after its extent: it is newer, or an earlier release has opened it.
+pub(crate) fn is_exceeded(directory: &Path, extent: &Extent) -> bool {
+    let directory = RealDirectory::new(directory);
+    let mut unfilled = extent.iter().filter(|(name, file)| is_log_file(name) && file.used_bytes < file.size);
+    unfilled.any(|(name, file)| !is_unused_at(&directory, name, file.used_bytes))
 }
 
-fn compare(path: &Path, extent: &Extent, progress: &mut dyn FnMut(u64)) -> Result<Vec<Damage>, OpenError> {
+/// Reads the log, and returns its differences from `extent`. Calls `progress` with the percentage done.
+pub(crate) fn compare(
+    path: &Path,
+    extent: &Extent,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Vec<Damage>, OpenError> {
     let failed_at = |name: &str, error| OpenError::from(error).with_path(path.join(name).display());
     let directory = RealDirectory::new(path);
     let mut damages = Vec::new();
@@ -93,9 +85,10 @@ fn compare(path: &Path, extent: &Extent, progress: &mut dyn FnMut(u64)) -> Resul
         }
     }
 
-    // These remain if a backup is copied over another store, and recovery would prefer the newer segments.
+    // These remain if a backup is copied over another store, and recovery would prefer the newer segments. An earlier
+    // release creates an unused one when it merely opens a store.
     for name in directory.list().map_err(|error| failed_at("", error))? {
-        if is_log_file(&name) && !extent.contains_key(&name) && !is_spare(&directory, &name) {
+        if is_log_file(&name) && !extent.contains_key(&name) && !is_unused_at(&directory, &name, 0) {
             damages.push(Damage::new(name, FOREIGN));
         }
     }
@@ -126,8 +119,9 @@ fn matches_extent(
     Ok(found == expected.digest)
 }
 
-/// Returns `true` for a segment without a header, which an earlier release creates when it merely opens a store.
-fn is_spare(directory: &RealDirectory, name: &str) -> bool {
-    let mut start = [0; 512];
-    directory.open(name, Mode::Read).and_then(|file| file.read_at(0, &mut start)).is_ok() && is_zeros(&start)
+/// Returns `true` if neither a header nor a record starts at `offset`.
+fn is_unused_at(directory: &RealDirectory, name: &str, offset: u64) -> bool {
+    let mut start = [0; 32];
+    directory.open(name, Mode::Read).and_then(|file| file.read_at(offset, &mut start)).is_ok()
+        && is_zeros(&start)
 }

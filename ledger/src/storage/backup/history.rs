@@ -6,6 +6,7 @@
 
 use bytes::{BufMut, Bytes};
 
+use super::protocol::digest;
 use crate::storage::redb::BackupMarks;
 
 /// Only the runs with a backup count. The backup of a forgotten run is kept, like a newer one.
@@ -43,26 +44,48 @@ pub(super) fn add_backup(history: &[u8], id: u64) -> Bytes {
     encoded.into()
 }
 
-/// Returns `true` if `store` has had everything that `backup` has, so that a new backup may replace that one.
-pub(super) fn is_in_past(backup: &BackupMarks, store: &BackupMarks) -> bool {
-    // A store of an earlier release, or with a full disk, has not counted the backup. A backup adds one version.
-    if store.last_version + 1 < backup.last_version {
-        return false;
-    }
+/// Identifies the backup that a store was last restored from, or a backup itself. It is 0 if there is none.
+pub(super) fn origin(marks: &BackupMarks) -> u64 {
+    marks.restored.as_ref().map_or(0, |restored| digest(0, &restored.value))
+}
 
+/// Returns `true` if `store` has had everything that `backup` has, so that a new backup may replace that one.
+///
+/// `source_origin` is the [`origin`] of the store that `backup` was made of, or 0 if that is unknown.
+pub(super) fn is_in_past(backup: &BackupMarks, source_origin: u64, store: &BackupMarks) -> bool {
     let runs =
         |marks: &BackupMarks| marks.history.as_ref().map_or(Vec::new(), |stored| decode(&stored.value));
-    match runs(backup).last() {
-        Some(last) => runs(store).iter().any(|run| run.id == last.id && run.backups >= last.backups),
-        // The store may have been restored from another backup before this one was made, or after it. Keeping it
-        // settles that doubt, unless the next backup lacks a history too.
-        None => store.restored.is_none() || store.restored == backup.restored || store.history.is_none(),
-    }
+    let has_count =
+        |last: &Run| runs(store).iter().any(|run| run.id == last.id && run.backups >= last.backups);
+
+    // A store of an earlier release, or with a full disk, has not counted the backup. A backup adds one version.
+    let is_behind = store.last_version + 1 < backup.last_version;
+    let is_from_other_backup = ![source_origin, origin(backup)].contains(&origin(store));
+
+    runs(backup).last().is_none_or(has_count) && !is_behind && !is_from_other_backup
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn without_a_history_a_restore_from_another_backup_still_shows() {
+        let marks = |restored: &'static str, last_version| BackupMarks {
+            last_version,
+            restored: Some(crate::storage::Versioned { version: 1, value: restored.into() }),
+            ..BackupMarks::default()
+        };
+        let backup = marks("this backup", 10);
+        let source_origin = origin(&marks("its origin", 0));
+
+        let stores =
+            [marks("its origin", 9), marks("this backup", 10), marks("its origin", 8), marks("older", 99)];
+        assert_eq!(
+            stores.map(|store| is_in_past(&backup, source_origin, &store)),
+            [true, true, false, false]
+        );
+    }
 
     #[test]
     fn history_grows_with_the_runs_up_to_a_limit() {

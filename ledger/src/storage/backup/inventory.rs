@@ -5,6 +5,7 @@
 //! | Name | Number |
 //! |---|---|
 //! | `store` | The store's ID |
+//! | `origin` | The [backup that the store was restored from](super::history::origin). Earlier releases do not write it. |
 //! | `metadata.redb` | A digest of that file, which every start of a server changes |
 //! | A file of the log | A [stamp](file_stamp) of the copy, seeded with the source's, so a change to either shows |
 //! | The same with `#` at its end | The digest of that file, as in the extent. Earlier releases do not write it. |
@@ -21,8 +22,9 @@ use super::destination::private_file;
 use super::protocol::{SourceFile, file_stamp};
 
 /// Stores ignore names that start with a dot.
-pub(super) const INVENTORY_FILE: &str = ".inventory";
+pub(crate) const INVENTORY_FILE: &str = ".inventory";
 pub(super) const STORE_ID: &str = "store";
+pub(super) const ORIGIN: &str = "origin";
 
 #[derive(Default)]
 pub(super) struct Inventory(pub(super) BTreeMap<String, u64>);

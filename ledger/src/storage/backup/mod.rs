@@ -33,6 +33,7 @@ pub use self::destination::{PREVIOUS, kept_name};
 pub(crate) use self::destination::{
     STAGING, check_format, create_private_directory, list_names, private_file,
 };
+pub(crate) use self::inventory::INVENTORY_FILE;
 pub use self::session::Exchange;
 pub use self::source::BackupSource;
 use super::{Damage, StoreError};

@@ -19,7 +19,9 @@ fn flip(path: &Path, offset: usize) {
 }
 
 fn verify(backup: &Path) -> Result<(), String> {
-    StoredBackup::open(backup).and_then(|backup| backup.verify(&mut drop)).map_err(|error| error.to_string())
+    StoredBackup::open(backup)
+        .and_then(|backup| backup.verify(&mut drop).map(drop))
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -47,14 +49,14 @@ fn a_damaged_or_missing_file_fails_the_verification_until_the_next_backup() {
 }
 
 #[test]
-fn damage_is_also_replaced_in_a_backup_without_digests_and_in_the_metadata() {
+fn damage_is_also_replaced_without_digests_and_in_the_inventory_and_the_metadata() {
     let (_root, mut store, backup) = set_up();
     store.back_up(&backup).unwrap();
 
     let inventory = fs::read_to_string(backup.join("data/.inventory")).unwrap();
     let without_digests: String =
         inventory.split_inclusive('\n').filter(|line| !line.contains('#')).collect();
-    fs::write(backup.join("data/.inventory"), without_digests).unwrap();
+    fs::write(backup.join("data/.inventory"), without_digests.replace("store 0", "store 1")).unwrap();
     flip(&backup.join("data/segment-00000000"), 10_000);
     assert_eq!(store.back_up(&backup).unwrap().repaired_files, 1);
 

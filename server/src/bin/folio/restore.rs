@@ -52,15 +52,24 @@ impl Restore {
         let backup = StoredBackup::open(&self.backup)?;
         let source = backup.path().display();
 
-        if let Some(data) = &self.action.data {
+        let cut = if let Some(data) = &self.action.data {
             check_local(data)?;
-            backup.restore(data, &mut progress_printer("restoring", self.quiet))?;
+            let cut = backup.restore(data, &mut progress_printer("restoring", self.quiet))?;
             print(&format_args!("Restored {source} to {}.", data.display()))?;
+            cut
         } else {
-            backup.verify(&mut progress_printer("verifying", self.quiet))?;
-            print(&format_args!("Found no damage in {source}."))?;
-        }
+            let cut = backup.verify(&mut progress_printer("verifying", self.quiet))?;
+            print(&format_args!("{source} can be restored."))?;
+            cut
+        };
 
+        if let Some(cut) = cut {
+            print(&format_args!(
+                "WARNING: its log ends within a write, in {} at offset {}. Unless the server was writing at the time of \
+                 the copy or of a crash, the copy is incomplete, and lacks all later messages.",
+                cut.file, cut.offset
+            ))?;
+        }
         if backup.has_extent() { Ok(()) } else { print(&NO_EXTENT) }
     }
 }

@@ -123,7 +123,7 @@ fn every_command_refuses_an_incomplete_copy() {
         let _may_be_missing = fs::remove_dir_all(site.path("copy"));
         copy_files(&source.join("data"), &site.path("copy"));
         fs::remove_file(site.path("copy/.inventory")).unwrap();
-        site.expect("restore copy --verify-only", 0, "no damage");
+        site.expect("restore copy --verify-only", 0, "can be restored");
         zero_from(&site.path("copy"), text);
 
         // A start that fails must not truncate the evidence.
@@ -137,6 +137,42 @@ fn every_command_refuses_an_incomplete_copy() {
     zero_from(&site.path("backup/data"), "order 5");
     site.expect("repair backup/data --into repaired", 1, CAUSE);
     assert_eq!(backlog(&site.serve("repaired")), 5);
+}
+
+#[test]
+fn a_cut_in_the_snapshot_of_a_running_server_is_reported() {
+    let site = Site::new();
+    let server = site.serve("data");
+    Client::producer(&server, "orders").publish(0, b"the last write");
+    server.backup(site.path("later")).unwrap();
+
+    // Restoring makes it a used store whose last ledger is open, as in a snapshot of the file system.
+    site.expect("restore later --data snapshot", 0, "Restored");
+    zero_from(&site.path("snapshot"), "last write");
+    site.expect("restore snapshot --verify-only", 0, "WARNING: its log ends within a write");
+}
+
+#[test]
+fn a_backups_metadata_beside_a_newer_log_is_refused_and_then_repaired_whole() {
+    let site = Site::new();
+    let server = site.serve("data");
+    publish(&server, 3);
+    server.shutdown().unwrap();
+
+    fs::copy(site.path("backup/data/metadata.redb"), site.path("data/metadata.redb")).unwrap();
+    site.expect_no_start("data", "restore the backup again");
+    folio::repair(site.path("data"), site.path("repaired"), drop).unwrap();
+    assert_eq!(backlog(&site.serve("repaired")), 13);
+}
+
+#[test]
+fn the_repair_of_a_backup_without_metadata_skips_the_used_ids() {
+    let site = Site::new();
+    fs::remove_file(site.path("backup/data/metadata.redb")).unwrap();
+    site.expect("restore backup --verify-only", 1, "metadata.redb is missing");
+
+    folio::repair(site.path("backup/data"), site.path("repaired"), drop).unwrap();
+    assert!(publish(&site.serve("repaired"), 1)[0].ledger > 1 << 24);
 }
 
 #[test]

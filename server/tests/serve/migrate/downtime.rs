@@ -64,7 +64,7 @@ fn policies_are_read_again_if_they_may_have_changed() {
         |fixture| set_events(fixture, 4, -1),
         |fixture| fixture.pulsar.state().at(SETTINGS)["topicPoliciesServiceClassName"] = json!("Other"),
         |fixture| {
-            change(&fixture.folio, "DELETE", &format!("{TOPIC}/properties?key=folio.migrate.policies"), "")
+            change(&fixture.folio, "DELETE", &format!("{TOPIC}/properties?key=folio.migrate.policies"), "");
         },
     ];
     for cause in causes {

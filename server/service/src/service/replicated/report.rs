@@ -133,9 +133,9 @@ impl Reporter {
                 }
             };
 
-            let hold = held.filter(|_| is_pulsar(cluster)).map(str::to_owned);
-            let hold = hold.or_else(|| self.audits.get(cluster)?.cause());
-            states.insert(cluster.clone(), hold.map_or(position, PositionState::Held));
+            let cause = held.filter(|_| is_pulsar(cluster)).map(str::to_owned);
+            let cause = cause.or_else(|| self.audits.get(cluster)?.cause());
+            states.insert(cluster.clone(), cause.map_or(position, PositionState::Held));
         }
 
         self.outcome = PositionReport { basis: Some((first_unacked, state.approval)), states };
