@@ -57,7 +57,7 @@ fn cut_in_backup(marks: &BackupMarks, cut: Option<&Cut>) -> Option<Damage> {
 pub(crate) fn is_exceeded(directory: &Path, extent: &Extent) -> bool {
     let directory = RealDirectory::new(directory);
     let mut unfilled = extent.iter().filter(|(name, file)| is_log_file(name) && file.used_bytes < file.size);
-    unfilled.any(|(name, file)| !is_unused_at(&directory, name, file.used_bytes))
+    unfilled.any(|(name, file)| has_data_at(&directory, name, file.used_bytes).unwrap_or(false))
 }
 
 /// Reads the log, and returns its differences from `extent`. Calls `progress` with the percentage done.
@@ -88,7 +88,10 @@ pub(crate) fn compare(
     // These remain if a backup is copied over another store, and recovery would prefer the newer segments. An earlier
     // release creates an unused one when it merely opens a store.
     for name in directory.list().map_err(|error| failed_at("", error))? {
-        if is_log_file(&name) && !extent.contains_key(&name) && !is_unused_at(&directory, &name, 0) {
+        if is_log_file(&name)
+            && !extent.contains_key(&name)
+            && has_data_at(&directory, &name, 0).unwrap_or(true)
+        {
             damages.push(Damage::new(name, FOREIGN));
         }
     }
@@ -119,9 +122,9 @@ fn matches_extent(
     Ok(found == expected.digest)
 }
 
-/// Returns `true` if neither a header nor a record starts at `offset`.
-fn is_unused_at(directory: &RealDirectory, name: &str, offset: u64) -> bool {
+/// Returns `true` if a header or a record starts at `offset`.
+fn has_data_at(directory: &RealDirectory, name: &str, offset: u64) -> io::Result<bool> {
     let mut start = [0; 32];
-    directory.open(name, Mode::Read).and_then(|file| file.read_at(offset, &mut start)).is_ok()
-        && is_zeros(&start)
+    directory.open(name, Mode::Read)?.read_at(offset, &mut start)?;
+    Ok(!is_zeros(&start))
 }
