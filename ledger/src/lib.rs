@@ -65,6 +65,8 @@ mod append;
 mod catalog;
 mod compat;
 mod cursor;
+#[cfg(not(any(loom, shuttle)))]
+mod directory;
 mod encoding;
 mod entry;
 mod error;

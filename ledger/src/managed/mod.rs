@@ -44,7 +44,6 @@ pub(crate) use self::submit::Appender;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::{
     batching::CommitBatch,
-    embedded::restored::{adopt, adopt_if_backup, check_copy, first_id_after_restore, lock_for_reading},
     ids::NEXT_LEDGER_KEY,
     list::{LedgerList, ListedLedger, PAGE_PREFIX},
     pairing::{PAIRING_KEY, Pairing, RECENT_LEDGER_IDS},

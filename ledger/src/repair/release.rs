@@ -6,7 +6,8 @@ use std::path::Path;
 use folio_log::storage::ask;
 use folio_log::wait;
 
-use crate::managed::{LedgerRecord, adopt_if_backup, parse_record_key, record_key};
+use super::adopt_if_backup;
+use crate::managed::{LedgerRecord, parse_record_key, record_key};
 use crate::storage::{
     Expected, METADATA_FILE, MetadataStore, OpenError, RedbMetadata, RedbOptions, StoreError,
 };

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use folio_log::unstable::{is_log_file, platform, resolve};
 
-use crate::managed::{adopt, check_copy, lock_for_reading};
+use super::restored::{adopt, check_copy, lock_for_reading};
 use crate::storage::backup::extent::RESTORING_FILE;
 use crate::storage::backup::{
     MARKER_FILE, PREVIOUS, STAGING, check_format, create_private_directory, list_names, private_file,

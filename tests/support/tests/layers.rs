@@ -9,7 +9,7 @@ const BROKER: &str = "error util < consumer memory < options < stall < snapshot 
                       < backlog delivery_limits publish_time < publish dispatch replicate \
                       < compact subscription < topic < broker < client < compat lib";
 const LEDGER: &str = "entry encoding tail < storage < error storage_reader < append < future < managed+cursor \
-                      < catalog < inspect repair < compat unstable lib";
+                      < catalog < inspect < repair < directory < compat unstable lib";
 const LOG: &str = "position done encoding task wait < future < storage < log < unstable lib";
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \

@@ -2,7 +2,6 @@
 
 mod backup;
 mod detachable;
-pub(super) mod restored;
 
 use std::fmt;
 use std::io;
@@ -130,26 +129,21 @@ impl FactoryBuilder {
         self
     }
 
-    /// Opens the store in the directory `path`, and creates both if necessary.
+    /// Opens a directory, once `prepare` has accepted it. That also learns whether the store will be read-only.
     ///
-    /// Blocks while the store is recovered. The first open of a [backup](LedgerFactory::backup) verifies all of it.
-    ///
-    /// # Errors
-    /// Fails if an option is invalid, or if the store is open elsewhere, damaged or inaccessible. A directory
-    /// that has unrelated files and no store is refused.
-    pub fn open(self, path: impl AsRef<Path>) -> Result<LedgerFactory, StartError> {
-        self.open_path(path.as_ref())
-    }
-
     /// Not generic, so that it is compiled once instead of in each calling crate.
-    fn open_path(self, path: &Path) -> Result<LedgerFactory, StartError> {
+    pub(crate) fn open_path(
+        self,
+        path: &Path,
+        prepare: fn(&Path, bool) -> Result<(), OpenError>,
+    ) -> Result<LedgerFactory, StartError> {
         let files = self.files.clone().allowing_entry_bytes(self.allowed_entry_bytes);
         let metadata = self.metadata.clone();
         let Self { log_memory, allow_inline, .. } = self;
 
         self.start(None, || {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
-            restored::adopt_if_backup(path, files.read_only)?;
+            prepare(path, files.read_only)?;
 
             let (log, report) =
                 FileStorage::open_tuned(RealDirectory::new(path), files, log_memory, allow_inline)?;
@@ -276,17 +270,6 @@ impl LedgerFactory {
             metadata: RedbOptions::default(),
             allowed_entry_bytes: 0,
         }
-    }
-
-    /// Opens the store in the directory `path` with default settings, and creates both if necessary.
-    ///
-    /// The factory owns its threads, which run until it is [closed](Self::close), or until it and all its
-    /// managed ledgers are dropped.
-    ///
-    /// # Errors
-    /// See [`FactoryBuilder::open`].
-    pub fn open_dir(path: impl AsRef<Path>) -> Result<Self, StartError> {
-        Self::builder().open(path)
     }
 
     /// Creates a factory with default settings that stores everything in memory and owns its threads.

@@ -43,7 +43,7 @@ const TIMED_SLOTS: i64 = 64;
 const MIN_SKIPPED_IDS: i64 = 1 << 24;
 
 /// Returns the first ledger ID of a store that is restored now, from a backup whose next ID was `next`.
-pub(crate) fn first_id_after_restore(next: i64) -> i64 {
+pub(super) fn first_id_after_restore(next: i64) -> i64 {
     first_id_at(next, wall_millis(&SystemClock::new()))
 }
 
@@ -62,7 +62,7 @@ fn first_id_at(next: i64, unix_ms: u64) -> i64 {
 }
 
 /// Keeps writers out of `directory`. Returns `None` if it has no usable lock file, and thus no writer.
-pub(crate) fn lock_for_reading(directory: &Path) -> Result<Option<RealLock>, OpenError> {
+pub(super) fn lock_for_reading(directory: &Path) -> Result<Option<RealLock>, OpenError> {
     match RealDirectory::new(directory).lock(LOCK_FILE, Hold::Shared) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             Err(OpenError::Locked { path: directory.display().to_string() })
@@ -107,14 +107,14 @@ pub(crate) fn adopt_if_backup(directory: &Path, is_read_only: bool) -> Result<()
 }
 
 /// What the check of a backup, or of a copy of a store, has found.
-pub(crate) struct CopyFindings {
-    pub(crate) faults: Vec<String>,
+pub(super) struct CopyFindings {
+    pub(super) faults: Vec<String>,
     /// An incomplete last write, which is no fault in the copy of a store that has crashed.
-    pub(crate) cut: Option<Cut>,
+    pub(super) cut: Option<Cut>,
 }
 
 /// Reads the whole log and the metadata. Calls `progress` with the percentage done.
-pub(crate) fn check_copy(
+pub(super) fn check_copy(
     directory: &Path,
     marks: &BackupMarks,
     progress: &mut dyn FnMut(u64),
@@ -136,7 +136,7 @@ pub(crate) fn check_copy(
 }
 
 /// Makes a verified copy an ordinary store, whose new ledgers get IDs that were never used.
-pub(crate) fn adopt(directory: &Path, marks: &BackupMarks) -> Result<(), OpenError> {
+pub(super) fn adopt(directory: &Path, marks: &BackupMarks) -> Result<(), OpenError> {
     let path = directory.join(METADATA_FILE);
     let failed = |error| OpenError::from(io::Error::other(error)).with_path(path.display());
     let put = |key: &str, value| Change { key: key.to_owned(), expected: Expected::Any, value: Some(value) };
