@@ -16,6 +16,8 @@ pub struct Recovery {
     /// erased all of them. A Raft node can guard against both by not voting until it has caught up with a leader.
     pub cut: Option<Cut>,
     /// The names of the logs in the removed write. Empty if that part of the write is unreadable too.
+    ///
+    /// If the disk has erased later writes too, their logs are not named, so guard all logs after a [cut](Self::cut).
     pub cut_logs: Vec<String>,
     /// Whether the store's last user did not close it, because it crashed or the store failed.
     pub was_interrupted: bool,
