@@ -47,14 +47,15 @@ mod notes;
 mod place;
 mod report;
 mod snapshots;
+mod turns;
 
 use std::sync::Arc;
 
 use folio_broker::ledger::CursorError;
 use folio_broker::{SubscribeError, Subscription, Topic};
-use tokio::sync::Semaphore;
 
 pub(super) use self::losses::Losses;
+use self::turns::Turns;
 use super::Service;
 use super::steps::persist;
 use crate::names::TopicName;
@@ -118,7 +119,7 @@ impl Service {
     /// Starts a controller for each topic that needs one, until the server stops.
     pub(super) async fn run_controllers(self: Arc<Self>) {
         let Some(mut unattended) = self.replication.exchanges.unattended.lock().take() else { return };
-        let turns = Arc::new(Semaphore::new(controller::MAX_RUNNABLE));
+        let turns = Arc::new(Turns::new());
         while let Some(exchange) = unattended.recv().await {
             tokio::spawn(controller::run(Arc::clone(&self), exchange, Arc::clone(&turns)));
         }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use folio_broker::ledger::LedgerState;
 use folio_broker::{Position, Subscription, SubscriptionReplication, Topic};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::follow::Follower;
 use super::place;
 use super::report::Reporter;
 use super::snapshots::Snapshots;
+use super::turns::Turns;
 use crate::refusal::Refusal;
 use crate::replication::markers::{Exchange, Inbox, Marker, Place, Request, Source, remote_cursors};
 use crate::service::Service;
@@ -22,10 +22,6 @@ use crate::service::Service;
 const MAX_ANSWERS: usize = 64;
 /// The pairs of a subscription and a sender whose updates are retained. Those of further pairs are dropped.
 const MAX_FOLLOWERS: usize = 100_000;
-/// The controllers that may wait in the runtime's queue for their next step.
-///
-/// All streams to a broker share one task, which would otherwise run only once for each step of all controllers.
-pub(super) const MAX_RUNNABLE: usize = 4;
 
 pub(super) struct Context {
     pub(super) service: Arc<Service>,
@@ -68,7 +64,7 @@ struct Controller {
     logged: String,
 }
 
-pub(super) async fn run(service: Arc<Service>, exchange: Arc<Exchange>, turns: Arc<Semaphore>) {
+pub(super) async fn run(service: Arc<Service>, exchange: Arc<Exchange>, turns: Arc<Turns>) {
     let context = Context { service, exchange };
     let mut controller = Controller {
         reporters: BTreeMap::new(),
@@ -102,10 +98,7 @@ pub(super) async fn run(service: Arc<Service>, exchange: Arc<Exchange>, turns: A
 
         let elapsed = controller.reported_at.map(|reported_at| reported_at.elapsed()).unwrap_or_default();
         let _elapsed = timeout(period.saturating_sub(elapsed), context.exchange.changed.notified()).await;
-
-        // The turn ends before the step, so that a slow read does not delay other topics.
-        let _turn = turns.acquire().await;
-        tokio::task::yield_now().await;
+        turns.wait().await;
     }
 }
 
