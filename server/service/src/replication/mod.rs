@@ -29,6 +29,7 @@ use tokio::sync::mpsc;
 
 use self::markers::Exchanges;
 use self::pulsar::baseline::StatsRequests;
+use self::remotes::TopicLocks;
 use self::shutdown::Shutdown;
 use self::stream::{Connector, DeletedCluster, Request};
 use crate::catalog::{Catalog, Key, Kind};
@@ -62,8 +63,9 @@ pub struct Replication {
     requests: mpsc::UnboundedSender<Request>,
     /// Taken by [`run_streams`](Self::run_streams).
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Request>>>,
-    /// Held while connectors or the remotes of a topic are being changed.
-    changing: tokio::sync::Mutex<Registered>,
+    registered: tokio::sync::Mutex<Registered>,
+    /// A topic's lock is held while its remotes are being changed.
+    changing: TopicLocks,
     /// The record whose clusters are being set, and the clusters that applied to its topics before.
     setting: Mutex<Option<(Key, Vec<String>)>>,
     /// The stored names of the topics that have remotes that the server manages.
@@ -97,7 +99,8 @@ impl Replication {
             schemas,
             requests,
             receiver: Mutex::new(Some(receiver)),
-            changing: tokio::sync::Mutex::default(),
+            registered: tokio::sync::Mutex::default(),
+            changing: TopicLocks::new(),
             setting: Mutex::default(),
             replicated: Mutex::default(),
             received_bytes: Total::default(),
@@ -139,7 +142,7 @@ impl Replication {
 
     /// Registers a connector for the cluster `name` if its settings have changed, which reconnects its remotes.
     pub(crate) async fn register(&self, name: &str) {
-        self.changing.lock().await.update(self, name);
+        self.registered.lock().await.update(self, name);
     }
 
     /// Registers a connector for each stored cluster.

@@ -1,9 +1,12 @@
 //! Keeps the remotes of each topic equal to its replication clusters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 
 use folio_broker::ledger::{HELD_PROPERTY, Properties, StoredLedger, ask};
 use folio_broker::{InitialPosition, RemoteOptions, RemoteState, Topic};
+use futures_util::{StreamExt, stream};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::{Replication, pulsar};
 use crate::catalog::{Key, Kind};
@@ -21,6 +24,32 @@ pub const MANAGED_FOR_TOPIC: &str = "folio.geo.topic";
 
 /// The entries and bytes that one topic may have in flight to one cluster.
 const MAX_PENDING: (usize, u64) = (10_000, 4 << 20);
+/// The topics whose remotes are updated at a time, so that their writes share syncs.
+const CONCURRENT_UPDATES: usize = 32;
+
+/// A fixed number of locks, which topics share by the hashes of their names.
+pub(super) struct TopicLocks {
+    hasher: RandomState,
+    locks: Vec<Mutex<()>>,
+}
+
+impl TopicLocks {
+    pub(super) fn new() -> Self {
+        Self { hasher: RandomState::new(), locks: (0..=u8::MAX).map(|_| Mutex::new(())).collect() }
+    }
+
+    async fn lock(&self, topic: &Topic) -> MutexGuard<'_, ()> {
+        let [index, ..] = self.hasher.hash_one(topic.name()).to_le_bytes();
+        self.locks[usize::from(index)].lock().await
+    }
+
+    /// Waits until each lock that is held now has been released.
+    async fn wait_for_holders(&self) {
+        for lock in &self.locks {
+            drop(lock.lock().await);
+        }
+    }
+}
 
 fn listed(properties: &Properties, property: &str) -> BTreeSet<String> {
     let names = properties.get(property).into_iter().flat_map(|names| names.split_terminator(','));
@@ -119,7 +148,7 @@ impl Replication {
     }
 
     async fn apply(&self, name: &TopicName, topic: &Topic) -> Result<(), Refusal> {
-        let mut registered = self.changing.lock().await;
+        let _changing = self.changing.lock(topic).await;
         let managed = managed(&topic.ledger().properties());
         let plan = self.plan(name, topic, &managed);
         let ((property, other), Plan { wanted, add, remove, .. }) = (plan.properties(), plan);
@@ -128,7 +157,7 @@ impl Replication {
         set_listed(topic, property, &managed | &wanted).await?;
         set_listed(topic, other, BTreeSet::new()).await?;
         for options in add {
-            registered.update(self, &options.cluster);
+            self.register(&options.cluster).await;
             // An unreadable remote would otherwise keep every client from opening the topic.
             let add =
                 if managed.contains(&options.cluster) { Topic::repair_remote } else { Topic::add_remote };
@@ -169,7 +198,7 @@ impl Replication {
         }
         let name = TopicName::parse(key.name())?;
         // A change in progress may have read the previous settings, and must be listed below.
-        drop(self.changing.lock().await);
+        self.changing.wait_for_holders().await;
         let mut ledgers = self.topics.stored_ledgers(&Prefix::partitions(&name)).await?;
         if name.is_persistent {
             ledgers.extend(self.topics.broker.ledger_factory().find(&name.stored()).await?);
@@ -180,7 +209,7 @@ impl Replication {
     /// Applies the replication settings of `namespace` to its topics on this broker.
     pub(crate) async fn update_namespace(&self, namespace: &str) -> Result<(), Refusal> {
         // A change in progress may have read the previous settings, and must be listed below.
-        drop(self.changing.lock().await);
+        self.changing.wait_for_holders().await;
         let ledgers = self.topics.stored_ledgers(&Prefix::of(namespace)).await?;
         self.update_ledgers(ledgers, |name| name.namespace == namespace).await
     }
@@ -191,20 +220,30 @@ impl Replication {
         ledgers: Vec<StoredLedger>,
         is_selected: impl Fn(&TopicName) -> bool,
     ) -> Result<(), Refusal> {
-        let mut result = Ok(());
+        let mut selected = Vec::new();
         for stored in ledgers {
             let Some(name) = TopicName::from_stored(&stored.name).filter(&is_selected) else { continue };
             if self.has_destinations(&name) || !managed(&stored.properties).is_empty() {
-                let updated = self.update_topic(&stored.name).await;
-                if updated.is_err() {
-                    // The supervisor tries again if the topic is closed.
-                    self.replicated.lock().insert(stored.name.clone());
-                }
-                if self.topics.member.owns(&name) {
-                    result = result.and(updated);
-                }
+                selected.push((name, stored.name));
             }
         }
+
+        let updates = stream::iter(selected).map(|(name, stored)| self.update_ledger(name, stored));
+        let mut updates = updates.buffer_unordered(CONCURRENT_UPDATES);
+        let mut result = Ok(());
+        while let Some(updated) = updates.next().await {
+            result = result.and(updated);
+        }
         result
+    }
+
+    /// Like [`update_topic`](Self::update_topic), but fails only if this broker owns the topic.
+    async fn update_ledger(&self, name: TopicName, stored: String) -> Result<(), Refusal> {
+        let updated = self.update_topic(&stored).await;
+        if updated.is_err() {
+            // The supervisor tries again if the topic is closed.
+            self.replicated.lock().insert(stored);
+        }
+        if self.topics.member.owns(&name) { updated } else { Ok(()) }
     }
 }
