@@ -432,6 +432,40 @@ def test_a_compacted_value_without_a_copy_differs_until_that_is_accepted(move: M
     move.apply("--final")
 
 
+@pytest.mark.parametrize("keeps_guard", [True, False])
+def test_a_key_that_is_deleted_after_a_killed_copy_stays_deleted(move: Move, keeps_guard: bool) -> None:
+    values = numbered(5000)
+    keys = [value.decode() for value in values]
+    with connect(move.old.url) as client:
+        send(client.create_producer(move.topic, batching_enabled=False, block_if_queue_full=True), values, keys)
+    compact_and_trim(move, move.topic)
+
+    def copies() -> int:
+        return int(get(move.new, topic_path(move.topic, "internalStats"))["numberOfEntries"])
+
+    with subprocess.Popen(move.command("--apply"), stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        assert any("copy the values" in line for line in process.stdout)
+        while copies() == 0:
+            assert process.poll() is None
+        process.kill()
+    assert copies() < len(values), "the kill has interrupted the copy"
+
+    with connect(move.old.url) as client:
+        send(client.create_producer(move.topic, batching_enabled=False), [b"", b"newer"], keys[:2])
+    if keeps_guard:
+        Admin(move.old.http_url).compact(move.topic)
+    else:
+        change(move.old, "DELETE", topic_path(move.topic, "subscription/__folio_migrate"))
+        compact_and_trim(move, move.topic)
+        assert "Pulsar may have deleted their keys" in move.apply("--final", code=1)
+        change(move.new, "DELETE", topic_path(move.topic, "").rstrip("/"))
+
+    assert "Pulsar and Folio agree." in move.apply("--final")
+    wait_until(lambda: get(move.new, topic_path(move.topic, "compaction"))["status"] == "SUCCESS", "it is compacted")
+    assert sorted(compacted_view(move.new, move.topic)) == sorted([*values[2:], b"last", b"newer"])
+
+
 def test_consumed_messages_do_not_return_after_the_last_step(move: Move) -> None:
     move.publish(numbered(100))
     move.apply("--final")

@@ -143,3 +143,14 @@ fn a_missing_entry_without_a_subscription_differs_if_it_is_retained() {
     fixture.apply(1, &["--accept retained"]);
     fixture.run(&["--apply", "--accept=retained"], 0, &["readers on Folio would miss"]);
 }
+
+#[test]
+fn a_missing_entry_without_a_subscription_differs_if_its_topic_is_compacted() {
+    let fixture = Fixture::new("bcdefgh");
+    fixture.pulsar.state().at(&format!("{TOPIC}/stats"))["subscriptions"] = json!({});
+    fixture.apply(0, &[]);
+
+    fixture.pulsar.state().at(&format!("{TOPIC}/internalStats"))["compactedLedger"] =
+        json!({ "ledgerId": 8, "entries": 2 });
+    fixture.finish(1, &["--accept retained"]);
+}

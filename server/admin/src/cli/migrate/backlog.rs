@@ -131,7 +131,7 @@ impl Migration<'_> {
         }
 
         if pass.backlogs.is_empty() {
-            self.compare_retained(&part.name, &pass, &ledger.entries_through(last)).await?;
+            self.compare_retained(part, &pass, &ledger.entries_through(last)).await?;
         } else {
             compared.is_in_use |= self.compare(&part.name, &pass, ledger, last).await?;
         }
@@ -277,12 +277,13 @@ impl Migration<'_> {
     }
 
     /// Compares a topic without subscriptions, which retains `entries` on Pulsar.
-    async fn compare_retained(&self, part: &TopicName, pass: &Pass, entries: &Positions) -> Result<()> {
+    async fn compare_retained(&self, part: &Observed, pass: &Pass, entries: &Positions) -> Result<()> {
         let absent = without(entries, &pass.retained);
-        let gaps = self.explain_gaps(part, &absent).await?;
+        let gaps = self.explain_gaps(&part.name, &absent).await?;
         for text in gaps.describe(&absent) {
             let text = format!("it has no subscription, and readers on Folio would miss {text}");
-            if self.has_retention(part).await? {
+            // Compaction retains the values whatever the retention.
+            if part.is_compacted() || self.has_retention(&part.name).await? {
                 self.report_loss(Loss::Retained, part, text);
             } else {
                 self.report.warn(part, text);

@@ -21,7 +21,7 @@ use super::api::{Error, Result, subscription_path};
 use super::binary::{Session, has_tls};
 use super::change::Change;
 use super::options::Loss;
-use super::source::{Ledger, Topic};
+use super::source::{Ledger, Observed, Topic};
 use super::subscriptions::subject;
 
 /// The name of the temporary subscription.
@@ -77,6 +77,22 @@ impl Migration<'_> {
         }
         self.report.warn(part, text);
         Ok(false)
+    }
+
+    /// Fails if Folio has values of `part` from an earlier run, and Pulsar may never send their tombstones.
+    ///
+    /// The compacted view omits tombstones. The temporary subscription retains them in the log, but not past a TTL.
+    pub(super) async fn check_resumable(&self, part: &Observed) -> Result<()> {
+        let has_guard = part.ledger.as_ref().is_some_and(|ledger| ledger.cursors.contains_key(GUARD));
+        let retains_tombstones = has_guard && self.ttl_seconds(&part.name).await? <= 0;
+        if retains_tombstones || self.stored_copies(&part.name).await?.is_empty() {
+            return Ok(());
+        }
+
+        Err(Error::new(
+            "Folio has compacted values from an earlier run, and Pulsar may have deleted their keys since. To start \
+             over, delete the topic on Folio",
+        ))
     }
 
     /// Copies the values that the replicator of `part` will not send. It must not have started.

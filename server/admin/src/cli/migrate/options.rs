@@ -21,7 +21,7 @@ const REPLICATOR: &str = "How Pulsar's brokers reach Folio";
 pub(super) enum Loss {
     /// Compacted values that cannot be copied.
     Compacted,
-    /// Missing messages of topics that have a retention, but no subscription.
+    /// Missing messages of topics that are compacted or have a retention, but have no subscription.
     Retained,
     /// The rule that a subscription's name starts with its role.
     SubscriptionAuthMode,

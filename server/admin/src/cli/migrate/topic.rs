@@ -111,6 +111,7 @@ impl Migration<'_> {
             let lacks_replicator = self.lacks_replicator(part);
             prepared.is_marked |= lacks_replicator || stage == Stage::Unprepared;
             if lacks_replicator && self.can_copy_compacted(&part.name).await? {
+                self.check_resumable(part).await?;
                 prepared.compacted.push(part.name.clone());
             }
         }
