@@ -26,6 +26,7 @@ pub(super) mod parallel;
 mod permissions;
 mod policies;
 mod policy_cache;
+pub(super) mod probe;
 mod registration;
 mod replication;
 pub(super) mod replicator_options;

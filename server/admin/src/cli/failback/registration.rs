@@ -7,6 +7,7 @@ use super::options::Prepare;
 use super::prepare::Change;
 use crate::cli::migrate::address::{URL_FIELDS, addresses, is_loopback, used_url};
 use crate::cli::migrate::api::{Api, Error, Result, encode};
+use crate::cli::migrate::probe::test_urls;
 use crate::cli::migrate::replicator_options::{ReplicatorOptions, set_admin_url};
 
 /// How far Folio's `maxMessageSize` may exceed Pulsar's.
@@ -79,6 +80,8 @@ impl Run<'_> {
         if wanted == registered {
             return Ok(None);
         }
+        Box::pin(test_urls(&self.folio, &self.pulsar, &wanted, |url, text| self.report.warn(url, text)))
+            .await?;
 
         let (verb, method) = if is_new { ("register", "PUT") } else { ("update", "POST") };
         let url = used_url(&wanted, "brokerServiceUrl").unwrap_or_default();

@@ -1,23 +1,17 @@
 //! Chooses the URLs under which Pulsar knows Folio, tests them, and registers them.
 
-use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
 
-use folio_wire::protocol::Command;
-use folio_wire::protocol::command::ErrorCode;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use super::Migration;
 use super::address::{URL_FIELDS, is_loopback, used_url};
-use super::api::{Error, RUNTIME_SETTINGS, Result, encode};
-use super::binary::{Session, first_address};
+use super::api::{Error, Result, encode};
+use super::binary::first_address;
 use super::change::Change;
+use super::probe::{reaches_binary_port, test_urls};
 use super::replicator_options::ReplicatorOptions;
-use crate::cli::http::parse_url;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const SERVICE_URL: &str = "brokerServiceUrl";
 
 #[derive(Default)]
@@ -26,27 +20,6 @@ pub(super) struct Registration {
     pending: Option<Change>,
     /// The URLs at which this command may reach Folio's binary port.
     pub(super) service_urls: Vec<String>,
-}
-
-/// Why a URL has failed its test.
-enum Doubt {
-    Wrong(String),
-    /// This machine cannot reach it, but Pulsar's brokers may.
-    Untested(String),
-}
-
-impl From<io::Error> for Doubt {
-    fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::ConnectionRefused => Self::Wrong("it refuses connections".to_owned()),
-            _ => Self::Untested(error.to_string()),
-        }
-    }
-}
-
-async fn in_time(probe: impl Future<Output = std::result::Result<(), Doubt>>) -> Option<Doubt> {
-    let result = timeout(PROBE_TIMEOUT, Box::pin(probe)).await;
-    result.unwrap_or_else(|_| Err(Doubt::Untested("it does not respond".to_owned()))).err()
 }
 
 impl Migration<'_> {
@@ -89,7 +62,7 @@ impl Migration<'_> {
 
         let mut pending = None;
         if wanted != registered {
-            self.test_urls(&wanted).await?;
+            test_urls(&self.pulsar, &self.folio, &wanted, |url, text| self.report.warn(url, text)).await?;
             let (verb, method) = if is_new { ("register", "PUT") } else { ("update", "POST") };
             let text = format!(
                 "{verb} the cluster at {url}{}",
@@ -140,8 +113,8 @@ impl Migration<'_> {
     async fn choose_default<'v>(&self, preferred: &'v Value, advertised: &'v Value) -> &'v Value {
         let is_needed = self.options.replicator_url.is_none() && preferred != advertised;
         if is_needed
-            && in_time(self.probe_service(preferred)).await.is_some()
-            && in_time(self.probe_service(advertised)).await.is_none()
+            && !reaches_binary_port(&self.folio, preferred).await
+            && reaches_binary_port(&self.folio, advertised).await
         {
             return advertised;
         }
@@ -156,61 +129,6 @@ impl Migration<'_> {
         {
             let text = "replication stalls if that address changes, as a pod's does; see --replicator-url";
             self.report.warn(&self.folio.cluster, format!("Pulsar reaches it at {url}, and {text}"));
-        }
-    }
-
-    /// Fails if a URL of `cluster` is known not to lead to this Folio.
-    async fn test_urls(&self, cluster: &Value) -> Result<()> {
-        for (field, flag, doubt) in [
-            (SERVICE_URL, "--replicator-url", in_time(self.probe_service(cluster)).await),
-            ("serviceUrl", "--replicator-admin-url", in_time(self.probe_admin(cluster)).await),
-        ] {
-            let url = used_url(cluster, field).unwrap_or_default();
-            match doubt {
-                Some(Doubt::Wrong(cause)) => {
-                    return Err(Error::new(format!(
-                        "Pulsar cannot replicate to {url}, because {cause}. Check {flag}, or register the cluster on \
-                         Pulsar yourself if only its brokers can use that URL"
-                    )));
-                }
-                Some(Doubt::Untested(cause)) => {
-                    self.report.warn(url, format!("this URL cannot be tested from here: {cause}"));
-                }
-                None => {}
-            }
-        }
-        Ok(())
-    }
-
-    async fn probe_service(&self, cluster: &Value) -> std::result::Result<(), Doubt> {
-        let Some(url) = used_url(cluster, SERVICE_URL) else { return Ok(()) };
-        let token = cluster["authenticationParameters"].as_str().and_then(|text| text.strip_prefix("token:"));
-        let mut session = Session::open(self.folio.client.profile(), url).await?;
-
-        let cause = match session.handshake(token.map(|token| ("token", token.into())), None).await {
-            Ok(Command::Connected(server)) if server.server_version.starts_with("Folio ") => return Ok(()),
-            Ok(Command::Error(error)) if error.error() != ErrorCode::Authentication => {
-                return Err(Doubt::Untested(error.message));
-            }
-            Ok(Command::Error(_)) if token.is_none() => return Ok(()),
-            Ok(Command::Error(_)) => "it refuses the token in --replicator-token-file",
-            _ => "that is not the binary port of a Folio server",
-        };
-        Err(Doubt::Wrong(cause.to_owned()))
-    }
-
-    async fn probe_admin(&self, cluster: &Value) -> std::result::Result<(), Doubt> {
-        let Some(base) = used_url(cluster, "serviceUrl") else { return Ok(()) };
-        let url = parse_url(&format!("{}/admin/v2/{RUNTIME_SETTINGS}", base.trim_end_matches('/')));
-        let url = url.map_err(|rule| Doubt::Untested(format!("it {rule}")))?;
-
-        // A server that requires credentials does not reveal its name.
-        let settings = self.folio.client.probe(&url).await?.json().unwrap_or_default();
-        match settings["clusterName"].as_str() {
-            Some(name) if name != self.folio.cluster => {
-                Err(Doubt::Wrong(format!("that is the cluster {name}")))
-            }
-            _ => Ok(()),
         }
     }
 
