@@ -10,12 +10,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import pulsar
 import pytest
 
-from support.admin import Admin, topic_path
-from support.messages import EARLIEST, batching_producer, connect, numbered, receive, send, wait_until
+from support.admin import Admin, Response, topic_path
+from support.certificates import Authority, TlsServer
+from support.messages import EARLIEST, batching_producer, connect, numbered, payloads, read, receive, send, wait_until
 from support.replicated import FREQUENCY, PULSAR, Site, consume
-from support.server import Server
+from support.server import Server, is_listening
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -101,6 +103,8 @@ def move(old: Server, tmp_path: Path) -> Iterator[Move]:
     change(old, "PUT", f"namespaces/{tenant}/eu", {"replication_clusters": [PULSAR]})
 
     settings = [f"--set=clusterName=folio-{tenant}", "--set=maxMessageSize=5246976", *FREQUENCY]
+    # Retention spares the ledgers of a reopened topic for this long.
+    settings.append("--set=retentionCheckIntervalInSeconds=1")
     new = Server([os.environ["FOLIO_BIN"], "serve", *settings], tmp_path)
     try:
         new.ensure_running()
@@ -242,6 +246,67 @@ def test_withheld_and_retained_messages_must_be_accepted(move: Move) -> None:
     move.failback("check --accept retained --accept withheld")
 
 
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_a_compacted_value_that_pulsar_lacks_is_unsafe(move: Move, is_trimmed: bool) -> None:
+    move.publish(move.old, [])
+    Admin(move.old.http_url).compact(move.topic)
+    move.migrate()
+
+    def set_key(key: str) -> None:
+        with connect(move.new.url) as client:
+            client.create_producer(move.topic).send(b"value", partition_key=key)
+        move.consume(move.new, [b"value"])
+        Admin(move.new.http_url).compact(move.topic)
+
+    def has_trimmed() -> bool:
+        change(move.new, "POST", move.route("trim"))
+        stats: Any = Admin(move.new.http_url).get(move.route("internalStats"))
+        return bool(stats["numberOfEntries"] <= 1)
+
+    set_key("early")
+    if is_trimmed:
+        change(move.new, "PUT", move.route("unload"))
+    move.failback("prepare --apply")
+    set_key("late")
+    if is_trimmed:
+        change(move.new, "POST", move.route("retention"), {"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})
+        wait_until(has_trimmed, "the log lacks the early value")
+
+    accept = "--accept compacted" if is_trimmed else "--accept retained"
+    assert accept in move.failback("check", code=1)
+    move.failback(f"check {accept}")
+
+
+def test_compactions_and_deletions_that_only_folio_has_are_reported(move: Move) -> None:
+    move.move_in()
+    with connect(move.new.url) as client:
+        client.create_producer(move.topic).send(b"value", partition_key="key")
+    Admin(move.new.http_url).compact(move.topic)
+    assert "it is compacted only on Folio" in move.failback("check", code=1)
+
+    Admin(move.old.http_url).compact(move.topic)
+    assert "Warnings: 0." in move.failback("check")
+
+    # Pulsar's replicator would create the topic again.
+    change(move.new, "POST", f"namespaces/{move.namespace}/autoTopicCreation", {"allowAutoTopicCreation": False})
+    change(move.old, "POST", f"namespaces/{move.namespace}/replication", [PULSAR])
+    change(move.new, "DELETE", move.route("").rstrip("/") + "?force=true")
+    assert "only Pulsar has this topic" in move.failback("check")
+
+
+def test_a_backlog_may_span_ledgers_of_pulsar(move: Move) -> None:
+    move.move_in([b"original"])
+    for producer_name in ("plain", "имя с пробелом"):
+        with connect(move.new.url) as client:
+            send(batching_producer(client, move.topic, 5), numbered(10))
+            producer = client.create_producer(move.topic, producer_name, batching_enabled=False, chunking_enabled=True)
+            producer.send(bytes(6 << 20))
+        move.failback("check")
+
+        change(move.old, "PUT", move.route("unload"))
+        move.failback("check")
+
+
 def test_a_repetition_keeps_the_hold_of_a_restore(move: Move, tmp_path: Path) -> None:
     move.move_in()
     run(os.environ["FOLIO_BIN"], "backup", tmp_path / "backup", "--url", move.new.http_url)
@@ -271,3 +336,96 @@ def test_a_terminated_topic_is_compared_and_not_retried(move: Move) -> None:
 
     wait_until(lambda: "replication stopped" in move.new.log_text(), "the replicator has stopped")
     assert "replication failed" not in move.new.log_text()
+
+
+class SecurePulsar(TlsServer):
+    """Pulsar with TLS and tokens. It refuses a request that does not name its authentication method."""
+
+    def __init__(self, authority: Authority, folder: Path) -> None:
+        self.authority = authority
+        self.headers = {**authority.bearer("root"), "X-Pulsar-Auth-Method-Name": "token"}
+        super().__init__(
+            authority,
+            folder,
+            strictAuthMethod="true",
+            brokerClientAuthenticationPlugin="org.apache.pulsar.client.impl.auth.AuthenticationToken",
+            brokerClientAuthenticationParameters=f"token:{authority.token('root')}",
+        )
+
+    def command(self) -> list[str | Path]:
+        return ["bash", PULSAR_SCRIPT, "serve", "--no-sync"]
+
+    def request(self, method: str, path: str) -> Response:
+        return self.authority.request(self.https_port, method, f"/admin/v2/{path}", headers=self.headers)
+
+    def is_ready(self) -> bool:
+        return is_listening(self.https_port) and self.request("GET", "namespaces/public/default").status == 200
+
+
+def create_credentials(folder: Path) -> Authority:
+    """Creates the certificate of a server, and the file `token` for its superuser."""
+    folder.mkdir()
+    authority = Authority(folder)
+    authority.issue("localhost")
+    (folder / "token").write_text(authority.token("root") + "\n")
+    return authority
+
+
+def test_a_compacted_topic_moves_in_and_back_with_tls_and_tokens(tmp_path: Path) -> None:
+    topic = "persistent://public/default/orders"
+    # Neither side accepts the other's token or certificate.
+    of_old = create_credentials(tmp_path / "pulsar")
+    of_new = create_credentials(tmp_path / "folio")
+    old = SecurePulsar(of_old, of_old.folder)
+    new = TlsServer(of_new, of_new.folder, clusterName="folio", maxMessageSize=5246976)
+
+    def folio(command: str, *flags: str, code: int = 0) -> str:
+        names = ("--from", "--to") if command.startswith("migrate") else ("--pulsar", "--folio")
+        arguments = [*command.split(), "--namespace=public/default", *flags]
+        for name, server, authority in zip(names, (old, new), (of_old, of_new), strict=True):
+            arguments.append(f"{name}=https://localhost:{server.https_port}")
+            arguments.append(f"{name}-token-file={authority.folder / 'token'}")
+            arguments.append(f"{name}-trust-file={authority.pem('ca')}")
+
+        output = run(os.environ["FOLIO_BIN"], *arguments, code=code)
+        assert "eyJ" not in output, "every token starts with these characters"
+        return output
+
+    def replicator(authority: Authority) -> list[str]:
+        token = authority.folder / "token"
+        return [f"--replicator-token-file={token}", f"--replicator-trust-path={authority.pem('ca')}"]
+
+    def is_trimmed() -> bool:
+        old.request("POST", topic_path(topic, "trim"))
+        stats: Any = old.request("GET", topic_path(topic, "internalStats")).json()
+        return bool(stats["numberOfEntries"] <= 1)
+
+    with old.running(), new.running():
+        for key in "ab":
+            with of_old.connect(old.tls_port, "root", "token") as client:
+                client.create_producer(topic).send(key.encode(), partition_key=key)
+            old.request("PUT", topic_path(topic, "compaction"))
+            wait_until(lambda: "SUCCESS" in old.request("GET", topic_path(topic, "compaction")).body, "it is compacted")
+            old.request("PUT", topic_path(topic, "unload"))
+        wait_until(is_trimmed, "only the compacted ledger has the first value")
+
+        folio("migrate --apply --final", *replicator(of_new))
+        with of_new.connect(new.tls_port, "root", "token") as client:
+            reader = client.create_reader(topic, pulsar.MessageId.earliest, is_read_compacted=True)
+            assert payloads(read(reader, 2)) == [b"a", b"b"]
+            client.subscribe(topic, "s").close()
+
+        assert "it refuses the token" in folio("failback prepare --apply", *replicator(of_new), code=2)
+        assert "pulsar+ssl://" in folio("failback prepare --apply", *replicator(of_old))
+        with of_new.connect(new.tls_port, "root", "token") as client:
+            client.create_producer(topic).send(b"c", partition_key="c")
+            consumer = client.subscribe(topic, "s")
+            consume(consumer, [b"c"])
+            consumer.close()
+
+        folio("failback check --accept retained")
+        with of_old.connect(old.tls_port, "root", "token") as client:
+            client.create_producer(topic).send(b"d", partition_key="d")
+            consume(client.subscribe(topic, "s", initial_position=EARLIEST), [b"d"])
+            reader = client.create_reader(topic, pulsar.MessageId.earliest, is_read_compacted=True)
+            assert payloads(read(reader, 4)) == [b"a", b"b", b"c", b"d"]

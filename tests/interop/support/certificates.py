@@ -134,8 +134,13 @@ class TlsServer(Server):
                 "superUserRoles": "root",
                 **overrides,
             }
-            flags = [f"--set={key}={value}" for key, value in settings.items()]
-            super().__init__([os.environ["FOLIO_BIN"], "serve", *flags], folder)
+            command = self.command()
+            for key, value in settings.items():
+                command += ["--set", f"{key}={value}"]
+            super().__init__(command, folder)
+
+    def command(self) -> list[str | Path]:
+        return [os.environ["FOLIO_BIN"], "serve"]
 
     def is_ready(self) -> bool:
         try:

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
-use folio_service::service::failback::{Needs, PulsarLog, TopicStatus};
+use folio_service::service::failback::{Compaction, Needs, PulsarLog, TopicStatus};
 use folio_service::stats::PositionState;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::Run;
-use super::backlog::Comparison;
+use super::backlog::{Comparison, Sent};
 use super::entries::{Entries, Positions};
 use super::findings::{Findings, Severity};
 use super::options::{Check, Difference};
@@ -69,6 +69,7 @@ impl Run<'_> {
             return Ok(Vec::new());
         }
         self.compare_partitions(namespace, false).await?;
+        self.report_surplus_topics(namespace).await?;
 
         let check = async |part: &TopicName| {
             let status = self.status(part).await?;
@@ -76,6 +77,7 @@ impl Run<'_> {
                 run: self,
                 part,
                 status: &status,
+                sent: Sent::default(),
                 entries: Entries::new(self, part),
                 findings: Findings::accepting(&options.accepted),
             };
@@ -118,6 +120,7 @@ struct TopicCheck<'a> {
     run: &'a Run<'a>,
     part: &'a TopicName,
     status: &'a TopicStatus,
+    sent: Sent,
     entries: Entries<'a>,
     findings: Findings,
 }
@@ -143,8 +146,10 @@ impl TopicCheck<'_> {
         if self.status.is_terminated && !log.is_terminated() {
             self.findings.add(Severity::Warning, self.part, "it is terminated only on Folio");
         }
+        self.check_compaction(&log);
 
         let mut page = self.run.needs(self.part).await?;
+        self.sent = Sent { fingerprints: page.fingerprints, newest_ledger: log.newest_ledger() };
         let retained = log.entries();
         for (name, backlog) in &backlogs {
             let needs = page.subscriptions.remove(name).unwrap_or_default();
@@ -158,6 +163,22 @@ impl TopicCheck<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Reports the compacted values that Pulsar would not retain, or that a comparison of the logs does not cover.
+    fn check_compaction(&mut self, log: &PulsarLog) {
+        let compaction = self.status.compaction;
+        if compaction != Compaction::Disabled && !log.has_cursor(COMPACTION_SUBSCRIPTION) {
+            let text =
+                "it is compacted only on Folio, so Pulsar's retention deletes its values; compact it there";
+            self.findings.add_difference(Difference::Retained, Severity::Unsafe, self.part, text);
+        }
+
+        if compaction == Compaction::Trimmed {
+            let text = "its log on Folio is trimmed, so Pulsar may lack compacted values or their deletions; compare \
+                        what a compacted reader receives on each side";
+            self.findings.add_difference(Difference::Compacted, Severity::Unsafe, self.part, text);
+        }
     }
 
     /// Checks that Folio has nothing more to send.
@@ -309,6 +330,6 @@ impl TopicCheck<'_> {
         {
             return Ok(Some("the replicator has a backlog, and is not connected".to_owned()));
         }
-        comparison.find_loss(&mut self.entries).await
+        comparison.find_loss(&self.sent, &mut self.entries).await
     }
 }

@@ -58,7 +58,22 @@ impl<'a> Entries<'a> {
         positions: &Positions,
         is_match: impl Fn(&Entry) -> bool,
     ) -> Result<Search> {
-        let mut positions = source::positions(positions);
+        self.search(source::positions(positions), is_match).await
+    }
+
+    pub(super) async fn find_last(
+        &mut self,
+        positions: &Positions,
+        is_match: impl Fn(&Entry) -> bool,
+    ) -> Result<Search> {
+        self.search(source::positions(positions).rev(), is_match).await
+    }
+
+    async fn search(
+        &mut self,
+        mut positions: impl Iterator<Item = Position>,
+        is_match: impl Fn(&Entry) -> bool,
+    ) -> Result<Search> {
         for position in positions.by_ref().take(MAX_SEARCHED) {
             let entry = self.read(position).await?;
             if is_match(&entry) {

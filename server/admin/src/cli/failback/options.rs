@@ -102,6 +102,8 @@ pub(super) struct Check {
 /// A difference that may be intended, or that an application may tolerate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Difference {
+    /// The values of a compacted topic cannot be compared, because its log on Folio is trimmed.
+    Compacted,
     /// Pulsar's position is behind and does not advance, so consumers receive messages again.
     Repeats,
     /// Pulsar lacks retained messages of a topic that is compacted or has no subscription.
@@ -113,6 +115,7 @@ pub(super) enum Difference {
 impl Difference {
     pub(super) fn name(self) -> &'static str {
         match self {
+            Self::Compacted => "compacted",
             Self::Repeats => "repeats",
             Self::Retained => "retained",
             Self::Withheld => "withheld",

@@ -39,6 +39,18 @@ impl Run<'_> {
         list(&self.folio, &format!("persistent/{namespace}")).await
     }
 
+    /// Warns about the topics that only Pulsar has, because a deletion on Folio is not replicated.
+    pub(super) async fn report_surplus_topics(&self, namespace: &str) -> Result<()> {
+        let here: BTreeSet<_> = self.list_parts(namespace).await?.iter().map(whole_topic).collect();
+        let there = list(&self.pulsar, &format!("persistent/{namespace}")).await?;
+        let there: BTreeSet<_> = there.iter().map(whole_topic).collect();
+
+        for topic in there.difference(&here) {
+            self.report.warn(topic, "only Pulsar has this topic");
+        }
+        Ok(())
+    }
+
     /// Reports the topics whose keys would go to other partitions on Pulsar.
     ///
     /// With `may_grow`, Pulsar may lack topics and partitions, because the replicators will add them.
@@ -89,8 +101,13 @@ impl Run<'_> {
                 self.report.count_backlog(needs.entries());
                 sum.retained.get_or_insert_default().append(needs);
             }
+            sum.fingerprints.extend(page.fingerprints);
 
-            let Some(next) = page.next else { return Ok(sum) };
+            let Some(next) = page.next else {
+                // The chunks of a message have the same fingerprint.
+                sum.fingerprints.dedup();
+                return Ok(sum);
+            };
             path = format!("{route}&start={}", next.0);
         }
     }

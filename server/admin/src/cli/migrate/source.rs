@@ -39,7 +39,7 @@ pub(in crate::cli) fn count(entries: &Positions) -> u64 {
 }
 
 /// Iterates over `entries`. Each of its ranges must lie within one ledger.
-pub(in crate::cli) fn positions(entries: &Positions) -> impl Iterator<Item = Position> {
+pub(in crate::cli) fn positions(entries: &Positions) -> impl DoubleEndedIterator<Item = Position> {
     entries
         .iter()
         .flat_map(|range| (range.start.entry..range.end.entry).map(|entry| Position { entry, ..range.start }))

@@ -188,6 +188,15 @@ impl PulsarLog {
         self.state == "Terminated"
     }
 
+    /// Returns the ID of the newest ledger, which may be empty.
+    pub fn newest_ledger(&self) -> i64 {
+        self.ledgers.last().map_or(self.last.ledger, |ledger| ledger.id)
+    }
+
+    pub fn has_cursor(&self, name: &str) -> bool {
+        self.cursor(name).is_some()
+    }
+
     /// Returns all retained entries.
     pub fn entries(&self) -> RangeSet<Position> {
         self.retained(Position::EARLIEST, Position::LATEST)

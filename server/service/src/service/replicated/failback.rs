@@ -31,6 +31,7 @@ pub struct TopicStatus {
     /// The position after the last entry, or `None` for a partition that has never been used.
     pub end: Option<JsonPosition>,
     pub is_terminated: bool,
+    pub compaction: Compaction,
     /// Whether a restore or a repair may have lost entries, of which Pulsar then has the only copies.
     pub may_have_lost: bool,
     /// The producers and consumers of applications, including readers.
@@ -39,6 +40,31 @@ pub struct TopicStatus {
     pub replicator: Option<ReplicatorStatus>,
     /// The durable subscriptions of applications.
     pub subscriptions: BTreeMap<String, SubscriptionStatus>,
+}
+
+/// Whether a topic is compacted, and where its values are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Compaction {
+    #[default]
+    Disabled,
+    /// The log still has every value and tombstone.
+    InLog,
+    /// The log may lack entries that have been compacted.
+    Trimmed,
+}
+
+impl Compaction {
+    fn of(topic: &Topic) -> Self {
+        let status = topic.compaction_status();
+        if status.horizon.is_some() && !topic.ledger().has_first_ledger() {
+            Self::Trimmed
+        } else if status.is_enabled {
+            Self::InLog
+        } else {
+            Self::Disabled
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,6 +116,7 @@ impl Service {
             own_clusters,
             end: Some(JsonPosition(end)),
             is_terminated: topic.ledger().state() == LedgerState::Terminated,
+            compaction: Compaction::of(&topic),
             may_have_lost: self.losses.may_affect(&topic),
             clients: producers + snapshot.consumers(),
             open_transactions: topic.transactions().open.len(),

@@ -2,8 +2,9 @@
 
 mod standby;
 
-use std::process;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use std::{process, thread};
 
 use folio::Server;
 use folio_test_support::wait_until;
@@ -15,7 +16,7 @@ use self::standby::Standby;
 use crate::client::{Client, ID, change, http};
 use crate::http::Request;
 use crate::replication::pulsar::replicator;
-use crate::replication::{builder, publish, set_clusters};
+use crate::replication::{builder, publish, set_clusters, start};
 
 const TOPIC: &str = "persistent/public/default/orders";
 const SAFE: &str = "The clients may move from Folio to Pulsar.";
@@ -29,6 +30,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let builder = builder("us").set("replicatedSubscriptionsSnapshotFrequencyMillis", "50").unwrap();
+        let builder = builder.set("replicatedSubscriptionsSnapshotTimeoutSeconds", "1").unwrap();
         let folio = builder.in_memory().unwrap();
         let fixture = Self { standby: Standby::start(replicator(&folio)), folio };
         fixture.change("PUT", "subscription/s");
@@ -59,6 +61,17 @@ impl Fixture {
 
     fn publish(&self, letters: &str) {
         publish(&self.folio, "orders", letters);
+        self.wait_until_unused();
+    }
+
+    /// Publishes messages that have their letters as sequence IDs, so that no two have the same identity.
+    fn publish_distinct(&self, letters: &str) {
+        let mut producer = Client::producer(&self.folio, "orders");
+        for letter in letters.bytes() {
+            producer.publish(letter.into(), &[letter]);
+        }
+
+        drop(producer);
         self.wait_until_unused();
     }
 
@@ -136,6 +149,26 @@ fn a_plan_or_a_refusal_changes_nothing() {
 
     assert_eq!(http(&fixture.folio, "GET", "clusters", "").1, r#"["us"]"#);
     assert_eq!(fixture.get("stats")["subscriptions"]["s"]["isReplicated"], false);
+}
+
+#[test]
+fn a_url_that_does_not_lead_to_pulsar_is_refused_before_any_change() {
+    let fixture = Fixture::new();
+    let other = start("other");
+    // The port is bound, so that no other test can listen on it.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed = socket.local_addr().unwrap();
+
+    for (flag, text) in [
+        (format!("--replicator-url=pulsar://{closed}"), "refuses connections"),
+        (format!("--replicator-admin-url=http://{closed}"), "refuses connections"),
+        (format!("--replicator-url=pulsar://{}", other.address()), "not the binary port of a Pulsar server"),
+        (format!("--replicator-admin-url=http://{}", other.http_address()), "that is the cluster other"),
+    ] {
+        fixture.run(&format!("prepare --apply --wait 0 {flag}"), 2, text);
+        assert_eq!(http(&fixture.folio, "GET", "clusters", "").1, r#"["us"]"#);
+    }
 }
 
 #[test]
@@ -240,6 +273,41 @@ fn markers_do_not_hide_a_message_that_pulsar_has_passed() {
     let first = fixture.pulsar().broker.state().stored.iter().position(|(send, _)| !send.marker()).unwrap();
     fixture.pulsar().cursors.insert("s".to_owned(), first.try_into().unwrap());
     fixture.run("check", 1, "Pulsar has acknowledged or deleted messages");
+}
+
+#[test]
+fn markers_do_not_hide_a_copy_that_a_restore_of_pulsar_has_lost() {
+    let fixture = Fixture::prepared();
+    for letters in ["ab", "", "cd"] {
+        fixture.pulsar().add_ledger();
+        fixture.publish_distinct(letters);
+        fixture.run("check", 0, SAFE);
+    }
+
+    fixture.pulsar().restore_before(b"d");
+    fixture.run("check", 1, "Pulsar has lost 1 of Folio's copies");
+    fixture.publish_distinct("ef");
+    fixture.run("check", 1, "Pulsar has lost 1 of Folio's copies");
+
+    fixture.consume(6);
+    fixture.run("check", 0, SAFE);
+}
+
+#[test]
+fn a_response_after_the_snapshot_timeout_moves_the_position_of_an_idle_topic() {
+    let fixture = Fixture::prepared();
+    let replicator = fixture.pulsar().replicator.take();
+    fixture.publish("a");
+    fixture.consume(1);
+
+    // A request from before the message's receipt is replaced when it times out, so two timeouts must pass.
+    thread::sleep(Duration::from_secs(3));
+    let message = fixture.pulsar().broker.state().stored.iter().position(|(send, _)| !send.marker()).unwrap();
+    let has_passed = || fixture.pulsar().cursors.get("s").copied() >= Some(message.try_into().unwrap());
+    assert!(!has_passed());
+
+    fixture.pulsar().replicator = replicator;
+    wait_until("Pulsar has passed the message", has_passed);
 }
 
 #[test]

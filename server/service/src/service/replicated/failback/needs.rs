@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use folio_broker::{Position, Subscription, Topic, TransactionState};
 use folio_wire::{Entry, Metadata};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::JsonPosition;
-use crate::names::{COMPACTION_SUBSCRIPTION, TopicName};
+use crate::names::TopicName;
 use crate::refusal::Refusal;
 use crate::replication::markers::{Coverage, Scan, is_stamped, may_go_to, pulsar_position, remote_cursors};
 use crate::service::Service;
@@ -26,6 +27,27 @@ pub struct MessageIdentity {
     pub producer: String,
     pub sequence_id: u64,
     pub publish_time_ms: u64,
+}
+
+impl MessageIdentity {
+    fn of(metadata: &Metadata<'_>) -> Self {
+        Self {
+            producer: metadata.producer_name.to_owned(),
+            sequence_id: metadata.sequence_id,
+            publish_time_ms: metadata.publish_time_ms,
+        }
+    }
+
+    /// Returns a hash of the fields. It omits a producer's name that would not survive an HTTP header.
+    pub fn fingerprint(&self) -> u64 {
+        let mut hash = Context::new(&SHA256);
+        hash.update(&self.sequence_id.to_le_bytes());
+        hash.update(&self.publish_time_ms.to_le_bytes());
+        if self.producer.bytes().all(|byte| byte.is_ascii_graphic()) {
+            hash.update(self.producer.as_bytes());
+        }
+        u64::from_le_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
 }
 
 /// The entries of a backlog, by how they come to be in Pulsar.
@@ -86,11 +108,7 @@ impl Needs {
                 let time = metadata.publish_time_ms;
                 self.sent += 1;
                 self.min_publish_time_ms = Some(self.min_publish_time_ms.map_or(time, |min| min.min(time)));
-                self.first_sent.get_or_insert_with(|| MessageIdentity {
-                    producer: metadata.producer_name.to_owned(),
-                    sequence_id: metadata.sequence_id,
-                    publish_time_ms: time,
-                });
+                self.first_sent.get_or_insert_with(|| MessageIdentity::of(metadata));
             }
             Kind::Early => self.early += 1,
             Kind::Withheld => self.withheld += 1,
@@ -104,6 +122,8 @@ pub struct NeedsPage {
     pub subscriptions: BTreeMap<String, Needs>,
     /// All retained entries, if the topic is compacted or has no subscription, and so exists for its readers.
     pub retained: Option<Needs>,
+    /// The [fingerprints](MessageIdentity::fingerprint) of the entries that the replicator sends, in order.
+    pub fingerprints: Vec<u64>,
     /// Where the next request starts, or `None` at the end of the log.
     pub next: Option<JsonPosition>,
 }
@@ -145,7 +165,7 @@ async fn read_page(
     };
 
     let mut page = NeedsPage::default();
-    let is_compacted = topic.subscriptions().iter().any(|listed| listed.name == COMPACTION_SUBSCRIPTION);
+    let is_compacted = topic.compaction_status().is_enabled;
     match subscriptions.iter().map(|(_, subscription)| subscription.first_unacked()).min() {
         Some(slowest) if !is_compacted => start = start.max(slowest),
         _ => page.retained = Some(Needs::default()),
@@ -163,6 +183,9 @@ async fn read_page(
             }
 
             let kind = Kind::of(&metadata, cluster, entry.position >= first_covered);
+            if matches!(kind, Kind::Sent) {
+                page.fingerprints.push(MessageIdentity::of(&metadata).fingerprint());
+            }
             if let Some(retained) = &mut page.retained {
                 retained.add(kind, &metadata, true);
             }

@@ -50,15 +50,17 @@ struct Position {
     entry: i64,
 }
 
-/// The cluster `old`, whose topic has the ledger 3.
+/// The cluster `old`, whose topic starts with the ledger 3.
 pub(super) struct Standby {
     pub(super) broker: Pulsar,
     pub(super) admin: SocketAddr,
-    /// The last acknowledged entry of each subscription.
+    /// The index of the last acknowledged entry of each subscription.
     pub(super) cursors: BTreeMap<String, i64>,
     /// The connection to Folio. Markers wait while there is none.
     pub(super) replicator: Option<Client>,
     pub(super) max_message_bytes: u32,
+    /// The index of the first entry of each ledger.
+    ledgers: BTreeMap<i64, i64>,
     next_entry: usize,
 }
 
@@ -71,6 +73,7 @@ impl Standby {
             cursors: BTreeMap::from([("pulsar.repl.us".to_owned(), -1)]),
             replicator: Some(replicator),
             max_message_bytes: 5 << 20,
+            ledgers: BTreeMap::from([(3, 0)]),
             next_entry: 0,
         }));
         standby.lock().unwrap().broker.state().partitions = Some(0);
@@ -93,20 +96,50 @@ impl Standby {
         standby
     }
 
+    /// Starts a new ledger, as Pulsar does whenever it loads the topic.
+    pub(super) fn add_ledger(&mut self) {
+        let id = self.ledgers.keys().max().unwrap() + 1;
+        self.ledgers.insert(id, self.entry_count());
+    }
+
+    /// Loses the entries from the message `payload` on, which must be in the newest ledger.
+    pub(super) fn restore_before(&mut self, payload: &[u8]) {
+        let mut state = self.broker.state();
+        let is_lost = |(_, entry): &(_, Vec<u8>)| Entry::parse(entry).unwrap().payload == payload;
+        self.next_entry = state.stored.iter().position(is_lost).unwrap();
+        state.stored.truncate(self.next_entry);
+        drop(state);
+
+        self.add_ledger();
+    }
+
+    fn entry_count(&self) -> i64 {
+        self.broker.state().stored.len().try_into().unwrap()
+    }
+
+    fn position(&self, index: i64) -> Position {
+        let (&ledger, first) = self.ledgers.iter().rfind(|(_, first)| **first <= index.max(0)).unwrap();
+        Position { ledger, entry: index - first }
+    }
+
+    fn index(&self, position: &Position) -> i64 {
+        self.ledgers.get(&position.ledger).map_or(-1, |first| first + position.entry)
+    }
+
     fn handle_markers(&mut self) {
-        let Some(replicator) = &mut self.replicator else { return };
+        let Some(mut replicator) = self.replicator.take() else { return };
         let stored = self.broker.state().stored.clone();
 
         for (index, (_, bytes)) in (0..).zip(&stored).skip(self.next_entry) {
             let entry = Entry::parse(bytes).unwrap();
             if entry.metadata.marker_type == Some(UPDATE) {
                 let update = NamedPlace::decode(entry.payload).unwrap();
+                let last = self.index(&update.place.position);
                 let cursor = self.cursors.entry(update.name).or_insert(-1);
-                *cursor = update.place.position.entry.max(*cursor);
+                *cursor = last.max(*cursor);
             } else if entry.metadata.marker_type == Some(REQUEST) {
                 let name = SnapshotRequest::decode(entry.payload).unwrap().id;
-                let place =
-                    Place { cluster: "old".to_owned(), position: Position { ledger: 3, entry: index } };
+                let place = Place { cluster: "old".to_owned(), position: self.position(index) };
                 let payload = NamedPlace { name, place }.encode_to_vec();
 
                 let mut metadata = Metadata::new("pulsar.marker", 0, 1);
@@ -117,6 +150,7 @@ impl Standby {
             }
         }
         self.next_entry = stored.len();
+        self.replicator = Some(replicator);
     }
 
     fn answer(&self, mut socket: TcpStream) {
@@ -124,8 +158,12 @@ impl Standby {
         let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
         let path = head[0].strip_prefix("GET /admin/v2/").unwrap().split([' ', '?']).next().unwrap();
 
-        let (headers, body) = match path.split_once("/ledger/3/entry/") {
-            Some((_, index)) => (self.headers(index.parse().unwrap()), String::new()),
+        let (headers, body) = match path.split_once("/ledger/") {
+            Some((_, position)) => {
+                let (ledger, entry) = position.split_once("/entry/").unwrap();
+                let position = Position { ledger: ledger.parse().unwrap(), entry: entry.parse().unwrap() };
+                (self.headers(self.index(&position).try_into().unwrap()), String::new())
+            }
             None => (String::new(), self.get(path).to_string()),
         };
         let length = body.len();
@@ -161,17 +199,29 @@ impl Standby {
             "namespaces/public/default" => json!({}),
             "namespaces/public/default/replication" => json!(["old", "us"]),
             "namespaces/public/default/retention" => json!({ "retentionTimeInMinutes": -1 }),
+            "persistent/public/default" => json!(["persistent://public/default/orders"]),
             "persistent/public/default/partitioned" => json!([]),
             "/stats" => json!({ "publishers": [], "subscriptions": {} }),
-            "/internalStats" => {
-                let cursor = |(name, last)| (name, json!({ "markDeletePosition": format!("3:{last}") }));
-                json!({
-                    "lastConfirmedEntry": format!("3:{}", self.broker.state().stored.len().cast_signed() - 1),
-                    "ledgers": [{ "ledgerId": 3, "entries": 0 }],
-                    "cursors": self.cursors.iter().map(cursor).collect::<BTreeMap<_, _>>(),
-                })
-            }
+            "/internalStats" => self.internal_stats(),
             _ => Value::Null,
         }
+    }
+
+    fn internal_stats(&self) -> Value {
+        let text = |index: i64| {
+            let Position { ledger, entry } = self.position(index);
+            format!("{ledger}:{entry}")
+        };
+        let cursor = |(name, &last)| (name, json!({ "markDeletePosition": text(last) }));
+        let ledger = |(id, first): (&i64, &i64)| {
+            let entries = self.ledgers.get(&(id + 1)).map_or(0, |end| end - first);
+            json!({ "ledgerId": id, "entries": entries })
+        };
+
+        json!({
+            "lastConfirmedEntry": text(self.entry_count() - 1),
+            "ledgers": self.ledgers.iter().map(ledger).collect::<Vec<_>>(),
+            "cursors": self.cursors.iter().map(cursor).collect::<BTreeMap<_, _>>(),
+        })
     }
 }
