@@ -1,4 +1,4 @@
-//! Write-ahead log format 2.
+//! Write-ahead log format 3.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -10,16 +10,22 @@
 //! A segment starts with a [`snapshot`] of all logs, and each commit adds one [`record`]. The newest segment thus
 //! describes the whole store, and the others only hold entries.
 //!
+//! Format 2 has no [`watermark`], and at most one end mark after a record. Its segments are read as they are, and the
+//! first commit starts a new one.
+//!
 //! Integers of a fixed size are little-endian, and checksums are CRC-32.
 
 pub(crate) mod head;
 pub(crate) mod record;
 pub(crate) mod segment;
 pub(crate) mod snapshot;
+pub(crate) mod watermark;
 
 use bytes::{Buf, BufMut};
 
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 3;
+/// The oldest format that is read without a migration.
+const OLDEST_VERSION: u32 = 2;
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"FOLIOWAL");
 
 pub(crate) const HEAD_FILE: &str = "wal-head";
@@ -28,6 +34,11 @@ pub(crate) const MIGRATED_FILE: &str = "wal-migrated";
 
 /// The unit in which operating systems cache files. The size of a segment is a multiple of it.
 pub(crate) const PAGE_BYTES: u64 = 4096;
+
+/// Returns the offset after the page that contains `offset`.
+pub(crate) fn page_end(offset: u64) -> u64 {
+    (offset + 1).next_multiple_of(PAGE_BYTES)
+}
 
 pub(crate) fn file_name(number: u64) -> String {
     format!("wal-{number:08}")

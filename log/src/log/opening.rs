@@ -87,11 +87,6 @@ pub(crate) fn open(
     if verified_bytes > 0 {
         writer.verify_newest(verified_bytes)?;
     }
-    match writer.start() {
-        // Reads work without it, and the first commit tries again.
-        Err(StoreError::Full) => {}
-        started => started?,
-    }
 
     report.damages.extend(writer.registry.loss.lock().map(super::loss::Loss::to_damage));
     let mut has_losses = !report.damages.is_empty();
@@ -99,6 +94,12 @@ pub(crate) fn open(
         let contents = &log.state.lock().contents;
         report.damages.extend(contents.damage(&log.name));
         has_losses |= contents.loss.is_some();
+    }
+
+    match writer.start(&report) {
+        // Reads work without it, and the first commit tries again.
+        Err(StoreError::Full) => {}
+        started => started?,
     }
 
     // The old files can have intact entries that were not copied, which only a salvage or a deletion may give up.
@@ -132,7 +133,7 @@ fn create(
         return Err(match error {
             StoreError::Full if old.is_some() => io_error(io::Error::new(
                 io::ErrorKind::StorageFull,
-                "migrating the store to format 2 needs free space for a copy of its entries",
+                "migrating the store from format 1 needs free space for a copy of its entries",
             )),
             error => error.into(),
         });

@@ -61,7 +61,7 @@ pub(crate) fn recover(
     let loss = check_head(head, active.head());
     if !active.is_retired {
         let own_head = head.filter(|head| head.salt == active.head().salt);
-        Replay::new(&mut active, &mut snapshot, own_head).run(loss, report)?;
+        Replay::new(&mut active, &mut snapshot, own_head)?.run(loss, report)?;
     }
 
     let Snapshot { loss: recorded_loss, mut sealed, logs } = snapshot;
@@ -107,8 +107,7 @@ fn newest_segment(
         if let Some((header, summary)) = Scanner::new(&file, &segment).summary(SNAPSHOT_OFFSET)?
             && let Some(snapshot) = snapshot::decode(summary)
         {
-            let end = SNAPSHOT_OFFSET + header.record_bytes();
-            return Ok(Some((ActiveSegment::new(segment, file, sequence, end), snapshot)));
+            return Ok(Some((ActiveSegment::new(segment, file, sequence, header), snapshot)));
         }
     }
     Ok(None)

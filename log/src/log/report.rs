@@ -12,12 +12,12 @@ pub struct Recovery {
     /// The incomplete write that was removed from the end of the store, if there was one.
     ///
     /// Normally a crash has interrupted that write, and none of its changes had succeeded. However, damage to the
-    /// last write before a power loss looks the same, and so do several writes of the last second if the disk has
-    /// erased all of them. A Raft node can guard against both by not voting until it has caught up with a leader.
+    /// last write before a power loss can look the same. A Raft node can guard against that by not voting until it
+    /// has caught up with a leader.
+    ///
+    /// The write is erased only after the open, so a process that ends at once can report the same cut again.
     pub cut: Option<Cut>,
     /// The names of the logs in the removed write. Empty if that part of the write is unreadable too.
-    ///
-    /// If the disk has erased later writes too, their logs are not named, so guard all logs after a [cut](Self::cut).
     pub cut_logs: Vec<String>,
     /// Whether the store's last user did not close it, because it crashed or the store failed.
     pub was_interrupted: bool,

@@ -36,6 +36,7 @@ use super::format::snapshot::{self, UsedSegment};
 use super::format::to_usize;
 use super::operation::Kind;
 use super::registry::{Registry, SharedLog};
+use super::report::Recovery;
 use crate::storage::StoreError;
 use crate::storage::file::capacity_error;
 
@@ -125,7 +126,7 @@ impl Writer {
     /// After [`Full`](StoreError::Full) or [`TooManyFiles`](StoreError::TooManyFiles), none is stored.
     pub(crate) fn commit(&mut self, mut edits: Vec<&Edit>, cache: Option<&Cache>) -> Result<(), StoreError> {
         // Even a truncation without an effect must not succeed while a refused append can still reappear.
-        self.active.undo_partial_write()?;
+        self.active.ensure_end_marks()?;
         if edits.is_empty() {
             return Ok(());
         }
@@ -143,7 +144,7 @@ impl Writer {
     fn try_commit(&mut self, edits: &[&Edit], cache: Option<&Cache>) -> Result<(), StoreError> {
         let (mut summary, mut header, demand) = summarize(edits);
         self.ensure_reserves(demand)?;
-        if self.active.remaining_bytes() < demand.bytes {
+        if !self.active.can_take(demand.bytes) {
             self.roll(demand, Losses::Retain)?;
 
             // Each log's previous record is now the snapshot, whose offset is the shortest to encode.
@@ -162,8 +163,16 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the store ready for commits, unless it is damaged. A damaged store stays as it is until its first change.
-    pub(crate) fn start(&mut self) -> Result<(), StoreError> {
+    /// Makes the store ready for commits, unless that would erase the evidence for `report`.
+    ///
+    /// A damaged store stays as it is until its first change. A torn record stays at least until the open has returned,
+    /// so that the next open reports it if this one fails or is killed.
+    pub(crate) fn start(&mut self, report: &Recovery) -> Result<(), StoreError> {
+        if report.cut.is_some() {
+            // A caller whose log does not open may never look at the report.
+            self.active.is_retired |= !report.damages.is_empty();
+            return Ok(());
+        }
         if self.active.is_retired { Ok(()) } else { self.ensure_head_is_current() }
     }
 
@@ -172,6 +181,9 @@ impl Writer {
     }
 
     fn persist_head(&mut self, is_closed: bool) -> Result<(), StoreError> {
+        // Recovery expects end marks after the offset in the head.
+        self.active.ensure_end_marks()?;
+
         let mut head = self.active.head();
         head.is_closed = is_closed;
         self.head

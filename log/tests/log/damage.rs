@@ -2,7 +2,7 @@
 
 use folio_log::storage::Seed;
 use folio_log::storage::layer::{Directory, Op, SimDirectory};
-use folio_log::{LogStore, WriteBatch, wait};
+use folio_log::{LogStore, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
 use crate::support::{
@@ -133,72 +133,6 @@ fn damaged_vote_is_an_error_after_a_kill_or_an_idle_second() {
     }
 }
 
-/// Returns a store with three writes, whose head a power loss has left before all of them.
-fn after_power_loss() -> SimDirectory {
-    let directory = SimDirectory::new();
-    let log = open(small(), &directory);
-    let head = directory.bytes("wal-head");
-    fill(&log, 1, 0..2);
-    WriteBatch::new().append_all(&log, ["last"]).set_value(&log, "vote").blocking_commit().unwrap();
-
-    let copy = copy_of(&directory);
-    copy.put("wal-head", head);
-    copy
-}
-
-#[test]
-fn torn_last_write_is_cut_whole_and_reported_once() {
-    let directory = after_power_loss();
-    flip(&directory, "vote");
-
-    for cut_logs in [&["log"][..], &[]] {
-        let log = open(small(), &directory);
-        let recovery = log.store().recovery().clone();
-        assert_eq!(recovery.cut.is_some(), !cut_logs.is_empty());
-        assert_eq!(recovery.was_interrupted, recovery.cut.is_some());
-        assert_eq!(recovery.cut_logs, cut_logs);
-        assert_eq!((contents(&log), log.value()), (payloads(1, 0..2), "".into()));
-    }
-}
-
-#[test]
-fn erased_votes_are_reported_although_the_head_is_behind() {
-    let original = SimDirectory::new();
-    let log = open(small(), &original);
-    let head = original.bytes("wal-head");
-    for vote in 0..80 {
-        wait(log.set_value(format!("vote {vote:02}"))).unwrap();
-    }
-    let original = copy_of(&original);
-    original.put("wal-head", head);
-
-    // Without damage, an interrupted store has nothing to report.
-    let recovery = small().open_in(copy_of(&original)).unwrap().recovery().clone();
-    assert!(recovery.was_interrupted && recovery.cut.is_none() && recovery.damages.is_empty());
-
-    let (file, last) = locate(&original, "vote 79");
-    for (offset, filler) in (0..=last).step_by(quick_or_long(56, 1)).zip([0, 0xA5].into_iter().cycle()) {
-        let directory = copy_of(&original);
-        edit(&directory, &file, |bytes| bytes[offset..].fill(filler));
-
-        let recovery = small().open_in(directory).unwrap().recovery().clone();
-        assert!(recovery.cut.is_some() || !recovery.damages.is_empty(), "silent at {offset}");
-    }
-}
-
-#[test]
-fn killed_store_reports_no_cut_wherever_its_last_write_has_ended() {
-    let directory = SimDirectory::new();
-    let log = open(small(), &directory);
-    let cut_after_kill = || small().open_in(copy_of(&directory)).unwrap().recovery().cut.clone();
-
-    assert_eq!(cut_after_kill(), None);
-    for length in 0..100 {
-        log.blocking_append(vec![b'x'; length]).unwrap();
-        assert_eq!(cut_after_kill(), None, "{length}");
-    }
-}
-
 #[test]
 fn oldest_damaged_entry_of_a_large_store_is_found_by_default() {
     let directory = SimDirectory::new();
@@ -214,18 +148,6 @@ fn oldest_damaged_entry_of_a_large_store_is_found_by_default() {
 
     let store = LogStore::builder().open_in(directory).unwrap();
     assert_eq!(damage_of(wait(store.log("log"))).index(), Some(1));
-}
-
-#[test]
-fn later_write_proves_that_an_erased_one_was_synced() {
-    let directory = after_power_loss();
-    let (file, offset) = locate(&directory, &payload(1, 0));
-    edit(&directory, &file, |bytes| bytes[offset + 102..offset + 250].fill(0));
-
-    let store = small().open_in(directory).unwrap();
-    assert_eq!(damage_of(wait(store.log("log"))).log(), Some("log"));
-    assert_eq!(wait(store.salvage()).unwrap().logs[0].indexes, 0..1);
-    assert_eq!(wait(store.log("log")).unwrap().value(), "vote");
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod closing;
 mod damage;
 mod followers;
 mod hooked;
+mod last_writes;
 mod migration;
 mod opening;
 mod pipelining;

@@ -6,7 +6,7 @@ use folio_log::storage::layer::{Directory, SimDirectory};
 use folio_log::storage::{FileOptions, FileStorage, LogStorage, OpenError, Seed, ask};
 use folio_log::{LogError, LogStore, WriteBatch, wait};
 
-use crate::support::{contents, edit, fill, open, payloads, small};
+use crate::support::{contents, edit, fill, locate, open, payloads, small};
 
 #[test]
 fn file_stores_and_stores_of_logs_refuse_each_other() {
@@ -43,13 +43,13 @@ fn newer_format_is_refused() {
     let directory = SimDirectory::new();
     fill(&open(small(), &directory), 1, 0..3);
     edit(&directory, "wal-head", |bytes| {
-        bytes[8] = 3;
+        bytes[8] = 4;
         let checksum = crc32fast::hash(&bytes[..64]);
         bytes[64..68].copy_from_slice(&checksum.to_le_bytes());
     });
 
     let opened = small().open_in(directory);
-    assert!(matches!(opened, Err(LogError::Open(OpenError::Format { found: 3, supported: 2, .. }))));
+    assert!(matches!(opened, Err(LogError::Open(OpenError::Format { found: 4, supported: 3, .. }))));
 }
 
 #[test]
@@ -67,15 +67,58 @@ fn interrupted_creation_leaves_a_new_store() {
     }
 }
 
-/// A store in format 2, as [`write_fixture`] left it.
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/log/format-2");
+/// Returns the path of a store in `format`, as [`write_fixture`] left it.
+fn fixture_path(format: u32) -> String {
+    format!("{}/tests/log/format-{format}", env!("CARGO_MANIFEST_DIR"))
+}
 
-#[test]
-fn store_in_format_2_opens_whole() {
+fn fixture(format: u32) -> SimDirectory {
     let directory = SimDirectory::new();
-    for file in fs::read_dir(FIXTURE).unwrap().map(Result::unwrap) {
+    for file in fs::read_dir(fixture_path(format)).unwrap().map(Result::unwrap) {
         directory.put(file.file_name().to_str().unwrap(), fs::read(file.path()).unwrap());
     }
+    directory
+}
+
+#[test]
+fn stores_in_formats_2_and_3_open_whole() {
+    for format in [2, 3] {
+        check_fixture(fixture(format));
+    }
+}
+
+#[test]
+fn store_in_format_2_opens_whole_wherever_its_first_commit_is_interrupted() {
+    for number in 0.. {
+        let directory = fixture(2);
+        directory.power_off_after(number / 4);
+        let voted = small()
+            .open_in(directory.clone())
+            .and_then(|store| wait(wait(store.log("empty"))?.set_value("vote 3")));
+        directory.crash(&mut Seed::new(number));
+
+        let store = check_fixture(directory);
+        if voted.is_ok() {
+            assert_eq!(wait(store.log("empty")).unwrap().value(), "vote 3");
+            break;
+        }
+    }
+}
+
+#[test]
+fn torn_write_in_formats_2_and_3_is_a_cut() {
+    for format in [2, 3] {
+        let directory = fixture(format);
+        let (file, offset) = locate(&directory, "vote 2");
+        let end = (offset + "vote 2".len()).next_multiple_of(8);
+
+        // A record starts with the salt from its segment's header.
+        edit(&directory, &file, |bytes| bytes.copy_within(16..24, end));
+        assert_eq!(check_fixture(directory).recovery().cut.as_ref().unwrap().offset, end as u64);
+    }
+}
+
+fn check_fixture(directory: SimDirectory) -> LogStore {
     let store = LogStore::builder().open_in(directory).unwrap();
     assert_eq!(wait(store.names()).unwrap(), ["empty", "log"]);
     assert_eq!(wait(store.log("empty")).unwrap().indexes(), 500..500);
@@ -84,6 +127,7 @@ fn store_in_format_2_opens_whole() {
     assert_eq!((log.indexes(), log.value()), (9..198, "vote 2".into()));
     fill(&log, 3, 198..199);
     assert_eq!(contents(&log), [payloads(1, 9..195), payloads(2, 195..198), payloads(3, 198..199)].concat());
+    store
 }
 
 #[test]
@@ -102,11 +146,12 @@ fn write_fixture() {
     batch.truncate_front(&log, 9).delete(&deleted).blocking_commit().unwrap();
 
     // The store is still open. Its free files are left out.
-    fs::create_dir(FIXTURE).unwrap();
+    let path = fixture_path(3);
+    fs::create_dir(&path).unwrap();
     for file in directory.list().unwrap() {
         let bytes = directory.bytes(&file);
         if bytes.iter().any(|&byte| byte != 0) {
-            fs::write(format!("{FIXTURE}/{file}"), bytes).unwrap();
+            fs::write(format!("{path}/{file}"), bytes).unwrap();
         }
     }
 }

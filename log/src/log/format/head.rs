@@ -9,7 +9,7 @@
 
 use std::io;
 
-use super::{HEAD_FILE, MAGIC, PAGE_BYTES, VERSION, decode_fields, encode_fields};
+use super::{HEAD_FILE, MAGIC, OLDEST_VERSION, PAGE_BYTES, VERSION, decode_fields, encode_fields};
 use crate::log::files::{AnyDirectory, AnyFile, read_padded};
 use crate::storage::OpenError;
 use crate::storage::layer::{Directory, Mode, StoreFile};
@@ -56,8 +56,8 @@ impl HeadFile {
                 continue;
             };
 
-            if format != u64::from(VERSION) {
-                let found = u32::try_from(format).unwrap_or(u32::MAX);
+            let found = u32::try_from(format).unwrap_or(u32::MAX);
+            if !(OLDEST_VERSION..=VERSION).contains(&found) {
                 return Err(OpenError::Format { path: String::new(), found, supported: VERSION });
             }
             if revision > head_file.revision {

@@ -6,9 +6,8 @@
 //! A record is written only after the one before it is synced. It thus proves that any damage before it is no torn
 //! write.
 //!
-//! The write of a record also stores an [`end_mark`] after it, which the next record overwrites. Without the mark,
-//! records that a disk has erased would look like free space. A store without marks is valid, but reports a cut if it
-//! was not closed.
+//! The rest of the last record's page is filled with [end marks](end_mark), which later records overwrite. Without
+//! them, records that a disk has erased would look like free space, or like the missing part of a torn write.
 //!
 //! The summary of a commit has a [`Section`] for each changed log. Its integers are varints, except the checksums.
 //!
@@ -18,10 +17,12 @@
 //! | Operation | Its [`Kind`], its index, the number of payloads |
 //! | Payload | Its length, its 32-bit checksum |
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut, Bytes};
 use folio_sync::Arc;
 
-use super::to_u32;
+use super::{to_u32, to_usize};
 use crate::encoding::{put_string, put_varint, read_string, read_varint};
 use crate::log::change::Edit;
 use crate::log::operation::{Digest, Digests, Kind, Operation, Payloads};
@@ -35,6 +36,13 @@ pub(crate) const END_MARK_BYTES: u64 = 8;
 /// Returns the bytes which prove that no record was written at `offset`. They never equal the salt.
 pub(crate) fn end_mark(salt: u64, offset: u64) -> [u8; 8] {
     (!salt ^ offset).to_le_bytes()
+}
+
+/// Encodes the end marks that fill `offsets`.
+pub(crate) fn encode_end_marks(salt: u64, offsets: Range<u64>, out: &mut Vec<u8>) {
+    for offset in offsets.step_by(to_usize(END_MARK_BYTES)) {
+        out.put_slice(&end_mark(salt, offset));
+    }
 }
 
 /// Stored as the segment's salt, these fields with 32 bits each, and a checksum that also depends on the offset.

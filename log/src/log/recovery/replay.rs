@@ -1,8 +1,8 @@
 //! Replaying the records of the newest segment onto its snapshot.
 //!
-//! A record is known to be synced if the head says so, or if another record follows it. An unreadable record that is
-//! synced leaves a *gap*. Any other is a torn write, and is cut off. Erased records leave no trace, so a missing end
-//! mark is reported as a cut too.
+//! A record is known to be synced if the head or the watermark says so, or if another record follows it. An unreadable
+//! record leaves a *gap* if it is synced, or if erased records may follow it. Any other is a torn write, and is cut
+//! off. An erased record leaves no trace, so a missing end mark is reported as a cut too.
 //!
 //! After a gap, a log is whole only if its next record refers to its last one before the gap.
 
@@ -17,7 +17,7 @@ use crate::log::format::head::Head;
 use crate::log::format::record::{Header, Section, decode_sections};
 use crate::log::format::segment::SNAPSHOT_OFFSET;
 use crate::log::format::snapshot::Snapshot;
-use crate::log::format::{file_name, to_usize};
+use crate::log::format::{file_name, page_end, to_usize};
 use crate::log::loss::{Cause, Loss};
 use crate::log::operation::{Kind, Operation, Payloads};
 use crate::log::report::Recovery;
@@ -29,8 +29,9 @@ pub(super) struct Replay<'a> {
     active: &'a mut ActiveSegment,
     snapshot: &'a mut Snapshot,
     scanner: Scanner,
-    /// The offset up to which the head says that the segment is synced.
+    /// The offset up to which the head or the watermark says that the segment is synced, or 0.
     synced: u64,
+    has_intact_watermark: bool,
     is_closed: bool,
     last_gap: Option<Loss>,
     /// The offset of the last record that was applied.
@@ -44,19 +45,31 @@ struct Commit {
 
 impl<'a> Replay<'a> {
     /// Prepares a replay. `head` is `None` unless it names this segment.
-    pub(super) fn new(active: &'a mut ActiveSegment, snapshot: &'a mut Snapshot, head: Option<Head>) -> Self {
-        Self {
-            scanner: Scanner::new(active.file(), &active.used.segment),
+    pub(super) fn new(
+        active: &'a mut ActiveSegment,
+        snapshot: &'a mut Snapshot,
+        head: Option<Head>,
+    ) -> io::Result<Self> {
+        let mut scanner = Scanner::new(active.file(), &active.used.segment);
+        let watermark = match active.watermark_position {
+            Some(position) => scanner.watermark(position)?,
+            None => None,
+        };
+
+        Ok(Self {
+            scanner,
             active,
             snapshot,
-            synced: head.map_or(0, |head| head.synced),
-            is_closed: head.is_some_and(|head| head.is_closed),
+            synced: head.map(|head| head.synced).max(watermark).unwrap_or(0),
+            has_intact_watermark: watermark.is_some(),
+            // Damage can bring back the head of an earlier close.
+            is_closed: head.is_some_and(|head| head.is_closed && watermark < Some(head.synced)),
             last_gap: None,
             last_record: SNAPSHOT_OFFSET,
-        }
+        })
     }
 
-    /// Applies all records, and makes the end of the segment durable. `later_loss` concerns changes after them.
+    /// Applies all records, and makes the last one durable. `later_loss` concerns changes after them.
     pub(super) fn run(mut self, later_loss: Option<Loss>, report: &mut Recovery) -> io::Result<()> {
         let torn = self.apply_records()?;
         let end = self.active.end;
@@ -64,7 +77,9 @@ impl<'a> Replay<'a> {
 
         // A file that has lost its end may have had more records, unless the store was closed before them.
         let is_short = self.active.file().size()? < self.active.used.segment.size;
-        if end < self.synced || (is_short && !self.is_closed) {
+        let may_have_had_more =
+            !self.is_closed && (is_short || (lacks_mark && self.may_hide_records(end)?));
+        if end < self.synced || may_have_had_more {
             self.last_gap = Some(self.gap_at(end));
         } else if self.scanner.has_trace(end)? || (lacks_mark && !self.is_closed) {
             report.cut = Some(Cut::new(file_name(self.active.used.segment.number), end, 0));
@@ -82,8 +97,25 @@ impl<'a> Replay<'a> {
         self.active.is_retired = loss.is_some() || is_short;
         self.active.used.is_suspect = self.active.is_retired;
 
-        // A damaged store stays as it is, so that its files can be restored.
-        self.persist_end((lacks_mark || report.cut.is_some()) && !self.active.is_retired)
+        // The writer renews the end marks even if they look intact, because a failed sync may have left them only in
+        // the cache. A damaged store stays as it is, so that its files can be restored.
+        self.active.needs_end_marks = !self.active.is_retired && self.active.has_room_for_record();
+        self.persist_last_record()
+    }
+
+    /// Returns `true` if confirmed records may have followed the unusable one at `end`.
+    fn may_hide_records(&mut self, end: u64) -> io::Result<bool> {
+        // Format 2 cannot tell, so every torn write would count as damage.
+        if self.active.watermark_position.is_none() {
+            return Ok(false);
+        }
+        // The head does not name this segment yet. It thus has no commits, and the write of its snapshot may be torn.
+        if self.synced == 0 {
+            return Ok(false);
+        }
+
+        // A confirmed record that starts in a later page would have raised the watermark.
+        Ok(!self.has_intact_watermark || !self.scanner.is_last_before(end, page_end(self.synced))?)
     }
 
     /// Applies the records up to the end of the segment. Returns the torn one after them, if its summary is intact.
@@ -167,19 +199,17 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Makes the last record durable, and replaces whatever follows it with the end mark if `needs_mark`.
-    fn persist_end(&mut self, needs_mark: bool) -> io::Result<()> {
+    fn persist_last_record(&mut self) -> io::Result<()> {
         let header = self.scanner.header(self.last_record)?.ok_or_else(changed_during_recovery)?;
         let is_synced = self.is_synced(self.last_record, header)?
             || self.last_gap.is_some_and(|gap| gap.offset > self.last_record);
 
         if !is_synced {
             self.rewrite_last_record()?;
-        }
-        if needs_mark {
-            self.active.mark_end()?;
-        }
-        if !is_synced || needs_mark {
+            if self.last_record == SNAPSHOT_OFFSET {
+                // The checksum of a snapshot does not cover the watermark, which may thus be missing.
+                self.active.write_watermark(0)?;
+            }
             self.active.file().sync()?;
         }
 

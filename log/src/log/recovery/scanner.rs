@@ -5,7 +5,7 @@ use std::io;
 use crate::log::files::{AnyFile, read_padded};
 use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, end_mark};
 use crate::log::format::segment::Segment;
-use crate::log::format::to_usize;
+use crate::log::format::{to_usize, watermark};
 
 const WINDOW_BYTES: u64 = 64 << 10;
 
@@ -65,6 +65,31 @@ impl Scanner {
     pub(super) fn has_end_mark(&mut self, offset: u64) -> io::Result<bool> {
         let expected = end_mark(self.salt, offset);
         Ok(self.bytes(offset, END_MARK_BYTES)? == expected)
+    }
+
+    /// Returns the watermark that is stored at `position`, if it is intact.
+    pub(super) fn watermark(&mut self, position: u64) -> io::Result<Option<u64>> {
+        let salt = self.salt;
+        Ok(watermark::decode(salt, self.bytes(position, watermark::STORED_BYTES)?))
+    }
+
+    /// Returns `true` if the unusable record at `offset` is the last one that starts before `limit`.
+    ///
+    /// The space up to `limit` must have been filled with end marks. A torn write leaves them in place of whatever it
+    /// has not stored, whereas damage that hides a further record destroys them.
+    pub(super) fn is_last_before(&mut self, offset: u64, limit: u64) -> io::Result<bool> {
+        let possible_marks = match self.header(offset)? {
+            Some(header) => offset + header.record_bytes()..=offset + header.record_bytes(),
+            // The write was torn within its headers, and no record is as short as those.
+            None => offset..=offset + HEADERS_BYTES,
+        };
+
+        for position in possible_marks.step_by(to_usize(END_MARK_BYTES)) {
+            if position >= limit || self.has_end_mark(position)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the offset of the first intact header after `offset`.

@@ -6,10 +6,10 @@ use super::write_error;
 use crate::log::change::Edit;
 use crate::log::files::AnyFile;
 use crate::log::format::head::Head;
-use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, end_mark};
-use crate::log::format::segment::{ROW_BYTES, Segment};
+use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADERS_BYTES, Header, encode_end_marks};
+use crate::log::format::segment::{ROW_BYTES, SNAPSHOT_OFFSET, Segment};
 use crate::log::format::snapshot::UsedSegment;
-use crate::log::format::{PAGE_BYTES, to_usize};
+use crate::log::format::{PAGE_BYTES, page_end, to_usize, watermark};
 use crate::storage::StoreError;
 use crate::storage::layer::StoreFile;
 
@@ -38,18 +38,24 @@ pub(crate) struct ActiveSegment {
     pub(crate) is_retired: bool,
     /// The offset up to which the blocks of the file are known to have been written, in any use of it.
     pub(super) written_end: u64,
-    /// Set while a refused record may be on the disk.
-    has_partial_write: bool,
+    /// Where the watermark is stored, or `None` in a segment of format 2.
+    pub(crate) watermark_position: Option<u64>,
+    /// The offset of the last record that this process has appended.
+    last_appended: Option<u64>,
+    /// Set while the disk may lack the end marks, or have a refused or torn record in their place.
+    pub(crate) needs_end_marks: bool,
     buffer: Vec<u8>,
 }
 
 impl ActiveSegment {
-    pub(crate) fn new(segment: Segment, file: AnyFile, sequence: u64, end: u64) -> Self {
+    /// Returns a segment that ends after its `snapshot`.
+    pub(crate) fn new(segment: Segment, file: AnyFile, sequence: u64, snapshot: Header) -> Self {
         Self {
             used: UsedSegment::new(segment),
             file: Some(file),
             sequence,
-            end,
+            end: SNAPSHOT_OFFSET + snapshot.record_bytes(),
+            watermark_position: watermark::position(snapshot),
             is_retired: false,
             ..Self::none()
         }
@@ -65,7 +71,9 @@ impl ActiveSegment {
             entry_count: 0,
             is_retired: true,
             written_end: 0,
-            has_partial_write: false,
+            watermark_position: None,
+            last_appended: None,
+            needs_end_marks: false,
             buffer: Vec::new(),
         }
     }
@@ -77,6 +85,11 @@ impl ActiveSegment {
     /// Returns the space for further records and their rows.
     pub(super) fn remaining_bytes(&self) -> u64 {
         if self.is_retired { 0 } else { self.size().saturating_sub(self.end + self.entry_count * ROW_BYTES) }
+    }
+
+    /// Returns `true` if a record can follow that takes `bytes` with its rows.
+    pub(super) fn can_take(&self, bytes: u64) -> bool {
+        self.watermark_position.is_some() && self.remaining_bytes() >= bytes
     }
 
     pub(crate) fn head(&self) -> Head {
@@ -104,8 +117,8 @@ impl ActiveSegment {
             self.write(header, summary, edits).map_err(write_error("could not write to a file"))
         {
             if error.is_retryable() && self.may_have_next_header() {
-                self.has_partial_write = true;
-                match self.undo_partial_write() {
+                self.needs_end_marks = true;
+                match self.ensure_end_marks() {
                     // Until it is undone, the record could survive a crash.
                     Err(undo) if undo.is_retryable() => return Err(StoreError::Dropped),
                     undone => undone?,
@@ -117,6 +130,7 @@ impl ActiveSegment {
         let offset = self.end;
         self.prefill(header.record_bytes());
         self.sync()?;
+        self.last_appended = Some(offset);
         self.end += header.record_bytes();
         self.entry_count += edits.iter().map(|edit| edit.operation.entry_count()).sum::<u64>();
         Ok(offset)
@@ -128,25 +142,26 @@ impl ActiveSegment {
         self.file().read_at(self.end, &mut start).is_err() || start == self.used.segment.salt.to_le_bytes()
     }
 
-    /// Erases the header of a refused record, if there is one.
-    pub(super) fn undo_partial_write(&mut self) -> Result<(), StoreError> {
-        if self.has_partial_write {
-            self.mark_end().map_err(write_error("could not undo a partial write"))?;
+    /// Makes the end marks durable, which erases the start of any refused or torn record.
+    pub(super) fn ensure_end_marks(&mut self) -> Result<(), StoreError> {
+        if self.needs_end_marks {
+            self.mark_end().map_err(write_error("could not mark the end of a file"))?;
             self.sync()?;
-            self.has_partial_write = false;
+            self.needs_end_marks = false;
         }
         Ok(())
     }
 
-    /// Returns `false` if no record can follow, in which case the table may have overwritten the end mark.
+    /// Returns `false` if no record can follow, in which case the table may have overwritten the end marks.
     pub(crate) fn has_room_for_record(&self) -> bool {
         self.remaining_bytes() >= HEADERS_BYTES
     }
 
-    /// Writes the end mark, and erases any header in its place.
-    pub(crate) fn mark_end(&self) -> io::Result<()> {
-        let mut bytes = end_mark(self.used.segment.salt, self.end).to_vec();
-        bytes.resize(2 * HEADER_BYTES, 0);
+    /// Writes end marks up to the end of the page, and over both copies of any header.
+    fn mark_end(&self) -> io::Result<()> {
+        let marks_end = page_end(self.end).max(self.end + HEADERS_BYTES);
+        let mut bytes = Vec::new();
+        encode_end_marks(self.used.segment.salt, self.end..marks_end, &mut bytes);
         self.file().write_at(self.end, &bytes)
     }
 
@@ -154,18 +169,24 @@ impl ActiveSegment {
     pub(super) fn finish_write(&self, offset: u64, buffer: &mut Vec<u8>) {
         let end = (offset + buffer.len() as u64).next_multiple_of(ALIGN);
         buffer.resize(to_usize(end - offset), 0);
-        if end < self.size() {
-            buffer.extend(end_mark(self.used.segment.salt, end));
-        }
 
-        // Writing only the start of a page that is not cached would first read the rest of it from the disk.
-        let page_end = (offset + buffer.len() as u64).next_multiple_of(PAGE_BYTES);
-        if page_end > offset.next_multiple_of(PAGE_BYTES) {
-            buffer.resize(to_usize(page_end - offset), 0);
+        // The first write to a page fills it with marks. That also saves reading the rest of the page from the disk.
+        if end >= offset.next_multiple_of(PAGE_BYTES) {
+            encode_end_marks(self.used.segment.salt, end..page_end(end).min(self.size()), buffer);
         }
     }
 
+    /// Sets the watermark to `synced`, unless the segment has format 2.
+    pub(crate) fn write_watermark(&self, synced: u64) -> io::Result<()> {
+        let Some(position) = self.watermark_position else { return Ok(()) };
+        self.file().write_at(position, watermark::encode(self.used.segment.salt, synced).as_flattened())
+    }
+
     fn write(&mut self, header: Header, summary: &[u8], edits: &[&Edit]) -> io::Result<()> {
+        if self.last_appended.is_none_or(|last| self.end >= page_end(last)) {
+            self.write_watermark(self.end)?;
+        }
+
         let mut buffer = std::mem::take(&mut self.buffer);
         let mut offset = self.end;
         buffer.clear();

@@ -121,7 +121,7 @@ impl Writer {
 
     fn commit_moves(&mut self, edits: &[Edit]) -> Result<u64, StoreError> {
         if !edits.is_empty() {
-            self.active.undo_partial_write()?;
+            self.active.ensure_end_marks()?;
             self.try_commit(&edits.iter().collect::<Vec<_>>(), None)?;
         }
 

@@ -129,7 +129,6 @@ impl Writer {
         if self.active.is_retired {
             return Ok(());
         }
-        self.active.undo_partial_write()?;
 
         // This comes first, because the rest can fail on a full disk. A commit marks the head as open again.
         self.persist_head(true)?;

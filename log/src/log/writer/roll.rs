@@ -8,7 +8,7 @@ use folio_sync::Arc;
 use super::space::{Demand, Purpose};
 use super::{ActiveSegment, FreeFile, Writer, write_error};
 use crate::log::format::segment::{self, ROW_BYTES, Row, SNAPSHOT_OFFSET, Segment};
-use crate::log::format::{record, snapshot};
+use crate::log::format::{record, snapshot, to_usize, watermark};
 use crate::log::registry::SharedLog;
 use crate::log::spans::Locations;
 use crate::storage::StoreError;
@@ -32,7 +32,7 @@ impl Writer {
 
     /// Starts a segment with space for `demand`.
     pub(super) fn roll(&mut self, demand: Demand, losses: Losses) -> Result<(), StoreError> {
-        self.active.undo_partial_write()?;
+        self.active.ensure_end_marks()?;
         self.release_unused_segments();
 
         // The file comes first, so that the old segment can still take smaller records if the disk is full.
@@ -42,7 +42,7 @@ impl Writer {
         self.seal(&logs).inspect_err(|_| self.free.add(file))?;
 
         let summary = self.encode_snapshot(&logs, losses);
-        let header = record::Header::new(&summary, 0);
+        let header = record::Header::new(&summary, watermark::PAYLOAD_BYTES);
         let snapshot_end = SNAPSHOT_OFFSET + header.record_bytes();
         if file.size < snapshot_end + demand.bytes {
             // The estimate was too low.
@@ -135,8 +135,7 @@ impl Writer {
         self.last_sequence += 1;
         let sequence = self.last_sequence;
         let salt = random_id();
-        let end = SNAPSHOT_OFFSET + header.record_bytes();
-        let mut active = ActiveSegment::new(Segment::new(number, salt, size), file, sequence, end);
+        let mut active = ActiveSegment::new(Segment::new(number, salt, size), file, sequence, header);
         if is_written {
             active.written_end = size;
         }
@@ -148,8 +147,11 @@ impl Writer {
 
         let mut bytes = segment::Header { sequence, salt, size }.encode();
         header.encode(salt, SNAPSHOT_OFFSET, summary, &mut bytes);
+        bytes.resize(to_usize(active.end), 0);
         active.finish_write(0, &mut bytes);
-        active.file().write_at(0, &bytes).map_err(write_error("could not write a snapshot"))?;
+
+        let written = active.file().write_at(0, &bytes).and_then(|()| active.write_watermark(0));
+        written.map_err(write_error("could not write a snapshot"))?;
         active.sync()?;
         Ok(active)
     }

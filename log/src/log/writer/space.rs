@@ -10,6 +10,7 @@ use super::{FreeFile, Writer};
 use crate::log::format::record::HEADERS_BYTES;
 use crate::log::format::segment::{MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, SNAPSHOT_OFFSET};
 use crate::log::format::snapshot::{ITEM_BYTES, UsedSegment};
+use crate::log::format::watermark;
 use crate::storage::StoreError;
 
 /// The smallest segment is the configured size divided by this number.
@@ -67,7 +68,7 @@ impl Writer {
     /// Returns about where the snapshot of a new segment would end, after it has grown by `growth`.
     pub(super) fn snapshot_record_bytes(&self, growth: u64) -> u64 {
         let summary_bytes = self.logs_snapshot_bytes + growth + ITEM_BYTES * (self.sealed.len() as u64 + 2);
-        SNAPSHOT_OFFSET + HEADERS_BYTES + 2 * summary_bytes
+        SNAPSHOT_OFFSET + HEADERS_BYTES + 2 * summary_bytes + watermark::PAYLOAD_BYTES
     }
 
     /// Returns the size that the next segment should have, if it starts with `demand`.
