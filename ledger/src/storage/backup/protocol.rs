@@ -82,7 +82,10 @@ pub(super) enum Request {
     /// Ends the snapshot of the metadata. No `Values` may follow.
     ReleaseMetadata,
     /// Returns a chunk of the file with this index, or nothing if its digest is `known`.
-    Chunk { file: usize, offset: u64, known: u64 },
+    ///
+    /// With `reads_ahead`, the disk fetches the next chunks meanwhile, which can delay the store's syncs. Earlier
+    /// releases omit and ignore that field.
+    Chunk { file: usize, offset: u64, known: u64, reads_ahead: bool },
     /// Ends the snapshot.
     Release,
 }
@@ -101,9 +104,9 @@ impl Request {
                 put_string(out, after);
                 put_list(out, known, |out, digest| put_varint(out, *digest));
             }
-            Self::Chunk { file, offset, known } => {
+            Self::Chunk { file, offset, known, reads_ahead } => {
                 out.push(3);
-                for field in [*file as u64, *offset, *known] {
+                for field in [*file as u64, *offset, *known, u64::from(*reads_ahead)] {
                     put_varint(out, field);
                 }
             }
@@ -123,6 +126,7 @@ impl Request {
                 file: read_usize(input)?,
                 offset: read_varint(input)?,
                 known: read_varint(input)?,
+                reads_ahead: read_varint(input) == Some(1),
             },
             4 => Self::Release,
             5 => Self::ReleaseMetadata,
@@ -238,7 +242,20 @@ impl Values {
 
 #[cfg(test)]
 mod tests {
-    use super::{Contents, SourceFile};
+    use super::{Contents, Request, SourceFile};
+
+    #[test]
+    fn last_field_of_a_chunk_request_is_optional() {
+        let mut encoded = Vec::new();
+        Request::Chunk { file: 1, offset: 2, known: 3, reads_ahead: true }.encode(7, &mut encoded);
+        assert!(matches!(Request::decode(&encoded), Some((7, Request::Chunk { reads_ahead: true, .. }))));
+
+        encoded.pop();
+        assert!(matches!(
+            Request::decode(&encoded),
+            Some((7, Request::Chunk { known: 3, reads_ahead: false, .. }))
+        ));
+    }
 
     #[test]
     fn impossible_sizes_of_a_segment_are_rejected() {

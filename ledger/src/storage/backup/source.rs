@@ -62,11 +62,11 @@ impl BackupSource {
                 state.metadata.release();
                 Ok(seal(|_| ()))
             }),
-            Request::Chunk { file, offset, known } => state.read(snapshot, |contents| {
+            Request::Chunk { file, offset, known, reads_ahead } => state.read(snapshot, |contents| {
                 let file =
                     contents.files.get(file).ok_or(StoreError::Invalid("the snapshot has no such file"))?;
                 state
-                    .read_chunk(file, offset, known)
+                    .read_chunk(file, offset, known, reads_ahead)
                     .map_err(|error| StoreError::read_failed(&file.name, &error))
             }),
             Request::Ping if snapshot == 0 => Ok(seal(|_| ())),
@@ -182,10 +182,18 @@ impl State {
         Ok(seal(|out| values.encode(out)))
     }
 
-    fn read_chunk(&self, file: &SourceFile, offset: u64, known: u64) -> io::Result<Vec<u8>> {
+    fn read_chunk(
+        &self,
+        file: &SourceFile,
+        offset: u64,
+        known: u64,
+        reads_ahead: bool,
+    ) -> io::Result<Vec<u8>> {
         // The store's own handle must keep its read-ahead.
         let opened = self.log.directory().open(&file.name, Mode::Read)?;
-        opened.advise_single_pass();
+        if !reads_ahead {
+            opened.advise_single_pass();
+        }
 
         let mut chunk = vec![0; file.chunk_len(offset)];
         opened.read_at(offset, &mut chunk)?;

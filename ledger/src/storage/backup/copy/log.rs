@@ -16,6 +16,8 @@ use crate::storage::redb::{Extent, FileExtent};
 
 /// The bytes that are written, read or verified between two pauses. A commit of the store may wait for one such step.
 const STEP_BYTES: usize = 128 << 10;
+/// The bytes that an unthrottled backup hands to the disk at once. With fewer, each read of the store waits for a write.
+const WRITEBACK_BYTES: u64 = 8 * CHUNK_BYTES as u64;
 
 impl Backup<'_, '_> {
     /// Stages `files`, and returns their extent.
@@ -160,9 +162,13 @@ impl Backup<'_, '_> {
     ) -> Result<(), BackupError> {
         let io_error = BackupError::at(path);
         if !self.session.is_throttled() && !is_zeros(chunk) {
-            // The disk stores this chunk while the next is fetched.
             copy.write_at(offset, chunk).map_err(io_error)?;
-            copy.start_writeback(offset..offset + chunk.len() as u64);
+
+            // The disk stores these chunks while the next are fetched.
+            let end = offset + chunk.len() as u64;
+            if end.is_multiple_of(WRITEBACK_BYTES) {
+                copy.start_writeback(end - WRITEBACK_BYTES..end);
+            }
             return Ok(());
         }
 
@@ -218,7 +224,8 @@ impl Backup<'_, '_> {
 
     /// Makes `chunk` equal to the snapshot's chunk at `offset`.
     fn update_chunk(&mut self, file: usize, offset: u64, chunk: &mut [u8]) -> Result<(), BackupError> {
-        let request = Request::Chunk { file, offset, known: chunk_digest(chunk) };
+        let reads_ahead = !self.session.is_throttled();
+        let request = Request::Chunk { file, offset, known: chunk_digest(chunk), reads_ahead };
         self.report.copied_bytes += self.session.request(&request, |fetched| {
             if fetched.len() == chunk.len() {
                 chunk.copy_from_slice(fetched);
