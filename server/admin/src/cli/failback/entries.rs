@@ -113,6 +113,7 @@ fn classify(headers: &HeaderMap, folio: &str) -> Option<Entry> {
         producer: get("x-pulsar-producer-name").unwrap_or_default().to_owned(),
         sequence_id: get("x-pulsar-sequence-id")?.parse::<i64>().ok()?.cast_unsigned(),
         publish_time_ms: parse_time_ms(get("x-pulsar-publish-time")?)?,
+        chunk: get("x-pulsar-chunk-id").and_then(|id| id.parse().ok()).unwrap_or(0),
     }))
 }
 

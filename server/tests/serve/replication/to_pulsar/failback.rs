@@ -8,12 +8,12 @@ use std::{process, thread};
 
 use folio::Server;
 use folio_test_support::wait_until;
-use folio_wire::message;
 use folio_wire::protocol::{Command, command};
+use folio_wire::{Entry, Metadata, message};
 use serde_json::Value;
 
 use self::standby::Standby;
-use crate::client::{Client, ID, change, http};
+use crate::client::{Client, ID, change, http, send_entry};
 use crate::http::Request;
 use crate::replication::pulsar::replicator;
 use crate::replication::{builder, publish, set_clusters, start};
@@ -291,6 +291,27 @@ fn markers_do_not_hide_a_copy_that_a_restore_of_pulsar_has_lost() {
 
     fixture.consume(6);
     fixture.run("check", 0, SAFE);
+}
+
+#[test]
+fn a_message_whose_first_chunk_pulsar_has_passed_is_unsafe() {
+    let fixture = Fixture::prepared();
+    let mut producer = Client::producer(&fixture.folio, "orders");
+    for (index, payload) in (0..).zip([b"x", b"y"]) {
+        let mut metadata = Metadata::new("producer", 0, 1);
+        metadata.chunk_uuid = Some("uuid");
+        metadata.chunks = Some(2);
+        metadata.chunk_id = Some(index);
+        producer.write(&send_entry(0, &Entry::new(metadata, payload).encode().unwrap()));
+        producer.receipt(0);
+    }
+    drop(producer);
+    fixture.wait_until_unused();
+    fixture.run("check", 0, SAFE);
+
+    let first = fixture.pulsar().broker.state().stored.iter().position(|(send, _)| !send.marker()).unwrap();
+    fixture.pulsar().cursors.insert("s".to_owned(), first.try_into().unwrap());
+    fixture.run("check", 1, "Pulsar has acknowledged or deleted messages");
 }
 
 #[test]

@@ -27,6 +27,8 @@ pub struct MessageIdentity {
     pub producer: String,
     pub sequence_id: u64,
     pub publish_time_ms: u64,
+    /// The index of a chunk, or 0. The chunks of a message share the other fields.
+    pub chunk: u32,
 }
 
 impl MessageIdentity {
@@ -35,6 +37,7 @@ impl MessageIdentity {
             producer: metadata.producer_name.to_owned(),
             sequence_id: metadata.sequence_id,
             publish_time_ms: metadata.publish_time_ms,
+            chunk: metadata.chunk_id.unwrap_or(0),
         }
     }
 
@@ -43,6 +46,7 @@ impl MessageIdentity {
         let mut hash = Context::new(&SHA256);
         hash.update(&self.sequence_id.to_le_bytes());
         hash.update(&self.publish_time_ms.to_le_bytes());
+        hash.update(&self.chunk.to_le_bytes());
         if self.producer.bytes().all(|byte| byte.is_ascii_graphic()) {
             hash.update(self.producer.as_bytes());
         }
