@@ -432,6 +432,34 @@ def test_a_compacted_value_without_a_copy_differs_until_that_is_accepted(move: M
     move.apply("--final")
 
 
+@pytest.mark.parametrize("is_compacted_first", [True, False])
+def test_each_run_compares_the_compacted_values_since_the_last(move: Move, is_compacted_first: bool) -> None:
+    def set_key(key: str, is_local: bool = False) -> None:
+        with connect(move.old.url) as client:
+            consumer = client.subscribe(move.topic, "s")
+            producer = client.create_producer(move.topic, batching_enabled=False)
+            producer.send(b"value", partition_key=key, disable_replication=is_local)
+            consumer.close()
+        change(move.old, "POST", topic_path(move.topic, "subscription/s/skip_all"))
+
+    set_key("a")
+    if is_compacted_first:
+        Admin(move.old.http_url).compact(move.topic)
+    move.apply()
+
+    set_key("b", is_local=True)
+    set_key("c")
+    compact_and_trim(move, move.topic)
+    assert "Folio lacks 1 entries that a compacted reader receives" in move.apply("--final", code=1)
+    move.apply("--accept=compacted")
+
+    set_key("d")
+    assert "compacted reader" not in move.apply()
+    set_key("e")
+    assert "cannot be compared" not in move.apply("--final")
+    assert not get(move.new, topic_path(move.topic, "properties"))
+
+
 @pytest.mark.parametrize("keeps_guard", [True, False])
 def test_a_key_that_is_deleted_after_a_killed_copy_stays_deleted(move: Move, keeps_guard: bool) -> None:
     values = numbered(5000)

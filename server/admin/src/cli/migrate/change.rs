@@ -134,6 +134,14 @@ impl Migration<'_> {
         Ok(())
     }
 
+    /// Stores a `value` that only makes the final run faster, unless the record of `topic` is full.
+    pub(super) async fn save_if_it_fits(&self, topic: &TopicName, name: &str, value: Value) -> Result<()> {
+        match self.save_on_topic(topic, name, Some(value)).await {
+            Err(error) if matches!(error.status, Some(412 | 413)) => Ok(()),
+            result => result,
+        }
+    }
+
     pub(super) async fn remove_saved(&self, namespace: &str, name: &str) -> Result<()> {
         if self.options.apply {
             let path = format!("namespaces/{namespace}/property/{}", saved_key(name));

@@ -6,6 +6,7 @@
 //!
 //! The topic is marked on Folio until each entry of Pulsar's compacted view has a copy, or the user accepts the loss.
 
+pub(super) mod compare;
 mod transfer;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +22,7 @@ use super::api::{Error, Result, subscription_path};
 use super::binary::{Session, has_tls};
 use super::change::Change;
 use super::options::Loss;
-use super::source::{Ledger, Observed, Topic};
+use super::source::{Ledger, Observed};
 use super::subscriptions::subject;
 
 /// The name of the temporary subscription.
@@ -30,7 +31,7 @@ pub(super) const GUARD: &str = "__folio_migrate";
 pub(super) const MARK: &str = "compacted";
 
 impl Migration<'_> {
-    async fn open_reader(&self, part: &TopicName) -> Result<Reader> {
+    async fn open_reader(&self, part: &TopicName, start: Position) -> Result<Reader> {
         let url = self.options.from_service_url.clone().unwrap_or_else(|| {
             let (scheme, setting) = if self.pulsar.client.uses_tls() {
                 ("pulsar+ssl", "brokerServicePortTls")
@@ -43,7 +44,7 @@ impl Migration<'_> {
 
         let session = Session::to_owner(&self.pulsar, &url, part).await;
         let session = session.map_err(|error| Error::new(format!("{error}; see --from-service-url")))?;
-        Reader::open(session, part).await
+        Reader::open(session, part, start).await
     }
 
     async fn connect_to_folio(&self, part: &TopicName) -> Result<Session> {
@@ -63,7 +64,7 @@ impl Migration<'_> {
     /// Returns whether the compacted values of `part` can be copied. Fails instead unless their loss is accepted.
     pub(super) async fn can_copy_compacted(&self, part: &TopicName) -> Result<bool> {
         let check = async {
-            self.open_reader(part).await?.close().await?;
+            self.open_reader(part, Position::EARLIEST).await?.close().await?;
             if self.options.apply {
                 self.connect_to_folio(part).await?;
             }
@@ -116,7 +117,7 @@ impl Migration<'_> {
         let expiry = ttl.and_then(|seconds| SystemTime::now().checked_sub(Duration::from_secs(seconds)));
         let expiry = expiry.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
 
-        let mut reader = self.open_reader(part).await?;
+        let mut reader = self.open_reader(part, Position::EARLIEST).await?;
         let session = self.connect_to_folio(part).await?;
         let mut writer = Writer::open(session, &mut reader, part, &self.pulsar.cluster).await?;
         while let Some((position, bytes)) = reader.next().await? {
@@ -145,46 +146,5 @@ impl Migration<'_> {
             self.pulsar.send("DELETE", &subscription_path(part, GUARD), &serde_json::Value::Null).await?;
         }
         Ok(())
-    }
-
-    /// Checks that Folio has the compacted values of a marked topic, and then removes the mark.
-    pub(super) async fn compare_compacted(&self, topic: &Topic) -> Result<()> {
-        let mut is_complete = true;
-        for part in topic.parts() {
-            let text = match Box::pin(self.count_missing_values(&part)).await {
-                Ok(0) => continue,
-                Ok(count) => format!(
-                    "Folio lacks {count} entries that a compacted reader receives on Pulsar. Publish their values \
-                     again and compact the topic there, or copy the namespace again"
-                ),
-                Err(error) => format!("its compacted values cannot be compared: {error}"),
-            };
-            self.report_loss(Loss::Compacted, part, text);
-            is_complete = false;
-        }
-
-        if is_complete || self.options.accepted.contains(&Loss::Compacted) {
-            self.save_on_topic(&topic.name, MARK, None).await?;
-        }
-        Ok(())
-    }
-
-    async fn count_missing_values(&self, part: &TopicName) -> Result<u64> {
-        let Some(ledger) = self.ledger(part).await? else { return Ok(0) };
-        let passed = ledger.cursors.get(&self.replicator_cursor());
-        let passed = passed.ok_or_else(|| Error::new("it has no replicator"))?;
-        let copies = self.stored_copies(part).await?;
-
-        let mut reader = self.open_reader(part).await?;
-        let mut missing = 0;
-        while let Some((position, entry)) = reader.next().await?
-            && passed.contains(&position)
-        {
-            self.report.count_examined();
-            let is_from_folio = Entry::parse(&entry)?.metadata.replicated_from == Some(&self.folio.cluster);
-            missing += u64::from(!is_from_folio && !copies.contains(&position));
-        }
-        reader.close().await?;
-        Ok(missing)
     }
 }

@@ -59,10 +59,6 @@ impl Migration<'_> {
             distances.entry(position.ledger).or_default().push(position.entry - base);
             previous = position;
         }
-        match self.save_on_topic(&topic, &saved_name(part), Some(json!(distances))).await {
-            // The record is full, which only makes the final run slower.
-            Err(error) if matches!(error.status, Some(412 | 413)) => Ok(()),
-            result => result,
-        }
+        self.save_if_it_fits(&topic, &saved_name(part), json!(distances)).await
     }
 }

@@ -14,6 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::Migration;
 use super::api::Result;
+use super::compacted::compare::COMPARED;
 use super::markers::MARKERS;
 use super::source::{CHANGE_EVENTS, Ledger, Topic, count, positions, whole_topic, without};
 
@@ -179,7 +180,7 @@ impl Migration<'_> {
         let topics = Vec::from_iter(topics);
         let remove = async |topic: &TopicName| {
             for name in self.saved_names(topic).await? {
-                if name == POLICIES || name.starts_with(MARKERS) {
+                if name == POLICIES || name.starts_with(MARKERS) || name.starts_with(COMPARED) {
                     self.save_on_topic(topic, &name, None).await?;
                 }
             }

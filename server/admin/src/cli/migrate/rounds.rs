@@ -6,6 +6,7 @@ use folio_service::names::TopicName;
 
 use super::Migration;
 use super::api::{Error, Result};
+use super::compacted::compare::CompactedTopic;
 use super::namespace::Namespace;
 use super::policy_cache::Changed;
 use super::source::{Observed, Topic, list_topics};
@@ -112,7 +113,7 @@ impl Migration<'_> {
         let is_starting = std::mem::take(&mut namespace.needs_start);
         let mut lacks_replicators = is_starting;
         let mut parts = Vec::new();
-        let mut marked = Vec::new();
+        let mut compacted = Vec::new();
         for (topic, each) in prepared {
             if each.lacks_replicator || is_starting {
                 rounds.started.remove(&topic.name);
@@ -120,12 +121,12 @@ impl Migration<'_> {
             } else {
                 rounds.started.insert(topic.name.clone());
             }
+            if self.options.apply {
+                compacted.extend(each.values_to_compare(&topic.name, namespace.stage));
+            }
             rounds.subscriptions.insert(topic.name.clone(), each.subscriptions);
             namespace.postponed_of_topics.insert(topic.name.clone(), each.postponed);
             parts.extend(each.parts);
-            if each.is_marked && self.options.apply {
-                marked.push(topic);
-            }
         }
 
         if lacks_replicators {
@@ -140,8 +141,8 @@ impl Migration<'_> {
         namespace.compared.extend(copied.into_iter().map(|(_, compared)| compared));
 
         if is_copied {
-            let compare = async |topic: &Topic| self.compare_compacted(topic).await;
-            self.for_each(format!("comparing the compacted values of {name}"), &marked, compare).await?;
+            let compare = async |topic: &CompactedTopic| self.compare_compacted(topic).await;
+            self.for_each(format!("comparing the compacted values of {name}"), &compacted, compare).await?;
         }
         Ok(())
     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use folio_broker::Position;
 use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
-use folio_service::service::browse::Copies;
+use folio_service::service::browse::{Copies, Run};
 use serde_json::Value;
 
 use super::Migration;
@@ -15,17 +16,28 @@ use super::subscriptions::subject;
 impl Migration<'_> {
     /// Returns the positions in Pulsar of all copies that `part` has on Folio.
     pub(super) async fn stored_copies(&self, part: &TopicName) -> Result<Positions> {
-        let route = format!("{}/copies?cluster={}", topic_path(part), encode(&self.pulsar.cluster));
         let mut sources = Positions::new();
-        let mut start = String::new();
+        self.visit_copies(part, None, |run| sources.insert(run.source.range())).await?;
+        Ok(sources)
+    }
+
+    /// Calls `visit` with the copies that `part` has on Folio, from the position `start` there.
+    pub(super) async fn visit_copies(
+        &self,
+        part: &TopicName,
+        start: Option<Position>,
+        mut visit: impl FnMut(&Run),
+    ) -> Result<()> {
+        let route = format!("{}/copies?cluster={}", topic_path(part), encode(&self.pulsar.cluster));
+        let mut start = start.map(|start| format!("&start={start}")).unwrap_or_default();
         while let Some(page) = self.folio.find::<Option<Copies>>(&format!("{route}{start}")).await? {
-            sources.extend(page.runs.iter().map(|run| run.source.range()));
+            page.runs.iter().for_each(&mut visit);
             if page.complete {
                 break;
             }
             start = format!("&start={}", encode(&page.next));
         }
-        Ok(sources)
+        Ok(())
     }
 
     /// Fails if Folio is of a release that does not list the entries of `part` that are not copies.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::Migration;
 use super::api::{Error, Result, topic_path};
+use super::compacted::compare::CompactedTopic;
 use super::compacted::{GUARD, MARK};
 use super::namespace::{Namespace, Stage, refuse_finished};
 use super::policies::Setting;
@@ -21,7 +22,20 @@ pub(super) struct Prepared {
     /// The parts whose compacted values must be copied before their replicators start.
     pub(super) compacted: Vec<TopicName>,
     /// Whether its compacted values have yet to be compared.
-    pub(super) is_marked: bool,
+    is_marked: bool,
+}
+
+impl Prepared {
+    /// Returns the compacted parts of `topic`, if their values must be compared.
+    pub(super) fn values_to_compare(&self, topic: &TopicName, stage: Stage) -> Option<CompactedTopic> {
+        let compacted = self.parts.iter().filter(|part| part.is_compacted());
+        let parts: Vec<_> =
+            compacted.filter_map(|part| Some((part.name.clone(), part.ledger.as_ref()?.last))).collect();
+
+        // After the final run, Folio's retention may have deleted the copies from its log.
+        let is_needed = self.is_marked || (stage != Stage::Finished && !parts.is_empty());
+        is_needed.then(|| CompactedTopic { name: topic.clone(), is_marked: self.is_marked, parts })
+    }
 }
 
 impl Migration<'_> {

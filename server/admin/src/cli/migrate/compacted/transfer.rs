@@ -32,13 +32,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) async fn open(mut session: Session, part: &TopicName) -> Result<Self> {
+    /// Opens a reader at `start`. It may first return the entry before that.
+    pub(super) async fn open(mut session: Session, part: &TopicName, start: Position) -> Result<Self> {
+        let before = message!(command::MessageId { ledger: start.ledger, entry: start.entry.max(0) - 1 });
         let subscribe = message!(command::Subscribe {
             topic: part.to_string(),
             subscription: format!("folio-migrate-{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()),
             durable: Some(false),
             read_compacted: Some(true),
-            start_message_id: Some(message!(command::MessageId { ledger: -1, entry: -1 })),
+            start_message_id: Some(before),
             initial_position: Some(InitialPosition::Earliest.into()),
             force_topic_creation: Some(false),
         });
@@ -49,7 +51,7 @@ impl Reader {
                 Command::GetLastMessageIdResponse(response) => position(&response.last_message_id),
                 other => return Err(unexpected(&other)),
             };
-        Ok(Self { session, last: (last.entry >= 0).then_some(last), permits: 0 })
+        Ok(Self { session, last: (last.entry >= 0 && last >= start).then_some(last), permits: 0 })
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<(Position, Vec<u8>)>> {

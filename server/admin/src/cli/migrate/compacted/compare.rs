@@ -1,0 +1,148 @@
+//! Checks that each entry of Pulsar's compacted view has a copy.
+//!
+//! The replicator skips the entries that have expired or that their producers withhold, so each run must check the new
+//! values. It saves how far it got, and the final run thus reads only what was published since.
+
+use std::fmt;
+use std::ops::Range;
+
+use folio_broker::Position;
+use folio_service::names::TopicName;
+use folio_service::service::browse::Run;
+use folio_service::service::failback::JsonPosition;
+use folio_wire::Entry;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::MARK;
+use crate::cli::migrate::Migration;
+use crate::cli::migrate::api::{Error, Result};
+use crate::cli::migrate::options::Loss;
+use crate::cli::migrate::source::{Positions, whole_topic};
+
+/// The start of the names under which the progress is saved. The index of the partition follows.
+pub(in crate::cli::migrate) const COMPARED: &str = "compared.";
+/// The partitions whose progress is saved, which leaves most of the topic's record to other uses.
+const MAX_SAVED_PARTITIONS: u32 = 100;
+
+/// A topic whose compacted values must be compared.
+pub(in crate::cli::migrate) struct CompactedTopic {
+    pub(in crate::cli::migrate) name: TopicName,
+    /// Whether it has values from before its replicators started, which no run has compared yet.
+    pub(in crate::cli::migrate) is_marked: bool,
+    /// The last entry of each compacted part.
+    pub(in crate::cli::migrate) parts: Vec<(TopicName, Position)>,
+}
+
+impl fmt::Display for CompactedTopic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(f)
+    }
+}
+
+/// Where the next comparison of a part starts on each side.
+#[derive(Serialize, Deserialize)]
+struct Progress {
+    pulsar: JsonPosition,
+    folio: Option<JsonPosition>,
+}
+
+impl Progress {
+    const START: Self = Self { pulsar: JsonPosition(Position::EARLIEST), folio: None };
+}
+
+fn saved_name(part: &TopicName) -> Option<String> {
+    let index = part.parent().map_or(0, |(_, index)| index);
+    (index < MAX_SAVED_PARTITIONS).then(|| format!("{COMPARED}{index}"))
+}
+
+impl Migration<'_> {
+    /// Checks that Folio has the compacted values of `topic`, and then removes any mark.
+    pub(in crate::cli::migrate) async fn compare_compacted(&self, topic: &CompactedTopic) -> Result<()> {
+        let mut is_settled = true;
+        for (part, last) in &topic.parts {
+            let start = if topic.is_marked { Progress::START } else { self.saved_progress(part).await? };
+            if *last >= start.pulsar.0 {
+                is_settled &= Box::pin(self.compare_values(part, start, topic.is_marked)).await?;
+            }
+        }
+
+        if topic.is_marked && is_settled {
+            self.save_on_topic(&topic.name, MARK, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `true` if the values of `part` from `start` on need no further comparison.
+    async fn compare_values(&self, part: &TopicName, start: Progress, is_marked: bool) -> Result<bool> {
+        let Some(ledger) = self.ledger(part).await? else { return Ok(true) };
+        let passed = ledger.cursors.get(&self.replicator_cursor());
+        let passed = passed.ok_or_else(|| Error::new("it has no replicator"))?;
+        let end = passed.first().map_or(Position::EARLIEST, |range| range.end);
+
+        let mut copies = Positions::new();
+        let mut next = Progress { pulsar: JsonPosition(end), folio: start.folio };
+        let mut is_past_end = false;
+        let add = |run: &Run| {
+            copies.insert(run.source.range());
+            is_past_end |= run.source.range().end > end;
+            if !is_past_end {
+                next.folio = Some(JsonPosition(run.local.range().end));
+            }
+        };
+        self.visit_copies(part, start.folio.map(|start| start.0), add).await?;
+
+        let loss = match self.count_missing_values(part, start.pulsar.0..end, &copies).await {
+            Ok(0) => None,
+            Ok(count) => Some(format!(
+                "Folio lacks {count} entries that a compacted reader receives on Pulsar. Publish their values again \
+                 and compact the topic there, or copy the namespace again"
+            )),
+            Err(error) if is_marked => Some(format!("its compacted values cannot be compared: {error}")),
+            Err(error) => {
+                // The replicator has covered these values, so the command must work without Pulsar's binary port.
+                self.report.warn(part, format!("its newest compacted values cannot be compared: {error}"));
+                return Ok(false);
+            }
+        };
+
+        if let Some(text) = loss {
+            self.report_loss(Loss::Compacted, part, text);
+            if !self.options.accepted.contains(&Loss::Compacted) {
+                return Ok(false);
+            }
+        }
+        self.save_progress(part, &next).await?;
+        Ok(true)
+    }
+
+    async fn count_missing_values(
+        &self,
+        part: &TopicName,
+        range: Range<Position>,
+        copies: &Positions,
+    ) -> Result<u64> {
+        let mut reader = self.open_reader(part, range.start).await?;
+        let mut missing = 0;
+        while let Some((position, entry)) = reader.next().await?
+            && position < range.end
+        {
+            self.report.count_examined();
+            let is_from_folio = Entry::parse(&entry)?.metadata.replicated_from == Some(&self.folio.cluster);
+            missing += u64::from(position >= range.start && !is_from_folio && !copies.contains(&position));
+        }
+        reader.close().await?;
+        Ok(missing)
+    }
+
+    async fn saved_progress(&self, part: &TopicName) -> Result<Progress> {
+        let Some(name) = saved_name(part) else { return Ok(Progress::START) };
+        let saved = self.saved_on_topic(&whole_topic(part), &name).await?;
+        Ok(saved.and_then(|value| serde_json::from_value(value).ok()).unwrap_or(Progress::START))
+    }
+
+    async fn save_progress(&self, part: &TopicName, progress: &Progress) -> Result<()> {
+        let Some(name) = saved_name(part) else { return Ok(()) };
+        self.save_if_it_fits(&whole_topic(part), &name, json!(progress)).await
+    }
+}
