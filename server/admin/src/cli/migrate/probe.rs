@@ -52,7 +52,7 @@ pub(in crate::cli) async fn test_urls(
                 )));
             }
             Some(Doubt::Untested(cause)) => {
-                warn(url, format!("this URL cannot be tested from here: {cause}"))
+                warn(url, format!("this URL cannot be tested from here: {cause}"));
             }
             None => {}
         }
