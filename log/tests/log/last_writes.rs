@@ -125,6 +125,7 @@ fn check_erased_votes(count: usize, length: usize) {
 }
 
 #[test]
+#[cfg_attr(any(asan, tsan), ignore = "opens too many stores for a sanitizer")]
 fn erased_votes_before_the_last_are_an_error() {
     check_erased_votes(80, 2);
     check_erased_votes(12, 700);
