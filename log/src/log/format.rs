@@ -6,6 +6,7 @@
 //! | `wal-head` | The [`head`], which says how far the newest segment is synced |
 //! | `wal-creating` | Empty. The store is being created or migrated, and its other `wal-` files mean nothing yet. |
 //! | `wal-migrated` | Empty. The files of format 1 have been copied, and are yet to be removed. |
+//! | `wal-cut` | The [`cut`] of the store in format 1, until an open has reported it |
 //!
 //! A segment starts with a [`snapshot`] of all logs, and each commit adds one [`record`]. The newest segment thus
 //! describes the whole store, and the others only hold entries.
@@ -15,6 +16,7 @@
 //!
 //! Integers of a fixed size are little-endian, and checksums are CRC-32.
 
+pub(crate) mod cut;
 pub(crate) mod head;
 pub(crate) mod record;
 pub(crate) mod segment;
@@ -31,6 +33,7 @@ pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"FOLIOWAL");
 pub(crate) const HEAD_FILE: &str = "wal-head";
 pub(crate) const CREATING_FILE: &str = "wal-creating";
 pub(crate) const MIGRATED_FILE: &str = "wal-migrated";
+pub(crate) const CUT_FILE: &str = "wal-cut";
 
 /// The unit in which operating systems cache files. The size of a segment is a multiple of it.
 pub(crate) const PAGE_BYTES: u64 = 4096;

@@ -19,11 +19,10 @@ use super::files::AnyDirectory;
 use super::loss::{Cause, Loss};
 use super::operation::{Kind, Payloads};
 use super::registry::SharedLog;
-use super::report::Recovery;
 use super::writer::Writer;
 use crate::storage::file::ReadOnlyStore;
 use crate::storage::layer::Directory;
-use crate::storage::{OpenError, ReadLimits, StoreError};
+use crate::storage::{Cut, OpenError, ReadLimits, StoreError};
 
 /// The store ID that tells a store of logs from other file stores.
 const STORE_ID: u64 = u64::from_be_bytes(*b"FOLIOWAL");
@@ -37,6 +36,7 @@ pub(crate) struct OldStore {
     names: Vec<String>,
     /// Whether its recovery has found damage, which may have taken changes of any log.
     is_damaged: bool,
+    pub(crate) cut: Option<Cut>,
 }
 
 /// What the ledgers of a log say.
@@ -56,7 +56,7 @@ struct Chunk {
 
 impl OldStore {
     /// Opens the store without changing it. Returns `None` if its creation had not finished.
-    pub(crate) fn open(directory: &AnyDirectory, report: &mut Recovery) -> Result<Option<Self>, LogError> {
+    pub(crate) fn open(directory: &AnyDirectory) -> Result<Option<Self>, LogError> {
         let (store, found) = match ReadOnlyStore::open(directory.clone()) {
             Err(OpenError::NotFound { .. }) => return Ok(None),
             opened => opened?,
@@ -70,8 +70,7 @@ impl OldStore {
         if !is_new && summary.store_id != Some(STORE_ID) {
             return Err(LogError::NotALogStore { path: directory.place() });
         }
-        report.cut = found.cut;
-        Ok(Some(Self { store, names: summary.groups, is_damaged: !found.damages.is_empty() }))
+        Ok(Some(Self { store, names: summary.groups, is_damaged: !found.damages.is_empty(), cut: found.cut }))
     }
 
     pub(crate) fn copy_to(&self, writer: &mut Writer) -> Result<(), StoreError> {

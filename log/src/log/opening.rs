@@ -9,20 +9,22 @@ use folio_sync::Arc;
 
 use super::error::LogError;
 use super::files::{AnyDirectory, Files};
-use super::format::{CREATING_FILE, HEAD_FILE, MIGRATED_FILE, file_name, file_number};
+use super::format::{CREATING_FILE, CUT_FILE, HEAD_FILE, MIGRATED_FILE, cut, file_name, file_number};
 use super::migration::OldStore;
 use super::recovery;
 use super::report::Recovery;
-use super::writer::Writer;
+use super::writer::{Writer, write_error};
 use crate::storage::file::{LOCK_FILE, is_ignored_file, is_store_file};
 use crate::storage::layer::{Directory, Mode};
 use crate::storage::{OpenError, StoreError};
 
 /// The files of a directory, by their roles.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each file can exist without the others")]
 struct Listing {
     numbers: Vec<u64>,
     has_head: bool,
+    has_cut: bool,
     is_creating: bool,
     is_migrated: bool,
     /// The files of a store in format 1.
@@ -37,6 +39,7 @@ impl Listing {
             match (name.as_str(), file_number(&name)) {
                 (_, Some(number)) => listing.numbers.push(number),
                 (HEAD_FILE, _) => listing.has_head = true,
+                (CUT_FILE, _) => listing.has_cut = true,
                 (CREATING_FILE, _) => listing.is_creating = true,
                 (MIGRATED_FILE, _) => listing.is_migrated = true,
                 _ if is_store_file(&name) => listing.old_files.push(name),
@@ -66,10 +69,9 @@ pub(crate) fn open(
     // A killed process may have created or removed files without making that durable.
     directory.sync().map_err(io_error)?;
 
-    let mut report = Recovery::default();
     let mut listing = Listing::read(directory).map_err(io_error)?;
     if !listing.has_store() {
-        create(directory, listing, segment_bytes, &mut report)?;
+        create(directory, listing, segment_bytes)?;
         listing = Listing::read(directory).map_err(io_error)?;
     }
 
@@ -81,9 +83,15 @@ pub(crate) fn open(
         return Err(io_error(io::Error::other(message)));
     }
 
+    let mut report = Recovery::default();
+    if listing.has_cut {
+        report.cut = Some(cut::read(directory).map_err(io_error)?);
+    }
+
     let files = Arc::new(Files::new(directory.clone()));
     let recovered = recovery::recover(&files, &listing.numbers, &mut report)?;
     let mut writer = Writer::new(files, segment_bytes, recovered);
+    writer.has_cut_file = listing.has_cut;
     if verified_bytes > 0 {
         writer.verify_newest(verified_bytes)?;
     }
@@ -111,14 +119,9 @@ pub(crate) fn open(
 }
 
 /// Creates a store, with the logs of the one in format 1 if the directory has that.
-fn create(
-    directory: &AnyDirectory,
-    listing: Listing,
-    segment_bytes: u32,
-    report: &mut Recovery,
-) -> Result<(), LogError> {
+fn create(directory: &AnyDirectory, listing: Listing, segment_bytes: u32) -> Result<(), LogError> {
     let has_old_files = !listing.old_files.is_empty();
-    let old = if has_old_files { OldStore::open(directory, report)? } else { None };
+    let old = if has_old_files { OldStore::open(directory)? } else { None };
     if old.is_none()
         && let Some(file) = listing.foreign_file
     {
@@ -157,6 +160,9 @@ fn write_store(
     writer.write_snapshot()?;
     if let Some(old) = old {
         old.copy_to(&mut writer)?;
+        if let Some(found) = &old.cut {
+            cut::write(directory, found).map_err(write_error("could not record the incomplete write"))?;
+        }
     }
     writer.close()
 }
@@ -166,6 +172,9 @@ fn remove_unfinished_store(directory: &AnyDirectory) -> io::Result<()> {
     let mut names: Vec<_> = listing.numbers.into_iter().map(file_name).collect();
     if listing.has_head {
         names.push(HEAD_FILE.to_owned());
+    }
+    if listing.has_cut {
+        names.push(CUT_FILE.to_owned());
     }
     remove_durably(directory, names)
 }

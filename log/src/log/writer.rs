@@ -33,12 +33,13 @@ use super::format::head::HeadFile;
 use super::format::record::{Header, encode_section};
 use super::format::segment::ROW_BYTES;
 use super::format::snapshot::{self, UsedSegment};
-use super::format::to_usize;
+use super::format::{CUT_FILE, to_usize};
 use super::operation::Kind;
 use super::registry::{Registry, SharedLog};
 use super::report::Recovery;
 use crate::storage::StoreError;
 use crate::storage::file::capacity_error;
+use crate::storage::layer::Directory;
 
 /// The size up to which changes are combined into one commit.
 const MAX_GROUP_BYTES: u64 = 4 << 20;
@@ -54,6 +55,8 @@ pub(crate) struct Writer {
     head: HeadFile,
     /// Whether the synced head names the active segment, and says that it is open. No commit may precede that.
     is_head_current: bool,
+    /// Whether the [cut](super::format::cut) of a migration is yet to be erased, as a torn record would be.
+    pub(crate) has_cut_file: bool,
     /// The highest sequence number that any file may have.
     last_sequence: u64,
     /// About how many bytes all logs take in a snapshot.
@@ -77,7 +80,7 @@ pub(crate) struct Recovered {
 }
 
 /// Converts the error of a write, which can be retried if only space or file descriptors were lacking.
-fn write_error(context: &'static str) -> impl Fn(io::Error) -> StoreError {
+pub(crate) fn write_error(context: &'static str) -> impl Fn(io::Error) -> StoreError {
     move |error| capacity_error(&error).unwrap_or_else(|| StoreError::failed(context, &error))
 }
 
@@ -103,6 +106,7 @@ impl Writer {
             free,
             head,
             is_head_current: false,
+            has_cut_file: false,
             last_sequence,
             logs_snapshot_bytes,
             compaction_reserve: 0,
@@ -181,6 +185,14 @@ impl Writer {
     }
 
     fn persist_head(&mut self, is_closed: bool) -> Result<(), StoreError> {
+        if self.has_cut_file {
+            let directory = &self.files.directory;
+            let failed = write_error("could not erase the incomplete write");
+            directory.remove(CUT_FILE).map_err(&failed)?;
+            self.has_cut_file = false;
+            directory.sync().map_err(failed)?;
+        }
+
         // Recovery expects end marks after the offset in the head.
         self.active.ensure_end_marks()?;
 

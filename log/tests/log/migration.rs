@@ -64,6 +64,37 @@ fn store_in_format_1_opens_whole_wherever_its_migration_is_interrupted() {
 }
 
 #[test]
+fn cut_of_the_old_store_is_reported_wherever_its_migration_is_interrupted() {
+    let torn_fixture = || {
+        let directory = fixture();
+        let mut bytes = FIXTURE.to_vec();
+        let last = bytes.iter().rposition(|&byte| byte != 0).unwrap();
+        bytes[last] ^= 1;
+        directory.put(FIXTURE_FILE, bytes);
+        directory
+    };
+    let (_, expected) = FileStorage::open(torn_fixture(), FileOptions::default()).unwrap();
+    assert_eq!(expected.cut.as_ref().unwrap().file, FIXTURE_FILE);
+
+    for number in 0.. {
+        let directory = torn_fixture();
+        directory.power_off_after(number / 2);
+        if let Ok(store) = small().open_in(directory.clone()) {
+            assert_eq!(store.recovery().cut, expected.cut);
+            break;
+        }
+        if number % 2 == 0 {
+            directory.kill();
+        } else {
+            directory.crash(&mut Seed::new(number));
+        }
+
+        assert_eq!(small().open_in(directory.clone()).unwrap().recovery().cut, expected.cut, "{number}");
+        assert_eq!(small().open_in(directory).unwrap().recovery().cut, None, "{number}");
+    }
+}
+
+#[test]
 fn migration_without_space_changes_nothing() {
     let directory = fixture();
     directory.set_room(Some(directory.used() + 20_000));
