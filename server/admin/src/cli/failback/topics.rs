@@ -103,11 +103,7 @@ impl Run<'_> {
             }
             sum.fingerprints.extend(page.fingerprints);
 
-            let Some(next) = page.next else {
-                // The chunks of a message have the same fingerprint.
-                sum.fingerprints.dedup();
-                return Ok(sum);
-            };
+            let Some(next) = page.next else { return Ok(sum) };
             path = format!("{route}&start={}", next.0);
         }
     }
