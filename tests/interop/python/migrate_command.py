@@ -460,6 +460,32 @@ def test_each_run_compares_the_compacted_values_since_the_last(move: Move, is_co
     assert not get(move.new, topic_path(move.topic, "properties"))
 
 
+@pytest.mark.parametrize("is_trimmed", [False, True])
+def test_a_compacted_deletion_without_a_copy_is_reported(move: Move, is_trimmed: bool) -> None:
+    def delete_key(key: str, is_local: bool = False) -> None:
+        with connect(move.old.url) as client:
+            producer = client.create_producer(move.topic, batching_enabled=False)
+            producer.send(b"", partition_key=key, disable_replication=is_local)
+        change(move.old, "POST", topic_path(move.topic, "subscription/s/skip_all"))
+
+    with connect(move.old.url) as client:
+        client.subscribe(move.topic, "s").close()
+        send(batching_producer(client, move.topic, 3), [b"1", b"2", b"3"], ["a", "b", "c"])
+    Admin(move.old.http_url).compact(move.topic)
+    move.apply()
+
+    delete_key("b", is_local=True)
+    delete_key("a")
+    if is_trimmed:
+        compact_and_trim(move, move.topic)
+    else:
+        Admin(move.old.http_url).compact(move.topic)
+    assert 'values for 1 keys that are deleted on Pulsar, such as "b"' in move.apply("--final", code=1)
+
+    delete_key("b")
+    assert "Pulsar and Folio agree." in move.apply("--final")
+
+
 @pytest.mark.parametrize("keeps_guard", [True, False])
 def test_a_key_that_is_deleted_after_a_killed_copy_stays_deleted(move: Move, keeps_guard: bool) -> None:
     values = numbered(5000)

@@ -7,6 +7,7 @@
 //! The topic is marked on Folio until each entry of Pulsar's compacted view has a copy, or the user accepts the loss.
 
 pub(super) mod compare;
+mod keys;
 mod transfer;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

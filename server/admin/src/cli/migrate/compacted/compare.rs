@@ -1,4 +1,4 @@
-//! Checks that each entry of Pulsar's compacted view has a copy.
+//! Checks that each entry of Pulsar's compacted view has a copy, and that Folio has missed no deletion.
 //!
 //! The replicator skips the entries that have expired or that their producers withhold, so each run must check the new
 //! values. It saves how far it got, and the final run thus reads only what was published since.
@@ -18,7 +18,7 @@ use super::MARK;
 use crate::cli::migrate::Migration;
 use crate::cli::migrate::api::{Error, Result};
 use crate::cli::migrate::options::Loss;
-use crate::cli::migrate::source::{Positions, whole_topic};
+use crate::cli::migrate::source::{Ledger, Positions, whole_topic, without};
 
 /// The start of the names under which the progress is saved. The index of the partition follows.
 pub(in crate::cli::migrate) const COMPARED: &str = "compared.";
@@ -56,6 +56,11 @@ fn saved_name(part: &TopicName) -> Option<String> {
     (index < MAX_SAVED_PARTITIONS).then(|| format!("{COMPARED}{index}"))
 }
 
+/// Returns `true` if Pulsar's log shows that each entry in `range` has a copy, and thus each deletion too.
+fn is_fully_copied(ledger: &Ledger, range: &Range<Position>, copies: &Positions) -> bool {
+    ledger.has_segment(range.start.ledger) && !without(&ledger.entries(), copies).overlaps(range)
+}
+
 impl Migration<'_> {
     /// Checks that Folio has the compacted values of `topic`, and then removes any mark.
     pub(in crate::cli::migrate) async fn compare_compacted(&self, topic: &CompactedTopic) -> Result<()> {
@@ -63,7 +68,7 @@ impl Migration<'_> {
         for (part, last) in &topic.parts {
             let start = if topic.is_marked { Progress::START } else { self.saved_progress(part).await? };
             if *last >= start.pulsar.0 {
-                is_settled &= Box::pin(self.compare_values(part, start, topic.is_marked)).await?;
+                is_settled &= Box::pin(self.compare_values(part, start)).await?;
             }
         }
 
@@ -74,7 +79,7 @@ impl Migration<'_> {
     }
 
     /// Returns `true` if the values of `part` from `start` on need no further comparison.
-    async fn compare_values(&self, part: &TopicName, start: Progress, is_marked: bool) -> Result<bool> {
+    async fn compare_values(&self, part: &TopicName, start: Progress) -> Result<bool> {
         let Some(ledger) = self.ledger(part).await? else { return Ok(true) };
         let passed = ledger.cursors.get(&self.replicator_cursor());
         let passed = passed.ok_or_else(|| Error::new("it has no replicator"))?;
@@ -92,19 +97,25 @@ impl Migration<'_> {
         };
         self.visit_copies(part, start.folio.map(|start| start.0), add).await?;
 
-        let loss = match self.count_missing_values(part, start.pulsar.0..end, &copies).await {
-            Ok(0) => None,
-            Ok(count) => Some(format!(
-                "Folio lacks {count} entries that a compacted reader receives on Pulsar. Publish their values again \
-                 and compact the topic there, or copy the namespace again"
-            )),
-            Err(error) if is_marked => Some(format!("its compacted values cannot be compared: {error}")),
-            Err(error) => {
-                // The replicator has covered these values, so the command must work without Pulsar's binary port.
-                self.report.warn(part, format!("its newest compacted values cannot be compared: {error}"));
-                return Ok(false);
+        let range = start.pulsar.0..end;
+        let find_loss = async {
+            let missing = self.count_missing_values(part, range.clone(), &copies).await?;
+            if missing > 0 {
+                return Ok(Some(format!(
+                    "Folio lacks {missing} entries that a compacted reader receives on Pulsar. Publish their values \
+                     again and compact the topic there, or copy the namespace again"
+                )));
+            }
+            match next.folio {
+                Some(local_end) if !is_fully_copied(&ledger, &range, &copies) => {
+                    self.describe_deleted_keys(part, local_end.0).await
+                }
+                _ => Ok(None),
             }
         };
+        let loss = Box::pin(find_loss).await;
+        let loss =
+            loss.unwrap_or_else(|error| Some(format!("its compacted values cannot be compared: {error}")));
 
         if let Some(text) = loss {
             self.report_loss(Loss::Compacted, part, text);
@@ -133,6 +144,18 @@ impl Migration<'_> {
         }
         reader.close().await?;
         Ok(missing)
+    }
+
+    async fn describe_deleted_keys(&self, part: &TopicName, local_end: Position) -> Result<Option<String>> {
+        let keys = self.find_deleted_keys(part, local_end).await?;
+        Ok(keys.first().map(|first| {
+            format!(
+                "Folio has values for {} keys that are deleted on Pulsar, such as {:?}. Delete them again there, or \
+                 copy the namespace again",
+                keys.len(),
+                String::from_utf8_lossy(first)
+            )
+        }))
     }
 
     async fn saved_progress(&self, part: &TopicName) -> Result<Progress> {

@@ -19,7 +19,7 @@ const WINDOW: u32 = 500;
 
 impl From<EntryError> for Error {
     fn from(error: EntryError) -> Self {
-        Self::new(format!("Pulsar sent a damaged entry: {error}"))
+        Self::new(format!("an entry is damaged: {error}"))
     }
 }
 
