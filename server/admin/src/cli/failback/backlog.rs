@@ -37,6 +37,29 @@ fn is_copy(entry: &Entry) -> bool {
     matches!(entry, Entry::FromFolio(_))
 }
 
+/// Returns how many of the equal fingerprints at the start of `expected` have consecutive copies that end at `last`.
+///
+/// A message that its producer has sent again has the same fingerprint, so one copy does not say which one it is.
+async fn count_repeats(
+    expected: &[u64],
+    mut last: Position,
+    ledger: &Positions,
+    entries: &mut Entries<'_>,
+) -> Result<usize> {
+    let mut count = 1;
+    while expected.get(count) == expected.first() {
+        let earlier = ledger & &Positions::from([Position::EARLIEST..last]);
+        match entries.find_last(&earlier, is_copy).await? {
+            Search::Found(position, Entry::FromFolio(copy)) if index_of(&copy, expected) == Some(0) => {
+                last = position
+            }
+            _ => break,
+        }
+        count += 1;
+    }
+    Ok(count)
+}
+
 fn describe_abandoned_search() -> String {
     format!("{MAX_SEARCHED} of Pulsar's entries do not show that it would deliver all messages")
 }
@@ -145,9 +168,12 @@ impl<'a> Comparison<'a> {
                 Entry::Undeliverable | Entry::Other => false,
             };
             let stored = match entries.find_last(&positions, is_known).await? {
-                Search::Found(_, Entry::FromFolio(last)) => {
-                    index_of(&last, expected).map_or(0, |index| index + 1)
-                }
+                Search::Found(position, Entry::FromFolio(last)) => match index_of(&last, expected) {
+                    Some(index) => {
+                        index + count_repeats(&expected[index..], position, &positions, entries).await?
+                    }
+                    None => 0,
+                },
                 Search::Found(..) | Search::NotFound => 0,
                 Search::Abandoned => return Ok(Some(describe_abandoned_search())),
             };

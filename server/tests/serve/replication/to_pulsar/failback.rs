@@ -294,6 +294,26 @@ fn markers_do_not_hide_a_copy_that_a_restore_of_pulsar_has_lost() {
 }
 
 #[test]
+fn each_of_two_messages_with_the_same_identity_needs_a_copy() {
+    for is_lost in [false, true] {
+        let fixture = Fixture::prepared();
+        fixture.publish("a");
+        fixture.publish("b");
+        fixture.run("check", 0, SAFE);
+
+        if is_lost {
+            fixture.pulsar().restore_before(b"b");
+            fixture.publish_distinct("c");
+            fixture.run("check", 1, "Pulsar has lost 1 of Folio's copies");
+        } else {
+            fixture.pulsar().add_ledger();
+            fixture.publish_distinct("c");
+            fixture.run("check", 0, SAFE);
+        }
+    }
+}
+
+#[test]
 fn a_message_whose_first_chunk_pulsar_has_passed_is_unsafe() {
     let fixture = Fixture::prepared();
     let mut producer = Client::producer(&fixture.folio, "orders");
