@@ -470,7 +470,9 @@ def test_a_compacted_deletion_without_a_copy_is_reported(move: Move, is_trimmed:
 
     with connect(move.old.url) as client:
         client.subscribe(move.topic, "s").close()
-        send(batching_producer(client, move.topic, 3), [b"1", b"2", b"3"], ["a", "b", "c"])
+        # Folio's compaction keeps a well compressed batch whole, and delivers it with an ack set.
+        producer = batching_producer(client, move.topic, 3, compression_type=pulsar.CompressionType.LZ4)
+        send(producer, [bytes(1000)] * 3, ["a", "b", "c"])
     Admin(move.old.http_url).compact(move.topic)
     move.apply()
 
@@ -480,6 +482,8 @@ def test_a_compacted_deletion_without_a_copy_is_reported(move: Move, is_trimmed:
         compact_and_trim(move, move.topic)
     else:
         Admin(move.old.http_url).compact(move.topic)
+    assert 'values for 1 keys that are deleted on Pulsar, such as "b"' in move.apply(code=1)
+    Admin(move.new.http_url).compact(move.topic)
     assert 'values for 1 keys that are deleted on Pulsar, such as "b"' in move.apply("--final", code=1)
 
     delete_key("b")

@@ -132,7 +132,8 @@ fn compacted_values_that_cannot_be_read_are_refused_until_their_loss_is_accepted
     compact(&late);
     late.finish(1, &["compacted values cannot be compared", "--accept compacted"]);
     late.run(&["--apply", "--accept=compacted"], 0, &["compacted values cannot be compared"]);
-    late.finish(0, &[]);
+    late.finish(1, &["compacted values cannot be compared"]);
+    late.run(&["--apply", "--final", "--accept=compacted"], 0, &[]);
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub(super) struct Session {
     timeout: Duration,
     input: BytesMut,
     /// The entries that have arrived before a response.
-    entries: VecDeque<(Position, Bytes)>,
+    entries: VecDeque<(command::Message, Bytes)>,
 }
 
 impl Session {
@@ -186,7 +186,7 @@ impl Session {
         loop {
             match self.read().await? {
                 (Command::Message(message), entry) => {
-                    self.entries.push_back((position(&message.message_id), entry));
+                    self.entries.push_back((message, entry));
                 }
                 (Command::Error(error), _) => return Err(self.error(error.message)),
                 (Command::SendError(error), _) => return Err(self.error(error.message)),
@@ -208,12 +208,12 @@ impl Session {
     }
 
     /// Returns the next entry of the consumer.
-    pub(super) async fn entry(&mut self) -> Result<(Position, Bytes)> {
+    pub(super) async fn entry(&mut self) -> Result<(command::Message, Bytes)> {
         if let Some(entry) = self.entries.pop_front() {
             return Ok(entry);
         }
         match self.read().await? {
-            (Command::Message(message), entry) => Ok((position(&message.message_id), entry)),
+            (Command::Message(message), entry) => Ok((message, entry)),
             (other, _) => Err(unexpected(&other)),
         }
     }

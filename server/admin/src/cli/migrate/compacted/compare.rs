@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Range;
 
 use folio_broker::Position;
-use folio_service::names::TopicName;
+use folio_service::names::{COMPACTION_SUBSCRIPTION, TopicName};
 use folio_service::service::browse::Run;
 use folio_service::service::failback::JsonPosition;
 use folio_wire::Entry;
@@ -68,7 +68,7 @@ impl Migration<'_> {
         for (part, last) in &topic.parts {
             let start = if topic.is_marked { Progress::START } else { self.saved_progress(part).await? };
             if *last >= start.pulsar.0 {
-                is_settled &= Box::pin(self.compare_values(part, start)).await?;
+                is_settled &= Box::pin(self.compare_values(part, start, topic.is_marked)).await?;
             }
         }
 
@@ -79,7 +79,7 @@ impl Migration<'_> {
     }
 
     /// Returns `true` if the values of `part` from `start` on need no further comparison.
-    async fn compare_values(&self, part: &TopicName, start: Progress) -> Result<bool> {
+    async fn compare_values(&self, part: &TopicName, start: Progress, is_marked: bool) -> Result<bool> {
         let Some(ledger) = self.ledger(part).await? else { return Ok(true) };
         let passed = ledger.cursors.get(&self.replicator_cursor());
         let passed = passed.ok_or_else(|| Error::new("it has no replicator"))?;
@@ -98,33 +98,45 @@ impl Migration<'_> {
         self.visit_copies(part, start.folio.map(|start| start.0), add).await?;
 
         let range = start.pulsar.0..end;
-        let find_loss = async {
+        let mut losses = Vec::new();
+        let compare = async {
             let missing = self.count_missing_values(part, range.clone(), &copies).await?;
             if missing > 0 {
-                return Ok(Some(format!(
+                losses.push(format!(
                     "Folio lacks {missing} entries that a compacted reader receives on Pulsar. Publish their values \
                      again and compact the topic there, or copy the namespace again"
-                )));
+                ));
             }
-            match next.folio {
-                Some(local_end) if !is_fully_copied(&ledger, &range, &copies) => {
-                    self.describe_deleted_keys(part, local_end.0).await
-                }
-                _ => Ok(None),
+            if let Some(local_end) = next.folio
+                && !is_fully_copied(&ledger, &range, &copies)
+                && self.has_compacted(part, range.start).await?
+            {
+                losses.extend(self.describe_deleted_keys(part, local_end.0).await?);
             }
+            Ok::<_, Error>(())
         };
-        let loss = Box::pin(find_loss).await;
-        let loss =
-            loss.unwrap_or_else(|error| Some(format!("its compacted values cannot be compared: {error}")));
-
-        if let Some(text) = loss {
-            self.report_loss(Loss::Compacted, part, text);
-            if !self.options.accepted.contains(&Loss::Compacted) {
-                return Ok(false);
-            }
+        let compared = Box::pin(compare).await;
+        if let Err(error) = &compared {
+            losses.push(format!("its compacted values cannot be compared: {error}"));
         }
-        self.save_progress(part, &next).await?;
-        Ok(true)
+
+        // Only a marked topic is given up for good. For any other, the next run may be able to read the values.
+        let is_accepted = self.options.accepted.contains(&Loss::Compacted) && (compared.is_ok() || is_marked);
+        let is_settled = losses.is_empty() || is_accepted;
+        for text in losses {
+            self.report_loss(Loss::Compacted, part, text);
+        }
+        if is_settled {
+            self.save_progress(part, &next).await?;
+        }
+        Ok(is_settled)
+    }
+
+    /// Returns `false` if no compaction has reached `start` by now, so that a reader has received every later deletion.
+    async fn has_compacted(&self, part: &TopicName, start: Position) -> Result<bool> {
+        let ledger = self.existing_ledger(part).await?;
+        let compacted = ledger.cursors.get(COMPACTION_SUBSCRIPTION).and_then(Positions::first);
+        Ok(compacted.is_none_or(|range| range.end > start))
     }
 
     async fn count_missing_values(

@@ -15,9 +15,14 @@ use crate::cli::migrate::api::{Error, Result};
 
 const MAX_BATCH_BYTES: u32 = 256 << 20;
 
-/// Calls `visit` with the key of each message in `entry`, and with whether that message has a value.
-fn visit_keys(Entry { metadata, payload, .. }: &Entry<'_>, mut visit: impl FnMut(&[u8], bool)) -> Result<()> {
-    let Some(messages) = metadata.messages_in_batch else {
+/// Calls `visit` with the key of each message in the last entry of `reader`, and with whether it has a value.
+fn visit_keys(
+    reader: &Reader,
+    Entry { metadata, payload, .. }: &Entry<'_>,
+    mut visit: impl FnMut(&[u8], bool),
+) -> Result<()> {
+    // Pulsar compacts an encrypted batch as one message.
+    let Some(messages) = metadata.messages_in_batch.filter(|_| !metadata.is_encrypted()) else {
         let is_plain = metadata.compression == 0 && !metadata.is_encrypted();
         let is_empty = if is_plain { payload.is_empty() } else { metadata.uncompressed_bytes == 0 };
         if let Some(key) = metadata.partition_key {
@@ -26,17 +31,13 @@ fn visit_keys(Entry { metadata, payload, .. }: &Entry<'_>, mut visit: impl FnMut
         return Ok(());
     };
 
-    // Neither side compacts an encrypted batch.
-    if metadata.is_encrypted() {
-        return Ok(());
-    }
-
     let payload =
         decompress(metadata, payload, MAX_BATCH_BYTES).map_err(|error| Error::new(error.to_string()))?;
-    for message in Batch::new(messages, &payload) {
+    for (index, message) in Batch::new(messages, &payload).enumerate() {
         let message = message?;
         if let Some(key) = message.partition_key
             && !message.compacted_out
+            && reader.receives(index)
         {
             visit(key, !message.null_value && !message.payload.is_empty());
         }
@@ -58,7 +59,7 @@ impl Migration<'_> {
         let mut reader = self.open_reader(part, Position::EARLIEST).await?;
         while let Some((_, entry)) = reader.next().await? {
             self.report.count_examined();
-            visit_keys(&Entry::parse(&entry)?, |key, _| {
+            visit_keys(&reader, &Entry::parse(&entry)?, |key, _| {
                 on_pulsar.insert(hasher.hash_one(key));
             })?;
         }
@@ -70,7 +71,7 @@ impl Migration<'_> {
             self.report.count_examined();
             let entry = Entry::parse(&entry)?;
             let is_compared = position < end && entry.metadata.replicated_from == Some(&self.pulsar.cluster);
-            visit_keys(&entry, |key, has_value| {
+            visit_keys(&reader, &entry, |key, has_value| {
                 if is_compared && has_value && !on_pulsar.contains(&hasher.hash_one(key)) {
                     deleted.insert(key.to_vec());
                 } else {

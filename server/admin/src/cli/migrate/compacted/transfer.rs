@@ -29,6 +29,8 @@ pub(super) struct Reader {
     last: Option<Position>,
     /// A batch can take more permits than there are.
     permits: i64,
+    /// The ack set of the entry that was read last.
+    ack_set: Vec<u64>,
 }
 
 impl Reader {
@@ -51,7 +53,12 @@ impl Reader {
                 Command::GetLastMessageIdResponse(response) => position(&response.last_message_id),
                 other => return Err(unexpected(&other)),
             };
-        Ok(Self { session, last: (last.entry >= 0 && last >= start).then_some(last), permits: 0 })
+        Ok(Self {
+            session,
+            last: (last.entry >= 0 && last >= start).then_some(last),
+            permits: 0,
+            ack_set: Vec::new(),
+        })
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<(Position, Vec<u8>)>> {
@@ -61,13 +68,22 @@ impl Reader {
             self.permits += i64::from(WINDOW);
         }
 
-        let (position, entry) = self.session.entry().await?;
+        let (message, entry) = self.session.entry().await?;
+        let position = position(&message.message_id);
+        self.ack_set = message.ack_set;
+
         let entry = with_checksum(&entry).into_owned();
         self.permits -= i64::from(Entry::parse(&entry)?.metadata.messages());
         if position >= last {
             self.last = None;
         }
         Ok(Some((position, entry)))
+    }
+
+    /// Returns `false` if the server has told the reader to skip this message of the batch that was read last.
+    pub(super) fn receives(&self, index: usize) -> bool {
+        self.ack_set.is_empty()
+            || self.ack_set.get(index / 64).is_some_and(|word| word & (1 << (index % 64)) != 0)
     }
 
     /// Returns the schema that has `version`, unless it was deleted.
