@@ -5,9 +5,9 @@ mod lend;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use folio_executor::inline;
@@ -15,7 +15,7 @@ use folio_service::limits::{SMALL_FRAME_BYTES, Share};
 use folio_service::memory::{Admitted, Buffers, Claim, Claimant};
 use folio_service::transport::Stream;
 use futures_util::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep};
@@ -247,26 +247,37 @@ impl Driver {
             return Ok(0);
         }
         let missing = self.connection.partial_frame().map_or(0, |(received, size)| size - received);
-        let bytes = READ_BUFFER.with_borrow_mut(|buffer| {
-            let mut buffer = ReadBuf::new(buffer);
-            match Pin::new(&mut self.stream).poll_read(context, &mut buffer)? {
-                Poll::Pending => Ok(0),
-                // A relay that is stopping still passes receipts on, so that its client resends nothing stored.
-                Poll::Ready(()) if buffer.filled().is_empty() && self.connection.is_relayed() => {
-                    self.connection.mailbox().drain();
-                    Ok(0)
-                }
-                Poll::Ready(()) if buffer.filled().is_empty() => Err(End::ByClient),
-                Poll::Ready(()) => {
-                    Ok(self.connection.receive(buffer.filled()).map(|()| buffer.filled().len())?)
-                }
+        let bytes = match self.poll_receive(context)? {
+            Poll::Pending => 0,
+            // A relay that is stopping still passes receipts on, so that its client resends nothing stored.
+            Poll::Ready(0) if self.connection.is_relayed() => {
+                self.connection.mailbox().drain();
+                0
             }
-        })?;
+            Poll::Ready(0) => return Err(End::ByClient),
+            Poll::Ready(bytes) => bytes,
+        };
         self.progress = self.progress.saturating_add(bytes);
         if bytes > 0 && bytes >= missing {
             self.reserve_next_frame();
         }
         Ok(bytes)
+    }
+
+    /// Passes one read to the connection. Returns its size, which is 0 at the end of the stream.
+    fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, End>> {
+        if let Some(mut buffer) = self.connection.own_buffer() {
+            let bytes = ready!(pin!(self.stream.read_buf(&mut buffer)).poll(context))?;
+            self.connection.receive_in_place()?;
+            return Poll::Ready(Ok(bytes));
+        }
+
+        READ_BUFFER.with_borrow_mut(|buffer| {
+            let mut buffer = ReadBuf::new(buffer);
+            ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+            self.connection.receive(buffer.filled())?;
+            Poll::Ready(Ok(buffer.filled().len()))
+        })
     }
 
     /// Retires the reservation of the previous frame, and requests one if the incomplete frame is large.

@@ -12,6 +12,7 @@ pub mod fuzzing;
 #[cfg(any(test, fuzzing))]
 mod generate;
 mod handshake;
+mod input;
 mod keep_alive;
 mod layout;
 mod lookup;
@@ -36,7 +37,6 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use bytes::Bytes;
 use folio_broker::ledger::detach;
 use folio_service::limits::{self, SMALL_FRAME_BYTES, Share};
 use folio_service::refusal::Refusal;
@@ -109,6 +109,8 @@ pub(crate) struct Connection {
     subscriptions: BTreeMap<u64, (String, String)>,
     /// The start of a frame whose end has not arrived.
     partial: Vec<u8>,
+    /// If set, the next frame is expected to be large too.
+    was_last_frame_large: bool,
     output: Output,
     /// Retained for its capacity.
     events: Vec<Event>,
@@ -154,6 +156,7 @@ impl Connection {
             grants: BTreeSet::new(),
             subscriptions: BTreeMap::new(),
             partial: Vec::new(),
+            was_last_frame_large: false,
             output: Output::default(),
             events: Vec::new(),
             producers: BTreeMap::new(),
@@ -228,11 +231,6 @@ impl Connection {
         if self.is_established() { limits::max_frame_bytes(&self.service.limits) } else { SMALL_FRAME_BYTES }
     }
 
-    /// Returns the received and the total size of the incomplete frame, once its size is known.
-    pub(crate) fn partial_frame(&self) -> Option<(usize, usize)> {
-        Some((self.partial.len(), Frame::size(&self.partial, usize::MAX).ok()??))
-    }
-
     /// Returns the duration after which [`on_timer`](Self::on_timer) must be called, if that has changed.
     pub(crate) fn take_timer(&mut self) -> Option<Duration> {
         self.keep_alive.take_timer()
@@ -254,52 +252,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Handles bytes from the client. After an error, the connection must be dropped.
-    pub(crate) fn receive(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
-        while !self.partial.is_empty() && !bytes.is_empty() {
-            let size = Frame::size(&self.partial, self.max_frame_bytes())?.unwrap_or(size_of::<u32>());
-            let (head, rest) = bytes.split_at(bytes.len().min(size - self.partial.len()));
-            self.partial.reserve_exact(size - self.partial.len());
-            self.partial.extend_from_slice(head);
-            bytes = rest;
-            if Frame::size(&self.partial, self.max_frame_bytes())? == Some(self.partial.len()) {
-                let frame = Bytes::from(std::mem::take(&mut self.partial));
-                self.receive_frames(&frame, PublishRun::of_frame(&frame))?;
-            }
-        }
-        let rest = self.receive_frames(bytes, PublishRun::default())?;
-        self.partial.extend_from_slice(rest);
-        Ok(())
-    }
-
-    /// Handles the complete frames in `bytes`, and returns the bytes after them.
-    fn receive_frames<'a>(
-        &mut self,
-        mut bytes: &'a [u8],
-        mut run: PublishRun<'a>,
-    ) -> Result<&'a [u8], Violation> {
-        let result = loop {
-            match Frame::split(bytes, self.max_frame_bytes()) {
-                Ok(Some((frame, rest))) => match self.handle_frame(frame, &mut run) {
-                    Ok(()) => bytes = rest,
-                    // This frame and the following ones are for the other broker.
-                    Err(_) if self.is_handed_over() => break Ok(bytes),
-                    Err(violation) => break Err(violation),
-                },
-                Ok(None) => break Ok(bytes),
-                Err(error) => break Err(error.into()),
-            }
-        };
-        self.publish(&mut run);
-        result
-    }
-
     fn handle_frame<'a>(&mut self, frame: Frame<'a>, run: &mut PublishRun<'a>) -> Result<(), Violation> {
         if frame.command.len() > MAX_COMMAND_BYTES {
             return Err(Violation::CommandSize(frame.command.len()));
         }
         self.keep_alive.on_frame();
         self.received_frames += 1;
+        self.was_last_frame_large = frame.payload.len() >= input::MIN_LARGE_BYTES;
         match (self.phase, frame.decode()) {
             (Phase::Draining, _) => {}
             (Phase::Open, Ok(Command::Send(send))) => return self.on_send(&send, frame.payload, run),

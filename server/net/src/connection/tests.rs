@@ -101,7 +101,7 @@ fn random_input_gets_well_formed_and_ordered_responses() {
     let kinds = "AckResponse ActiveConsumerChange CloseConsumer CloseProducer ConsumerStatsResponse Error \
         GetLastMessageIdResponse GetTopicsResponse LookupResponse Message NewTxnResponse \
         PartitionedMetadataResponse Ping Pong ProducerSuccess SendError SendReceipt Success \
-        drain duplicate mutation split unload violation";
+        drain duplicate mutation own-buffer split unload violation";
     for kind in kinds.split(' ') {
         assert!(counts.0.contains_key(kind), "no {kind} in {counts:?}");
     }

@@ -18,6 +18,8 @@ pub(super) const PRODUCER_NAME: &str = "model";
 pub(super) const CHUNKS: u32 = 3;
 pub(super) const KEYS: usize = 24;
 pub(super) const STEP_MS: u64 = 3_600_000;
+/// The size of a message that is read into a buffer of its own, and may be written directly.
+const LARGE_BYTES: usize = 33 << 10;
 
 pub(super) fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap()
@@ -44,7 +46,11 @@ impl Message {
     }
 
     pub(super) fn payload(&self) -> Vec<u8> {
-        let text = format!("{self:?}");
+        let mut text = format!("{self:?}");
+        if self.sequence % 23 == 22 {
+            text.push_str(&".".repeat(LARGE_BYTES));
+        }
+
         if self.batch_size.is_none() {
             return text.into_bytes();
         }

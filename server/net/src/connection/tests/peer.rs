@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::task::Waker;
 
+use bytes::BufMut;
 use folio_service::service::Service;
 use folio_service::transport::Client;
 use folio_test_support::wait_until;
@@ -99,8 +100,16 @@ impl Peer {
         if self.is_closed || !self.connection.wants_input() {
             return;
         }
-        let bytes: Vec<_> = self.input.drain(..bytes.min(self.input.len())).collect();
-        if let Err(violation) = self.connection.receive(&bytes) {
+
+        let bytes = bytes.min(self.input.len());
+        let result = if let Some(mut buffer) = self.connection.own_buffer() {
+            counts.add("own-buffer");
+            buffer.put_slice(self.input.drain(..bytes.min(buffer.remaining_mut())).as_slice());
+            self.connection.receive_in_place()
+        } else {
+            self.connection.receive(self.input.drain(..bytes).as_slice())
+        };
+        if let Err(violation) = result {
             assert!(self.is_mutated || matches!(violation, Violation::UnknownProducer(_)), "{violation}");
             counts.add("violation");
             self.is_closed = true;
