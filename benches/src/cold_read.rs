@@ -147,6 +147,10 @@ impl StoreFile for Slow<RealFile> {
         self.0.read_at(offset, into)
     }
 
+    fn read_ahead(&self, range: std::ops::Range<u64>) {
+        self.0.read_ahead(range);
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_at(offset, bytes)
     }

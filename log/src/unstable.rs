@@ -1,4 +1,4 @@
-//! Hooks for `folio-ledger`. They are unstable: any release may change or remove them.
+//! Hooks for `folio-ledger` and the server. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
 pub use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint, read_varint_i64};
@@ -8,7 +8,7 @@ pub use crate::storage::backup::{Lease, LeaseEnd, MARKER_FILE};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::file::{
     CheckedLog, LOCK_FILE, LogFindings, LogPinner, MemoryLimits, PinnedFile, PinnedLog, SalvageReader,
-    capacity_error, is_ignored_file, peek_store_id, random_id,
+    capacity_error, is_ignored_file, peek_store_id, prepare_direct_writes, random_id,
 };
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use crate::storage::file::{check_record_round_trip, mutate_record};

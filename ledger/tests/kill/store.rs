@@ -65,6 +65,10 @@ impl Directory for LimitedDirectory {
         Ok(LimitedFile { real, full })
     }
 
+    fn open_direct(&self, name: &str) -> io::Result<LimitedFile> {
+        Ok(LimitedFile { real: self.real.open_direct(name)?, full: false })
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         self.real.list()
     }
@@ -85,6 +89,10 @@ impl Directory for LimitedDirectory {
 impl StoreFile for LimitedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.real.write_at(offset, bytes)
+    }
+
+    fn write_vectored_at(&self, offset: u64, slices: &mut [io::IoSlice<'_>]) -> io::Result<()> {
+        self.real.write_vectored_at(offset, slices)
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
@@ -173,7 +181,12 @@ fn child() {
                 }
                 sender.send(()).unwrap();
             });
-            store.append(Append { ledger, epoch: 1, first: *first, entries }, done);
+            let append = Append { ledger, epoch: 1, first: *first, entries };
+            if *first % 8 == 0 {
+                store.append(append, done);
+            } else {
+                store.append_uncached(append, done);
+            }
             *first += count;
         }
         if round % 20 == 0 {

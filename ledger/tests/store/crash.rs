@@ -57,6 +57,7 @@ struct Counts {
     compactions: u64,
     archive_jobs: u64,
     removed: u64,
+    direct_writes: u64,
     /// Entries acknowledged from memory that were not known to be written at a crash.
     forgotten: u64,
 }
@@ -73,6 +74,8 @@ struct Run {
     attempt: u64,
     /// Whether sealed segments and idle ledgers are archived.
     archives: bool,
+    /// Whether most appends are uncached, so that their writes repeat the last block.
+    is_tailed: bool,
     counts: Counts,
 }
 
@@ -110,6 +113,7 @@ impl Run {
             next: 0,
             attempt: 0,
             archives: seed % 3 == 2,
+            is_tailed: seed % 5 >= 3,
             counts: Counts::default(),
         };
         run.open();
@@ -251,7 +255,11 @@ impl Run {
                     let entries: Vec<_> = (0..=self.below(7)).map(|_| self.payload(ledger)).collect();
                     ends.insert(ledger, first + i64::try_from(entries.len()).unwrap());
                     let append = Append { ledger, epoch, first, entries: entries.clone() };
-                    let answer = ask(|done| store.append(append, done));
+                    let answer = if self.is_tailed && self.seed.happens(850) {
+                        ask(|done| store.append_uncached(append, done))
+                    } else {
+                        ask(|done| store.append(append, done))
+                    };
                     requests.push(Request::Append(ledger, first, entries, answer));
                 }
             }
@@ -463,6 +471,7 @@ fn run(seed: u64, durability: Durability, rounds: usize) -> Counts {
     };
     let newest = names.iter().map(count).max().unwrap();
     run.counts.removed = run.directory.count(Op::Remove);
+    run.counts.direct_writes = run.directory.direct_writes();
     run.counts.reused = u64::from(newest > names.len());
     run.counts
 }
@@ -484,6 +493,7 @@ impl std::ops::AddAssign for Counts {
         self.compactions += other.compactions;
         self.archive_jobs += other.archive_jobs;
         self.removed += other.removed;
+        self.direct_writes += other.direct_writes;
         self.forgotten += other.forgotten;
     }
 }
@@ -548,6 +558,7 @@ fn synced_entries_survive_power_loss() {
             (counts.compactions, 500),
             (counts.archive_jobs, 300),
             (counts.removed, 200),
+            (counts.direct_writes, 500),
         ]
     });
 }

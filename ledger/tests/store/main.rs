@@ -14,6 +14,7 @@ mod compaction;
 #[cfg(not(asan))]
 mod crash;
 mod damage;
+mod direct_writes;
 mod failures;
 mod file;
 mod full_disk;

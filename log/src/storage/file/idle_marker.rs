@@ -14,6 +14,7 @@ use std::time::Duration;
 use folio_sync::time::Instant;
 
 use super::record::{self, MARKER_OPEN, Record};
+use super::staged_records::StagedRecords;
 use super::writer::LogWriter;
 use crate::storage::layer::Directory;
 
@@ -82,9 +83,8 @@ impl<D: Directory> LogWriter<D> {
             return;
         }
 
-        let mut marker = Vec::new();
-        Record::sync_marker(self.active.generation, self.active.synced_offset, MARKER_OPEN)
-            .encode(&mut marker);
+        let mut marker = StagedRecords::default();
+        marker.push(&Record::sync_marker(self.active.generation, self.active.synced_offset, MARKER_OPEN));
 
         // A capacity error is rolled back, and the log is valid without the marker. Any other error fails the store.
         let _handled = self.write(&marker, false).and_then(|()| self.sync());

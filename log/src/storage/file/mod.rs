@@ -12,6 +12,7 @@
 //! The writer uses group commit: it takes all queued requests, writes them together, syncs once, makes them
 //! visible, and completes them in order. The next batch accumulates during the sync. It runs on the store's thread
 //! (`driver`). Reads run on an I/O pool and locate their records through an in-memory index, or through the archive.
+//! A batch that no cursor is expected to read bypasses the page cache (`segment_output`).
 //!
 //! With `Durability::Memory`, appends are acknowledged before they are written and are served from memory
 //! until then. All other changes are written and synced before they complete, at every durability level.
@@ -78,6 +79,8 @@ mod bit_flip_tests;
 mod codec;
 mod compact;
 mod control;
+#[doc(hidden)]
+mod direct_buffer;
 mod driver;
 mod files;
 mod idle_marker;
@@ -110,8 +113,10 @@ mod salvage;
 mod scan;
 mod schedule;
 mod segment;
+mod segment_output;
 mod segment_pool;
 mod snapshot;
+mod staged_records;
 #[cfg(feature = "test-util")]
 mod stepper;
 // It instantiates recovery for real directories, which only backups need.
@@ -145,6 +150,8 @@ use super::layer::{Directory, RealDirectory};
 use super::log::{Append, Appended, Capabilities, LedgerInfo, LogStorage, LogSummary, ReadLimits};
 use super::table::{LedgerTable, MAX_GROUP_BYTES};
 
+#[doc(hidden)]
+pub use direct_buffer::prepare_direct_writes;
 pub use inspect::{CheckedLog, LedgerReport, LogFindings};
 pub use listing::is_ignored_file;
 pub use memory_limits::MemoryLimits;

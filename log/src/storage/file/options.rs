@@ -69,7 +69,8 @@ pub struct FileOptions {
     /// Must be at least 4. Defaults to 256.
     ///
     /// The limit is exceeded only while more segments than this are in use at once. It does not count the
-    /// lock file, or index files and a file that is being removed, which are opened briefly.
+    /// lock file, one handle for direct writes, or index files and a file that is being removed, which are opened
+    /// briefly.
     pub max_open_files: usize,
     /// Whether to open the store without modifying any file, even to clean up after a crash.
     ///

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::record::{self, Record, RecordKind};
+use super::staged_records::StagedRecords;
 use crate::storage::log::Append;
 use crate::storage::table::ENTRY_OVERHEAD;
 
@@ -36,11 +37,11 @@ const _: () = assert!(record::encoded_len(LENGTH_PREFIX_BYTES) + record::ALIGN -
 pub(crate) type RecordSizes = (u16, u32, u32);
 
 /// Encodes an append as records at the end of `buffer`, and adds the sizes of each to `record_sizes`.
-pub(crate) fn encode(
+pub(super) fn encode(
     append: &Append,
     generation: u64,
     synced_offset: u32,
-    buffer: &mut Vec<u8>,
+    buffer: &mut StagedRecords,
     record_sizes: &mut Vec<RecordSizes>,
 ) {
     let &Append { ledger, epoch, first: entry, .. } = append;
@@ -48,28 +49,28 @@ pub(crate) fn encode(
     let mut record =
         Record { kind, generation, ledger, entry, entry_count: 0, epoch, synced_offset, payload: &[] };
     for record_entries in split_into_records(&append.entries) {
-        let (start, mut payload) = (buffer.len(), 0);
+        let start = buffer.len();
         record.entry_count = u16::try_from(record_entries.len()).expect("a record's entry count fits in u16");
-        record.encode_with(buffer, |buffer| {
-            for entry in record_entries {
-                payload += push_entry(buffer, entry);
-            }
-        });
+        let payload = buffer.push_entries(&record, record_entries);
         record.entry += i64::from(record.entry_count);
         record_sizes.push((
             record.entry_count,
             u32::try_from(buffer.len() - start).expect("segment offsets fit in u32"),
-            payload,
+            u32::try_from(payload).expect("a payload length fits in u32"),
         ));
     }
 }
 
-/// Appends an entry to a record's payload, and returns its length.
-pub(crate) fn push_entry(payload: &mut Vec<u8>, entry: &[u8]) -> u32 {
+/// Appends an entry to a record's payload.
+pub(crate) fn push_entry(payload: &mut Vec<u8>, entry: &[u8]) {
+    push_length(payload, entry);
+    payload.extend_from_slice(entry);
+}
+
+/// Appends the prefix of an entry to a record's payload.
+pub(super) fn push_length(payload: &mut Vec<u8>, entry: &[u8]) {
     let length = u32::try_from(entry.len()).expect("an entry length fits in u32");
     payload.extend_from_slice(&length.to_le_bytes());
-    payload.extend_from_slice(entry);
-    length
 }
 
 /// Returns the entries in a record's payload, stopping at the first truncated one.
@@ -92,9 +93,13 @@ mod tests {
     fn batch_round_trips_in_records_of_bounded_size() {
         let batch: Vec<Bytes> =
             [0, 5, 20_000, 0, 20_000, 7, 50_000, 1, 1].map(|length| vec![7; length].into()).into();
-        let (mut bytes, mut record_sizes) = (Vec::new(), Vec::new());
+        let mut staged = StagedRecords::default();
+        let mut record_sizes = Vec::new();
         let append = Append { ledger: 3, epoch: 4, first: 10, entries: batch.clone() };
-        encode(&append, 9, 8192, &mut bytes, &mut record_sizes);
+        encode(&append, 9, 8192, &mut staged, &mut record_sizes);
+        assert!(staged.slices().any(|slice| slice.as_ptr() == batch[2].as_ptr()), "a large entry was copied");
+
+        let bytes: Vec<_> = staged.slices().flat_map(|slice| slice.to_vec()).collect();
         let (mut offset, mut next, mut decoded) = (0, 10, Vec::<Bytes>::new());
         for (count, size, _) in record_sizes {
             let (record, decoded_size) = Record::decode(&bytes[offset..], 9).unwrap();

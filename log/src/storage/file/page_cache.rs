@@ -3,12 +3,17 @@
 //! For a busy log, allocating new pages takes more CPU time than anything else in a write. Pages that are dropped soon
 //! after their sync are reused while the processor still caches them, and do not displace the backlogs of other ledgers.
 //!
-//! Direct I/O saves little more, and would send every read to the disk.
+//! This applies to the data that could not be [written directly](super::segment_output).
 
 use std::ops::Range;
 
 /// The amount of synced data about which one decision is made.
 const STRETCH_BYTES: u32 = 1 << 20;
+
+/// Returns `true` if so little of `bytes` may be read again that none of them are worth caching.
+pub(super) fn is_mostly_uncached(uncached_bytes: usize, bytes: usize) -> bool {
+    uncached_bytes >= bytes - bytes / 16
+}
 
 /// Decides which stretches of the active segment to drop.
 #[derive(Default)]
@@ -38,7 +43,7 @@ impl PageCache {
         let bytes = end.checked_sub(self.start).filter(|bytes| *bytes >= STRETCH_BYTES)? as usize;
         let start = std::mem::replace(&mut self.start, end);
         let uncached_bytes = std::mem::take(&mut self.uncached_bytes);
-        if self.is_reused || uncached_bytes < bytes / 16 * 15 {
+        if self.is_reused || !is_mostly_uncached(uncached_bytes, bytes) {
             self.previous_start = None;
             return None;
         }

@@ -65,8 +65,12 @@ impl<D: Directory> Shared<D> {
         let file =
             self.files.get_or_open(&scan.segment).map_err(|error| read_error(&scan.segment.name, &error))?;
         let mut window = self.read_ahead.take((scan.generation, batch.position()));
+        let is_sequential = window.is_resumed();
         scan.read(|offset, buffer| file.read_at(offset, buffer), &mut window, batch)?;
         if batch.next_entry < scan.end_entry {
+            if is_sequential && let Some(range) = scan.range_ahead(&mut window) {
+                file.read_ahead(range);
+            }
             self.read_ahead.put((scan.generation, batch.position()), window);
         }
         Ok(())

@@ -198,19 +198,17 @@ impl<'a> Record<'a> {
 
     /// Appends the encoded record to `buffer`.
     pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
-        self.encode_with(buffer, |buffer| buffer.extend_from_slice(self.payload));
+        let end = buffer.len() + encoded_len(self.payload.len());
+        buffer.extend_from_slice(&self.encode_header(self.payload.len(), crc32c::crc32c(self.payload)));
+        buffer.extend_from_slice(self.payload);
+        buffer.resize(end, 0);
     }
 
-    /// Appends the encoded record to `buffer`, with the bytes that `write_payload` appends as its payload.
-    pub(crate) fn encode_with(&self, buffer: &mut Vec<u8>, write_payload: impl FnOnce(&mut Vec<u8>)) {
-        let start = buffer.len();
-        buffer.extend_from_slice(&[0; HEADER_BYTES]);
-        write_payload(buffer);
-        let payload = &buffer[start + HEADER_BYTES..];
-        let length = u32::try_from(payload.len()).expect("a payload length fits in u32");
-        let size = encoded_len(payload.len());
+    /// Returns the record's header for a payload with this length and checksum.
+    pub(crate) fn encode_header(&self, payload_len: usize, payload_checksum: u32) -> [u8; HEADER_BYTES] {
+        let length = u32::try_from(payload_len).expect("a payload length fits in u32");
         let mut header = [0; HEADER_BYTES];
-        header[4..8].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
+        header[4..8].copy_from_slice(&payload_checksum.to_le_bytes());
         header[8..16].copy_from_slice(&self.generation.to_le_bytes());
         header[16..24].copy_from_slice(&self.ledger.to_le_bytes());
         header[24..32].copy_from_slice(&self.entry.to_le_bytes());
@@ -221,8 +219,7 @@ impl<'a> Record<'a> {
         header[48..].copy_from_slice(&length.to_le_bytes());
         let crc = crc32c::crc32c(&header[4..]);
         header[..4].copy_from_slice(&crc.to_le_bytes());
-        buffer[start..start + HEADER_BYTES].copy_from_slice(&header);
-        buffer.resize(start + size, 0);
+        header
     }
 
     /// Decodes the record at the start of `bytes`, and returns it with its encoded size.

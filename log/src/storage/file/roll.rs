@@ -74,6 +74,7 @@ impl<D: Directory> LogWriter<D> {
                 // Written only now, so that an index proves that a newer segment exists.
                 self.persist_index();
                 let old = std::mem::replace(&mut self.active, active);
+                self.output.reset();
                 self.page_cache.reset(is_reused);
                 (self.segment_pool.is_next_requested, self.must_roll) = (false, false);
                 self.compaction.is_queue_stale = true;

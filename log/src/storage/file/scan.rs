@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use folio_sync::{Arc, Mutex};
@@ -23,6 +24,8 @@ const MAX_WINDOW_BYTES: usize = 1 << 20;
 const LARGE_RECORD_BYTES: usize = HEADER_BYTES + pack::MAX_PACKED_BYTES;
 /// The number of sequential readers whose windows are kept between reads.
 const MAX_CACHED_WINDOWS: usize = 32;
+/// How far ahead of a sequential reader the disk is asked to read.
+const MAX_AHEAD_BYTES: u32 = 2 << 20;
 
 /// Buffered bytes of a segment, and the scan position in them.
 #[derive(Default)]
@@ -32,9 +35,16 @@ pub(super) struct ReadWindow {
     bytes: Vec<u8>,
     /// The start of the next record in `bytes`.
     position: usize,
+    /// The segment offset up to which the disk has been asked to read ahead.
+    requested_end: u32,
 }
 
 impl ReadWindow {
+    /// Returns `true` if an earlier read has left this window, so that its reader is sequential.
+    pub(super) fn is_resumed(&self) -> bool {
+        self.offset > 0
+    }
+
     /// Advances to a record boundary. Skipping past the buffer also resets the read size.
     fn skip_to(&mut self, offset: u32) {
         let position = offset.saturating_sub(self.offset) as usize;
@@ -86,6 +96,12 @@ pub(super) struct RunScan {
     seek_points: Vec<(i64, u32)>,
     end_offset: u32,
     read_size: ReadSize,
+    is_dense: bool,
+}
+
+/// Returns `false` if reading ahead in the run would fetch mostly the records of other ledgers.
+fn is_dense(RunLocation { run, .. }: &RunLocation) -> bool {
+    run.end_offset - run.start_offset() <= run.record_bytes.saturating_mul(4)
 }
 
 /// How much of the file one system call reads.
@@ -97,7 +113,9 @@ enum ReadSize {
 }
 
 impl ReadSize {
-    fn new(RunLocation { segment, run, .. }: &RunLocation, batch: &ReadBatch) -> Self {
+    fn new(location: &RunLocation, batch: &ReadBatch) -> Self {
+        let RunLocation { segment, run, .. } = location;
+
         // Large records do not use the window, which then needs only their headers.
         let entries = usize::try_from(run.next_entry - run.first_entry).unwrap_or(usize::MAX);
         if run.record_bytes as usize / entries.max(1) > LARGE_RECORD_BYTES {
@@ -111,10 +129,12 @@ impl ReadSize {
             return Self::UpTo(by_entries.min(by_bytes));
         }
 
-        // Reading ahead in a thinly spread run would fetch mostly the records of other ledgers.
-        let is_dense = run.end_offset - run.start_offset() <= run.record_bytes.saturating_mul(4);
         let bytes_per_point = (run.record_bytes as usize).div_ceil(run.seek_point_count());
-        Self::Growing(if is_dense || bytes_per_point == 0 { MIN_WINDOW_BYTES } else { bytes_per_point })
+        Self::Growing(if is_dense(location) || bytes_per_point == 0 {
+            MIN_WINDOW_BYTES
+        } else {
+            bytes_per_point
+        })
     }
 
     /// Returns the size of the read at `offset`, after a read of `previous` bytes.
@@ -139,7 +159,21 @@ impl RunScan {
             seek_points: run.seek_points_after(batch.next_entry, batch.limits.entries),
             end_offset: run.end_offset,
             read_size: ReadSize::new(location, batch),
+            is_dense: is_dense(location),
         }
+    }
+
+    /// Returns what the disk should read while the entries up to the position of `window` are delivered.
+    pub(super) fn range_ahead(&self, window: &mut ReadWindow) -> Option<Range<u64>> {
+        let start = window.offset + u32::try_from(window.bytes.len()).ok()?;
+        if !self.is_dense || window.requested_end.saturating_sub(start) > MAX_AHEAD_BYTES / 2 {
+            return None;
+        }
+
+        let range =
+            start.max(window.requested_end)..start.saturating_add(MAX_AHEAD_BYTES).min(self.end_offset);
+        window.requested_end = range.end;
+        (!range.is_empty()).then(|| range.start.into()..range.end.into())
     }
 
     /// Reads entries until the run ends or `batch` is full. `window` is left ready for the next entry.
@@ -316,5 +350,38 @@ impl ReadBatch {
 
     pub(super) fn is_full(&self) -> bool {
         self.entries.len() >= self.limits.entries || self.bytes > self.limits.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_part_of_a_dense_run_is_requested_ahead_once() {
+        const MIB: u32 = 1 << 20;
+
+        let ranges = |is_dense| {
+            let scan = RunScan {
+                segment: Arc::new(Segment::new(0, 64 << 20)),
+                generation: 1,
+                end_entry: 100,
+                start_offset: 0,
+                seek_points: Vec::new(),
+                end_offset: 4 * MIB + 8,
+                read_size: ReadSize::Growing(HEADER_BYTES),
+                is_dense,
+            };
+            let mut window = ReadWindow::default();
+            let ranges = (MIB..scan.end_offset).step_by(64 << 10).filter_map(|offset| {
+                window.skip_to(offset);
+                scan.range_ahead(&mut window)
+            });
+            ranges.collect::<Vec<_>>()
+        };
+
+        let mib = u64::from(MIB);
+        assert_eq!(ranges(true), [mib..3 * mib, 3 * mib..4 * mib, 4 * mib..4 * mib + 8]);
+        assert_eq!(ranges(false), []);
     }
 }

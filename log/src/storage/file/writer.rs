@@ -14,7 +14,7 @@ use super::control::Staged;
 use super::idle_marker::IdleMarker;
 use super::index::RecordExtent;
 use super::pack::{self, RecordSizes};
-use super::page_cache::PageCache;
+use super::page_cache::{PageCache, is_mostly_uncached};
 use super::pin::BackupPin;
 use super::record::{self, MARKER_SHUTDOWN, Record, RecordKind};
 use super::refusal::Refusal;
@@ -22,7 +22,9 @@ use super::request::{Completion, Effect, WriteRequest};
 use super::residency::Pinned;
 use super::roll::ActiveSegment;
 use super::schedule::Schedule;
+use super::segment_output::SegmentOutput;
 use super::segment_pool::{Reserve, SegmentPool};
+use super::staged_records::StagedRecords;
 use super::{MemoryLimits, Shared, segment};
 use crate::storage::backup::LeaseEnd;
 use crate::storage::done::Done;
@@ -52,6 +54,7 @@ pub(super) struct LogWriter<D: Directory> {
     pub(super) idle_marker: Option<IdleMarker>,
     pub(super) pinned: Pinned,
     pub(super) backup_pin: Option<BackupPin>,
+    pub(super) output: SegmentOutput<D::File>,
     pub(super) page_cache: PageCache,
     /// The highest generation assigned to a segment, even if its activation failed.
     pub(super) last_generation: u64,
@@ -67,7 +70,7 @@ pub(super) struct LogWriter<D: Directory> {
 /// The records and requests that are staged for the next write.
 #[derive(Default)]
 struct WriteBatch {
-    buffer: Vec<u8>,
+    buffer: StagedRecords,
     /// The sizes of the records of all staged appends, in order.
     record_sizes: Vec<RecordSizes>,
     effects: Vec<Effect>,
@@ -111,6 +114,7 @@ impl<D: Directory> LogWriter<D> {
             idle_marker: Some(IdleMarker::default()),
             pinned: Pinned::default(),
             backup_pin: None,
+            output: SegmentOutput::new(),
             page_cache: PageCache::default(),
             last_generation,
             failure: None,
@@ -276,7 +280,7 @@ impl<D: Directory> LogWriter<D> {
         pack::encode(&append, generation, synced_offset, buffer, record_sizes);
         let record_count = record_sizes.len() - before;
         if is_uncached {
-            self.page_cache.on_uncached_append((self.next_offset() - offset) as usize);
+            self.batch.buffer.uncached_bytes += (self.next_offset() - offset) as usize;
         }
         self.batch.entry_count += append.entries.len();
         self.table.set_next_entry(append.ledger, next_entry);
@@ -331,8 +335,7 @@ impl<D: Directory> LogWriter<D> {
         self.ensure_capacity(record::encoded_len(record.payload.len()), reserve)?;
         let (offset, source_end) = (self.next_offset(), source.end);
         let ActiveSegment { generation, synced_offset, .. } = self.active;
-        Record { kind: RecordKind::Moved, generation, synced_offset, ..*record }
-            .encode(&mut self.batch.buffer);
+        self.batch.buffer.push(&Record { kind: RecordKind::Moved, generation, synced_offset, ..*record });
         let copy = RecordExtent { offset, end: self.next_offset(), ..source };
         self.batch.effects.push(Effect::Move { ledger: record.ledger, source_end, copy });
         // The copy must be durable before the source is freed, whatever the store's durability.
@@ -374,8 +377,16 @@ impl<D: Directory> LogWriter<D> {
 
     fn encode_record(&mut self, kind: RecordKind, ledger: i64, entry: i64, epoch: u64, payload: &[u8]) {
         let ActiveSegment { generation, synced_offset, .. } = self.active;
-        Record { kind, generation, ledger, entry, entry_count: 0, epoch, synced_offset, payload }
-            .encode(&mut self.batch.buffer);
+        self.batch.buffer.push(&Record {
+            kind,
+            generation,
+            ledger,
+            entry,
+            entry_count: 0,
+            epoch,
+            synced_offset,
+            payload,
+        });
     }
 
     /// Returns `true` if records wait for the next commit.
@@ -467,17 +478,17 @@ impl<D: Directory> LogWriter<D> {
         result
     }
 
-    /// Writes `bytes` at the end of the log.
+    /// Writes `records` at the end of the log.
     ///
     /// After a capacity error the write is rolled back and can be retried, unless its entries are already
     /// acknowledged. Any other failure fails the store.
-    pub(super) fn write(&mut self, bytes: &[u8], is_acknowledged: bool) -> Result<(), StoreError> {
-        if bytes.is_empty() {
+    pub(super) fn write(&mut self, records: &StagedRecords, is_acknowledged: bool) -> Result<(), StoreError> {
+        if records.is_empty() {
             return Ok(());
         }
         self.undo_partial_write()?;
-        let length = u32::try_from(bytes.len()).expect("segment offsets fit in u32");
-        if let Err(error) = self.active.file.write_at(self.active.write_offset.into(), bytes) {
+        let length = u32::try_from(records.len()).expect("segment offsets fit in u32");
+        if let Err(error) = self.write_to_segment(records) {
             if let Some(retryable) = capacity_error(&error).filter(|_| !is_acknowledged) {
                 self.rollback_bytes = length;
                 // Until the rollback succeeds the data could survive a crash, so report an unknown outcome
@@ -489,6 +500,19 @@ impl<D: Directory> LogWriter<D> {
         }
 
         self.active.write_offset += length;
+        Ok(())
+    }
+
+    fn write_to_segment(&mut self, records: &StagedRecords) -> io::Result<()> {
+        // A direct write waits for the disk, which a lower durability is meant to avoid.
+        let prefers_direct = self.shared.options.durability >= Durability::Synced
+            && is_mostly_uncached(records.uncached_bytes, records.len());
+
+        let is_direct =
+            self.output.write(&self.shared.files.directory, &self.active, records, prefers_direct)?;
+        if !is_direct {
+            self.page_cache.on_uncached_append(records.uncached_bytes);
+        }
         Ok(())
     }
 

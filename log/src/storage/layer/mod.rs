@@ -8,13 +8,16 @@ pub(crate) mod platform;
 mod sim;
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 pub(crate) use opening::{create_directory, reject_non_regular_file, retry_while_locked};
 #[cfg(feature = "test-util")]
 pub use sim::{Crash, Op, SimDirectory};
+
+/// The alignment of the offset, the length and the memory of a direct write.
+pub(crate) const DIRECT_ALIGN: usize = 4096;
 
 /// Returns `true` if `error` means that the limit on open files was reached.
 pub(crate) fn is_too_many_files(error: &io::Error) -> bool {
@@ -33,6 +36,18 @@ pub trait Directory: Send + Sync + 'static {
     /// # Errors
     /// Fails if the file does not exist and `mode` is not [`Mode::Create`], or if an I/O error occurs.
     fn open(&self, name: &str, mode: Mode) -> io::Result<Self::File>;
+
+    /// Opens the existing file `name` for writes that bypass the operating system's cache.
+    ///
+    /// The store only calls [`write_at`](StoreFile::write_at) on this handle, with an offset, a length and an address
+    /// that are multiples of 4096. The file's other handles must read those bytes, and their syncs must cover them.
+    ///
+    /// # Errors
+    /// The default returns `Unsupported`. After any error, or a write that fails with `InvalidInput`, the store uses
+    /// an ordinary handle.
+    fn open_direct(&self, _name: &str) -> io::Result<Self::File> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Returns the names of all files in the directory.
     ///
@@ -85,6 +100,17 @@ pub trait StoreFile: Send + Sync + 'static {
     /// Returns the underlying I/O error. Some of the bytes may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Writes all of `slices` in order, starting at `offset`. The call may advance the slices.
+    ///
+    /// The default joins them, and calls [`write_at`](Self::write_at).
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error. Some of the bytes may have been written.
+    fn write_vectored_at(&self, offset: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let slices: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
+        self.write_at(offset, &slices.concat())
+    }
+
     /// Reads exactly enough bytes at `offset` to fill `buffer`.
     ///
     /// # Errors
@@ -97,6 +123,9 @@ pub trait StoreFile: Send + Sync + 'static {
     fn read_cached_at(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
         false
     }
+
+    /// Hints that the bytes in `range` will be read soon. The default does nothing.
+    fn read_ahead(&self, _range: Range<u64>) {}
 
     /// Hints that the bytes in `range`, which were just written, will be synced soon. The default does nothing.
     fn start_writeback(&self, _range: Range<u64>) {}
@@ -188,6 +217,13 @@ impl Directory for RealDirectory {
         let path = self.0.join(name);
         reject_non_regular_file(&path)?;
         options.open(path).map(RealFile)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_direct(&self, name: &str) -> io::Result<RealFile> {
+        let file = self.open(name, Mode::Write)?;
+        platform::bypass_cache(&file.0)?;
+        Ok(file)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -283,6 +319,11 @@ impl StoreFile for RealFile {
         platform::write_all_at(&self.0, bytes, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn write_vectored_at(&self, offset: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        platform::write_all_vectored_at(&self.0, slices, offset)
+    }
+
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         platform::read_exact_at(&self.0, buffer, offset)
     }
@@ -292,6 +333,11 @@ impl StoreFile for RealFile {
         let length = buffer.len();
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
         rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(length)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_ahead(&self, range: Range<u64>) {
+        platform::advise(&self.0, range, rustix::fs::Advice::WillNeed);
     }
 
     #[cfg(target_os = "linux")]
@@ -344,11 +390,7 @@ impl StoreFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn drop_cached_range(&self, range: Range<u64>) {
-        // Without a length, the advice would apply to the rest of the file.
-        if let length @ Some(_) = std::num::NonZeroU64::new(range.end.saturating_sub(range.start)) {
-            let _only_a_hint =
-                rustix::fs::fadvise(&self.0, range.start, length, rustix::fs::Advice::DontNeed);
-        }
+        platform::advise(&self.0, range, rustix::fs::Advice::DontNeed);
     }
 }
 

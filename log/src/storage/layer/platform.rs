@@ -17,6 +17,44 @@ pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     std::os::unix::fs::FileExt::write_all_at(file, bytes, offset)
 }
 
+#[cfg(target_os = "linux")]
+pub(super) fn write_all_vectored_at(
+    file: &File,
+    mut slices: &mut [io::IoSlice<'_>],
+    mut offset: u64,
+) -> io::Result<()> {
+    // Skips empty slices, for which a write of 0 bytes would be no error.
+    io::IoSlice::advance_slices(&mut slices, 0);
+
+    while !slices.is_empty() {
+        let count = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, slices, offset))?;
+        if count == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        io::IoSlice::advance_slices(&mut slices, count);
+        offset += count as u64;
+    }
+    Ok(())
+}
+
+/// Makes the writes through `file` direct.
+///
+/// Other handles read the same file through the page cache, possibly during a write. ext4 and XFS then drop the stale
+/// pages when the write completes. Other file systems need not, so they count as unsupported.
+#[cfg(target_os = "linux")]
+pub(super) fn bypass_cache(file: &File) -> io::Result<()> {
+    use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl, fstatfs};
+
+    const EXT4: i128 = 0xef53;
+    const XFS: i128 = 0x5846_5342;
+
+    // The type of this field depends on the target.
+    if ![EXT4, XFS].contains(&fstatfs(file)?.f_type.into()) {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
+    Ok(fcntl_setfl(file, fcntl_getfl(file)? | OFlags::DIRECT)?)
+}
+
 #[cfg(windows)]
 pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     transfer_all(buffer.len(), io::ErrorKind::UnexpectedEof, |done| {
@@ -181,6 +219,14 @@ pub fn reserve(file: &File, bytes: u64) -> io::Result<()> {
 #[cfg(not(target_os = "linux"))]
 pub fn reserve(_file: &File, _bytes: u64) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(target_os = "linux")]
+pub(super) fn advise(file: &File, range: std::ops::Range<u64>, advice: rustix::fs::Advice) {
+    // Without a length, the advice would apply to the rest of the file.
+    if let length @ Some(_) = std::num::NonZeroU64::new(range.end.saturating_sub(range.start)) {
+        let _only_a_hint = rustix::fs::fadvise(file, range.start, length, advice);
+    }
 }
 
 #[cfg(target_os = "linux")]

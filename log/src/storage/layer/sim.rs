@@ -10,7 +10,7 @@ use folio_sync::{Arc, Mutex};
 use inode::Inode;
 
 use super::platform::TOO_MANY_FILES;
-use super::{Directory, Hold, Mode, StoreFile};
+use super::{DIRECT_ALIGN, Directory, Hold, Mode, StoreFile};
 use crate::storage::Seed;
 
 /// A kind of operation on a [`SimDirectory`].
@@ -62,6 +62,7 @@ struct SimState {
     op_counters: [u64; 7],
     bytes_read: u64,
     bytes_written: u64,
+    direct_writes: u64,
 }
 
 /// A summary of the data lost in a simulated crash.
@@ -227,6 +228,11 @@ impl SimDirectory {
         self.0.lock().bytes_written
     }
 
+    /// Returns the number of successful writes through handles from [`Directory::open_direct`].
+    pub fn direct_writes(&self) -> u64 {
+        self.0.lock().direct_writes
+    }
+
     /// Returns the contents of a file, or an empty vector if it does not exist.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         let sim = self.0.lock();
@@ -276,7 +282,19 @@ impl Directory for SimDirectory {
         };
         sim.open_files += 1;
         sim.peak_open_files = sim.peak_open_files.max(sim.open_files);
-        Ok(SimFile { directory: self.clone(), inode, boot_id, is_writable: mode != Mode::Read })
+        Ok(SimFile {
+            directory: self.clone(),
+            inode,
+            boot_id,
+            is_writable: mode != Mode::Read,
+            is_direct: false,
+        })
+    }
+
+    fn open_direct(&self, name: &str) -> io::Result<SimFile> {
+        let mut file = self.open(name, Mode::Write)?;
+        file.is_direct = true;
+        Ok(file)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -330,6 +348,8 @@ pub struct SimFile {
     inode: usize,
     boot_id: u64,
     is_writable: bool,
+    /// Whether writes must be aligned. They still need a sync, because a disk has a cache of its own.
+    is_direct: bool,
 }
 
 impl StoreFile for SimFile {
@@ -338,8 +358,14 @@ impl StoreFile for SimFile {
         if !self.is_writable {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        let result = sim.begin_op(Op::Write, self.boot_id);
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        let is_aligned =
+            [offset, bytes.len(), bytes.as_ptr().addr()].iter().all(|each| each.is_multiple_of(DIRECT_ALIGN));
+        if self.is_direct && !is_aligned {
+            return Err(ErrorKind::InvalidInput.into());
+        }
+
+        let result = sim.begin_op(Op::Write, self.boot_id);
         let growth = (offset + bytes.len()).saturating_sub(sim.inodes[self.inode].cached.len());
         let result = result.and_then(|()| sim.check_capacity(growth));
         let is_powered_off = sim.ops_until_power_loss == Some(0) && result.is_err();
@@ -351,6 +377,7 @@ impl StoreFile for SimFile {
             }
             Err(_) => &[],
         };
+        sim.direct_writes += u64::from(self.is_direct && result.is_ok());
         sim.bytes_written += written.len() as u64;
         let inode = &mut sim.inodes[self.inode];
         if !written.is_empty() {
