@@ -2,16 +2,22 @@
 //!
 //! mimalloc reuses freed memory for speed: it waits a second before it returns any to the system, and each thread
 //! owns pages of 4 MiB for each size from about 84 to 512 KiB. Under mixed loads, that doubles the memory of a server
-//! with a small budget. Such a server makes the allocator *frugal*, at the cost of page faults.
+//! with a small budget. Such a server makes the allocator *frugal*: it then returns memory at once, except for
+//! a bounded number of large blocks.
 //!
 //! The other crates of the server forbid unsafe code, which an allocator needs.
 #![allow(clippy::disallowed_types, reason = "an allocator cannot run under loom")]
 
-use std::alloc::{GlobalAlloc, Layout};
-use std::sync::atomic::{AtomicBool, Ordering};
+mod spare;
 
-use libmimalloc_sys::{mi_option_set, mi_option_t, mi_option_use_numa_nodes};
+use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::NonNull;
+use std::sync::OnceLock;
+
+use libmimalloc_sys::{mi_free, mi_option_set, mi_option_t, mi_option_use_numa_nodes, mi_usable_size};
 use mimalloc::MiMalloc;
+
+use self::spare::SpareBlocks;
 
 /// The option for the milliseconds after which freed memory is returned. The bindings name only its neighbour.
 const PURGE_DELAY: mi_option_t = mi_option_use_numa_nodes - 1;
@@ -20,14 +26,17 @@ const PURGE_DELAY: mi_option_t = mi_option_use_numa_nodes - 1;
 const MAX_MEDIUM_BYTES: usize = 80 << 10;
 /// The smallest size that gets a page of its own, which any thread can return.
 const MIN_HUGE_BYTES: usize = (512 << 10) + 1;
+/// The alignment of the spare blocks.
+const SPARE_ALIGN: usize = 16;
 
-static IS_FRUGAL: AtomicBool = AtomicBool::new(false);
+/// Set if the allocator is frugal.
+static SPARE: OnceLock<SpareBlocks> = OnceLock::new();
 
-/// Makes the allocator return freed memory at once.
+/// Makes the allocator return freed memory at once, except for `spare_bytes` in large blocks.
 ///
 /// Does nothing if `MIMALLOC_PURGE_DELAY` chooses a delay. mimalloc's options are not synchronized, so it also does
 /// nothing unless the process is known to have only one thread, which needs Linux.
-pub fn become_frugal() {
+pub fn become_frugal(spare_bytes: usize) {
     let has_one_thread = std::fs::read_dir("/proc/self/task").is_ok_and(|threads| threads.count() == 1);
     if !has_one_thread || std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
         return;
@@ -35,45 +44,90 @@ pub fn become_frugal() {
 
     // SAFETY: no other thread exists that could read the option.
     unsafe { mi_option_set(PURGE_DELAY, 0) };
-    // Relaxed: the threads that start later see the flag.
-    IS_FRUGAL.store(true, Ordering::Relaxed);
+    SPARE.get_or_init(|| SpareBlocks::new(spare_bytes, MAX_MEDIUM_BYTES));
 }
 
-/// Returns the size to ask mimalloc for. The added bytes become resident only if `realloc` copies them.
-#[inline]
-fn padded(size: usize) -> usize {
-    // Relaxed: either size is correct.
-    if size > MAX_MEDIUM_BYTES && IS_FRUGAL.load(Ordering::Relaxed) { size.max(MIN_HUGE_BYTES) } else { size }
+/// A size of which a frugal allocator retains blocks.
+#[derive(Clone, Copy)]
+struct SpareClass {
+    spare: &'static SpareBlocks,
+    bytes: usize,
 }
 
-#[inline]
-fn padded_layout(layout: Layout) -> Layout {
-    // SAFETY: the alignment is that of a valid layout. So is the size, or else it is far below `isize::MAX`.
-    unsafe { Layout::from_size_align_unchecked(padded(layout.size()), layout.align()) }
+impl SpareClass {
+    #[inline]
+    fn of(size: usize, align: usize) -> Option<Self> {
+        if size <= MAX_MEDIUM_BYTES || align > SPARE_ALIGN {
+            return None;
+        }
+        let spare = SPARE.get()?;
+        Some(Self { spare, bytes: spare.class_of(size)? })
+    }
+
+    #[inline(never)]
+    fn alloc(self) -> *mut u8 {
+        if let Some(block) = self.spare.take(self.bytes) {
+            return block.as_ptr();
+        }
+
+        // The padding avoids the pages of 4 MiB. Nothing touches it, so it does not become resident.
+        match Layout::from_size_align(self.bytes.max(MIN_HUGE_BYTES), SPARE_ALIGN) {
+            // SAFETY: the size is not 0.
+            Ok(layout) => unsafe { MiMalloc.alloc(layout) },
+            Err(_) => std::ptr::null_mut(),
+        }
+    }
+
+    /// Returns `true` if `block` can serve this class. One from before the allocator became frugal may be too small.
+    ///
+    /// # Safety
+    /// `block` must be allocated by mimalloc.
+    unsafe fn fits(self, block: *mut u8) -> bool {
+        // SAFETY: the caller guarantees that.
+        let usable = unsafe { mi_usable_size(block.cast()) };
+        usable >= self.bytes && block.addr().is_multiple_of(SPARE_ALIGN)
+    }
+
+    /// # Safety
+    /// `block` must be allocated by mimalloc, and must not be used again.
+    #[inline(never)]
+    unsafe fn dealloc(self, block: NonNull<u8>) {
+        // SAFETY: this gets only `block` or a block of an earlier call, and nothing else refers to them.
+        let free = |block: NonNull<u8>| unsafe { mi_free(block.as_ptr().cast()) };
+
+        // SAFETY: the caller guarantees that mimalloc has allocated the block.
+        if unsafe { self.fits(block.as_ptr()) } {
+            self.spare.put(block, self.bytes, free);
+        } else {
+            free(block);
+        }
+    }
 }
 
-/// mimalloc, which avoids the pages of 4 MiB while it is frugal.
+/// mimalloc, with spare blocks in place of its pages of 4 MiB while it is frugal.
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: each block is at least as large as requested, and mimalloc finds the size of a block from its address.
+// SAFETY: every block is from mimalloc, which finds its size from its address. A spare block has at least the size of
+// its class and the alignment of any layout in that class, and leaves the spare blocks before it is used again.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller guarantees that the size is not 0.
-        unsafe { MiMalloc.alloc(padded_layout(layout)) }
+        match SpareClass::of(layout.size(), layout.align()) {
+            Some(class) => class.alloc(),
+            // SAFETY: the caller guarantees that the size is not 0.
+            None => unsafe { MiMalloc.alloc(layout) },
+        }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if padded(layout.size()) == layout.size() {
+        let Some(class) = SpareClass::of(layout.size(), layout.align()) else {
             // SAFETY: as in `alloc`.
             return unsafe { MiMalloc.alloc_zeroed(layout) };
-        }
+        };
 
-        // mimalloc would also zero the padding, which would make it resident.
-        // SAFETY: as in `alloc`.
-        let block = unsafe { self.alloc(layout) };
+        let block = class.alloc();
         if !block.is_null() {
             // SAFETY: the block has at least this size.
             unsafe { block.write_bytes(0, layout.size()) };
@@ -83,20 +137,41 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller guarantees that `block` is from this allocator.
-        unsafe { MiMalloc.realloc(block, layout, padded(new_size)) }
+        let Some(class) = SpareClass::of(new_size, layout.align()) else {
+            // SAFETY: the caller guarantees that `block` is from this allocator.
+            return unsafe { MiMalloc.realloc(block, layout, new_size) };
+        };
+
+        // A block that shrank in place would have more resident memory than its class accounts for.
+        // SAFETY: as above.
+        if layout.size() <= class.bytes && unsafe { class.fits(block) } {
+            return block;
+        }
+
+        let moved = class.alloc();
+        if !moved.is_null() {
+            // SAFETY: the blocks are distinct, and each has at least this size.
+            unsafe { block.copy_to_nonoverlapping(moved, layout.size().min(new_size)) };
+            // SAFETY: the caller has given up `block`.
+            unsafe { self.dealloc(block, layout) };
+        }
+        moved
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: as in `realloc`.
-        unsafe { MiMalloc.dealloc(block, layout) }
+        match (SpareClass::of(layout.size(), layout.align()), NonNull::new(block)) {
+            // SAFETY: the caller guarantees that `block` is from this allocator, and gives it up.
+            (Some(class), Some(block)) => unsafe { class.dealloc(block) },
+            // SAFETY: as above.
+            _ => unsafe { MiMalloc.dealloc(block, layout) },
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use libmimalloc_sys::{mi_option_get, mi_usable_size};
+    use libmimalloc_sys::mi_option_get;
 
     use super::*;
 
@@ -119,12 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn a_frugal_allocator_skips_the_sizes_that_share_large_pages() {
+    fn a_frugal_allocator_reuses_blocks_instead_of_sharing_large_pages() {
         let largest_shared = MIN_HUGE_BYTES - 1;
+        let early = std::hint::black_box(Vec::<u8>::with_capacity((4 << 20) + 1));
         assert_eq!(block_size(MAX_MEDIUM_BYTES + 1), 96 << 10);
         assert_eq!(block_size(largest_shared), largest_shared);
 
-        IS_FRUGAL.store(true, Ordering::Relaxed);
+        let spare = SPARE.get_or_init(|| SpareBlocks::new(8 << 20, MAX_MEDIUM_BYTES));
         assert_eq!(block_size(MAX_MEDIUM_BYTES), MAX_MEDIUM_BYTES);
         assert!(block_size(MAX_MEDIUM_BYTES + 1) > largest_shared);
 
@@ -135,9 +211,15 @@ mod tests {
         growing.shrink_to_fit();
         assert!(growing[..1_000] == [7_u8; 1_000] && growing[1_000..].iter().all(|byte| *byte == 8));
 
-        // This is likely to reuse a block that has other bytes.
+        // This block is smaller than its class.
+        drop(early);
+        assert_eq!(spare.take(9 << 19), None);
+
+        let freed = growing.as_ptr();
         drop(growing);
-        let zeroed = std::hint::black_box(vec![0_u8; 100_000]);
+        let other_class = std::hint::black_box(vec![1_u8; 300_000]);
+        let zeroed = std::hint::black_box(vec![0_u8; 101_000]);
+        assert!(zeroed.as_ptr() == freed && other_class.as_ptr() != freed);
         // SAFETY: as in `block_size`.
         assert!(unsafe { mi_usable_size(zeroed.as_ptr().cast()) } > largest_shared);
         assert!(zeroed.iter().all(|byte| *byte == 0));

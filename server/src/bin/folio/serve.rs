@@ -97,6 +97,7 @@ fn raise_file_limit() -> Option<usize> {
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        folio_log::unstable::prepare_direct_writes();
         let _optional = rustix::thread::disable_transparent_huge_pages(true);
     }
 }
@@ -106,8 +107,9 @@ fn disable_huge_pages() {
 /// This must precede the first thread.
 fn fit_allocator_to_budget(builder: &ServerBuilder) {
     let configured = builder.get("memoryBudgetMB").and_then(|text| text.parse().ok());
-    if configured.unwrap_or_else(|| default_memory_budget() >> 20) < MIN_ROOMY_BUDGET_MEBIBYTES {
-        folio_alloc::become_frugal();
+    let mebibytes = configured.unwrap_or_else(|| default_memory_budget() >> 20);
+    if mebibytes < MIN_ROOMY_BUDGET_MEBIBYTES {
+        folio_alloc::become_frugal(usize::try_from((mebibytes << 20) / 16).unwrap_or_default());
     }
 }
 
