@@ -136,6 +136,7 @@ def batched(client: JavaClient, rate: int | None, target: float | None = None, g
     return Load(payload_bytes=1 << 10, rate=rate, tuning=BATCHED, targets=targets, java=client)
 
 
+# A load at a fixed rate has no target for its CPU time, because a server that answers later can batch more.
 SAME_LATENCY = Target("e2e_p99", "baseline", 1)
 LARGE_TARGETS = (Target("delivered", "pulsar", 5, 6),)
 
@@ -143,28 +144,28 @@ LARGE_TARGETS = (Target("delivered", "pulsar", 5, 6),)
 LOADS = {
     "key-shared": Load(
         targets=(
-            Target("delivered", "pulsar", 10, 12),
+            Target("delivered", "pulsar", 10, 15),
             Target("cpu", "pulsar", 1 / 14, 1 / 20),
             Target("memory", "pulsar", 1 / 10, 1 / 20),
         )
     ),
     "exclusive": Load("read-completion-isolation", "Exclusive", 1, 50_000),
-    "rate-30k": Load(rate=30_000, targets=(Target("cpu", "pulsar", 0.45, 0.33), SAME_LATENCY)),
+    "rate-30k": Load(rate=30_000, targets=(SAME_LATENCY,)),
     "rate-1k": Load(
-        rate=1_000, targets=(Target("cpu", "pulsar", 0.4, 0.3), Target("switches", "absolute", 6), SAME_LATENCY)
+        rate=1_000, targets=(Target("e2e_p99", "pulsar", 0.28, 0.1), Target("switches", "absolute", 6), SAME_LATENCY)
     ),
     "8k": Load(payload_bytes=8 << 10, outstanding=8, round_messages=15_000, tuning=FAST, targets=LARGE_TARGETS),
     "64k": Load(payload_bytes=64 << 10, outstanding=1, round_messages=3_000, tuning=FAST, targets=LARGE_TARGETS),
     "awaiting": Load(
         producers=1, outstanding=1, round_messages=2_000, tuning=FAST, targets=(Target("p50", "floor", 1.25, 1.1),)
     ),
-    "partitions": batched(JavaClient(partitions=16), None, 0.35, 0.2),
+    "partitions": batched(JavaClient(partitions=16), None, 0.25, 0.15),
     "partitions-tls": batched(JavaClient(partitions=16, has_tls=True), None),
-    "partitions-30k": batched(JavaClient(partitions=16), 30_000, 0.3, 0.2),
-    "backlog": batched(JavaClient(partitions=16, backlog=1_000_000), None, 0.2, 0.1),
-    "fan-out": batched(JavaClient(subscriptions=50), 1_000, 0.4, 0.2),
+    "partitions-30k": replace(batched(JavaClient(partitions=16), 30_000), targets=(SAME_LATENCY,)),
+    "backlog": batched(JavaClient(partitions=16, backlog=1_000_000), None, 0.16, 0.1),
+    "fan-out": replace(batched(JavaClient(subscriptions=50), 1_000), targets=(SAME_LATENCY,)),
     "fan-out-connections": batched(JavaClient(subscriptions=50, has_own_connections=True), 1_000),
-    "topics": batched(JavaClient(topics=2_000), 4_000, 0.3, 0.15),
+    "topics": replace(batched(JavaClient(topics=2_000), 4_000), targets=(SAME_LATENCY,)),
 }
 
 
