@@ -90,7 +90,7 @@ fn append_that_needs_several_system_calls_is_stored_whole() {
     for is_uncached in [false, true, false] {
         append(&store, &[4_099; 1_100], is_uncached);
     }
-    assert!(read_sizes(&store, 0) == [4_099; 3_300]);
+    assert!(read_sizes(&store, 0) == vec![4_099; 3_300]);
 }
 
 /// The reader caches the block that the next write repeats, and the system reads ahead into those that it fills.

@@ -51,7 +51,7 @@ async fn count_repeats(
         let earlier = ledger & &Positions::from([Position::EARLIEST..last]);
         match entries.find_last(&earlier, is_copy).await? {
             Search::Found(position, Entry::FromFolio(copy)) if index_of(&copy, expected) == Some(0) => {
-                last = position
+                last = position;
             }
             _ => break,
         }
