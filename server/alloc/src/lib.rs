@@ -47,6 +47,14 @@ pub fn become_frugal(spare_bytes: usize) {
     SPARE.get_or_init(|| SpareBlocks::new(spare_bytes, MAX_MEDIUM_BYTES));
 }
 
+/// Sets whether a frugal allocator retains large blocks. If not, it also returns those that it has.
+pub fn allow_spare_blocks(is_allowed: bool) {
+    if let Some(spare) = SPARE.get() {
+        // SAFETY: mimalloc has allocated each spare block, and nothing else refers to it.
+        spare.allow(is_allowed, |block| unsafe { mi_free(block.as_ptr().cast()) });
+    }
+}
+
 /// A size of which a frugal allocator retains blocks.
 #[derive(Clone, Copy)]
 struct SpareClass {

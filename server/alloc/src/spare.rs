@@ -17,6 +17,8 @@ struct Queue {
     /// From the oldest to the newest.
     blocks: VecDeque<Block>,
     bytes: usize,
+    /// The size that the blocks may have now.
+    limit: usize,
 }
 
 impl Queue {
@@ -37,7 +39,7 @@ impl SpareBlocks {
     /// Makes room for `max_bytes` in blocks of at least `min_class`, so that nothing allocates under the lock.
     pub(crate) fn new(max_bytes: usize, min_class: usize) -> Self {
         let blocks = VecDeque::with_capacity(max_bytes / min_class);
-        Self { queue: Mutex::new(Queue { blocks, bytes: 0 }), max_bytes }
+        Self { queue: Mutex::new(Queue { blocks, bytes: 0, limit: max_bytes }), max_bytes }
     }
 
     /// Returns `size` rounded up by less than an eighth, so that messages of similar sizes use the same blocks.
@@ -59,20 +61,32 @@ impl SpareBlocks {
         queue.remove(index)
     }
 
-    /// Retains a block, and passes the oldest ones to `free` until there is room for it.
+    /// Retains a block if that is allowed. Passes the blocks that are given up to `free`.
     pub(crate) fn put(&self, address: NonNull<u8>, class: usize, mut free: impl FnMut(NonNull<u8>)) {
-        let mut queue = self.lock();
-        while queue.bytes + class > self.max_bytes
-            && let Some(oldest) = queue.remove(0)
-        {
-            // Freeing makes a system call, for which other threads should not wait.
-            drop(queue);
-            free(oldest);
-            queue = self.lock();
-        }
-
+        let Some(mut queue) = self.make_room(class, &mut free) else { return free(address) };
         queue.bytes += class;
         queue.blocks.push_back(Block { address, class });
+    }
+
+    /// Sets whether any blocks are retained. Passes the blocks that are given up to `free`.
+    pub(crate) fn allow(&self, is_allowed: bool, free: impl FnMut(NonNull<u8>)) {
+        self.lock().limit = if is_allowed { self.max_bytes } else { 0 };
+        drop(self.make_room(0, free));
+    }
+
+    /// Frees the oldest blocks until `bytes` more fit. Returns `None` if they do not fit in an empty queue.
+    fn make_room(&self, bytes: usize, mut free: impl FnMut(NonNull<u8>)) -> Option<MutexGuard<'_, Queue>> {
+        loop {
+            let mut queue = self.lock();
+            if queue.bytes + bytes <= queue.limit {
+                return Some(queue);
+            }
+
+            // Freeing makes a system call, for which other threads should not wait.
+            let oldest = queue.remove(0)?;
+            drop(queue);
+            free(oldest);
+        }
     }
 }
 
@@ -98,6 +112,21 @@ mod tests {
         let taken = [10, 20, 20, 20, 60].map(|class| spare.take(class));
         assert_eq!(taken, [None, Some(block(3)), Some(block(2)), None, Some(block(4))]);
         assert_eq!(spare.lock().bytes, 0);
+    }
+
+    #[test]
+    fn no_block_is_retained_while_that_is_not_allowed() {
+        let spare = SpareBlocks::new(100, 10);
+        let mut freed = Vec::new();
+        spare.put(block(0), 10, |block| freed.push(block));
+        spare.allow(false, |block| freed.push(block));
+        assert_eq!(freed, [block(0)]);
+
+        spare.put(block(1), 10, |block| freed.push(block));
+        spare.allow(true, |block| freed.push(block));
+        spare.put(block(2), 10, |block| freed.push(block));
+        assert_eq!(freed, [block(0), block(1)]);
+        assert_eq!([spare.take(10), spare.take(10)], [Some(block(2)), None]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod slow;
 use folio_broker::{Broker, MemoryReservation};
 
 pub use self::buffers::{Buffers, Pool};
+pub use self::machine::resident_bytes;
 pub use self::slow::{Claim, Claimant, Retained, SharedPayload, SlowOutput};
 use crate::limits::{AddressShare, Share};
 

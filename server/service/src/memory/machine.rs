@@ -4,7 +4,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 /// Returns the resident memory of this process.
-pub(crate) fn resident_bytes() -> Option<u64> {
+pub fn resident_bytes() -> Option<u64> {
     kibibytes_field(&read_to_string("/proc/self/status").ok()?, "VmRSS:")
 }
 

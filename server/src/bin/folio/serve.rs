@@ -1,6 +1,7 @@
 //! `folio serve`: runs a server until the process is asked to stop.
 
 pub(crate) mod image;
+mod memory;
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -8,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use folio::{Error, Server, ServerBuilder};
-use folio_service::config::default_memory_budget;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tracing_subscriber::filter::LevelFilter;
 
@@ -19,8 +19,6 @@ use crate::sources::Sources;
 
 /// The file descriptors that are left for the store and the admin routes.
 const RESERVED_FILES: usize = 512;
-/// The memory budget from which the allocator may retain freed memory.
-const MIN_ROOMY_BUDGET_MEBIBYTES: u64 = 1_024;
 
 pub(crate) const HELP: &str = "\
 Settings have the names of Pulsar's broker.conf, and docs/server/settings.md lists them. Later sources override
@@ -89,28 +87,6 @@ fn raise_file_limit() -> Option<usize> {
 #[cfg(not(unix))]
 fn raise_file_limit() -> Option<usize> {
     None
-}
-
-/// Turns transparent huge pages off for this process, unless `MIMALLOC_ALLOW_THP` makes that choice.
-///
-/// The allocator has partly used pages for each thread and size class, which huge pages make wholly resident.
-fn disable_huge_pages() {
-    #[cfg(target_os = "linux")]
-    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
-        folio_log::unstable::prepare_direct_writes();
-        let _optional = rustix::thread::disable_transparent_huge_pages(true);
-    }
-}
-
-/// Makes the allocator frugal if the memory that it would otherwise retain is a large part of the budget.
-///
-/// This must precede the first thread.
-fn fit_allocator_to_budget(builder: &ServerBuilder) {
-    let configured = builder.get("memoryBudgetMB").and_then(|text| text.parse().ok());
-    let mebibytes = configured.unwrap_or_else(|| default_memory_budget() >> 20);
-    if mebibytes < MIN_ROOMY_BUDGET_MEBIBYTES {
-        folio_alloc::become_frugal(usize::try_from((mebibytes << 20) / 16).unwrap_or_default());
-    }
 }
 
 /// Returns a function that blocks until SIGINT or SIGTERM arrives. A second signal ends the process.
@@ -192,11 +168,11 @@ impl Serve {
     }
 
     pub(crate) fn run(self) -> Result<(), Failure> {
-        disable_huge_pages();
+        memory::disable_huge_pages();
         let wait_for_signal = stop_signal().map_err(Failure::begin)?;
         tracing_subscriber::fmt().with_writer(crate::output::log_writer).with_max_level(self.log).init();
         let builder = self.configure().map_err(Failure::begin)?;
-        fit_allocator_to_budget(&builder);
+        memory::fit_allocator_to_budget(&builder).map_err(Failure::begin)?;
         let [storage, etcd] = ["storageUrl", "etcdEndpoints"].map(|key| builder.get(key).unwrap_or_default());
         // An empty flag, as from an unset variable, must not select a local directory.
         let wants_cluster = self.storage.is_some()
