@@ -155,6 +155,7 @@ impl Broker {
             publish_buffers: PublishBuffers::new(options.max_publish_bytes),
             rate_limiter,
             unacked_limiter,
+            parse_cache: Arc::default(),
             clusters: Arc::default(),
             dispatch: Arc::new(DispatchSettings::new(selection)),
             policy_changes: SerialQueue::default(),

@@ -13,8 +13,10 @@ use super::expiry::ExpiryLog;
 use super::holds::{HoldEvents, Holds, Returned};
 use super::membership::Membership;
 use super::notifier::Notifier;
+use super::parse_cache::ParsedEntries;
 use super::reader::ReadResult;
 use super::settings::DispatchSettings;
+use super::shared::RoutingParser;
 use super::snapshot::Tracking;
 use super::stalls::StallNotes;
 use super::unacked_limiter::UnackedLimiter;
@@ -119,6 +121,7 @@ pub(crate) struct DispatchState {
     /// Counts the subscription against the memory budget, if the broker has one.
     pub(super) charge: Option<Charge>,
     pub(super) settings: Arc<DispatchSettings>,
+    pub(super) parsed_entries: ParsedEntries,
     pub(super) notifier: Arc<Notifier>,
     /// Set when the subscription is closed.
     closed: AtomicBool,
@@ -153,6 +156,7 @@ pub(crate) struct DispatchContext {
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(crate) charge: Option<Charge>,
     pub(crate) settings: Arc<DispatchSettings>,
+    pub(crate) parsed_entries: ParsedEntries,
 }
 
 impl DispatchState {
@@ -173,6 +177,7 @@ impl DispatchState {
             unacked_limiter,
             charge,
             settings,
+            parsed_entries,
         } = context;
         Self {
             topic,
@@ -188,6 +193,7 @@ impl DispatchState {
             unacked_limiter,
             charge,
             settings,
+            parsed_entries,
             notifier,
             closed: AtomicBool::new(false),
             has_reached_end: AtomicBool::new(false),
@@ -250,16 +256,16 @@ impl DispatchState {
         if self.format == PayloadFormat::Raw {
             return i64::try_from(messages.len()).unwrap_or(i64::MAX);
         }
-        let (mut permits, mut markers) = (0, Vec::new());
-        for message in messages.iter() {
-            // A malformed entry counts as one message.
-            let entry = folio_wire::Entry::parse_trusted(&message.payload);
-            match entry.map_or((None, 1), |entry| (entry.metadata.marker_type, entry.metadata.messages())) {
-                (Some(_), _) => markers.push(message.position),
-                (None, 1) => permits += 1,
-                (None, count) => permits += i64::from(self.unacked_messages(message, count)),
-            }
-        }
+
+        let mut permits = 0;
+        let mut markers = Vec::new();
+        let mut parser = RoutingParser::new(self.format, None, false);
+        self.parsed_entries.for_each(&mut parser, messages, |message, metadata| match metadata.messages {
+            _ if metadata.is_marker => markers.push(message.position),
+            1 => permits += 1,
+            count => permits += i64::from(self.unacked_messages(message, count)),
+        });
+
         if !markers.is_empty() {
             drop_all(messages.extract_if(.., |message| markers.binary_search(&message.position).is_ok()));
             self.skip_markers(&markers);

@@ -9,7 +9,7 @@ use folio_sync::timers::Timers;
 use folio_sync::{Arc, Executor, arc_dyn};
 
 use crate::compact;
-use crate::dispatch::{DispatchSettings, UnackedLimiter};
+use crate::dispatch::{DispatchSettings, ParseCache, UnackedLimiter};
 use crate::memory::Memory;
 use crate::options::{Deduplication, TopicOptions, TopicPolicies};
 use crate::publish::{PublishBuffers, RateLimiter};
@@ -78,6 +78,7 @@ pub(crate) struct TopicContext {
     pub(crate) unacked_limiter: Option<Arc<UnackedLimiter>>,
     pub(crate) clusters: Arc<Clusters>,
     pub(crate) dispatch: Arc<DispatchSettings>,
+    pub(crate) parse_cache: Arc<ParseCache>,
     /// Applies policy changes one at a time, so that the last of several concurrent changes takes effect.
     pub(crate) policy_changes: SerialQueue,
     pub(crate) compaction: Arc<compact::Shared>,

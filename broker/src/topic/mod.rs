@@ -21,6 +21,7 @@ use self::features::Features;
 use self::replication::Remotes;
 use self::subscriptions::SubscriptionRegistry;
 use self::transactions::Transactions;
+use crate::dispatch::ParsedEntries;
 use crate::error::{CloseReason, ProducerError, TopicError};
 use crate::memory::{Memory, Purpose, TOPIC_BYTES};
 use crate::options::{TopicOptions, TopicPolicies};
@@ -49,6 +50,7 @@ pub(crate) struct TopicState {
     pub(crate) publisher: Arc<Publisher>,
     /// The open subscriptions. The lock is held only briefly.
     subscriptions: Mutex<SubscriptionRegistry>,
+    parsed_entries: ParsedEntries,
     /// Runs the dispatchers.
     executor: Arc<dyn Executor>,
     /// The remotes that the topic is copied to. Created on first use.
@@ -155,6 +157,7 @@ impl Topic {
         let topic = Self(StdArc::new(TopicState {
             publisher: Arc::new(publisher),
             subscriptions: Mutex::default(),
+            parsed_entries: ParsedEntries::new(&context.parse_cache),
             executor: context.dispatchers.executor_for(ledger.name()),
             remotes: OnceLock::new(),
             features: Features::new(),

@@ -438,6 +438,7 @@ impl TopicState {
             clock: Arc::clone(&self.context.clock),
             unacked_limiter: self.context.unacked_limiter.clone(),
             settings: Arc::clone(&self.context.dispatch),
+            parsed_entries: self.parsed_entries.clone(),
         }
     }
 

@@ -119,7 +119,8 @@ impl SharedDispatcher {
         }
         let mut max_payload_bytes = None;
         // Parsing all payloads in one loop lets the CPU overlap their cache misses.
-        parsed.extend(messages.iter().map(|message| self.parser.parse(&message.payload)));
+        parsed.reserve(messages.len());
+        reader.state.parsed_entries.for_each(&mut self.parser, messages, |_, metadata| parsed.push(metadata));
         for (message, metadata) in messages.drain(..).zip(&parsed) {
             let Some(info) = self.apply_delay_and_filter(reader, &message, *metadata, Origin::New) else {
                 contained(|| drop(message));

@@ -38,7 +38,7 @@ use self::consumers::Consumers;
 use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
 use self::returned::ReturnedBatches;
-use self::routing::{DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry, RoutingMetadata};
+use self::routing::{DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry};
 use self::unacked_limits::UnackedLimits;
 use super::reader::{ReadOutcome, Reader};
 use super::stalls::WaitingKeys;
@@ -49,7 +49,9 @@ use super::{
 };
 use crate::options::SubscriptionType;
 
-pub(super) use self::routing::{ConsumerIndex, MAX_SHARED_CONSUMERS, RoutingParser};
+pub(super) use self::routing::{
+    ConsumerIndex, Hashing, MAX_SHARED_CONSUMERS, RoutingMetadata, RoutingParser,
+};
 
 /// Distributes a cursor's entries over several consumers.
 #[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]

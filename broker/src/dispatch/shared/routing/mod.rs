@@ -17,7 +17,7 @@ pub(crate) use self::delayed::DelayedEntries;
 pub(crate) use self::dispatch_queue::{DispatchQueue, QueuedEntry};
 pub(crate) use self::hash_selector::HashSelector;
 pub(crate) use self::key_router::KeyRouter;
-pub(crate) use self::parser::{RoutingMetadata, RoutingParser};
+pub(crate) use self::parser::{Hashing, RoutingMetadata, RoutingParser};
 pub(crate) use self::pending_acks::PendingAcks;
 pub(crate) use self::round_robin::PriorityRoundRobin;
 pub(crate) use self::unacked_hashes::UnackedHashes;

@@ -23,6 +23,14 @@ pub(crate) struct RoutingMetadata {
     pub(crate) is_marker: bool,
 }
 
+/// What a parser hashes, and how. Parsers with the same value return the same metadata for an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hashing {
+    ChunksOnly,
+    KeysForRing,
+    KeysForRanges,
+}
+
 /// Parses payloads into [`RoutingMetadata`].
 #[derive(Debug)]
 pub(crate) struct RoutingParser {
@@ -42,6 +50,16 @@ impl RoutingParser {
             policy.is_some_and(|policy| !policy.is_sticky && !splits_ranges),
         );
         Self { format, key_of, is_ring, key_buffer: Vec::new() }
+    }
+
+    /// Returns `None` for raw payloads, whose keys depend on the subscription's own function.
+    pub(crate) fn hashing(&self) -> Option<Hashing> {
+        match (self.format, self.key_of) {
+            (PayloadFormat::Raw, _) => None,
+            (PayloadFormat::Entries, None) => Some(Hashing::ChunksOnly),
+            (PayloadFormat::Entries, Some(_)) if self.is_ring => Some(Hashing::KeysForRing),
+            (PayloadFormat::Entries, Some(_)) => Some(Hashing::KeysForRanges),
+        }
     }
 
     #[inline]
