@@ -1,4 +1,4 @@
-"""`folio repair` restores the messages that a restored or empty etcd lacks. It follows docs/server/cluster.md."""
+"""`folio repair` restores the messages that a restored or empty etcd lacks. It follows docs/server/recovery.md."""
 
 import json
 import time

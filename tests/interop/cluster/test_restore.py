@@ -1,4 +1,4 @@
-"""Losing or restoring etcd must not make brokers erase the bucket. The restores follow docs/server/cluster.md."""
+"""Losing or restoring etcd must not make brokers erase the bucket. The restores follow docs/server/recovery.md."""
 
 import time
 from pathlib import Path

@@ -19,7 +19,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
 async fn answer(State(admin): State<Admin>, body: Bytes) -> Result<Vec<u8>, Failure> {
     if !admin.service.member.is_single() {
         let reason = "this broker belongs to a cluster, which is backed up by copying its bucket; see \
-                      docs/server/cluster.md";
+                      docs/server/recovery.md";
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
     let request = STANDARD

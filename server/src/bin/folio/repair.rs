@@ -18,7 +18,7 @@ they are released.
 
 For a cluster whose etcd has been restored or lost, or has damaged settings, stop all brokers and pass
 s3://BUCKET/PREFIX with --etcd. It is repaired in place, with the settings and variables of `folio serve`. See
-docs/server/cluster.md.
+docs/server/recovery.md.
 
 Exit codes:
   0  the new store is complete, and nothing was lost
@@ -53,7 +53,7 @@ pub(crate) fn check_local(path: &Path) -> Result<(), Failure> {
     if is_url(path) {
         return Err(Failure::begin(
             "this command works only on a local data directory, not on a URL; for a cluster's bucket, see \
-             docs/server/cluster.md",
+             docs/server/recovery.md",
         ));
     }
     Ok(())

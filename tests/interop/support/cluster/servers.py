@@ -86,11 +86,11 @@ class Servers:
         return float(match[1])
 
     def save_snapshot(self, file: Path) -> None:
-        """Backs etcd up as docs/server/cluster.md describes."""
+        """Backs etcd up as docs/server/recovery.md describes."""
         self._etcdctl("--endpoints", self.etcd.split(",")[0], "snapshot", "save", str(file))
 
     def restore_snapshot(self, file: Path) -> None:
-        """Restores etcd as docs/server/cluster.md describes, and starts it."""
+        """Restores etcd as docs/server/recovery.md describes, and starts it."""
         self.erase_etcd()
         first_peer_port = int(os.environ["FOLIO_SERVERS_PORT"]) + len(ETCD_MEMBERS)
         peers = {name: f"http://127.0.0.1:{port}" for port, name in enumerate(ETCD_MEMBERS, first_peer_port)}
