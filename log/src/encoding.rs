@@ -1,4 +1,4 @@
-//! The encoding of integers and strings in the archive and in metadata values.
+//! The encoding of integers and strings in the archive, in metadata values and in the broker's snapshots.
 //!
 //! Integers are unsigned LEB128 varints. A string is its length in bytes, followed by its UTF-8 bytes. The
 //! `read_*` functions advance the input slice, and return `None` if the input is truncated or invalid.

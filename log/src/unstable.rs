@@ -1,4 +1,4 @@
-//! Hooks for `folio-ledger` and the server. They are unstable: any release may change or remove them.
+//! Hooks for Folio's other crates. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
 pub use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint, read_varint_i64};

@@ -14,10 +14,10 @@
 
 use bytes::Bytes;
 use folio_ledger::Position;
+use folio_log::unstable::{put_varint, read_varint};
 
 use super::MessageId;
 use crate::util::mask;
-use crate::util::varint::{put_varint, take_varint};
 
 /// The format version, which is the first byte of each block.
 pub(crate) const FORMAT: u8 = 1;
@@ -74,7 +74,7 @@ pub(crate) struct LastMessages {
 }
 
 fn take_mask(input: &mut &[u8]) -> Option<Vec<u64>> {
-    (0..take_varint(input)?).map(|_| take_varint(input)).collect()
+    (0..read_varint(input)?).map(|_| read_varint(input)).collect()
 }
 
 impl Record {
@@ -131,17 +131,17 @@ impl Record {
 
     /// Takes one record from `input`, which is the unread part of `block`.
     fn decode_next(block: &Bytes, input: &mut &[u8]) -> Option<StoredRecord> {
-        let kind = take_varint(input)?;
-        let ledger_id = take_varint(input)?.cast_signed();
-        let entry_id = take_varint(input)?.cast_signed();
+        let kind = read_varint(input)?;
+        let ledger_id = read_varint(input)?.cast_signed();
+        let entry_id = read_varint(input)?.cast_signed();
         let position = Position { ledger: ledger_id, entry: entry_id };
-        let since_ms = take_varint(input)?;
+        let since_ms = read_varint(input)?;
 
         let contents = match kind {
             0 => Contents::Value,
             1 => Contents::Hidden,
             2 => Contents::Batch {
-                size: take_varint(input)?.try_into().ok()?,
+                size: read_varint(input)?.try_into().ok()?,
                 values: take_mask(input)?,
                 hidden: take_mask(input)?,
             },
@@ -151,8 +151,8 @@ impl Record {
             _ => return None,
         };
 
-        let missing_bytes = take_varint(input)?;
-        let length = usize::try_from(take_varint(input)?).ok()?;
+        let missing_bytes = read_varint(input)?;
+        let length = usize::try_from(read_varint(input)?).ok()?;
         let entry = block.slice_ref(input.split_off(..length)?);
 
         Some(StoredRecord { record: Self { position, since_ms, contents, entry }, missing_bytes })

@@ -10,7 +10,6 @@ pub(crate) mod serial;
 pub(crate) mod stamp;
 pub(crate) mod task;
 pub(crate) mod time;
-pub(crate) mod varint;
 
 // The `Arc` for values that need weak references, which loom's `Arc` does not support.
 #[cfg(loom)]

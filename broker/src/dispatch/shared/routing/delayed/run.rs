@@ -12,9 +12,9 @@
 //! The encoding is never stored.
 
 use folio_ledger::Position;
+use folio_log::unstable::{put_varint, read_varint};
 
 use crate::dispatch::shared::routing::{EntryInfo, NO_HASH};
-use crate::util::varint::{put_varint, take_varint};
 
 const SIZE_CLASS: u8 = 0b1_1111;
 const HAS_LEDGER: u8 = 1 << 5;
@@ -74,7 +74,7 @@ impl Delayed {
         let header = read_byte(input)?;
         let mut next = Self { redeliveries: 0, hash: NO_HASH, size_class: header & SIZE_CLASS, ..*self };
 
-        next.due_ms += take_varint(input)?;
+        next.due_ms += read_varint(input)?;
         if header & HAS_LEDGER != 0 {
             next.position.ledger = read_difference(self.position.ledger, input)?;
         }
@@ -83,7 +83,7 @@ impl Delayed {
             next.hash = u16::from_le_bytes([read_byte(input)?, read_byte(input)?]);
         }
         if header & HAS_REDELIVERIES != 0 {
-            next.redeliveries = take_varint(input)?.try_into().ok()?;
+            next.redeliveries = read_varint(input)?.try_into().ok()?;
         }
         Some(next)
     }
@@ -167,7 +167,7 @@ fn write_difference(value: i64, previous: i64, out: &mut Vec<u8>) {
 }
 
 fn read_difference(previous: i64, input: &mut &[u8]) -> Option<i64> {
-    let zigzag = take_varint(input)?;
+    let zigzag = read_varint(input)?;
     let difference = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
     Some(previous.wrapping_add(difference))
 }
