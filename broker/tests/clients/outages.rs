@@ -8,11 +8,10 @@ use folio_broker::{
     Backpressure, BrokerOptions, CloseReason, Publish, Published, SubscriptionType, TopicOptions,
 };
 use folio_ledger::storage::{LogStorage, MemoryStorage};
-use folio_sync::Arc;
 
 use super::support::clients::{deduplicated, numbers, poll_now};
 use super::support::node::{ProducerEvent, ask, entry, producer, publish};
-use super::support::remote::{Outage, RemoteBroker, RemoteStores, WINDOW};
+use super::support::remote::{Outage, RemoteBroker, WINDOW, local_stores, remote_stores};
 
 /// Returns options with deduplication, and with ledgers so small that an outage meets a rollover.
 fn rolling() -> TopicOptions {
@@ -22,7 +21,7 @@ fn rolling() -> TopicOptions {
 }
 
 fn start() -> RemoteBroker {
-    RemoteBroker::new(&Arc::default(), rolling())
+    RemoteBroker::new(&remote_stores(), rolling())
 }
 
 fn subscribe(node: &RemoteBroker, name: &str) -> Consumer {
@@ -63,7 +62,7 @@ fn producer_is_paused_at_the_byte_limit_and_resumed_after_the_outage() {
         let node = start();
         let topic = node.topic();
         let (listener, mut one) = producer(&topic, "one");
-        node.stores.set_outage(Some(outage));
+        outage.start(&node.stores);
         let mut sent = 0;
         while one.publish(Publish::new(sent, entry("one", sent))) != Backpressure::Wait {
             sent += 1;
@@ -76,13 +75,13 @@ fn producer_is_paused_at_the_byte_limit_and_resumed_after_the_outage() {
         let early = listener.take();
         assert_eq!(stored_sequences(&early).len(), early.len(), "{outage:?}");
 
-        node.stores.take_requests();
+        node.stores.take_call_count();
         node.wait(300);
         assert_eq!(listener.take(), [], "{outage:?}: nothing fails");
-        let requests = node.stores.take_requests();
+        let requests = node.stores.take_call_count();
         assert!(requests <= 300 * 10, "{outage:?}: {requests} requests");
 
-        node.stores.set_outage(None);
+        node.stores.heal();
         node.wait(4);
         let events = [early, listener.take()].concat();
         assert!(events.contains(&ProducerEvent::Resumed), "{outage:?}");
@@ -101,14 +100,14 @@ fn clients_continue_by_themselves_and_acknowledgements_are_persisted() {
         let (mut receipts, mut received) = (Vec::new(), Vec::new());
         for second in 0..300 {
             if second == 20 {
-                node.stores.set_outage(Some(outage));
+                outage.start(&node.stores);
             }
             receipts.push(sender.send(second.to_string()).unwrap());
             node.wait(1);
             received.extend(receive(&node, &consumer));
         }
         assert!(received.len() <= 50, "{outage:?}");
-        node.stores.set_outage(None);
+        node.stores.heal();
         node.wait(61);
         assert!(receipts.iter_mut().all(|sent| matches!(poll_now(sent), Poll::Ready(Ok(_)))), "{outage:?}");
         received.extend(receive(&node, &consumer));
@@ -128,7 +127,7 @@ fn closing_topic_ends_during_an_outage_and_resent_messages_are_stored_once() {
         let (listener, mut one) = producer(&topic, "one");
         publish(&mut one, 0..10);
         node.run();
-        node.stores.set_outage(Some(outage));
+        outage.start(&node.stores);
         publish(&mut one, 10..100);
         let closed = ask(|done| node.broker.unload("orders", done));
         node.wait(119);
@@ -139,12 +138,12 @@ fn closing_topic_ends_during_an_outage_and_resent_messages_are_stored_once() {
         let events = listener.take();
         let completed = events.iter().filter(|event| matches!(event, ProducerEvent::Completed(..))).count();
         assert_eq!((completed, one.pending()), (100, 0), "{outage:?}");
-        node.stores.take_requests();
+        node.stores.take_call_count();
         node.wait(600);
-        assert_eq!(node.stores.take_requests(), 0, "{outage:?}: a closed topic stops retrying");
+        assert_eq!(node.stores.take_call_count(), 0, "{outage:?}: a closed topic stops retrying");
 
         // The held appends reach the log only now.
-        node.stores.set_outage(None);
+        node.stores.heal();
         let topic = node.topic();
         let (_, mut one) = producer(&topic, "one");
         publish(&mut one, stored_sequences(&events).len() as u64..100);
@@ -155,14 +154,14 @@ fn closing_topic_ends_during_an_outage_and_resent_messages_are_stored_once() {
 
 #[test]
 fn closing_topic_waits_for_a_stalled_local_disk() {
-    let node = RemoteBroker::new(&Arc::new(RemoteStores::local()), deduplicated());
+    let node = RemoteBroker::new(&local_stores(), deduplicated());
     let (listener, mut one) = producer(&node.topic(), "one");
-    node.stores.set_outage(Some(Outage::HeldAppends));
+    Outage::HeldAppends.start(&node.stores);
     publish(&mut one, 0..10);
     let closed = ask(|done| node.broker.unload("orders", done));
     node.wait(600);
     assert!(closed.is_pending());
-    node.stores.set_outage(None);
+    node.stores.heal();
     node.wait(1);
     closed.result().unwrap();
     assert_eq!(stored_sequences(&listener.take()), (0..10).collect::<Vec<_>>());
@@ -173,7 +172,7 @@ fn shutdown_and_deletion_end_during_an_outage() {
     for deletes in [false, true] {
         let node = start();
         let (_, mut one) = producer(&node.topic(), "one");
-        node.stores.set_outage(Some(Outage::Total));
+        Outage::Total.start(&node.stores);
         publish(&mut one, 0..10);
         node.run();
         drop(one);
@@ -192,11 +191,11 @@ fn shutdown_and_deletion_end_during_an_outage() {
 
 #[test]
 fn fenced_topic_ends_although_the_log_never_answers_its_appends() {
-    let stores = Arc::<RemoteStores>::default();
+    let stores = remote_stores();
     let stale = RemoteBroker::new(&stores, rolling());
     let topic = stale.topic();
     let (listener, mut one) = producer(&topic, "one");
-    stores.set_outage(Some(Outage::HeldAppends));
+    Outage::HeldAppends.start(&stores);
     publish(&mut one, 0..10);
     stale.run();
     let owner = RemoteBroker::new(&stores, rolling());
@@ -206,7 +205,7 @@ fn fenced_topic_ends_although_the_log_never_answers_its_appends() {
     let written = ask(|done| topic.ledger().set_property("a", "b", done));
     stale.run();
     assert!(written.result().is_err());
-    stores.set_outage(Some(Outage::Total));
+    Outage::Total.start(&stores);
     assert!(listener.take().contains(&ProducerEvent::Closed(CloseReason::Fenced)));
     let closed = ask(|done| stale.broker.unload("orders", done));
     stale.run();

@@ -2,21 +2,23 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use folio_broker::{Broker, BrokerOptions, BrokerParts, Dispatchers, Topic, TopicOptions};
-use folio_ledger::storage::{
-    Append, Appended, Capabilities, Change, Done, LedgerInfo, LogStorage, MemoryMetadata, MemoryStorage,
-    MetadataLimits, MetadataStore, ReadLimits, StoreError, Versioned,
-};
+use folio_ledger::storage::{Capabilities, LogStorage, MemoryStorage, MetadataLimits, StoreError};
+use folio_ledger::unstable::{Fault, FaultyStores, Op};
 use folio_ledger::{FactoryParts, LedgerFactory, LedgerOptions, Workers};
 use folio_sync::test_util::{ManualClock, ManualExecutor, ManualTimers};
-use folio_sync::{Arc, Executor, Mutex, arc_dyn};
+use folio_sync::{Executor, arc_dyn};
+use folio_test_support::forward_log_storage;
 
 use super::cache_manager;
 use super::node::ask;
 
 /// The size of the append window, in bytes.
 pub(crate) const WINDOW: usize = 64 << 10;
+
+const READS: &[Op] = &[Op::Read, Op::LastConfirmed, Op::List, Op::Get, Op::ListKeys];
+/// The writes other than appends.
+const WRITES: &[Op] = &[Op::Create, Op::Close, Op::Recover, Op::Delete, Op::Commit];
 
 /// How the stores fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,154 +38,69 @@ pub(crate) enum Outage {
 impl Outage {
     pub(crate) const ALL: [Self; 5] =
         [Self::HeldAppends, Self::BusyAppends, Self::Requests, Self::LostReplies, Self::Total];
-}
 
-#[derive(Default)]
-struct State {
-    outage: Option<Outage>,
-    held: Vec<(Append, Done<Appended>)>,
-    requests: u64,
-}
-
-#[derive(Default)]
-pub(crate) struct RemoteStores {
-    log: MemoryStorage,
-    metadata: MemoryMetadata,
-    state: Mutex<State>,
-    is_local: bool,
-}
-
-impl RemoteStores {
-    /// Returns stores that have no byte window, like a local disk.
-    pub(crate) fn local() -> Self {
-        Self { is_local: true, ..Self::default() }
-    }
-
-    /// Starts an outage or, with `None`, ends it and applies the held appends.
-    pub(crate) fn set_outage(&self, outage: Option<Outage>) {
-        let mut state = self.state.lock();
-        state.outage = outage;
-        let held = std::mem::take(&mut state.held);
-        drop(state);
-        for (append, done) in held {
-            self.append(append, done);
+    /// Starts the outage, which lasts until [`FaultyStores::heal`].
+    pub(crate) fn start(self, stores: &FaultyStores) {
+        match self {
+            Self::HeldAppends => stores.inject_always(&[Op::Append], &Fault::Stall),
+            Self::BusyAppends => stores.inject_always(&[Op::Append], &Fault::Fail(StoreError::Busy)),
+            Self::Requests => {
+                stores.inject_always(READS, &Fault::Fail(StoreError::ReadFailed("outage".to_owned())));
+                stores.inject_always(WRITES, &Fault::Fail(StoreError::Dropped));
+            }
+            Self::LostReplies => {
+                Self::Requests.start(stores);
+                stores.inject_always(WRITES, &Fault::ApplyThenFail(StoreError::Dropped));
+            }
+            Self::Total => {
+                Self::HeldAppends.start(stores);
+                Self::Requests.start(stores);
+            }
         }
     }
-
-    /// Returns the number of requests since the last call.
-    pub(crate) fn take_requests(&self) -> u64 {
-        std::mem::take(&mut self.state.lock().requests)
-    }
-
-    fn count_request(&self) -> Option<Outage> {
-        let mut state = self.state.lock();
-        state.requests += 1;
-        state.outage
-    }
-
-    fn get_with<T: 'static>(&self, done: Done<T>, read: impl FnOnce(Done<T>)) {
-        match self.count_request() {
-            None | Some(Outage::HeldAppends | Outage::BusyAppends) => read(done),
-            Some(_) => done.complete(Err(StoreError::ReadFailed("outage".to_owned()))),
-        }
-    }
-
-    fn write_with<T: 'static>(&self, done: Done<T>, write: impl FnOnce(Done<T>)) {
-        match self.count_request() {
-            None | Some(Outage::HeldAppends | Outage::BusyAppends) => return write(done),
-            Some(Outage::LostReplies) => write(Done::new(drop)),
-            Some(Outage::Requests | Outage::Total) => {}
-        }
-        done.complete(Err(StoreError::Dropped));
-    }
 }
 
-impl LogStorage for RemoteStores {
+/// An in-memory log with an append window of [`WINDOW`] bytes.
+struct WindowedLog(MemoryStorage);
+
+impl LogStorage for WindowedLog {
+    forward_log_storage!(self.0 => create, append, read, last_confirmed, close, recover, delete, list);
+
     fn capabilities(&self) -> Capabilities {
-        let local = self.log.capabilities();
-        if self.is_local { local } else { local.with_append_window(usize::MAX, WINDOW) }
-    }
-
-    fn create(&self, group: &str, ledger: i64, epoch: u64, done: Done<()>) {
-        self.write_with(done, |done| self.log.create(group, ledger, epoch, done));
-    }
-
-    fn append(&self, append: Append, done: Done<Appended>) {
-        match self.count_request() {
-            Some(Outage::HeldAppends | Outage::Total) => self.state.lock().held.push((append, done)),
-            Some(Outage::BusyAppends) => done.complete(Err(StoreError::Busy)),
-            _ => self.log.append(append, done),
-        }
-    }
-
-    fn read(&self, ledger: i64, first: i64, limits: ReadLimits, done: Done<Vec<Bytes>>) {
-        self.get_with(done, |done| self.log.read(ledger, first, limits, done));
-    }
-
-    fn last_confirmed(&self, ledger: i64, done: Done<i64>) {
-        self.get_with(done, |done| self.log.last_confirmed(ledger, done));
-    }
-
-    fn close(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.write_with(done, |done| self.log.close(ledger, epoch, done));
-    }
-
-    fn recover(&self, ledger: i64, epoch: u64, done: Done<i64>) {
-        self.write_with(done, |done| self.log.recover(ledger, epoch, done));
-    }
-
-    fn delete(&self, ledger: i64, epoch: u64, done: Done<()>) {
-        self.write_with(done, |done| self.log.delete(ledger, epoch, done));
-    }
-
-    fn list(&self, group: &str, done: Done<Vec<LedgerInfo>>) {
-        self.get_with(done, |done| self.log.list(group, done));
+        self.0.capabilities().with_append_window(usize::MAX, WINDOW)
     }
 }
 
-impl MetadataStore for RemoteStores {
-    fn get(&self, key: &str, done: Done<Option<Versioned>>) {
-        self.get_with(done, |done| self.metadata.get(key, done));
-    }
+pub(crate) fn remote_stores() -> FaultyStores {
+    FaultyStores::new(WindowedLog(MemoryStorage::new()), Some(MetadataLimits::MIN))
+}
 
-    fn list(&self, prefix: &str, done: Done<Vec<(String, u64)>>) {
-        self.get_with(done, |done| self.metadata.list(prefix, done));
-    }
-
-    fn commit(&self, changes: Vec<Change>, done: Done<Vec<Option<u64>>>) {
-        match self.limits().validate(&changes) {
-            Ok(()) => self.write_with(done, |done| self.metadata.commit(changes, done)),
-            Err(error) => done.complete(Err(error)),
-        }
-    }
-
-    fn limits(&self) -> MetadataLimits {
-        MetadataLimits::MIN
-    }
+/// Returns stores that have no byte window, like a local disk.
+pub(crate) fn local_stores() -> FaultyStores {
+    FaultyStores::new(MemoryStorage::new(), Some(MetadataLimits::MIN))
 }
 
 /// A broker whose executor and clock the test steps.
 pub(crate) struct RemoteBroker {
     pub(crate) broker: Broker,
-    pub(crate) stores: Arc<RemoteStores>,
+    pub(crate) stores: FaultyStores,
     executor: ManualExecutor,
     timers: ManualTimers,
 }
 
 impl RemoteBroker {
-    pub(crate) fn new(stores: &Arc<RemoteStores>, mut topic: TopicOptions) -> Self {
+    pub(crate) fn new(stores: &FaultyStores, mut topic: TopicOptions) -> Self {
         let (executor, clock) = (ManualExecutor::new(), ManualClock::new());
         topic.ledger.overflow = Some(arc_dyn!(executor.clone() => dyn Executor));
         let (timers, cache, workers) =
             (ManualTimers::new(&clock), cache_manager(&clock, 0), Workers::one(executor.clone()));
-        let parts =
-            FactoryParts::new(Arc::clone(stores), Arc::clone(stores), &cache, timers.clone(), workers);
+        let parts = FactoryParts::new(stores.clone(), stores.clone(), &cache, timers.clone(), workers);
         let factory = LedgerFactory::new(LedgerOptions::default(), parts).expect("the options are valid");
         let options =
             BrokerOptions { topic, ..BrokerOptions::default() }.tuned_for_log(&stores.capabilities());
         let parts = BrokerParts::new(&factory, Dispatchers::one(executor.clone()), timers.clone(), clock);
         let broker = Broker::new(options, parts).expect("the options are valid");
-        Self { broker, stores: Arc::clone(stores), executor, timers }
+        Self { broker, stores: stores.clone(), executor, timers }
     }
 
     /// Runs the executor until it is idle.
@@ -212,7 +129,7 @@ impl RemoteBroker {
 
 impl Drop for RemoteBroker {
     fn drop(&mut self) {
-        self.stores.set_outage(None);
+        self.stores.heal();
         drop(self.timers.close());
         while let Some(job) = self.executor.take_next() {
             drop(job);

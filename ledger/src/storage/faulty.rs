@@ -182,7 +182,7 @@ impl LogStorage for FaultyStorage {
 }
 
 /// Returns the result of a request that completes before `call` returns.
-fn call_inline<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
+pub(super) fn call_inline<T: Send + 'static>(call: impl FnOnce(Done<T>)) -> Result<T, StoreError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     call(Done::new(move |result| drop(sender.send(result))));
     receiver.try_recv().unwrap_or(Err(StoreError::Dropped))

@@ -22,6 +22,8 @@ mod memory;
 mod metadata;
 #[cfg(not(any(loom, shuttle)))]
 mod redb;
+#[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
+pub(crate) mod scripted;
 
 #[doc(inline)]
 pub use folio_log::storage::{

@@ -7,10 +7,10 @@ use std::time::Duration;
 use folio_ledger::storage::{MetadataLimits, MetadataStore, StoreError};
 use folio_ledger::{CursorOptions, LedgerOptions, ManagedCursor, ManagedLedger, Position, wait};
 
-use super::harness::{Fault, FaultyStores, Harness, KEY, NAME, Op, ask, call_sync, payload, retain_all};
+use super::harness::{Fault, Harness, KEY, NAME, Op, ask, call_sync, payload, remote_stores, retain_all};
 
 fn limited(limits: MetadataLimits) -> Harness {
-    Harness::with_stores(FaultyStores::remote(1 << 20, limits))
+    Harness::with_stores(remote_stores(1 << 20, limits))
 }
 
 fn keys(harness: &Harness, prefix: &str) -> Vec<String> {

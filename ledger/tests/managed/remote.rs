@@ -6,12 +6,12 @@ use bytes::Bytes;
 use folio_ledger::storage::{MetadataLimits, StoreError};
 use folio_ledger::{AppendError, LedgerOptions, LedgerState};
 
-use super::harness::{Fault, FaultyStores, Harness, NAME, Op, cursor, retain_all, small_ledgers};
+use super::harness::{Fault, Harness, NAME, Op, cursor, remote_stores, retain_all, small_ledgers};
 
 const WINDOW: usize = 64 << 10;
 
 fn remote() -> Harness {
-    Harness::with_stores(FaultyStores::remote(WINDOW, MetadataLimits::MIN))
+    Harness::with_stores(remote_stores(WINDOW, MetadataLimits::MIN))
 }
 
 fn inject_many(harness: &Harness, op: Op, fault: &Fault, times: usize) {
