@@ -78,6 +78,7 @@ impl Builder {
             (Policy::Inline, None) => Overflow::by_default(),
         };
         let limit = self.limit.unwrap_or_else(depth_limit);
+
         InlineCompleter::new(Shared::new(self.policy, limit, self.serial, overflow, self.on_panic))
     }
 }

@@ -186,6 +186,7 @@ impl InlineCompleter {
         if allowed && let Some(level) = Level::enter(self.limit) {
             return Ok(self.shared.run(level, completion));
         }
+
         self.queue(completion)
     }
 
@@ -193,6 +194,7 @@ impl InlineCompleter {
     fn queue<C: Completion>(&self, completion: C) -> Result<Completed, Rejected<C>> {
         let shared = &self.shared;
         parcel::send(completion, shared, |job| shared.submit_overflow(job))?;
+
         // Relaxed: a statistic.
         shared.queued.fetch_add(1, Ordering::Relaxed);
         Ok(Completed::Queued)
@@ -304,6 +306,7 @@ impl Shared {
     pub(crate) fn run<C: Completion>(&self, level: Level, completion: C) -> Completed {
         let result = unwind::catch(move || completion.run());
         drop(level);
+
         match result {
             Ok(()) => Completed::Ran,
             Err(payload) => {
@@ -318,6 +321,7 @@ impl Shared {
     pub(crate) fn refuse<C: Completion>(&self, completion: C, reason: RejectReason) {
         // Relaxed: a statistic.
         self.refused.fetch_add(1, Ordering::Relaxed);
+
         if let Err(payload) = unwind::catch(move || completion.refused(reason)) {
             self.report(payload);
         }

@@ -57,7 +57,7 @@ pub enum DepthLimitSource {
 /// assert!(folio_completer::depth_limit() >= 1);
 /// ```
 pub fn depth_limit() -> u32 {
-    of_process().0
+    process_limit().0
 }
 
 /// Sets the process-wide [`depth_limit`], in place of the environment variable. 0 is treated as 1.
@@ -75,6 +75,7 @@ pub fn depth_limit() -> u32 {
 pub fn set_depth_limit(limit: u32) -> Result<(), u32> {
     let limit = limit.max(1);
     let word = pack(limit, DepthLimitSource::Program);
+
     // Relaxed, also on failure: the word publishes no other data.
     match LIMIT.compare_exchange(UNREAD, word, Ordering::Relaxed, Ordering::Relaxed).map_err(unpack) {
         Err((current, _)) if current != limit => Err(current),
@@ -84,7 +85,7 @@ pub fn set_depth_limit(limit: u32) -> Result<(), u32> {
 
 /// Returns how [`depth_limit`] was determined.
 pub fn depth_limit_source() -> DepthLimitSource {
-    of_process().1
+    process_limit().1
 }
 
 /// The value of `LIMIT` before initialization. [`pack`] never returns it.
@@ -103,10 +104,10 @@ folio_sync::__private::loom::lazy_static! {
     static ref LIMIT: folio_sync::atomic::AtomicU64 = folio_sync::atomic::AtomicU64::new(UNREAD);
 }
 
-fn of_process() -> (u32, DepthLimitSource) {
+fn process_limit() -> (u32, DepthLimitSource) {
     // Relaxed: the word publishes no other data.
     match LIMIT.load(Ordering::Relaxed) {
-        UNREAD => read_for_all(),
+        UNREAD => init_from_environment(),
         word => unpack(word),
     }
 }
@@ -115,24 +116,27 @@ fn of_process() -> (u32, DepthLimitSource) {
 ///
 /// If threads race, the first store wins, and only that thread warns about a malformed value.
 #[cold]
-fn read_for_all() -> (u32, DepthLimitSource) {
+fn init_from_environment() -> (u32, DepthLimitSource) {
     let value = std::env::var_os(DEPTH_LIMIT_VARIABLE);
     let (limit, source) = interpret(value.as_deref());
+
     // Relaxed, also on failure: the word publishes no other data.
     if let Err(first) =
         LIMIT.compare_exchange(UNREAD, pack(limit, source), Ordering::Relaxed, Ordering::Relaxed)
     {
         return unpack(first);
     }
+
     if source == DepthLimitSource::Malformed {
         let value = value.unwrap_or_default();
         // Ignore write errors. `depth_limit_source` still reports that the value is malformed.
-        let _unheard = writeln!(
+        let _ignored = writeln!(
             std::io::stderr(),
             "{DEPTH_LIMIT_VARIABLE}: `{}` is not a valid i32; using a depth limit of {limit}",
             value.display()
         );
     }
+
     (limit, source)
 }
 
@@ -177,6 +181,7 @@ fn parse(text: &str) -> Option<i32> {
         b'+' => (false, &text[1..]),
         _ => (false, text),
     };
+
     let (digits, radix) = if let Some(digits) = strip_either(unsigned, "0x", "0X") {
         (digits, 16)
     } else if let Some(digits) = strip_either(unsigned, "0o", "0O") {
@@ -186,10 +191,12 @@ fn parse(text: &str) -> Option<i32> {
     } else {
         (unsigned, 10)
     };
+
     // `from_str_radix` would accept a second sign.
     if !digits.starts_with(|first: char| first.is_ascii_alphanumeric()) {
         return None;
     }
+
     let magnitude = i64::from_str_radix(digits, radix).ok()?;
     i32::try_from(if negative { -magnitude } else { magnitude }).ok()
 }

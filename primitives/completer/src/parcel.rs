@@ -7,7 +7,7 @@ use crate::completion::Completion;
 use crate::depth::Level;
 
 /// The number of attempts on threads at the depth limit after which a completion is rejected.
-const MOST_LANDINGS: u8 = 16;
+const MAX_ATTEMPTS: u8 = 16;
 
 /// Shared storage for a queued completion, which only one thread can take.
 ///
@@ -31,7 +31,7 @@ impl<C> Clone for Slot<C> {
 struct Parcel<C: Completion> {
     slot: Slot<C>,
     shared: Arc<Shared>,
-    landings: u8,
+    attempts: u8,
 }
 
 /// Wraps `completion` in a job and passes the job to `submit`.
@@ -46,21 +46,24 @@ pub(crate) fn send<C: Completion>(
     let parcel = Parcel {
         slot: Slot(Arc::new(Mutex::new(Some(completion)))),
         shared: Arc::clone(shared),
-        landings: 0,
+        attempts: 0,
     };
     parcel.hand_over(submit)
 }
 
 impl<C: Completion> Parcel<C> {
     fn hand_over(self, submit: impl FnOnce(Job) -> Result<(), Rejected<Job>>) -> Result<(), Rejected<C>> {
+        // The job is opaque, so a second handle is the only way to recover the completion from a rejection.
         let slot = self.slot.clone();
         let job = Job::new(move || self.land());
         let Err(Rejected { value: job, reason }) = step!("completer.submit", submit(job)) else {
             return Ok(());
         };
+
         // Take the completion first, so that dropping the job does not call `refused` on it.
         let taken = step!("completer.take_back", slot.take());
         drop(job);
+
         match taken {
             Some(completion) => Err(Rejected::new(completion, reason)),
             // The executor reported a rejection but ran the job anyway, so the completion is already
@@ -81,13 +84,15 @@ impl<C: Completion> Parcel<C> {
     fn land_at_limit(mut self) {
         let shared = Arc::clone(&self.shared);
         shared.count_landed_at_limit();
-        self.landings += 1;
-        if self.landings >= MOST_LANDINGS {
+        self.attempts += 1;
+
+        if self.attempts >= MAX_ATTEMPTS {
             if let Some(completion) = self.slot.take() {
                 shared.refuse(completion, RejectReason::Refused);
             }
             return;
         }
+
         match unwind::catch(|| self.hand_over(|job| shared.submit_to_serial(job))) {
             Ok(Ok(())) => {}
             Ok(Err(rejected)) => shared.refuse(rejected.value, rejected.reason),

@@ -18,6 +18,7 @@ pub(crate) fn spawn(job: Job) -> Result<(), Job> {
     if !usable() {
         return Err(job);
     }
+
     rayon::spawn_fifo(move || {
         if let Err(payload) = unwind::catch(|| Job::isolate(|| job.run())) {
             // The job reports panics in its completion. Any other panic cannot be reported, and rayon would

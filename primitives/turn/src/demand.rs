@@ -118,11 +118,13 @@ impl fmt::Debug for Demand {
                 set.entry(&format_args!("soft {kind}"));
             }
         }
+
         for kind in 0..KINDS {
             if self.contains(Self::urgent(kind)) {
                 set.entry(&format_args!("urgent {kind}"));
             }
         }
+
         set.finish()
     }
 }

@@ -43,6 +43,7 @@ impl Frame {
         if !self.entered {
             return None;
         }
+
         // Frames are dropped in LIFO order, so the last entry belongs to this frame.
         FRAMES.try_with(|frames| frames.borrow_mut().last_mut().and_then(|entry| entry.landed.take())).ok()?
     }
@@ -69,6 +70,7 @@ pub(crate) fn land(turn: usize, landed: Landed) {
             .iter_mut()
             .rfind(|entry| entry.turn == turn)
             .expect("the turn should have a frame on this thread");
+
         debug_assert!(entry.landed.is_none(), "the frame already holds an ownership token");
         entry.landed = Some(landed);
     });

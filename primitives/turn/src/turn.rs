@@ -183,6 +183,7 @@ impl<W: Work> Turn<W> {
     fn refused(&self, by: QueuedBy, answer: Result<(), Rejected<Job>>) -> Option<(Held, RejectReason)> {
         let rejected = answer.err()?;
         let held = self.core.word.take_back(by)?;
+        // Forget the job only now: ownership is reclaimed, so it must not be reported as dropped.
         rejected.value.forget();
         Some((held, rejected.reason))
     }
@@ -194,24 +195,30 @@ impl<W: Work> Turn<W> {
         let frame = Frame::enter(self.core.id());
         let mut panic = None;
         let mut landed = Landed::ToRun(held);
+
         let end = loop {
             let mut end = match landed {
                 Landed::ToRun(held) => self.run_turn(held, &mut panic),
                 Landed::Dropped(held) => End::Stranded(held, Why::Dropped),
             };
+
             // `Stranded` cannot be returned if this call is going to resume a panic.
             if settle || panic.is_some() {
                 end = self.settle(end, &mut panic);
             }
+
+            // If the executor ran or dropped the job inline, the job has left the token in this frame.
             match frame.take_landed() {
                 Some(again) => landed = again,
                 None => break end,
             }
         };
         drop(frame);
+
         if let Some(payload) = panic {
             std::panic::resume_unwind(payload);
         }
+
         match end {
             End::Ran => Ok(Joined::Ran),
             End::Yielded => Ok(Joined::Yielded),
@@ -221,48 +228,53 @@ impl<W: Work> Turn<W> {
 
     fn settle(&self, end: End, panic: &mut Option<Payload>) -> End {
         let End::Stranded(held, why) = end else { return end };
+
         let stranded = Stranded { ownership: Ownership::new(self.clone(), held), why };
         if let Err(payload) = catch(|| W::stranded(stranded)) {
             keep_first(panic, payload);
         }
+
         End::Yielded
     }
 
     /// Runs steps until ownership is released, or yields once the budget is exhausted.
     fn run_turn(&self, mut held: Held, panic: &mut Option<Payload>) -> End {
-        let mut left = self.core.budget;
-        while left > 0 {
+        let mut steps_left = self.core.budget;
+        while steps_left > 0 {
             let mut demand = Demand::NONE;
-            let back = match self.run_steps(&mut held, &mut left, &mut demand) {
+            let released = match self.run_steps(&mut held, &mut steps_left, &mut demand) {
                 Stop::BudgetUsed => break,
                 Stop::Leave(how) => self.core.word.leave(held, how),
                 Stop::Panicked(payload) => {
-                    let undone = self.mend(&mut held, demand, payload, panic);
-                    self.core.word.recover(held, undone)
+                    let unhandled = self.recover_from_panic(&mut held, demand, payload, panic);
+                    self.core.word.recover(held, unhandled)
                 }
             };
-            match back {
+            match released {
                 Ok(()) => return End::Ran,
-                Err(still) => held = still,
+                Err(token) => held = token,
             }
+
             // A failed release counts against the budget like `Next::Again`. Otherwise continuous demand
             // could occupy this thread forever.
-            left -= 1;
+            steps_left -= 1;
         }
+
         self.hand_on(held, panic)
     }
 
-    fn run_steps(&self, held: &mut Held, left: &mut u32, demand: &mut Demand) -> Stop {
+    fn run_steps(&self, held: &mut Held, steps_left: &mut u32, demand: &mut Demand) -> Stop {
         let stopped = catch(|| {
             self.work_on(held, |work| {
                 loop {
                     *demand = self.core.word.take();
                     match work.step(self, *demand) {
-                        Next::Again => *left -= 1,
+                        Next::Again => *steps_left -= 1,
                         Next::Idle => return Stop::Leave(Leave::Idle),
                         Next::Wait => return Stop::Leave(Leave::Waiting),
                     }
-                    if *left == 0 {
+
+                    if *steps_left == 0 {
                         return Stop::BudgetUsed;
                     }
                 }
@@ -273,17 +285,24 @@ impl<W: Work> Turn<W> {
 
     /// Calls [`Work::panicked`] and returns the demand to record. Saves the payload in `panic` if it must
     /// propagate.
-    fn mend(&self, held: &mut Held, demand: Demand, payload: Payload, panic: &mut Option<Payload>) -> Demand {
-        let asked =
+    fn recover_from_panic(
+        &self,
+        held: &mut Held,
+        demand: Demand,
+        payload: Payload,
+        panic: &mut Option<Payload>,
+    ) -> Demand {
+        let recovery =
             catch(|| self.work_on(held, |work| work.panicked(self, Panicked { demand, payload: &payload })));
-        match asked {
-            Ok(Recovery::Contain(undone)) => {
+
+        match recovery {
+            Ok(Recovery::Contain(unhandled)) => {
                 discard(payload);
-                undone
+                unhandled
             }
-            Ok(Recovery::Propagate(undone)) => {
+            Ok(Recovery::Propagate(unhandled)) => {
                 keep_first(panic, payload);
-                undone
+                unhandled
             }
             Err(again) => {
                 keep_first(panic, payload);
@@ -297,6 +316,7 @@ impl<W: Work> Turn<W> {
     fn hand_on(&self, held: Held, panic: &mut Option<Payload>) -> End {
         let by = self.core.word.hand_on(held);
         let job = Job::shared(Arc::clone(&self.job));
+
         match catch(|| self.core.yields_to.offer(job)) {
             Ok(answer) => match self.refused(by, answer) {
                 Some((held, reason)) => End::Stranded(held, Why::Refused(reason)),
@@ -363,6 +383,7 @@ impl<W: Work> Builder<W> {
             yields_to,
         });
         let job = arc_dyn!(TurnJob { core: Arc::clone(&core) } => dyn SharedJob);
+
         Turn { core, job }
     }
 }
@@ -396,20 +417,25 @@ impl<W: Work> TurnJob<W> {
 impl<W: Work> SharedJob for TurnJob<W> {
     fn run(&self, this: &Arc<dyn SharedJob>) {
         let Some(held) = self.core.word.claim() else { return };
+
+        // The executor is running the job inside `submit`. The enclosing `drive` continues, to avoid recursion.
         if frame::is_driven_here(self.core.id()) {
             frame::land(self.core.id(), Landed::ToRun(held));
             return;
         }
+
         let settled = self.turn(this).drive(held, true);
         debug_assert!(settled.is_ok(), "a failed yield should have been passed to `Work::stranded`");
     }
 
     fn abandoned(&self, this: &Arc<dyn SharedJob>) {
         let Some(held) = self.core.word.claim() else { return };
+
         if frame::is_driven_here(self.core.id()) {
             frame::land(self.core.id(), Landed::Dropped(held));
             return;
         }
+
         let ownership = Ownership::new(self.turn(this), held);
         if let Err(payload) = catch(|| W::stranded(Stranded { ownership, why: Why::Dropped })) {
             discard(payload);

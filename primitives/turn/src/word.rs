@@ -85,13 +85,13 @@ fn generation(word: u64) -> u64 {
 }
 
 /// Returns `word` with its phase replaced.
-fn phased(word: u64, phase: u64) -> u64 {
+fn with_phase(word: u64, phase: u64) -> u64 {
     (word & !PHASE) | phase
 }
 
 /// Returns `word` with the phase set to `RUNNING` and the generation incremented.
 fn entered(word: u64) -> u64 {
-    phased(word.wrapping_add(GENERATION), RUNNING)
+    with_phase(word.wrapping_add(GENERATION), RUNNING)
 }
 
 /// Returns `Ok` if the turn is runnable: idle with any demand, or waiting with urgent demand.
@@ -113,9 +113,10 @@ impl Word {
     pub(crate) fn record(&self, demand: Demand) -> Recorded {
         // Release: publishes the caller's mailbox writes; pairs with the Acquire in `take`.
         let before = step!("turn.record", self.0.fetch_or(bits(demand), Ordering::Release));
+
         // Consider only this call's demand. If urgent demand is already pending, the thread that recorded it
         // is responsible for running the turn.
-        match ownable(phased(bits(demand), before & PHASE)) {
+        match ownable(with_phase(bits(demand), before & PHASE)) {
             Ok(()) => Recorded::MustRun,
             Err(NotOwned::Elsewhere) => Recorded::Seen,
             Err(NotOwned::Nothing) => Recorded::Waits,
@@ -129,6 +130,7 @@ impl Word {
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             ownable(word)?;
+
             // Acquire: makes the previous owner's writes visible; pairs with the Release in `leave`,
             // `recover` and `give_up`. Relaxed on failure: the value is only used to retry.
             match step!(
@@ -147,6 +149,7 @@ impl Word {
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
             ownable(word)?;
+
             // Relaxed: this thread does not access the state. The read-modify-write continues the previous
             // owner's release sequence, so `claim` and `take_back` synchronize with that owner. Relaxed on
             // failure: the value is only used to retry.
@@ -154,7 +157,7 @@ impl Word {
                 "turn.schedule",
                 self.0.compare_exchange_weak(
                     word,
-                    phased(word, QUEUED),
+                    with_phase(word, QUEUED),
                     Ordering::Relaxed,
                     Ordering::Relaxed
                 )
@@ -174,6 +177,7 @@ impl Word {
             (RUNNING, held.generation),
             "only the current owner may transfer ownership"
         );
+
         QueuedBy { generation: held.into_generation() }
     }
 
@@ -184,18 +188,21 @@ impl Word {
     pub(crate) fn claim(&self) -> Option<Held> {
         // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
-        let mut newest = false;
+        let mut is_latest = false;
+
         loop {
             if word & PHASE != QUEUED {
-                if newest {
+                if is_latest {
                     return None;
                 }
+
                 // Relaxed: a read-modify-write always reads the latest value, so the claim succeeds even if
                 // the executor passes jobs between threads without synchronization.
                 word = self.0.fetch_or(0, Ordering::Relaxed);
-                newest = true;
+                is_latest = true;
                 continue;
             }
+
             // Acquire: makes the previous owner's writes visible; pairs with the Release in `hand_on`,
             // `leave`, `recover` and `give_up`. Relaxed on failure: the value is only used to retry.
             match step!(
@@ -218,6 +225,7 @@ impl Word {
             if word & PHASE != QUEUED || generation(word) != by.generation {
                 return None;
             }
+
             // Acquire: makes the previous owner's writes visible; pairs with the Release in `leave`,
             // `recover` and `give_up`. Relaxed on failure: the value is only used to retry.
             match step!(
@@ -236,6 +244,7 @@ impl Word {
         if demand(self.0.load(Ordering::Relaxed)).is_empty() {
             return Demand::NONE;
         }
+
         // Acquire: makes the recording threads' mailbox writes visible; pairs with the Release in `record`.
         demand(step!("turn.take", self.0.fetch_and(!DEMAND, Ordering::Acquire)))
     }
@@ -248,13 +257,15 @@ impl Word {
             Leave::Idle => IDLE,
             Leave::Waiting => WAITING,
         };
+
         // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
-            let left = phased(word, phase);
+            let left = with_phase(word, phase);
             if ownable(left).is_ok() {
                 return Err(held);
             }
+
             // Release: publishes the state to the next owner; pairs with the Acquire in `own`, `claim` and
             // `take_back`. Relaxed on failure: the value is only used to retry.
             match step!(
@@ -274,15 +285,16 @@ impl Word {
         // Relaxed: the CAS validates this value.
         let mut word = self.0.load(Ordering::Relaxed);
         loop {
-            let unseen = !demand(word).is_empty();
-            let next = phased(word, if unseen { RUNNING } else { IDLE }) | bits(left);
+            let has_new_demand = !demand(word).is_empty();
+            let next = with_phase(word, if has_new_demand { RUNNING } else { IDLE }) | bits(left);
+
             // Release: publishes the state together with the recovery demand; pairs with the Acquire in
             // `own`, `claim` and `take_back`. Relaxed on failure: the value is only used to retry.
             match step!(
                 "turn.recover",
                 self.0.compare_exchange_weak(word, next, Ordering::Release, Ordering::Relaxed)
             ) {
-                Ok(_) if unseen => return Err(held),
+                Ok(_) if has_new_demand => return Err(held),
                 Ok(_) => return Ok(()),
                 Err(found) => word = found,
             }
@@ -313,6 +325,7 @@ impl fmt::Debug for Word {
             QUEUED => "queued",
             _ => "waiting",
         };
+
         f.debug_struct("Word")
             .field("phase", &phase)
             .field("demand", &demand(word))

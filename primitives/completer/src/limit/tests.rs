@@ -100,8 +100,11 @@ fn racing_readers_and_setters_agree_on_one_limit() {
     model("depth limit read and set", || {
         // Initializes the lazy static before spawning, so that it does not synchronize the threads.
         assert_eq!(LIMIT.load(Ordering::Relaxed), UNREAD);
+
         let set = |limit| set_depth_limit(limit).err().unwrap_or(limit);
-        let (reader, setter) = (thread::spawn(depth_limit), thread::spawn(move || set(4)));
+        let reader = thread::spawn(depth_limit);
+        let setter = thread::spawn(move || set(4));
+
         let seen = [set(5), reader.join().unwrap(), setter.join().unwrap()];
         assert_eq!(seen, [depth_limit(); 3]);
     });
