@@ -87,18 +87,19 @@ impl Shared {
     fn add(&self, position: Position) {
         let mut tree = self.tree.lock();
         tree.insert(position);
-        self.tell(&tree, u64::MAX);
+        self.publish(&tree, u64::MAX);
     }
 
     fn remove(&self, position: Position) {
+        // Read the clock before locking, because it is user code.
         let until = (self.clock.now() + self.linger).as_nanos();
         let mut tree = self.tree.lock();
         tree.remove(position);
-        self.tell(&tree, until);
+        self.publish(&tree, until);
     }
 
     /// Updates `len`, and also `worth_until` if a cursor was added or the last one was removed.
-    fn tell(&self, tree: &Tree, worth_until: u64) {
+    fn publish(&self, tree: &Tree, worth_until: u64) {
         let len = tree.len();
         // Relaxed (both): see the module docs.
         self.len.store(len, Ordering::Relaxed);

@@ -118,6 +118,8 @@ impl<V> Inner<V> {
             self.evictor.close();
             self.queue.close();
         }
+
+        // These calls run callbacks and destructors, so the lock must be released first.
         self.evictor.stop_ticks();
         self.permits.close();
         self.queue.clear();
@@ -145,10 +147,12 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
         clock: impl Clock + 'static,
     ) -> Result<Self, CacheOptionsError> {
         options.check()?;
+
         let executor = arc_dyn!(executor => dyn Executor);
         let timers: Arc<dyn Timers> = arc_dyn!(timers => dyn Timers);
         let clock = arc_dyn!(clock => dyn Clock);
         let evictor = Arc::new(Evictor::new(&options, executor, Arc::clone(&timers), clock));
+
         let pressed = Arc::clone(&evictor);
         let queue = EvictionQueue::with_pressure(options.eviction(), move |queue| {
             if queue.charged_weight() > pressed.above() {
@@ -156,6 +160,7 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
             }
         });
         evictor::arm(&evictor, &queue);
+
         let permits = ReadPermits::new(options.reads, timers);
         Ok(Self(Arc::new(Inner { queue, evictor, permits, options: Mutex::new(options) })))
     }
@@ -198,20 +203,25 @@ impl<V: Send + Sync + 'static> CacheManager<V> {
     /// then unchanged.
     pub fn set_options(&self, options: CacheOptions) -> Result<(), CacheOptionsError> {
         options.check()?;
+
         let inner = &*self.0;
         let (call_granted, timer) = {
             let mut current = inner.options.lock();
             if inner.evictor.is_closed() {
                 return Err(CacheOptionsError::Closed);
             }
+
             *current = options;
             inner.evictor.set(&options);
             let EvictionOptions { max_requeues, extend_recently_accessed, budget } = options.eviction();
             inner.queue.set_max_requeues(max_requeues);
             inner.queue.set_extend_recently_accessed(extend_recently_accessed);
             inner.queue.set_budget(budget);
+
             (inner.permits.change(options.reads), inner.evictor.set_interval(&options))
         };
+
+        // Callbacks and timers are user code, which must not run under the lock.
         call_granted();
         inner.evictor.cancel(timer);
         evictor::arm(&inner.evictor, &inner.queue);

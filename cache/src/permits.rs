@@ -28,7 +28,7 @@
 //! | `take` | flag clear, request fits | adds the bytes | a new request |
 //! | `take_or_hold_up` \* | flag clear | adds the bytes if they fit, or sets the flag | a request, to queue |
 //! | `grant` \* | flag set, first waiter fits | adds the bytes | a release, removal or budget change |
-//! | `let_go` \* | flag set, queue empty, not closed | clears the flag | as for `grant` |
+//! | `clear_held_up` \* | flag set, queue empty, not closed | clears the flag | as for `grant` |
 //! | `hold_up` \* | none | sets the flag permanently | `close` |
 //! | `give_back` | none | subtracts the bytes, then grants if the flag is set | a released permit |
 //!
@@ -177,7 +177,7 @@ pub struct ReadPermits(Arc<Shared>);
 
 struct Shared {
     word: Word,
-    /// The maximum number of bytes in use, or [`word::MOST`] for no limit. Stored under the lock.
+    /// The maximum number of bytes in use, or [`word::MAX_BYTES`] for no limit. Stored under the lock.
     budget: AtomicU64,
     /// The length of the queue. Stored under the lock and read without it.
     queued: AtomicUsize,
@@ -214,7 +214,7 @@ enum Entered {
 
 /// Returns the effective limit for a configured budget, where 0 means no limit.
 fn limit(budget: u64) -> u64 {
-    if budget == 0 { word::MOST } else { budget.min(word::MOST) }
+    if budget == 0 { word::MAX_BYTES } else { budget.min(word::MAX_BYTES) }
 }
 
 impl Shared {
@@ -238,31 +238,37 @@ impl Shared {
         if state.closed {
             return Err(PermitError::Closed);
         }
+
         let budget = shared.budget();
-        let cut = bytes.min(budget);
-        let has_room = state.queue.len() < state.max_queued;
+        let clamped = bytes.min(budget);
+        let can_queue = state.queue.len() < state.max_queued;
+
+        // A request must not bypass the queue, even if it fits.
         if state.queue.is_empty() {
-            let fits = if has_room {
-                step!("permits.hold_up", shared.word.take_or_hold_up(cut, budget))
+            let fits = if can_queue {
+                step!("permits.hold_up", shared.word.take_or_hold_up(clamped, budget))
             } else {
-                shared.word.take(cut, budget)
+                shared.word.take(clamped, budget)
             };
             if fits {
-                return Ok(Entered::Granted(Self::permit(shared, cut)));
+                return Ok(Entered::Granted(Self::permit(shared, clamped)));
             }
         }
-        let Some(granted) = granted.take_if(|_| has_room) else {
+
+        let Some(granted) = granted.take_if(|_| can_queue) else {
             return Err(PermitError::QueueFull);
         };
+
         state.last_ticket += 1;
         let ticket = state.last_ticket;
         state.queue.insert(ticket, Waiter { bytes, granted, timer: None });
-        shared.tell_queued(&state);
+        shared.publish_queue_len(&state);
         Self::count(&shared.ever_queued);
+
         Ok(Entered::Queued { ticket, timeout: state.timeout })
     }
 
-    fn tell_queued(&self, state: &State) {
+    fn publish_queue_len(&self, state: &State) {
         // Relaxed: see the module docs.
         self.queued.store(state.queue.len(), Ordering::Relaxed);
     }
@@ -283,6 +289,8 @@ impl Shared {
                     }
                     None => false,
                 };
+
+                // The waiter left the queue before its timer was recorded, so nothing else cancels the timer.
                 if !waits {
                     drop(shared.timers.cancel(timer));
                 }
@@ -292,6 +300,7 @@ impl Shared {
                 let mut due = VecDeque::new();
                 let taken = Self::take_out(shared, ticket, &mut due);
                 due::settle(due);
+
                 // Dropping the job calls `expire`, which does nothing because the waiter is already removed.
                 drop(rejected);
                 if taken.is_some() { Err(PermitError::NoTimer) } else { Ok(()) }
@@ -317,10 +326,11 @@ impl Shared {
             }
             due.push_back(Due::new(shared, first.remove(), Ok(Self::permit(shared, bytes))));
         }
+
         if state.queue.is_empty() && !state.closed {
-            shared.word.let_go();
+            shared.word.clear_held_up();
         }
-        shared.tell_queued(state);
+        shared.publish_queue_len(state);
     }
 
     fn change_budget(shared: &Arc<Self>, state: &mut State, bytes: u64) -> VecDeque<Due> {
@@ -389,8 +399,8 @@ impl ReadPermits {
     /// waiting, or the permits are closed.
     pub fn try_acquire(&self, bytes: u64) -> Option<Permit> {
         let budget = self.0.budget();
-        let cut = bytes.min(budget);
-        step!("permits.take", self.0.word.take(cut, budget)).then(|| Shared::permit(&self.0, cut))
+        let clamped = bytes.min(budget);
+        step!("permits.take", self.0.word.take(clamped, budget)).then(|| Shared::permit(&self.0, clamped))
     }
 
     /// Acquires a permit for `bytes` bytes, or queues the request.
@@ -417,15 +427,19 @@ impl ReadPermits {
         if let Some(permit) = self.try_acquire(bytes) {
             return Ok(Acquired::Now(permit));
         }
+
         let shared = &self.0;
         let mut granted: Option<Granted> = Some(Box::new(granted));
         let entered = Shared::enter(shared, bytes, &mut granted).and_then(|entered| match entered {
             Entered::Granted(permit) => Ok(Acquired::Now(permit)),
             Entered::Queued { ticket, timeout } => {
-                timeout.map_or(Ok(()), |timeout| Shared::set_timer(shared, ticket, timeout))?;
+                if let Some(timeout) = timeout {
+                    Shared::set_timer(shared, ticket, timeout)?;
+                }
                 Ok(Acquired::Queued)
             }
         });
+
         if entered.is_err() {
             Shared::count(&shared.refused);
         }
@@ -435,7 +449,7 @@ impl ReadPermits {
     /// Returns the number of unused bytes in the budget, or `u64::MAX` if there is no limit.
     pub fn available(&self) -> u64 {
         match self.0.budget() {
-            word::MOST => u64::MAX,
+            word::MAX_BYTES => u64::MAX,
             budget => budget.saturating_sub(self.in_use()),
         }
     }
@@ -490,6 +504,7 @@ impl ReadPermits {
         let mut state = self.0.state.lock();
         state.max_queued = max_queued;
         state.timeout = timeout;
+
         let due = Shared::change_budget(&self.0, &mut state, budget);
         || due::settle(due)
     }
@@ -503,9 +518,10 @@ impl ReadPermits {
             state.closed = true;
             self.0.word.hold_up();
             let waiting = std::mem::take(&mut state.queue);
-            self.0.tell_queued(&state);
+            self.0.publish_queue_len(&state);
             waiting
         };
+
         let due = |waiter| Due::new(&self.0, waiter, Err(PermitError::Closed));
         due::settle(waiting.into_values().map(due).collect());
     }

@@ -15,10 +15,12 @@ fn tree_stays_shallow_for_any_order_of_inserts_and_moves() {
         ("from both ends", |at| if at % 2 == 0 { at } else { -at }),
         ("scattered", |at| at * 7_919 % CURSORS),
     ];
+
     for (name, order) in orders {
         let mut tree = Tree::new();
         (0..CURSORS).for_each(|at| tree.insert((1, order(at))));
         assert!(tree.depth() <= MAX_DEPTH, "{name}: {} deep", tree.depth());
+
         // The cursors overtake each other, as batch readers do.
         for round in 0..3 {
             for at in 0..CURSORS {
@@ -28,6 +30,7 @@ fn tree_stays_shallow_for_any_order_of_inserts_and_moves() {
             }
             assert!(tree.depth() <= MAX_DEPTH, "{name}, round {round}: {} deep", tree.depth());
         }
+
         assert_eq!(tree.len(), u32::try_from(CURSORS).unwrap());
         assert_eq!(tree.nodes(), usize::try_from(CURSORS).unwrap() + 1, "moves must reuse nodes");
     }
@@ -38,6 +41,7 @@ fn cursors_at_the_same_position_share_a_node() {
     let mut tree = Tree::new();
     (0..10_000).for_each(|_| tree.insert((1, 7)));
     assert_eq!((tree.len(), tree.depth(), tree.at_or_before((1, 7))), (10_000, 1, 10_000));
+
     (0..10_000).for_each(|_| tree.remove((1, 7)));
     assert_eq!((tree.len(), tree.depth(), tree.first()), (0, 0, None));
 }

@@ -33,12 +33,12 @@ pub(super) struct Tree {
     /// The head of the free list.
     free: u32,
     /// The number of nodes created or reused so far. Its hash is the priority of a new node.
-    made: u64,
+    nodes_created: u64,
 }
 
 impl Tree {
     pub(super) fn new() -> Self {
-        Self { nodes: vec![EMPTY], root: NIL, free: NIL, made: 0 }
+        Self { nodes: vec![EMPTY], root: NIL, free: NIL, nodes_created: 0 }
     }
 
     fn node(&self, at: u32) -> &Node {
@@ -56,7 +56,9 @@ impl Tree {
 
     /// Returns the number of cursors at or before `position`.
     pub(super) fn at_or_before(&self, position: Position) -> u32 {
-        let (mut at, mut sum) = (self.root, 0);
+        let mut at = self.root;
+        let mut sum = 0;
+
         while at != NIL {
             let node = self.node(at);
             if node.position <= position {
@@ -66,16 +68,20 @@ impl Tree {
                 at = node.left;
             }
         }
+
         sum
     }
 
     /// Returns the lowest position, or `None` if the tree is empty.
     pub(super) fn first(&self) -> Option<Position> {
-        let (mut at, mut first) = (self.root, None);
+        let mut at = self.root;
+        let mut first = None;
+
         while at != NIL {
             first = Some(self.node(at).position);
             at = self.node(at).left;
         }
+
         first
     }
 
@@ -91,8 +97,9 @@ impl Tree {
 
     fn insert_below(&mut self, at: u32, position: Position) -> u32 {
         if at == NIL {
-            return self.make(position);
+            return self.new_node(position);
         }
+
         self.node_mut(at).sum += 1;
         match position.cmp(&self.node(at).position) {
             Ordering::Equal => self.node_mut(at).here += 1,
@@ -102,7 +109,7 @@ impl Tree {
                 if self.node(left).priority > self.node(at).priority {
                     self.node_mut(at).left = self.node(left).right;
                     self.node_mut(left).right = at;
-                    return self.turned(at, left);
+                    return self.finish_rotation(at, left);
                 }
             }
             Ordering::Greater => {
@@ -111,17 +118,18 @@ impl Tree {
                 if self.node(right).priority > self.node(at).priority {
                     self.node_mut(at).right = self.node(right).left;
                     self.node_mut(right).left = at;
-                    return self.turned(at, right);
+                    return self.finish_rotation(at, right);
                 }
             }
         }
+
         at
     }
 
     /// Recomputes the subtree counts after a rotation made `below` a child of `above`. Returns `above`.
-    fn turned(&mut self, below: u32, above: u32) -> u32 {
-        self.sum_up(below);
-        self.sum_up(above);
+    fn finish_rotation(&mut self, below: u32, above: u32) -> u32 {
+        self.update_sum(below);
+        self.update_sum(above);
         above
     }
 
@@ -130,6 +138,7 @@ impl Tree {
         if at == NIL {
             return NIL;
         }
+
         match position.cmp(&self.node(at).position) {
             Ordering::Equal if self.node(at).here == 1 => {
                 let Node { left, right, .. } = *self.node(at);
@@ -140,15 +149,18 @@ impl Tree {
             Ordering::Less => self.node_mut(at).left = self.remove_below(self.node(at).left, position),
             Ordering::Greater => self.node_mut(at).right = self.remove_below(self.node(at).right, position),
         }
-        self.sum_up(at);
+
+        self.update_sum(at);
         at
     }
 
     /// Joins two subtrees and returns the new root. All positions in `left` must precede those in `right`.
     fn merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NIL || right == NIL {
+            // `NIL` is 0, so this is the other subtree.
             return left.max(right);
         }
+
         let top = if self.node(left).priority >= self.node(right).priority {
             self.node_mut(left).right = self.merge(self.node(left).right, right);
             left
@@ -156,23 +168,26 @@ impl Tree {
             self.node_mut(right).left = self.merge(left, self.node(right).left);
             right
         };
-        self.sum_up(top);
+
+        self.update_sum(top);
         top
     }
 
-    fn sum_up(&mut self, at: u32) {
+    fn update_sum(&mut self, at: u32) {
         let Node { left, right, here, .. } = *self.node(at);
         self.node_mut(at).sum = here + self.node(left).sum + self.node(right).sum;
     }
 
-    fn make(&mut self, position: Position) -> u32 {
-        self.made += 1;
-        let node = Node { position, here: 1, sum: 1, priority: mix(self.made), ..EMPTY };
+    fn new_node(&mut self, position: Position) -> u32 {
+        self.nodes_created += 1;
+        let node = Node { position, here: 1, sum: 1, priority: mix(self.nodes_created), ..EMPTY };
+
         let at = self.free;
         if at == NIL {
             self.nodes.push(node);
             return u32::try_from(self.nodes.len() - 1).expect("the cursor count should be less than 2^32");
         }
+
         self.free = self.node(at).right;
         *self.node_mut(at) = node;
         at
@@ -188,6 +203,7 @@ impl Tree {
                 1 + below(tree, tree.node(at).left).max(below(tree, tree.node(at).right))
             }
         }
+
         below(self, self.root)
     }
 

@@ -20,13 +20,14 @@ pub(super) fn ask<V: Send + 'static>(
     tries: u32,
     answered: impl FnOnce(Result<Stored<V>, StorageFailure>) + Send + 'static,
 ) {
-    let again = Arc::clone(storage);
+    let retry_storage = Arc::clone(storage);
     let done = ReadDone::new(move |answer| match answer {
         Err(StorageFailure::Closed) if tries > 1 => {
-            ask_boxed(&again, position, count, tries - 1, Box::new(answered));
+            ask_boxed(&retry_storage, position, count, tries - 1, Box::new(answered));
         }
         answer => answered(answer),
     });
+
     contained(|| storage.read(position.0, position.1, count, done));
 }
 

@@ -57,6 +57,7 @@ impl<V: Payload, I: Iterator<Item = (Position, V, u32)>> Iterator for Offered<'_
             }
             entry = self.entries.next()?;
         }
+
         self.count += 1;
         self.weight = self.weight.saturating_add(entry.1.weight());
         Some(entry)
@@ -114,12 +115,13 @@ impl<V: Payload> Fill<V> {
         let mut offered = Offered { fill: self, entries: entries.into_iter(), sliced, count: 0, weight: 0 };
         // Rejected entries are dropped, because they can be read from storage.
         let refused = inserter.insert_batch(&mut offered, now).len();
-        self.note(offered.count, offered.weight);
+
+        self.add_to_average(offered.count, offered.weight);
         offered.count - refused
     }
 
     /// Adds `entries` entries with a total of `weight` to the running average.
-    fn note(&self, entries: usize, weight: u64) {
+    fn add_to_average(&self, entries: usize, weight: u64) {
         // Add the weight first, so that an estimate made between the two updates is too high, not too low.
         add(&self.added_weight, weight);
         add(&self.added, entries as u64);
@@ -135,6 +137,7 @@ impl<V: Payload> Fill<V> {
             });
             found
         });
+
         found.unwrap_or_else(|payload| {
             unwind::discard(payload);
             Vec::new()
@@ -173,28 +176,34 @@ impl<V: Payload> Fill<V> {
     ) {
         let values = &stored.values[..stored.values.len().min(count as usize)];
         add(&self.counts.storage_entries, values.len() as u64);
+
         if self.generation() != generation {
             return;
         }
-        let mut uncached = (0, 0_u64);
+
+        let mut uncached_entries = 0;
+        let mut uncached_weight = 0_u64;
         let entries = (first..=i64::MAX).zip(values).filter_map(|(entry, value)| {
             let position = (ledger, entry);
             let reads = self.expected.expected_reads(position);
             if reads == 0 {
-                uncached.0 += 1;
-                uncached.1 = uncached.1.saturating_add(value.weight());
+                uncached_entries += 1;
+                uncached_weight = uncached_weight.saturating_add(value.weight());
                 return None;
             }
             Some((position, value.clone(), reads))
         });
+
         let insert = || self.insert(&mut self.cache.inserter(), entries, stored.sliced, self.clock.now());
         // The entries before a panic stay cached, so the generation must still be checked.
-        let taken = unwind::catch(insert).unwrap_or_else(|payload| {
+        let inserted = unwind::catch(insert).unwrap_or_else(|payload| {
             unwind::discard(payload);
             values.len()
         });
-        self.note(uncached.0, uncached.1);
-        if taken > 0 && !self.is_current(generation) {
+        self.add_to_average(uncached_entries, uncached_weight);
+
+        // An invalidation during the insert may have missed these entries, so remove them here.
+        if inserted > 0 && !self.is_current(generation) {
             let last = first.saturating_add(i64::from(count) - 1);
             self.cache.remove_range((ledger, first)..=(ledger, last));
         }

@@ -15,18 +15,22 @@ pub(super) struct Gap {
 pub(super) fn gaps(first: i64, count: u32, found: impl Iterator<Item = i64>) -> Vec<Gap> {
     let mut gaps = Vec::new();
     // `done` counts the IDs covered so far, and `at` counts the cached entries among them.
-    let (mut done, mut at) = (0, 0);
+    let mut done = 0;
+    let mut at = 0;
     let mut gap_to = |done: u32, to: u32, at: usize| {
         if to > done {
             gaps.push(Gap { first: first.saturating_add(done.into()), count: to - done, at });
         }
     };
+
     for entry in found {
         let offset = u32::try_from(entry.abs_diff(first)).expect("a cached entry should be within the range");
         gap_to(done, offset, at);
-        (done, at) = (offset + 1, at + 1);
+        done = offset + 1;
+        at += 1;
     }
     gap_to(done, count, at);
+
     gaps
 }
 
@@ -38,12 +42,15 @@ pub(super) fn merge<T>(found: Vec<T>, gaps: &[Gap], parts: impl IntoIterator<Ite
     let mut found = found.into_iter();
     let mut parts = gaps.iter().zip(parts);
     let mut before = 0;
+
     for (gap, mut part) in parts.by_ref() {
         all.extend(found.by_ref().take(gap.at - before));
         before = gap.at;
+
         if part.len() > gap.count as usize {
             drop_all(part.split_off(gap.count as usize));
         }
+
         let is_short = part.len() < gap.count as usize;
         all.extend(part);
         if is_short {
@@ -52,6 +59,7 @@ pub(super) fn merge<T>(found: Vec<T>, gaps: &[Gap], parts: impl IntoIterator<Ite
             return all;
         }
     }
+
     all.extend(found);
     all
 }

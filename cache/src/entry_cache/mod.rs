@@ -203,8 +203,9 @@ impl<V: Payload> EntryCache<V> {
         let EntryCacheOptions { copies, permits, executor } = options;
         let expected = arc_dyn!(expected => dyn ExpectedReads);
         let fill = Fill::new(manager.cache(), expected, Arc::clone(manager.clock()), copies);
-        let of_manager = (permits != PermitsFor::NoRead).then(|| manager.permits().clone());
-        Self::over(fill, storage, of_manager, permits, executor)
+        let read_permits = (permits != PermitsFor::NoRead).then(|| manager.permits().clone());
+
+        Self::over(fill, storage, read_permits, permits, executor)
     }
 
     fn over(
@@ -214,11 +215,18 @@ impl<V: Payload> EntryCache<V> {
         permits_for: PermitsFor,
         executor: Option<Arc<dyn Executor>>,
     ) -> Self {
-        let (fill, storage) = (Arc::new(fill), arc_dyn!(storage => dyn ReadStorage<V>));
-        let filling = |looks_again| {
-            PendingReads::new(Filling { fill: Arc::clone(&fill), storage: Arc::clone(&storage), looks_again })
+        let fill = Arc::new(fill);
+        let storage = arc_dyn!(storage => dyn ReadStorage<V>);
+        let filling = |rechecks_cache| {
+            PendingReads::new(Filling {
+                fill: Arc::clone(&fill),
+                storage: Arc::clone(&storage),
+                rechecks_cache,
+            })
         };
-        let (pending, fallbacks) = (filling(true), filling(false));
+        let pending = filling(true);
+        let fallbacks = filling(false);
+
         Self(Arc::new(Core { fill, pending, fallbacks, storage, permits, permits_for, executor }))
     }
 
@@ -262,6 +270,7 @@ impl<V: Payload> EntryCache<V> {
         done: impl FnOnce(Result<Vec<ReadEntry<V>>, ReadError>) + Send + 'static,
     ) {
         drop_all(buffer.drain(..));
+
         match request.extent() {
             Ok(Some(extent)) => Core::read(&self.0, Extent { waits, ..extent }, buffer, done),
             Ok(None) => contained(|| done(Ok(buffer))),
@@ -284,6 +293,7 @@ impl<V: Payload> EntryCache<V> {
         let one = move |result: Result<Vec<ReadEntry<V>>, ReadError>| {
             done(result.and_then(|mut entries| entries.pop().ok_or(ReadError::Missing(position))));
         };
+
         match request.extent() {
             Ok(Some(extent)) => Core::read(&self.0, Extent { single: true, ..extent }, Vec::new(), one),
             Ok(None) => unreachable!("a request for one entry is never empty"),
@@ -302,6 +312,7 @@ impl<V: Payload> EntryCache<V> {
         if let [entry] = entries {
             return self.0.fill.cache.mark_read(entry.position).into();
         }
+
         // Mark each run of consecutive entries in one traversal.
         let runs = entries.chunk_by(|one, next| after(one.position) == Some(next.position));
         let ends = runs.filter_map(|run| Some(run.first()?.position..=run.last()?.position));
@@ -328,6 +339,7 @@ impl<V: Payload> EntryCache<V> {
     /// Storage reads in flight still complete, but their entries are not cached, whichever ledger they belong
     /// to. Later reads of `ledger` do not join them.
     pub fn invalidate_all(&self, ledger: i64) -> Removed {
+        // Start a new generation first, so that a read that completes after the removal caches nothing.
         self.0.fill.invalidate();
         self.0.pending.invalidate(ledger);
         self.0.fallbacks.invalidate(ledger);
@@ -369,11 +381,13 @@ impl ReadRequest {
     fn extent(&self) -> Result<Option<Extent>, ReadError> {
         let Self { ledger, first, count, last_confirmed } = *self;
         let Some(more) = count.checked_sub(1) else { return Ok(None) };
+
         // No entry ID exceeds `i64::MAX`, so the range is truncated there.
         let last = first.saturating_add(more.into());
         if (ledger, last) > last_confirmed {
             return Err(ReadError::Unconfirmed { last: (ledger, last), confirmed: last_confirmed });
         }
+
         let count = u32::try_from(last.abs_diff(first)).map_or(u32::MAX, |more| more.saturating_add(1));
         Ok(Some(Extent { ledger, first, count, single: false, waits: true }))
     }

@@ -49,6 +49,7 @@ impl MockStorage {
     fn complete_one(&self) -> bool {
         let read = self.0.lock().pop();
         let Some((first, count, done)) = read else { return false };
+
         let entries = first..first + i64::from(count);
         done.succeed(entries.map(|entry| TestPayload(Arc::new(Tracked::new(entry)))).collect::<Vec<_>>());
         true
@@ -110,10 +111,12 @@ fn clear_racing_a_storage_completion() {
 fn race_storage_completion(invalidate: fn(&EntryCache<TestPayload>) -> crate::Removed) {
     let fixture = Fixture::new(1);
     fixture.read(0, 1);
+
     let completing = fixture.clone();
     let completer = thread::spawn(move || assert!(completing.storage.complete_one()));
     invalidate(&fixture.cache);
     completer.join().unwrap();
+
     assert!(fixture.cache.range_cache().is_empty());
     fixture.finish(1, 1);
 }
@@ -124,10 +127,12 @@ fn read_racing_a_storage_completion() {
     model("read racing a storage completion", || {
         let fixture = Fixture::new(1);
         fixture.read(0, 1);
+
         let completing = fixture.clone();
         let completer = thread::spawn(move || assert!(completing.storage.complete_one()));
         fixture.read(0, 1);
         completer.join().unwrap();
+
         fixture.finish(2, 1);
     });
 }
@@ -141,10 +146,12 @@ fn two_gaps_complete_concurrently() {
         let middle = TestPayload(Arc::new(Tracked::new(1)));
         assert!(fixture.cache.inserter().insert((1, 1), middle, 0, ManualClock::new().now()));
         fixture.read(0, 3);
+
         let completing = fixture.clone();
         let completer = thread::spawn(move || assert!(completing.storage.complete_one()));
         assert!(fixture.storage.complete_one());
         completer.join().unwrap();
+
         fixture.finish(1, 2);
     });
 }

@@ -63,6 +63,7 @@ impl Payload for bytes::Bytes {
         copy.try_reserve_exact(self.len()).ok()?;
         copy.extend_from_slice(self);
         let copy = Self::from(copy);
+
         // The first clone allocates the shared reference count. Do it here so that readers do not allocate.
         drop(copy.clone());
         Some(copy)

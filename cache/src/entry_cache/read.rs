@@ -74,11 +74,12 @@ impl<V: Payload> Core<V> {
         done: impl FnOnce(Result<Vec<ReadEntry<V>>, ReadError>) + Send + 'static,
     ) {
         let (PermitsFor::EveryRead, Some(permits)) = (this.permits_for, &this.permits) else {
-            return Self::look(this, extent, None, entries, done);
+            return Self::look_up(this, extent, None, entries, done);
         };
+
         let bytes = this.bytes(extent);
         match permits.try_acquire(bytes) {
-            Some(permit) => Self::look(this, extent, Some(permit), entries, done),
+            Some(permit) => Self::look_up(this, extent, Some(permit), entries, done),
             None if !extent.waits => {
                 add(&this.fill.counts.failures, 1);
                 contained(|| done(Err(ReadError::TooManyReads(PermitError::QueueFull))));
@@ -103,6 +104,7 @@ impl<V: Payload> Core<V> {
         done: Done<V>,
     ) {
         let read = Read { core: Arc::clone(this), extent, entries, permit: None, done: Some(done) };
+
         // The callback takes the read from this slot if the request is queued. Otherwise `acquire` drops the
         // callback, and this function takes the read back.
         let slot = Arc::new(Mutex::new(Some(read)));
@@ -113,13 +115,15 @@ impl<V: Payload> Core<V> {
                 read.granted(granted);
             }
         });
-        let ends = match acquired {
+
+        let outcome = match acquired {
             Ok(Acquired::Queued) => return,
             Ok(Acquired::Now(permit)) => Ok(permit),
             Err(error) => Err(error),
         };
+
         let read = slot.lock().take();
-        match (read, ends) {
+        match (read, outcome) {
             (Some(read), Ok(permit)) => read.start(permit),
             (Some(read), Err(error)) => read.fail(ReadError::TooManyReads(error)),
             (None, _) => {}
@@ -128,7 +132,7 @@ impl<V: Payload> Core<V> {
 
     /// Looks up the range in the cache, completing the read on a full hit and reading storage otherwise.
     #[inline]
-    fn look(
+    fn look_up(
         this: &Arc<Self>,
         extent: Extent,
         permit: Option<Permit>,
@@ -136,26 +140,31 @@ impl<V: Payload> Core<V> {
         done: impl FnOnce(Result<Vec<ReadEntry<V>>, ReadError>) + Send + 'static,
     ) {
         let range = extent.position()..=(extent.ledger, extent.last());
-        let looked = unwind::catch(|| {
+        let lookup = unwind::catch(|| {
             if extent.count == 1 {
                 // A point lookup avoids the cost of a range traversal.
-                let (position, value) = (extent.position(), this.fill.cache.get(extent.position()));
-                entries.extend(value.map(|value| ReadEntry { position, value, permit: None }));
+                let position = extent.position();
+                if let Some(value) = this.fill.cache.get(position) {
+                    entries.push(ReadEntry { position, value, permit: None });
+                }
                 return;
             }
+
             this.fill.cache.for_each_in_range(range, |position, value| {
                 entries.push(ReadEntry { position, value: value.clone(), permit: None });
             });
         });
+
         let counts = &this.fill.counts;
-        if looked.is_ok() && entries.len() == extent.count as usize {
+        if lookup.is_ok() && entries.len() == extent.count as usize {
             add(&counts.hit.reads, 1);
             add(&counts.hit.entries, extent.count.into());
-            guard(&mut entries, permit);
+            attach_permit(&mut entries, permit);
             return contained(|| done(Ok(entries)));
         }
+
         let read = Read { core: Arc::clone(this), extent, entries, permit, done: Some(Box::new(done)) };
-        match looked {
+        match lookup {
             Ok(()) => read.needs_storage(),
             Err(payload) => read.fail(ReadError::Storage(panicked(payload))),
         }
@@ -163,10 +172,11 @@ impl<V: Payload> Core<V> {
 }
 
 /// Attaches `permit` to all `entries`, so that it is released when the last one is dropped.
-fn guard<V>(entries: &mut [ReadEntry<V>], permit: Option<Permit>) {
+fn attach_permit<V>(entries: &mut [ReadEntry<V>], permit: Option<Permit>) {
     let Some(permit) = permit else { return };
     let permit = Arc::new(permit);
     let Some((last, others)) = entries.split_last_mut() else { return };
+
     for entry in others {
         entry.permit = Some(Arc::clone(&permit));
     }
@@ -191,15 +201,18 @@ impl<V: Payload> Read<V> {
     #[cold]
     fn needs_storage(mut self) {
         let core = Arc::clone(&self.core);
-        let (None, Some(permits)) = (&self.permit, &core.permits) else { return self.missed() };
+        let (None, Some(permits)) = (&self.permit, &core.permits) else { return self.read_missing() };
+
         let bytes = core.bytes(self.extent);
         self.permit = permits.try_acquire(bytes);
         if self.permit.is_some() {
-            return self.missed();
+            return self.read_missing();
         }
+
         if !self.extent.waits {
             return self.fail(ReadError::TooManyReads(PermitError::QueueFull));
         }
+
         // Do not hold cached entries while waiting. The lookup is repeated once the permit is granted.
         let mut entries = std::mem::take(&mut self.entries);
         drop_all(entries.drain(..));
@@ -211,43 +224,51 @@ impl<V: Payload> Read<V> {
     /// Continues with the cache lookup after acquiring `permit`.
     fn start(mut self, permit: Permit) {
         let Some(done) = self.done.take() else { return };
-        Core::look(&self.core, self.extent, Some(permit), std::mem::take(&mut self.entries), done);
+        Core::look_up(&self.core, self.extent, Some(permit), std::mem::take(&mut self.entries), done);
     }
 
     /// Truncates the range to the entries that the permit covers, keeping at least one.
     ///
     /// A permit is smaller than requested if the request exceeded the whole budget.
-    fn cut(&mut self) {
+    fn truncate_to_permit(&mut self) {
         let Some(permit) = &self.permit else { return };
         let fits = permit.bytes() / self.core.fill.estimate();
         self.extent.count = u32::try_from(fits).unwrap_or(u32::MAX).clamp(1, self.extent.count);
+
         let last = self.extent.last();
-        let stay = self.entries.partition_point(|entry| entry.position.1 <= last);
-        drop_all(self.entries.drain(stay..));
+        let retained = self.entries.partition_point(|entry| entry.position.1 <= last);
+        drop_all(self.entries.drain(retained..));
     }
 
     /// Reads the entries that are not cached from storage.
-    fn missed(mut self) {
-        self.cut();
+    fn read_missing(mut self) {
+        self.truncate_to_permit();
+
         let counts = &self.core.fill.counts;
+        // Truncation may have removed every missing entry from the range.
         if self.entries.len() == self.extent.count as usize {
             add(&counts.hit.reads, 1);
             add(&counts.hit.entries, self.extent.count.into());
             return self.succeed();
         }
-        let (wanted, found) = (u64::from(self.extent.count), self.entries.len() as u64);
+
+        let wanted = u64::from(self.extent.count);
+        let found = self.entries.len() as u64;
         add(&counts.partial_hit, found);
         add(&counts.entries_missed, wanted - found);
+
         if found == 0 {
             add(&counts.misses, 1);
             return self.read_whole();
         }
+
         add(&counts.partial, 1);
         let Extent { ledger, first, count, .. } = self.extent;
         let gaps = gaps(first, count, self.entries.iter().map(|entry| entry.position.1));
+
         let core = Arc::clone(&self.core);
-        let told = gaps.clone();
-        let parts = gather(gaps.len(), move |parts| self.filled(parts, &told));
+        let gaps_to_merge = gaps.clone();
+        let parts = gather(gaps.len(), move |parts| self.on_gaps_read(parts, &gaps_to_merge));
         for (gap, part) in gaps.into_iter().zip(parts) {
             step!("entry_cache.gap", core.pending.read(ledger, gap.first, gap.count, part));
         }
@@ -257,6 +278,7 @@ impl<V: Payload> Read<V> {
     fn read_whole(self) {
         let core = Arc::clone(&self.core);
         let Extent { ledger, first, count, single, .. } = self.extent;
+
         if single {
             add(&core.fill.counts.storage_reads, 1);
             ask(&core.storage, (ledger, first), count, TRIES, move |answer| {
@@ -265,25 +287,27 @@ impl<V: Payload> Read<V> {
                     Ok(stored) => add(&counts.storage_entries, stored.values.len().min(1) as u64),
                     Err(_) => add(&counts.storage_failures, 1),
                 }
-                self.answered(answer.map(|stored| stored.values));
+                self.on_range_read(answer.map(|stored| stored.values));
             });
         } else {
-            core.pending.read(ledger, first, count, move |answer| self.answered(answer));
+            core.pending.read(ledger, first, count, move |answer| self.on_range_read(answer));
         }
     }
 
     /// Merges the results of the gap reads with the cached entries, and completes the read.
     ///
     /// If any gap read failed, drops all entries and reads the whole range once instead.
-    fn filled(mut self, parts: Parts<V>, gaps: &[Gap]) {
+    fn on_gaps_read(mut self, parts: Parts<V>, gaps: &[Gap]) {
         if parts.iter().any(Result::is_err) {
             add(&self.core.fill.counts.fallbacks, 1);
             drop_all(parts.into_iter().flatten().flatten());
             drop_all(self.entries.drain(..));
+
             let fallbacks = self.core.fallbacks.clone();
             let Extent { ledger, first, count, .. } = self.extent;
-            return fallbacks.read(ledger, first, count, move |answer| self.answered(answer));
+            return fallbacks.read(ledger, first, count, move |answer| self.on_range_read(answer));
         }
+
         let ledger = self.extent.ledger;
         let parts = parts.into_iter().flatten().zip(gaps);
         let parts = parts.map(|(part, gap)| entries(ledger, gap.first, part).collect());
@@ -292,13 +316,14 @@ impl<V: Payload> Read<V> {
     }
 
     /// Completes the read with the result of a whole-range storage read.
-    fn answered(mut self, answer: Result<Vec<V>, StorageFailure>) {
+    fn on_range_read(mut self, answer: Result<Vec<V>, StorageFailure>) {
         match answer {
             Ok(mut values) => {
                 let count = self.extent.count as usize;
                 if values.len() > count {
                     drop_all(values.split_off(count));
                 }
+
                 let Extent { ledger, first, .. } = self.extent;
                 self.entries.extend(entries(ledger, first, values));
                 self.succeed();
@@ -309,19 +334,21 @@ impl<V: Payload> Read<V> {
 
     /// Completes the read with the collected entries, or with [`ReadError::Missing`] if there are none.
     fn succeed(mut self) {
-        let there = self.entries.len();
-        if there == 0 {
+        let collected = self.entries.len();
+        if collected == 0 {
             let position = self.extent.position();
             return self.fail(ReadError::Missing(position));
         }
+
         if let Some(permit) = &mut self.permit {
             // Release the missing entries' share of the permit.
             let share = permit.bytes() / u64::from(self.extent.count);
-            let missing = u64::from(self.extent.count) - there as u64;
+            let missing = u64::from(self.extent.count) - collected as u64;
             permit.shrink(permit.bytes() - share * missing);
         }
+
         let mut entries = std::mem::take(&mut self.entries);
-        guard(&mut entries, self.permit.take());
+        attach_permit(&mut entries, self.permit.take());
         if let Some(done) = self.done.take() {
             contained(|| done(Ok(entries)));
         }
@@ -334,8 +361,10 @@ impl<V: Payload> Read<V> {
 
     fn end(&mut self, error: ReadError) {
         let Some(done) = self.done.take() else { return };
+
         add(&self.core.fill.counts.failures, 1);
         drop_all(std::mem::take(&mut self.entries));
+
         // Release the permit first, so that the callback can retry immediately.
         drop(self.permit.take());
         contained(|| done(Err(error)));

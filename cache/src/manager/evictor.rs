@@ -13,7 +13,7 @@ use super::word::{TICK, Word};
 use crate::{EvictError, Evicted, EvictionQueue};
 
 /// The maximum number of passes that a job runs before it yields to other jobs on its executor.
-const PASSES_A_JOB: u32 = 16;
+const MAX_PASSES_PER_JOB: u32 = 16;
 
 /// The number of consecutive light passes after which ticks slow down.
 const LIGHT_PASSES: u64 = 128;
@@ -113,6 +113,7 @@ impl Evictor {
         if self.light_passes.load(Ordering::Relaxed) < LIGHT_PASSES {
             return interval;
         }
+
         let ttl = Duration::from_nanos(self.ttl.load(Ordering::Relaxed));
         interval.saturating_mul(SLOWDOWN).min(ttl / 4).max(interval)
     }
@@ -173,18 +174,22 @@ impl Evictor {
         // Relaxed (all): see `Evictor`.
         self.passes.fetch_add(1, Ordering::Relaxed);
         let now = self.clock.now();
+
         if demanded & TICK != 0 {
             let ttl = self.ttl.load(Ordering::Relaxed);
             let before = Instant::from_nanos(now.as_nanos().saturating_sub(ttl));
             let expired = queue.evict_before(before, now);
+
             let Evicted { entries, weight } = expired.unwrap_or_default();
             if entries < LIGHT_ENTRIES && weight <= self.above() / LIGHT_WEIGHT_SHARE {
                 self.light_passes.fetch_add(1, Ordering::Relaxed);
             } else {
                 self.light_passes.store(0, Ordering::Relaxed);
             }
+
             self.expired.add(expired);
         }
+
         let charged = queue.charged_weight();
         if charged > self.above() {
             let excess = charged.saturating_sub(self.to.load(Ordering::Relaxed));
@@ -194,8 +199,12 @@ impl Evictor {
 }
 
 /// Requests a pass, and submits a job unless one is already queued or running, or the manager is closed.
-pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &EvictionQueue<V>, what: u32) {
-    if step!("manager.demand", evictor.word.demand(what)) {
+pub(super) fn demand<V: Send + Sync + 'static>(
+    evictor: &Arc<Evictor>,
+    queue: &EvictionQueue<V>,
+    request: u32,
+) {
+    if step!("manager.demand", evictor.word.demand(request)) {
         Passes { evictor: Arc::clone(evictor), queue: queue.clone(), queued: true }.submit();
     }
 }
@@ -203,8 +212,12 @@ pub(super) fn demand<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &E
 /// Sets the timer for the next tick, unless one is pending or the manager is closed.
 pub(super) fn arm<V: Send + Sync + 'static>(evictor: &Arc<Evictor>, queue: &EvictionQueue<V>) {
     let Some((tick, interval)) = evictor.ticks.begin() else { return };
-    let (own, queue) = (PendingTick { evictor: Arc::clone(evictor), id: tick }, queue.clone());
-    if let Ok(timer) = evictor.timers.once(evictor.tick_delay(interval), Job::new(move || own.fire(&queue))) {
+
+    let pending_tick = PendingTick { evictor: Arc::clone(evictor), id: tick };
+    let queue = queue.clone();
+    if let Ok(timer) =
+        evictor.timers.once(evictor.tick_delay(interval), Job::new(move || pending_tick.fire(&queue)))
+    {
         evictor.cancel(evictor.ticks.set(tick, timer));
     }
 }
@@ -241,13 +254,15 @@ struct Passes<V: Send + Sync + 'static> {
 impl<V: Send + Sync + 'static> Passes<V> {
     fn submit(self) {
         let evictor = Arc::clone(&self.evictor);
-        let taken = unwind::catch(|| evictor.executor.submit(Job::new(move || self.run())));
+        let submitted = unwind::catch(|| evictor.executor.submit(Job::new(move || self.run())));
+
         // Dropping a rejected job clears `QUEUED`, so the next request submits a new one.
-        let refused = match taken {
+        let refused = match submitted {
             Ok(Ok(())) => return,
             Ok(Err(rejected)) => unwind::catch(|| drop(rejected)).err(),
             Err(payload) => Some(payload),
         };
+
         // Relaxed: see `Evictor`.
         evictor.refused.fetch_add(1, Ordering::Relaxed);
         if let Some(payload) = refused {
@@ -256,15 +271,18 @@ impl<V: Send + Sync + 'static> Passes<V> {
     }
 
     fn run(mut self) {
-        for _ in 0..PASSES_A_JOB {
+        for _ in 0..MAX_PASSES_PER_JOB {
             let Some(demanded) = step!("manager.begin", self.evictor.word.begin()) else { return };
             self.evictor.pass(&self.queue, demanded);
             arm(&self.evictor, &self.queue);
+
             if step!("manager.end", self.evictor.word.end()) {
                 self.queued = false;
                 return;
             }
         }
+
+        // More passes are requested. Yield to the executor's other jobs, and keep `QUEUED` set.
         self.submit();
     }
 }

@@ -83,6 +83,7 @@ impl CacheOptions {
         if pass_interval.is_zero() {
             return Err(CacheOptionsError::ZeroInterval);
         }
+
         Ok(())
     }
 

@@ -43,6 +43,7 @@ impl Ticks {
         if state.closed || state.pending {
             return None;
         }
+
         state.last += 1;
         state.pending = true;
         Some((state.last, state.interval))

@@ -20,9 +20,9 @@ impl Word {
 
     /// Requests a pass. Returns `true` if the caller must submit the job.
     #[must_use = "eviction stops if this returns `true` and the job is not submitted"]
-    pub(super) fn demand(&self, what: u32) -> bool {
+    pub(super) fn demand(&self, request: u32) -> bool {
         // Release: publishes the charged weight. Pairs with the Acquire in `begin`.
-        self.0.fetch_or(QUEUED | what, Ordering::Release) & (QUEUED | CLOSED) == 0
+        self.0.fetch_or(QUEUED | request, Ordering::Release) & (QUEUED | CLOSED) == 0
     }
 
     /// Clears and returns the request flags at the start of a pass. Returns `None` if the manager is closed.

@@ -29,6 +29,7 @@ impl<V> Gathered<V> {
         if self.missing > 0 {
             return None;
         }
+
         Some((self.done.take()?, self.parts.drain(..).flatten().collect()))
     }
 }
@@ -41,9 +42,11 @@ pub(crate) fn gather<V: Send + 'static>(
     let gathered =
         Gathered { parts: (0..parts).map(|_| None).collect(), missing: parts, done: Some(Box::new(done)) };
     let gathered = Arc::new(Mutex::new(gathered));
+
     (0..parts).map(move |at| {
         let gathered = Arc::clone(&gathered);
         Box::new(move |part| {
+            // A statement of its own, so that the lock is released before the callback runs.
             let last = gathered.lock().take(at, part);
             if let Some((done, parts)) = last {
                 done(parts);
@@ -72,6 +75,7 @@ pub(crate) fn whole<V>(parts: Parts<V>) -> Result<Vec<Vec<V>>, StorageFailure> {
 /// Returns the first failure if any subrange failed.
 pub(crate) fn concatenate<V>(parts: Parts<V>, wanted: &[usize]) -> Result<Vec<V>, StorageFailure> {
     let parts = whole(parts)?;
+
     let mut all = Vec::new();
     let mut parts = parts.into_iter().zip(wanted);
     for (part, wanted) in parts.by_ref() {
@@ -81,6 +85,7 @@ pub(crate) fn concatenate<V>(parts: Parts<V>, wanted: &[usize]) -> Result<Vec<V>
             break;
         }
     }
+
     drop_all(parts.flat_map(|(part, _)| part));
     Ok(all)
 }

@@ -131,10 +131,15 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
         count: u32,
         done: impl FnOnce(Result<Vec<V>, StorageFailure>) + Send + 'static,
     ) {
-        let Some(more) = count.checked_sub(1) else { return tell(Box::new(done), Ok(Vec::new())) };
+        let Some(more) = count.checked_sub(1) else { return deliver(Box::new(done), Ok(Vec::new())) };
+
         let last = first.saturating_add(more.into());
         let segments = step!("pending.attach", self.attach(ledger, first, last, done));
-        segments.into_iter().filter(|segment| segment.is_new).for_each(|new| self.begin(ledger, new));
+        for segment in segments {
+            if segment.is_new {
+                self.begin(ledger, segment);
+            }
+        }
     }
 
     /// Joins the open reads that overlap `first..=last`, and opens reads for the gaps.
@@ -149,23 +154,30 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
     ) -> Vec<Segment> {
         let mut open = self.shared.open.lock();
         let segments = open.cover(ledger, first, last);
+
         let done: Done<V> = if open.skip(segments[0]) == 0 {
             Box::new(done)
         } else {
-            let (reads, count) = (self.clone(), u32::try_from(last - first + 1).unwrap_or(u32::MAX));
+            // The joined read starts earlier and may end before `first`. The request then starts again.
+            let reads = self.clone();
+            let count = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
             Box::new(move |result| match result {
                 Ok(entries) if entries.is_empty() => reads.read(ledger, first, count, done),
                 result => done(result),
             })
         };
+
         if let [segment] = segments[..] {
             open.join(segment, done);
         } else {
             let wanted: Vec<_> = segments.iter().map(Segment::count).collect();
             let parts = gather(segments.len(), move |parts| done(concatenate(parts, &wanted)));
-            segments.iter().zip(parts).for_each(|(segment, part)| open.join(*segment, part));
+            for (segment, part) in segments.iter().zip(parts) {
+                open.join(*segment, part);
+            }
         }
         drop(open);
+
         if segments.iter().any(|segment| !segment.is_new) {
             // Relaxed: the counter publishes no other data.
             self.shared.coalesced.fetch_add(1, Ordering::Relaxed);
@@ -177,6 +189,7 @@ impl<V: Clone + Send + 'static> PendingReads<V> {
     fn begin(&self, ledger: i64, new: Segment) {
         // Relaxed: the counter publishes no other data.
         self.shared.begun.fetch_add(1, Ordering::Relaxed);
+
         let shared = Arc::clone(&self.shared);
         let answered = ReadDone::new(move |answer| shared.complete(new.read, answer));
         let count = u32::try_from(new.count()).expect("a subrange should not be longer than its request");
@@ -218,17 +231,19 @@ impl<V: Clone + Send + 'static> Shared<V> {
     fn complete(&self, read: u64, answer: Result<Stored<V>, StorageFailure>) {
         // Remove the read first, so that no request joins it during delivery.
         let taken = step!("pending.take", self.open.lock().take(read, answer.is_err()));
+
         // Relaxed: the counters publish no other data.
         self.answered.fetch_add(1, Ordering::Relaxed);
         if answer.is_err() {
             self.failed.fetch_add(1, Ordering::Relaxed);
         }
+
         let Some(readers) = taken else { return };
         match answer {
-            Ok(stored) => hand_out(readers, stored.values),
+            Ok(stored) => distribute(readers, stored.values),
             Err(failure) => {
                 for reader in readers {
-                    tell(reader.done, Err(failure.clone()));
+                    deliver(reader.done, Err(failure.clone()));
                 }
             }
         }
@@ -236,22 +251,24 @@ impl<V: Clone + Send + 'static> Shared<V> {
 }
 
 /// Passes each reader its subrange of `values`. The last reader gets the originals and the others get clones.
-fn hand_out<V: Clone>(mut readers: Vec<Reader<V>>, mut values: Vec<V>) {
+fn distribute<V: Clone>(mut readers: Vec<Reader<V>>, mut values: Vec<V>) {
     let Some(last) = readers.pop() else { return drop_all(values) };
+
     for reader in readers {
         let copy =
             unwind::catch(|| values.get(reader.part(values.len())).map_or_else(Vec::new, <[V]>::to_vec));
-        tell(reader.done, copy.map_err(panicked));
+        deliver(reader.done, copy.map_err(panicked));
     }
+
     let part = last.part(values.len());
-    let behind = values.split_off(part.end);
+    let after = values.split_off(part.end);
     let own = if part.start == 0 { std::mem::take(&mut values) } else { values.split_off(part.start) };
-    drop_all(values.into_iter().chain(behind));
-    tell(last.done, Ok(own));
+    drop_all(values.into_iter().chain(after));
+    deliver(last.done, Ok(own));
 }
 
 /// Calls `done` with `result`, catching any panic.
-fn tell<V>(done: Done<V>, result: Result<Vec<V>, StorageFailure>) {
+fn deliver<V>(done: Done<V>, result: Result<Vec<V>, StorageFailure>) {
     contained(|| done(result));
 }
 

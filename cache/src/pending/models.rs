@@ -31,6 +31,7 @@ impl MockStorage {
             (!reads.is_empty()).then(|| reads.remove(0))
         };
         let Some((first, count, done)) = read else { return false };
+
         let entries = first..first + i64::from(count);
         done.succeed(entries.map(|entry| Arc::new(Tracked::new(entry))).collect::<Vec<_>>());
         true
@@ -78,6 +79,7 @@ fn join_racing_completion() {
     model("join racing completion", || {
         let fixture = Fixture::new();
         fixture.read(0, 2);
+
         let completing = fixture.clone();
         let completer = thread::spawn(move || assert!(completing.storage.complete_one()));
         let joining = fixture.clone();
@@ -85,6 +87,7 @@ fn join_racing_completion() {
         fixture.read(1, 1);
         completer.join().unwrap();
         reader.join().unwrap();
+
         fixture.finish(3, 1..=3);
     });
 }
@@ -95,6 +98,7 @@ fn overlap_racing_completion() {
     model("overlap racing completion", || {
         let fixture = Fixture::new();
         fixture.read(1, 1);
+
         let completing = fixture.clone();
         let completer = thread::spawn(move || {
             assert!(completing.storage.complete_one());
@@ -105,6 +109,7 @@ fn overlap_racing_completion() {
         fixture.read(0, 2);
         completer.join().unwrap();
         reader.join().unwrap();
+
         fixture.finish(3, 3..=4);
     });
 }
@@ -115,6 +120,7 @@ fn invalidation_racing_join() {
     model("invalidation racing join", || {
         let fixture = Fixture::new();
         fixture.read(0, 2);
+
         let joining = fixture.clone();
         let reader = thread::spawn(move || joining.read(0, 2));
         let completing = fixture.clone();
@@ -122,6 +128,7 @@ fn invalidation_racing_join() {
         fixture.reads.invalidate(1);
         reader.join().unwrap();
         completer.join().unwrap();
+
         fixture.finish(2, 1..=2);
     });
 }
@@ -133,6 +140,7 @@ fn new_requests_racing_completion_of_a_detached_read() {
         let fixture = Fixture::new();
         fixture.read(0, 2);
         fixture.reads.invalidate(1);
+
         let completing = fixture.clone();
         let completer = thread::spawn(move || assert!(completing.storage.complete_one()));
         let joining = fixture.clone();
@@ -140,6 +148,7 @@ fn new_requests_racing_completion_of_a_detached_read() {
         fixture.read(0, 2);
         completer.join().unwrap();
         reader.join().unwrap();
+
         fixture.finish(3, 2..=3);
     });
 }

@@ -17,9 +17,9 @@ pub(super) struct Reader<V> {
 }
 
 impl<V> Reader<V> {
-    /// Returns the indexes of this reader's entries in a storage result of length `there`.
-    pub(super) fn part(&self, there: usize) -> Range<usize> {
-        self.skip.min(there)..self.skip.saturating_add(self.count).min(there)
+    /// Returns the indexes of this reader's entries in a storage result of length `len`.
+    pub(super) fn part(&self, len: usize) -> Range<usize> {
+        self.skip.min(len)..self.skip.saturating_add(self.count).min(len)
     }
 }
 
@@ -74,6 +74,7 @@ impl<V> Open<V> {
         if let Some(&read) = self.joinable.get(&(ledger, first, last)) {
             return vec![Segment { read, first, last, is_new: false }];
         }
+
         let mut segments = Vec::new();
         let mut at = first;
         loop {
@@ -82,6 +83,7 @@ impl<V> Open<V> {
                 None => self.begin(ledger, at, self.gap_end(ledger, at, last)),
             };
             segments.push(segment);
+
             if segment.last == last {
                 return segments;
             }
@@ -108,9 +110,11 @@ impl<V> Open<V> {
 
     /// Registers a new joinable read and returns its subrange.
     fn begin(&mut self, ledger: i64, first: i64, last: i64) -> Segment {
-        let (read, extent) = (self.next, (ledger, first, last));
+        let read = self.next;
+        let extent = (ledger, first, last);
         self.next += 1;
         self.longest = self.longest.max(last.abs_diff(first));
+
         self.reads.insert(read, Read { extent, readers: Vec::new() });
         self.joinable.insert(extent, read);
         Segment { read, first, last, is_new: true }
@@ -138,13 +142,17 @@ impl<V> Open<V> {
             // An emptied map retains its root node, which every idle cache would pay for.
             self.reads.clear();
         }
+
         if failed {
             self.detach(extent.0);
         }
+
+        // If this read was detached, a newer read may have the same extent.
         if self.joinable.get(&extent) == Some(&read) {
             self.joinable.remove(&extent);
             self.forget_longest();
         }
+
         Some(readers)
     }
 

@@ -38,7 +38,7 @@ impl Due {
 
 folio_sync::thread_local! {
     /// The callbacks that this thread has yet to run. It is `Some` while the outermost `settle` drains it.
-    static OWED: RefCell<Option<VecDeque<Due>>> = RefCell::new(None);
+    static DEFERRED: RefCell<Option<VecDeque<Due>>> = RefCell::new(None);
 }
 
 /// Runs the callbacks in `due` in order. If called from such a callback, defers them until it returns.
@@ -46,28 +46,31 @@ pub(super) fn settle(mut due: VecDeque<Due>) {
     if due.is_empty() {
         return;
     }
-    let begun = OWED.try_with(|owed| {
-        let mut owed = owed.borrow_mut();
-        let begins = owed.is_none();
-        owed.get_or_insert_default().append(&mut due);
-        begins
+
+    let is_outermost = DEFERRED.try_with(|deferred| {
+        let mut deferred = deferred.borrow_mut();
+        let is_outermost = deferred.is_none();
+        deferred.get_or_insert_default().append(&mut due);
+        is_outermost
     });
-    if matches!(begun, Ok(true)) {
+
+    if matches!(is_outermost, Ok(true)) {
         while let Some(next) = next() {
             next.run();
         }
     }
-    // `due` is empty unless the thread is exiting and `OWED` is destroyed. In that case callbacks can nest.
+
+    // `due` is empty unless the thread is exiting and `DEFERRED` is destroyed. In that case callbacks can nest.
     due.into_iter().for_each(Due::run);
 }
 
-/// Returns this thread's next finished request, or resets `OWED` and returns `None` if there is none.
+/// Returns this thread's next finished request, or resets `DEFERRED` and returns `None` if there is none.
 fn next() -> Option<Due> {
-    OWED.with(|owed| {
-        let mut owed = owed.borrow_mut();
-        let next = owed.as_mut().and_then(VecDeque::pop_front);
+    DEFERRED.with(|deferred| {
+        let mut deferred = deferred.borrow_mut();
+        let next = deferred.as_mut().and_then(VecDeque::pop_front);
         if next.is_none() {
-            *owed = None;
+            *deferred = None;
         }
         next
     })

@@ -6,7 +6,7 @@ use folio_sync::atomic::{AtomicU64, Ordering};
 const HELD_UP: u64 = 1 << 63;
 
 /// The maximum number of bytes in use, which is also the mask of the byte count.
-pub(super) const MOST: u64 = HELD_UP - 1;
+pub(super) const MAX_BYTES: u64 = HELD_UP - 1;
 
 /// The number of bytes in use and the `HELD_UP` flag.
 ///
@@ -16,7 +16,7 @@ pub(super) struct Word(AtomicU64);
 
 /// Returns `true` if `bytes` more bytes fit within `budget`.
 fn fits(word: u64, bytes: u64, budget: u64) -> bool {
-    budget.checked_sub(word & MOST).is_some_and(|room| bytes <= room)
+    budget.checked_sub(word & MAX_BYTES).is_some_and(|available| bytes <= available)
 }
 
 impl Word {
@@ -55,9 +55,9 @@ impl Word {
     }
 
     /// Clears `HELD_UP` once the queue is empty. The caller must hold the lock.
-    pub(super) fn let_go(&self) {
+    pub(super) fn clear_held_up(&self) {
         // Relaxed: see `Word`.
-        self.0.fetch_and(MOST, Ordering::Relaxed);
+        self.0.fetch_and(MAX_BYTES, Ordering::Relaxed);
     }
 
     /// Sets `HELD_UP`, so that new requests take the lock. The caller must hold the lock.
@@ -69,6 +69,6 @@ impl Word {
     /// Returns the number of bytes in use.
     pub(super) fn in_use(&self) -> u64 {
         // Relaxed: see `Word`.
-        self.0.load(Ordering::Relaxed) & MOST
+        self.0.load(Ordering::Relaxed) & MAX_BYTES
     }
 }
