@@ -176,6 +176,7 @@ impl PersistState {
                  after a restart"
             );
         }
+
         // The addition wraps, so it can also decrease the gauge.
         gauge.add(unpersisted.wrapping_sub(self.unpersisted_acks));
         self.unpersisted_acks = unpersisted;
@@ -211,6 +212,7 @@ impl PersistState {
         if let Some(reason) = &self.close_reason {
             return Reply::Ready(done, Err(reason.clone()));
         }
+
         match self.phase {
             PersistPhase::Writing if !self.is_dirty => self.in_flight_waiters.push(done),
             _ if !self.is_dirty => return Reply::Ready(done, Ok(self.last_write_status())),
@@ -373,6 +375,7 @@ impl AckState {
         if let Some(persist) = &inner.persist {
             persist.check_writable()?;
         }
+
         let count = change(&mut inner)?;
         let effects = if count == 0 { AckEffects::default() } else { self.publish_update(&mut inner) };
         Ok((count, effects))
@@ -380,14 +383,17 @@ impl AckState {
 
     /// Copies the new bounds to the atomics, marks the cursor dirty and returns the follow-up work.
     fn publish_update(&self, inner: &mut AckStateInner) -> AckEffects {
-        let (previous, first_unacked) = (self.first_unacked(), inner.acks.first_unacked());
+        let previous = self.first_unacked();
+        let first_unacked = inner.acks.first_unacked();
         // Relaxed: the offsets publish no other data. Storing them under the lock keeps them monotonic.
         self.first_unacked.store(first_unacked, Ordering::Relaxed);
         self.acked_end.store(inner.acks.acked_end(), Ordering::Relaxed);
+
         let evict = first_unacked >= inner.evict_at;
         if evict {
             inner.evict_at = first_unacked.saturating_add(EVICT_INTERVAL_ENTRIES);
         }
+
         let persist = inner.persist.as_deref_mut().is_some_and(PersistState::mark_dirty);
         AckEffects { persist, evict, mark_move: (previous, first_unacked) }
     }
@@ -397,6 +403,7 @@ impl AckState {
         inner.acks = Acks::new(first);
         inner.span = span;
         inner.evict_at = first.saturating_add(EVICT_INTERVAL_ENTRIES);
+
         // Relaxed: see `publish_update`. Only a reset can decrease these offsets.
         self.first_unacked.store(first, Ordering::Relaxed);
         self.acked_end.store(first, Ordering::Relaxed);

@@ -68,16 +68,22 @@ impl<'a> AckGroup<'a> {
     #[inline]
     pub(crate) fn take_first(positions: &mut &'a [Position]) -> Option<Self> {
         let first = *positions.first()?;
-        let (mut min, mut max, mut expected, mut mismatch) = (first, first, first.entry, 0);
+        let mut min = first;
+        let mut max = first;
+        let mut expected = first.entry;
+        let mut mismatch = 0;
+
         let len = positions.iter().position(|&Position { ledger, entry }| {
             if ledger != first.ledger || (entry ^ first.entry) >> 32 != 0 {
                 return true;
             }
-            (min.entry, max.entry) = (min.entry.min(entry), max.entry.max(entry));
+            min.entry = min.entry.min(entry);
+            max.entry = max.entry.max(entry);
             mismatch |= entry ^ expected;
             expected = expected.wrapping_add(1);
             false
         });
+
         let positions = positions.split_off(..len.unwrap_or(positions.len()))?;
         Some(Self { positions, min, max, is_consecutive: mismatch == 0 })
     }
@@ -121,6 +127,7 @@ impl Acks {
         if offset < self.first_unacked {
             return false;
         }
+
         if !self.partial_batches.is_empty() {
             self.remove_ack_set(offset);
         }
@@ -129,11 +136,13 @@ impl Acks {
             self.advance_first_unacked();
             return true;
         }
+
         let (high_bits, low) = split_entry_id(offset - span.base);
         let first_unacked = self.first_unacked;
         let chunk = self.get_or_insert_chunk(span.ledger, high_bits, span.base);
         let min_hint = u32::try_from((first_unacked - chunk.base).max(0)).unwrap_or(low);
         let is_new = chunk.acked.insert(low, min_hint);
+
         self.individual_count += u64::from(is_new);
         self.acked_end = self.acked_end.max(offset + 1);
         is_new
@@ -141,20 +150,25 @@ impl Acks {
 
     /// Acknowledges a group of entries of `span`. Returns the number newly acknowledged.
     pub(crate) fn ack_group(&mut self, group: &AckGroup<'_>, span: &LedgerSpan) -> u64 {
-        let (first, end) = (span.base + group.min.entry, span.base + group.max.entry + 1);
+        let first = span.base + group.min.entry;
+        let end = span.base + group.max.entry + 1;
         let first_unacked = self.first_unacked;
+        // Such a group leaves no gap before `end`, so it amounts to a cumulative acknowledgement.
         if end <= first_unacked || first <= first_unacked && group.is_consecutive {
             return self.ack_before(end);
         }
+
         if !self.partial_batches.is_empty() {
             for position in group.positions {
                 self.remove_ack_set(span.base + position.entry);
             }
         }
+
         let chunk = self.get_or_insert_chunk(span.ledger, split_entry_id(group.min.entry).0, span.base);
         let (_, min) = split_entry_id((first_unacked - chunk.base).max(0));
         let entries = group.positions.iter().map(|position| split_entry_id(position.entry).1);
         let added = chunk.acked.insert_all(entries.filter(|entry| *entry >= min), min);
+
         self.individual_count += added;
         self.acked_end = self.acked_end.max(end);
         if first <= first_unacked {
@@ -166,6 +180,7 @@ impl Acks {
     /// Acknowledges all entries before `end`. Returns the number newly acknowledged.
     pub(crate) fn ack_before(&mut self, end: i64) -> u64 {
         let Ok(count @ 1..) = u64::try_from(end - self.first_unacked) else { return 0 };
+
         let mut already_acked = 0;
         while let Some(chunk) = self.chunks.front_mut()
             && chunk.base < end
@@ -179,9 +194,11 @@ impl Acks {
             }
             self.chunks.pop_front();
         }
+
         while let Some(first) = self.partial_batches.first_entry().filter(|first| *first.key() < end) {
             self.ack_set_words -= first.remove().ack_set.len();
         }
+
         self.individual_count -= already_acked;
         self.first_unacked = end;
         self.advance_first_unacked();
@@ -195,6 +212,7 @@ impl Acks {
         if self.is_acked(offset) {
             return false;
         }
+
         let mut merged: Vec<u64> = match self.partial_batches.get(&offset) {
             Some(previous) => previous.ack_set.iter().zip(ack_set).map(|(old, new)| old & new).collect(),
             None => ack_set.to_vec(),
@@ -203,6 +221,7 @@ impl Acks {
         if words == 0 {
             return self.ack(offset, span);
         }
+
         merged.truncate(words);
         let batch_ack = BatchAck { position: span.position(offset), ack_set: merged.into() };
         self.ack_set_words += words;
@@ -237,13 +256,14 @@ impl Acks {
 
     /// Returns the offset reached by skipping `count` unacknowledged entries, starting at `offset`.
     pub(crate) fn offset_after_unacked(&self, offset: i64, count: u64) -> i64 {
-        let (mut offset, mut count) =
-            (offset.max(self.first_unacked), i64::try_from(count).unwrap_or(i64::MAX));
+        let mut offset = offset.max(self.first_unacked);
+        let mut count = i64::try_from(count).unwrap_or(i64::MAX);
+
         for chunk in &self.chunks {
             let low = u32::try_from((offset - chunk.base).max(0)).unwrap_or(u32::MAX);
             for run in chunk.acked.runs(low) {
-                let (first, last) =
-                    (chunk.base + i64::from(*run.start()), chunk.base + i64::from(*run.end()));
+                let first = chunk.base + i64::from(*run.start());
+                let last = chunk.base + i64::from(*run.end());
                 if first >= offset.saturating_add(count) {
                     return offset + count;
                 }
@@ -251,6 +271,7 @@ impl Acks {
                 offset = offset.max(last + 1);
             }
         }
+
         offset.saturating_add(count)
     }
 
@@ -259,12 +280,13 @@ impl Acks {
         let mut mask = vec![true; count];
         let index_of = |offset: i64| usize::try_from(offset - first).unwrap_or(0).min(count);
         mask[..index_of(self.first_unacked)].fill(false);
+
         let next_chunk = self.chunks.partition_point(|chunk| chunk.base <= first);
         for chunk in self.chunks.range(next_chunk.saturating_sub(1)..) {
             let Ok(low) = u32::try_from((first - chunk.base).max(0)) else { continue };
             for run in chunk.acked.runs(low) {
-                let [begin, end] =
-                    [*run.start(), *run.end()].map(|low| index_of(chunk.base + i64::from(low)));
+                let begin = index_of(chunk.base + i64::from(*run.start()));
+                let end = index_of(chunk.base + i64::from(*run.end()));
                 if begin == count {
                     return mask;
                 }
@@ -318,6 +340,7 @@ impl Acks {
             Some(last) if last.base == base => self.chunks.len() - 1,
             _ => self.chunks.partition_point(|chunk| chunk.base < base),
         };
+
         if self.chunks.get(index).is_none_or(|chunk| chunk.base != base) {
             self.chunks.insert(index, AckChunk { ledger, high_bits, base, acked: EntrySet::default() });
         }
@@ -343,6 +366,7 @@ impl Acks {
                 acked: EntrySet::default(),
             });
         }
+
         let ends: Vec<_> = chunks.iter().skip(1).map(|chunk| chunk.base).chain([i64::MAX]).collect();
         chunks.into_iter().zip(ends).map(move |(chunk, end)| {
             let rest = partial_batches.split_off(&end);
@@ -359,6 +383,7 @@ impl Acks {
     pub(crate) fn restore(&mut self, span: &LedgerSpan, end: i64, high_bits: u32, mut stored: RoaringBitmap) {
         let base = span.base + (i64::from(high_bits) << 32);
         let end = end.min(span.end());
+
         if let Ok(low) = u32::try_from(end - base) {
             stored.remove_range(low..);
         } else if end < base {
@@ -371,12 +396,15 @@ impl Acks {
             Err(_) if self.first_unacked > base => return,
             Err(_) => {}
         }
+
         if !stored.is_empty() {
             let chunk = self.get_or_insert_chunk(span.ledger, high_bits, span.base);
             let bitmap = chunk.acked.flush_to_bitmap();
             let previous = bitmap.len();
             *bitmap |= stored;
-            let (added, last) = (bitmap.len() - previous, bitmap.max().map_or(0, i64::from));
+            let added = bitmap.len() - previous;
+            let last = bitmap.max().map_or(0, i64::from);
+
             self.acked_end = self.acked_end.max(base + last + 1);
             self.individual_count += added;
             self.advance_first_unacked();

@@ -27,6 +27,7 @@ fn report_persist_status(
         None => Reply::Ready(done, Ok(PersistStatus::InMemory)),
     };
     drop(inner);
+
     reply.dispatch(ledger, ack_state);
 }
 
@@ -51,12 +52,14 @@ pub(super) fn reset(
     done: Done<(), CursorError>,
 ) {
     let ack_state = &core.ack_state;
+
     // The registry lock prevents the target from being trimmed before the cursor retains it.
     let cursors = ledger.cursors.lock();
     let spans = ledger.spans.lock();
     let target = spans.offset_at_or_after(position).min(core.tail.confirmed()).max(cursors.trim_offset);
     let span = Arc::clone(spans.span_at(target));
     drop(spans);
+
     let target_position = span.position(target);
     let mut inner = ack_state.lock();
     let reply = match inner.persist.as_deref_mut().map(|persist| (persist.check_writable(), persist)) {
@@ -73,6 +76,8 @@ pub(super) fn reset(
         }
     };
     drop((inner, cursors));
+
+    // A non-durable cursor moves now. The writer moves a durable one once the reset is persisted.
     if matches!(reply, Reply::Ready(_, Ok(()))) {
         CursorCore::seek_to(core, ledger, target, target_position);
         ledger.send_request(WriterRequest::Trim);
@@ -98,6 +103,7 @@ impl AckStateInner {
                 None => return Err(CursorError::NoSuchEntry(position)),
             }
         }
+
         let offset = self.span.base.saturating_add(position.entry);
         let exists = self.span.contains(offset) && offset < end;
         if exists { Ok(Some(offset)) } else { Err(CursorError::NoSuchEntry(position)) }
@@ -127,21 +133,26 @@ impl ManagedCursor {
     ///
     /// On error, no entry is acknowledged.
     pub fn delete(&self, positions: impl AsRef<[Position]>) -> Result<u64, CursorError> {
-        let (positions, end) = (positions.as_ref(), self.core.tail.confirmed());
+        let positions = positions.as_ref();
+        let end = self.core.tail.confirmed();
         if let [position] = positions {
             return self.update_acks(|inner| {
                 let offset = inner.resolve_offset(*position, &self.ledger, end)?;
                 Ok(offset.map_or(0, |offset| inner.acks.ack(offset, &inner.span).into()))
             });
         }
+
         // There is usually only one group, which is scanned once and outside the lock.
         let mut rest = positions;
         let first = AckGroup::take_first(&mut rest);
+
         self.update_acks(|inner| {
+            // Check all groups first, so that an error leaves every entry unacknowledged.
             for group in first.into_iter().chain(AckGroup::split(rest)) {
                 inner.resolve_offset(group.min, &self.ledger, end)?;
                 inner.resolve_offset(group.max, &self.ledger, end)?;
             }
+
             let mut count = 0;
             for group in first.into_iter().chain(AckGroup::split(rest)) {
                 if inner.resolve_offset(group.min, &self.ledger, end)?.is_some() {
@@ -170,6 +181,7 @@ impl ManagedCursor {
             if let Some(offset) = inner.resolve_offset(position, &self.ledger, end)? {
                 is_acked = inner.acks.ack_batch_indexes(offset, ack_set, &inner.span);
             }
+            // The ack set may have changed even if the entry is not fully acknowledged, so report a change.
             Ok(1)
         })?;
         Ok(is_acked)
@@ -218,6 +230,7 @@ impl ManagedCursor {
             let spans = self.ledger.spans.lock();
             (spans.offset_at_or_after(position), spans.last().ledger)
         };
+
         let confirmed = self.core.tail.confirmed();
         if end > confirmed || position.ledger > last {
             return Err(CursorError::NoSuchEntry(position));
@@ -226,11 +239,12 @@ impl ManagedCursor {
     }
 
     fn ack_before(&self, end: i64, properties: Option<Properties>) -> Result<u64, CursorError> {
-        let (mut properties, mut count) = (properties.map(Arc::new), 0);
+        let mut properties = properties.map(Arc::new);
+        let mut count = 0;
         self.update_acks(|inner| {
             let sets_properties = properties.is_some() && end >= inner.acks.first_unacked();
             count = inner.acks.ack_before(end);
-            if let (Some(properties), true) = (&mut properties, sets_properties) {
+            if sets_properties && let Some(properties) = &mut properties {
                 // Swap, so that the old properties are dropped after the lock is released.
                 std::mem::swap(properties, &mut inner.mark_properties);
             }
@@ -272,6 +286,7 @@ impl ManagedCursor {
         let is_removed = spans.is_removed(position.ledger);
         let found = spans.exact_offset(position);
         drop(spans);
+
         is_removed || found.is_some_and(|offset| self.core.ack_state.lock().acks.is_acked(offset))
     }
 
@@ -356,7 +371,8 @@ impl ManagedCursor {
     /// Flushes and closes the cursor, so that it can be opened again. `done` receives the result of the
     /// flush.
     pub fn close(self, done: Done<PersistStatus, CursorError>) {
-        let (ledger, ack_state) = (Arc::clone(&self.ledger), Arc::clone(&self.core.ack_state));
+        let ledger = Arc::clone(&self.ledger);
+        let ack_state = Arc::clone(&self.core.ack_state);
         // The cursor stays open until the flush completes.
         let done = Done::new(move |result| {
             drop(self);
@@ -389,12 +405,14 @@ impl ManagedCursor {
     ) -> Result<u64, CursorError> {
         let (count, AckEffects { persist, evict, mark_move: (previous, first_unacked) }) =
             self.core.ack_state.update(change)?;
+
         if persist {
             self.request_persist();
         }
         if evict {
             self.ledger.evict_acked();
         }
+
         // AcqRel read-modify-write: either the writer sees the new `first_unacked`, or this thread sees the
         // writer's new `trim_at`.
         let trim_at = self.ledger.trim_at.fetch_add(0, Ordering::AcqRel);
@@ -412,6 +430,7 @@ impl ManagedCursor {
             persist.is_dirty && persist.close_reason.is_none() && persist.queue_write(true)
         });
         drop(inner);
+
         if wake_writer {
             self.request_persist();
         }

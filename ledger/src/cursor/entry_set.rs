@@ -45,6 +45,7 @@ impl EntrySet {
             self.first_word =
                 (min_hint / u64::BITS).max(word.saturating_sub(MAX_WINDOW_WORDS / 2)).max(after_bitmap);
         }
+
         let Some(mut index) = word.checked_sub(self.first_word) else {
             return self.bitmap.insert(entry);
         };
@@ -56,10 +57,12 @@ impl EntrySet {
             }
             index = word - self.first_word;
         }
+
         let index = index as usize;
         if index >= self.window.len() {
             self.window.resize(index + 1, 0);
         }
+
         let bit = 1 << (entry % u64::BITS);
         let is_new = self.window[index] & bit == 0;
         self.window[index] |= bit;
@@ -72,7 +75,10 @@ impl EntrySet {
     pub(crate) fn insert_all(&mut self, mut entries: impl Iterator<Item = u32>, min_hint: u32) -> u64 {
         let mut added = 0;
         loop {
-            let (first_word, window, mut in_window) = (self.first_word, self.window.as_mut_slice(), 0);
+            // Set bits directly until an entry is outside the window, which `insert` may then move or grow.
+            let first_word = self.first_word;
+            let window = self.window.as_mut_slice();
+            let mut in_window = 0;
             let outside = entries.find(|entry| {
                 let index = (entry / u64::BITS).wrapping_sub(first_word);
                 let Some(word) = window.get_mut(index as usize) else { return true };
@@ -81,6 +87,7 @@ impl EntrySet {
                 *word |= bit;
                 false
             });
+
             self.window_count += in_window;
             added += in_window;
             let Some(entry) = outside else { return added };
@@ -119,12 +126,15 @@ impl EntrySet {
     /// Removes all entries before `end`, and returns the number removed.
     pub(crate) fn remove_before(&mut self, end: u32) -> u64 {
         let from_bitmap = if self.bitmap.is_empty() { 0 } else { self.bitmap.remove_range(..end) };
-        let (word, previous_count) = (end / u64::BITS, self.window_count);
+
+        let word = end / u64::BITS;
+        let previous_count = self.window_count;
         let words = word.saturating_sub(self.first_word).min(self.window_words());
         for removed in self.window.drain(..words as usize) {
             self.window_count -= u64::from(removed.count_ones());
             self.first_word += 1;
         }
+
         if self.first_word == word
             && let Some(first) = self.window.first_mut()
         {
@@ -142,6 +152,7 @@ impl EntrySet {
         if !self.bitmap.is_empty()
             && let Some(run) = self.bitmap.range(from..).next_range()
         {
+            // A run that ends just before the window may continue in it.
             let touches_window = run.end().checked_add(1) == Some(window_start);
             let window_run = if touches_window { self.next_window_run(window_start) } else { None };
             let last = window_run
@@ -149,6 +160,7 @@ impl EntrySet {
                 .map_or(*run.end(), |window_run| *window_run.end());
             return Some(*run.start()..=last);
         }
+
         self.next_window_run(from.max(window_start))
     }
 
@@ -171,13 +183,15 @@ impl EntrySet {
     /// Returns the first ID in the window at or after `from` whose bit is set after applying `transform`.
     #[inline]
     fn find_bit(&self, from: u32, transform: impl Fn(u64) -> u64) -> Option<u32> {
-        let (mut word, mut mask) = (from / u64::BITS, !0 << (from % u64::BITS));
+        let mut word = from / u64::BITS;
+        let mut mask = !0 << (from % u64::BITS);
         while let Some(bits) = self.window.get(word.checked_sub(self.first_word)? as usize) {
             let found = transform(*bits) & mask;
             if found != 0 {
                 return Some(word * u64::BITS + found.trailing_zeros());
             }
-            (word, mask) = (word + 1, !0);
+            word += 1;
+            mask = !0;
         }
         None
     }
@@ -220,8 +234,10 @@ mod tests {
             steps in steps(),
             begin in prop_oneof![Just(0), any::<u32>()],
         ) {
-            let (mut entries, mut model) = (EntrySet::default(), BTreeSet::new());
-            let (mut next, mut min_hint) = (begin, 0);
+            let mut entries = EntrySet::default();
+            let mut model = BTreeSet::new();
+            let mut next = begin;
+            let mut min_hint = 0;
             for step in steps {
                 match step {
                     Step::Near(ahead) => {
@@ -236,7 +252,8 @@ mod tests {
                         let end = next.saturating_sub(distance);
                         let retained = model.split_off(&end);
                         prop_assert_eq!(entries.remove_before(end), model.len() as u64);
-                        (model, min_hint) = (retained, end);
+                        model = retained;
+                        min_hint = end;
                     }
                     Step::Fold => {
                         prop_assert!(entries.flush_to_bitmap().iter().eq(model.iter().copied()));
@@ -244,6 +261,7 @@ mod tests {
                 }
                 prop_assert_eq!((entries.len(), entries.is_empty()), (model.len() as u64, model.is_empty()));
             }
+
             let runs: Vec<_> = entries.runs(0).collect();
             prop_assert!(runs.iter().cloned().flatten().eq(model.iter().copied()));
             prop_assert!(

@@ -40,7 +40,8 @@ impl ManagedCursor {
         done: impl FnOnce(Result<Position, ReadError>) + Send + 'static,
     ) {
         let first = self.ledger.spans.lock().first().base;
-        let (ledger, range) = (Arc::clone(&self.ledger), first..self.core.tail.confirmed());
+        let ledger = Arc::clone(&self.ledger);
+        let range = first..self.core.tail.confirmed();
         BinarySearch { ledger, range, predicate, done }.step();
     }
 
@@ -52,7 +53,8 @@ impl ManagedCursor {
         predicate: impl FnMut(&Entry) -> bool + Send + 'static,
         done: Done<(), CursorError>,
     ) {
-        let (ledger, core) = (Arc::clone(&self.ledger), Arc::clone(&self.core));
+        let ledger = Arc::clone(&self.ledger);
+        let core = Arc::clone(&self.core);
         self.find(predicate, move |found| match found {
             Ok(position) => reset(&ledger, &core, position, done),
             Err(error) => done.complete(Err(error.into())),
@@ -70,6 +72,7 @@ where
         if let Err(error) = self.ledger.check_readable() {
             return self.complete(Err(error));
         }
+
         if start >= end {
             let position = self.ledger.position_of(start);
             return self.complete(Ok(position));
@@ -83,9 +86,11 @@ where
         if offset < span.base {
             return self.resume_from(span.base);
         }
+
         let Position { ledger, entry } = span.position(offset);
         let request = ReadRequest { ledger, first: entry, count: 1, last_confirmed: (ledger, entry) };
-        let (core, callback_core) = (Arc::clone(&self.ledger), Arc::clone(&self.ledger));
+        let core = Arc::clone(&self.ledger);
+        let callback_core = Arc::clone(&self.ledger);
         core.entry_cache().read(request, Vec::new(), move |read: Result<Vec<ReadEntry<_>>, _>| {
             let read = read.map(|read| read.into_iter().next().map(Entry::from)).map_err(ReadError::from);
             callback_core.complete_read(read, move |read| self.on_read(offset, read));
@@ -119,6 +124,7 @@ where
             Ok(entry) => entry,
             Err(error) => return self.on_read_error(offset, error),
         };
+
         let predicate = &mut self.predicate;
         // A missing entry or a panic in the predicate counts as no match.
         let mut is_match = false;
@@ -127,6 +133,7 @@ where
         {
             unwind::discard(payload);
         }
+
         self.range = if is_match { self.range.start..offset } else { offset + 1..self.range.end };
         contained(|| drop(entry));
         self.step();

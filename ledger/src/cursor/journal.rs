@@ -59,6 +59,7 @@ impl Journaled {
         }
         let bitmaps = (bitmap_count, base.slice_ref(&start[..start.len() - rest.len()]));
         let ack_sets = (read_varint(&mut rest)?, base.slice_ref(rest));
+
         let mut journal = Vec::new();
         put_varint(&mut journal, ack_sets.0);
         Some(Self {
@@ -76,11 +77,15 @@ impl Journaled {
         let [(later_bitmaps, mut journal), (later_ack_sets, ack_sets)] = difference(&self.base, encoded)?;
         put_varint(&mut journal, self.ack_sets.0 + later_ack_sets);
         journal.extend(ack_sets);
+
         let spent = self.spent.unwrap_or(0) + journal.len();
         if journal.len() > MAX_VALUE_BYTES || spent > encoded.len() {
             return None;
         }
-        (self.later_bitmaps, self.journal, self.spent) = (later_bitmaps, journal.into(), Some(spent));
+
+        self.later_bitmaps = later_bitmaps;
+        self.journal = journal.into();
+        self.spent = Some(spent);
         Some(self)
     }
 
@@ -99,8 +104,10 @@ impl Journaled {
         let pieces =
             [base(&self.bitmaps.1), vec![Some(self.journal.clone())], base(&self.ack_sets.1)].concat();
         head.pieces = pieces.len();
+
         let mut encoded_head = head.encode();
         put_varint(&mut encoded_head, self.bitmaps.0 + self.later_bitmaps);
+
         let change = |piece, expected, value| Change { key: cursor_key(id, name, piece), expected, value };
         let mut changes = vec![change(0, expected, Some(encoded_head.into()))];
         let written = (1..).zip(pieces).filter(|(_, value)| value.is_some());
@@ -112,14 +119,17 @@ impl Journaled {
 
 /// Returns the bitmaps and the ack sets of the acknowledgements that `newer` has and `older` lacks.
 fn difference(older: &[u8], newer: &[u8]) -> Option<[Section<Vec<u8>>; 2]> {
-    let (mut old_bitmaps, mut old_ack_sets) = (BTreeMap::new(), Vec::new());
+    let mut old_bitmaps = BTreeMap::new();
+    let mut old_ack_sets = Vec::new();
     decode_acks(older, |ack| match ack {
         StoredAck::Entries(ledger, high_bits, entries) => {
             old_bitmaps.insert((ledger, high_bits), entries);
         }
         StoredAck::BatchIndexes(position, ack_set) => old_ack_sets.push((position, ack_set)),
     })?;
-    let (mut bitmaps, mut ack_sets) = ((0, Vec::new()), (0, Vec::new()));
+
+    let mut bitmaps = (0, Vec::new());
+    let mut ack_sets = (0, Vec::new());
     decode_acks(newer, |ack| match ack {
         StoredAck::Entries(ledger, high_bits, mut entries) => {
             if let Some(old) = old_bitmaps.get(&(ledger, high_bits)) {
@@ -176,12 +186,14 @@ mod tests {
         /// Returns the number of bytes written.
         fn write(&mut self) -> usize {
             let (encoded, _) = encode_acks(self.acks.clone(), usize::MAX);
-            let (mut head, pieces) = (CursorHead::default(), self.values.len().saturating_sub(1));
+            let mut head = CursorHead::default();
+            let pieces = self.values.len().saturating_sub(1);
             self.layout = Journaled::next(self.layout.take(), &encoded);
             let changes = match &self.layout {
                 Some(layout) => layout.build_changes(&mut head, (7, "c"), Expected::Any, pieces),
                 None => head.build_changes((7, "c"), Expected::Any, &encoded, pieces),
             };
+
             for change in &changes {
                 let (_, piece, _) = parse_cursor_key(&change.key).expect("it is a cursor's key");
                 self.values.remove(&piece);
@@ -193,6 +205,7 @@ mod tests {
         fn assert_restores(&self) {
             let (head, inline) = CursorHead::decode(&self.values[&0]).expect("the head is valid");
             assert!(self.values.keys().copied().eq(0..=head.pieces));
+
             let pieces = self.values.values().skip(1).flatten();
             let encoded: Vec<_> = inline.iter().chain(pieces).copied().collect();
             let mut restored = Acks::new(self.acks.first_unacked());
@@ -204,11 +217,14 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn every_write_restores_the_same_acknowledgements() {
-        let (seed, mut cursor) = (&mut Seed::new(1), Stored::new());
-        let (mut bases, mut journals) = (0, 0);
+        let seed = &mut Seed::new(1);
+        let mut cursor = Stored::new();
+        let mut bases = 0;
+        let mut journals = 0;
         for _ in 0..150 {
             for _ in 0..1 << seed.below(10) {
-                let (offset, ack_set) = (seed.below(END.cast_unsigned()).cast_signed(), seed.below(4));
+                let offset = seed.below(END.cast_unsigned()).cast_signed();
+                let ack_set = seed.below(4);
                 cursor.ack(offset, ack_set);
             }
             if seed.happens(100) {
@@ -216,6 +232,7 @@ mod tests {
                     .acks
                     .ack_before(END.min(cursor.acks.first_unacked() + seed.below(5_000).cast_signed()));
             }
+
             cursor.write();
             cursor.assert_restores();
             let spent = cursor.layout.as_ref().map(|layout| layout.spent);
@@ -223,6 +240,7 @@ mod tests {
             journals += u32::from(spent.flatten().is_some());
         }
         assert!(bases > 5 && journals > 50, "{bases} bases and {journals} journals");
+
         cursor.acks.ack_before(END);
         cursor.write();
         assert_eq!(cursor.values.len(), 1);
@@ -234,6 +252,7 @@ mod tests {
         let mut cursor = Stored::new();
         (0..10_000).for_each(|offset| cursor.ack(offset, 0b110));
         let full = cursor.write();
+
         let mut written = 0;
         for second in 1..=60 {
             cursor.ack(2 * second, 0b100);

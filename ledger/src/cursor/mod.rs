@@ -135,6 +135,7 @@ impl CursorCore {
         core.read_offset.store(next, Ordering::Relaxed);
         reader.active.advance_to((position.ledger, position.entry));
         drop(reader);
+
         if core.tail.has_waiter() {
             let cursor = Arc::clone(core);
             let notify = move || {
@@ -246,6 +247,7 @@ impl ManagedCursor {
         let span = ledger.span_at(first);
         let position = span.position(first);
         let active = ledger.active_cursors.add((position.ledger, position.entry));
+
         let core = Arc::new(CursorCore {
             tail: Tail::new(confirmed),
             listener,
@@ -262,6 +264,7 @@ impl ManagedCursor {
             }),
             wait_slot: Mutex::new(WaitSlot::default()),
         });
+
         cursors.add(&core);
         Self { ledger: Arc::clone(ledger), core, is_new: true }
     }
@@ -351,6 +354,7 @@ impl ManagedCursor {
         let next = spans.offset_at_or_after(position).min(self.core.tail.confirmed());
         let position = spans.span_at(next).position(next);
         drop(spans);
+
         CursorCore::seek_to(&self.core, &self.ledger, next, position);
     }
 
@@ -366,10 +370,12 @@ impl ManagedCursor {
 
     /// Returns the number of unacknowledged entries before the read position. Briefly takes a lock.
     pub fn read_unacked(&self) -> u64 {
-        let (end, state) = (self.core.read_offset(), self.core.ack_state.lock());
+        let end = self.core.read_offset();
+        let state = self.core.ack_state.lock();
         if state.acks.acked_end() <= end {
             return state.backlog(end);
         }
+
         let first = state.acks.first_unacked();
         let mask = state.acks.unacked_mask(first, usize::try_from(end - first).unwrap_or(0));
         mask.into_iter().map(u64::from).sum()

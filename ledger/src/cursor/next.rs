@@ -91,6 +91,7 @@ impl ManagedCursor {
         if reader.seek_generation != seek_generation {
             return false;
         }
+
         if let Some((last, next_offset)) = last.zip(next_offset) {
             // Relaxed: the next read happens after this one.
             self.core.read_offset.store(next_offset, Ordering::Relaxed);
@@ -118,6 +119,7 @@ impl TailWaiter<'_> {
         if slot.has_read() || (slot.waker.is_some() && self.id != Some(slot.last_waiter)) {
             return Poll::Ready(Err(ReadError::AlreadyWaiting));
         }
+
         match self.core.wait() {
             Wait::Waiting => {
                 slot.last_waiter = slot.last_waiter.wrapping_add(1);

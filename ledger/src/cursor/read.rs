@@ -99,7 +99,8 @@ pub(super) fn start_read(
     buffer: Vec<Entry>,
     done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
 ) {
-    let (ledger, core) = (Arc::clone(ledger), Arc::clone(core));
+    let ledger = Arc::clone(ledger);
+    let core = Arc::clone(core);
     match ledger.read_timeout {
         None => ReadOp {
             ledger,
@@ -234,7 +235,8 @@ impl TimedCallback {
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) -> Self {
         let pending: Arc<Mutex<Option<ReadCallback>>> = Arc::new(Mutex::new(Some(Box::new(done))));
-        let (timer_slot, core) = (Arc::clone(&pending), Arc::clone(ledger));
+        let timer_slot = Arc::clone(&pending);
+        let core = Arc::clone(ledger);
         let job = Job::new(move || {
             let callback = timer_slot.lock().take();
             if let Some(callback) = callback {
@@ -242,6 +244,7 @@ impl TimedCallback {
                 core.complete_read(Err(ReadError::TimedOut), callback);
             }
         });
+
         let timer = ledger.timers.once(timeout, job).ok();
         Self { ledger: Arc::clone(ledger), pending, claimed: None, timer }
     }
@@ -252,7 +255,9 @@ impl ReadCompletion for TimedCallback {
 
     fn claim(&mut self) -> bool {
         self.claimed = self.pending.lock().take();
-        if let (Some(timer), true) = (self.timer, self.claimed.is_some()) {
+        if self.claimed.is_some()
+            && let Some(timer) = self.timer
+        {
             let _cancelled = self.ledger.timers.cancel(timer);
         }
         self.claimed.is_some()
@@ -303,19 +308,23 @@ impl<A: ReadCompletion> ReadOp<A> {
         if let Err(error) = self.ledger.check_readable() {
             return self.fail(error);
         }
+
         let mut confirmed = self.core.tail.confirmed();
         if let Some(limits) = &self.limits {
             confirmed = confirmed.min(self.ledger.offset_after(limits.1));
         }
+
         let mut reader = self.core.reader.lock();
         if reader.is_closed {
             drop(reader);
             return self.fail(ReadError::Closed);
         }
+        // A read must not combine entries from before and after a seek.
         if *self.seek_generation.get_or_insert(reader.seek_generation) != reader.seek_generation {
             drop(reader);
             return self.complete();
         }
+
         // Loaded under the lock, so that the position belongs to this seek generation.
         let first = self.core.next_unacked();
         if !reader.span.contains(first) {
@@ -327,11 +336,13 @@ impl<A: ReadCompletion> ReadOp<A> {
         } else {
             self.remaining
         };
+
         // The entry at `first` may have been acknowledged and trimmed concurrently.
         let first = first.max(snapshot.base);
         let spare = std::mem::take(&mut reader.spare_buffer);
         let cache = reader.cache.get_or_insert_with(|| self.ledger.entry_cache()).clone();
         drop(reader);
+
         let readable_end = confirmed.min(snapshot.end);
         let end = readable_end.min(first.saturating_add(max_entries)).max(first);
         let count = u32::try_from(end - first).unwrap_or(u32::MAX);
@@ -341,6 +352,7 @@ impl<A: ReadCompletion> ReadOp<A> {
             count,
             last_confirmed: (snapshot.ledger, readable_end - 1 - snapshot.base),
         };
+
         let may_wait = self.buffer.is_empty();
         let source = cache.clone();
         let on_read = move |result| self.on_read(&source, first, result, snapshot);
@@ -371,6 +383,7 @@ impl<A: ReadCompletion> ReadOp<A> {
             }
             Err(error) => return self.fail(error.into()),
         };
+
         if self.limits.is_some() {
             self.truncate_to_max_bytes(&mut entries);
         }
@@ -380,9 +393,12 @@ impl<A: ReadCompletion> ReadOp<A> {
         if has_acks && count > 0 && self.core.ack_state.lock().acks.next_unacked(first) >= next {
             return self.skip_acked(cache, entries);
         }
+
+        // Claim before advancing, because a read that has timed out must not move the read position.
         if !self.callback.claim() {
             return drop_all(entries);
         }
+
         cache.mark_read(&entries);
         self.ledger.counters.read_entries.add(count.cast_unsigned());
         if has_acks {
@@ -391,10 +407,12 @@ impl<A: ReadCompletion> ReadOp<A> {
             self.buffer.extend(entries.drain(..).map(Entry::from));
         }
         self.advance_cursor(next, entries, snapshot);
+
         if A::CROSSES_LEDGERS && next == snapshot.end && 0 < count && count < self.remaining {
             self.remaining -= count;
             return self.schedule_next_ledger();
         }
+
         let Self { ledger, buffer, callback, .. } = self;
         if let Some(done) = callback.take() {
             A::deliver(&ledger, Ok(buffer), done);
@@ -465,6 +483,7 @@ impl<A: ReadCompletion> ReadOp<A> {
             remaining = remaining.saturating_sub(bytes);
             fits
         });
+
         let fits = fits.count().max(self.buffer.is_empty().into());
         drop_all(entries.drain(fits.min(entries.len())..));
     }
@@ -475,6 +494,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         if self.core.read_offset() >= self.core.tail.confirmed() {
             return self.complete();
         }
+
         let worker = Arc::clone(&self.ledger.worker);
         let continuation = ReadContinuation(Some(self));
         // A rejected job is dropped, which completes the read with the entries so far.
@@ -496,6 +516,7 @@ impl<A: ReadCompletion> ReadOp<A> {
         if !self.buffer.is_empty() {
             return self.complete();
         }
+
         let Self { ledger, callback, .. } = self;
         if let Some(done) = callback.take() {
             ledger.counters.failed_reads.add(1);

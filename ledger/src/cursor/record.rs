@@ -183,6 +183,7 @@ impl CursorHead {
         let inline_len = capacity.min(encoded_acks.len());
         let pieces = encoded_acks[inline_len..].chunks(MAX_VALUE_BYTES);
         self.pieces = pieces.len();
+
         let head = [&self.encode(), &encoded_acks[..inline_len]].concat().into();
         let pieces = pieces.map(|piece| Some(encoded_acks.slice_ref(piece)));
         let deletions = (self.pieces..previous_pieces).map(|_| None);
@@ -201,14 +202,18 @@ pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
     if acks.individual_count() == 0 && acks.batch_acks().len() == 0 {
         return (Bytes::new(), 0);
     }
+
     let max_bytes = max_bytes.min(MAX_PIECES * MAX_VALUE_BYTES);
-    let (mut bitmaps, mut out) = (0, Vec::new());
-    let (mut count, mut batch_section) = (0, Vec::new());
+    let mut bitmaps = 0;
+    let mut out = Vec::new();
+    let mut count = 0;
+    let mut batch_section = Vec::new();
     let mut omitted = 0;
     for (mut chunk, batch_acks) in acks.into_chunks() {
         let base = chunk.base;
         let bitmap = chunk.acked.flush_to_bitmap();
         bitmap.optimize();
+
         // `ends` records where each batch acknowledgement ends in `batch_section`.
         let begin = batch_section.len();
         let mut ends = Vec::with_capacity(batch_acks.len());
@@ -216,6 +221,7 @@ pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
             put_batch_ack(&mut batch_section, position, &ack_set);
             ends.push((offset, batch_section.len()));
         }
+
         // Once one acknowledgement is omitted, all later ones are omitted too.
         let capacity =
             if omitted > 0 { 0 } else { max_bytes.saturating_sub(out.len() + begin + MAX_HEADER_BYTES) };
@@ -228,6 +234,7 @@ pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
                 Some(entry) => base + i64::from(entry),
                 None => ends[ends.len() / 2].0,
             };
+
             if let Ok(entry) = u32::try_from((end - base).max(0)) {
                 omitted += bitmap.remove_range(entry..);
             }
@@ -236,6 +243,7 @@ pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
             ends.truncate(fit);
             batch_section.truncate(ends.last().map_or(begin, |&(_, end)| end));
         }
+
         count += ends.len() as u64;
         if bitmap.is_empty() {
             continue;
@@ -243,6 +251,7 @@ pub(crate) fn encode_acks(acks: Acks, max_bytes: usize) -> (Bytes, u64) {
         bitmaps += 1;
         put_bitmap(&mut out, chunk.ledger, chunk.high_bits, bitmap);
     }
+
     (join_sections([(bitmaps, out), (count, batch_section)]), omitted)
 }
 
@@ -274,7 +283,8 @@ fn join_sections(sections: [(u64, Vec<u8>); 2]) -> Bytes {
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) fn renumber_acks(encoded: &[u8], renumber: impl Fn(Position) -> Option<i64>) -> Bytes {
     let mut ledgers = std::collections::BTreeMap::<i64, roaring::RoaringTreemap>::new();
-    let (mut bitmaps, mut batch_section) = ((0, Vec::new()), (0, Vec::new()));
+    let mut bitmaps = (0, Vec::new());
+    let mut batch_section = (0, Vec::new());
     decode_acks(encoded, |ack| match ack {
         StoredAck::Entries(ledger, high_bits, entries) => {
             let old = entries
@@ -289,6 +299,7 @@ pub(crate) fn renumber_acks(encoded: &[u8], renumber: impl Fn(Position) -> Optio
             }
         }
     });
+
     for (ledger, entries) in ledgers {
         for (high_bits, bitmap) in entries.bitmaps() {
             bitmaps.0 += 1;
@@ -342,17 +353,18 @@ pub(super) fn decode_acks(mut encoded: &[u8], mut visit: impl FnMut(StoredAck)) 
     if encoded.is_empty() {
         return Some(());
     }
+
     let input = &mut encoded;
     for _ in 0..read_varint(input)? {
-        let (ledger, high_bits) = (
-            read_varint_i64(input)?,
-            u32::try_from(read_varint(input)?).ok().filter(|&high_bits| high_bits < HIGH_BITS_LIMIT)?,
-        );
+        let ledger = read_varint_i64(input)?;
+        let high_bits =
+            u32::try_from(read_varint(input)?).ok().filter(|&high_bits| high_bits < HIGH_BITS_LIMIT)?;
         let bytes = usize::try_from(read_varint(input)?).ok()?;
         let (bitmap, rest) = input.split_at_checked(bytes)?;
         *input = rest;
         visit(StoredAck::Entries(ledger, high_bits, RoaringBitmap::deserialize_from(bitmap).ok()?));
     }
+
     for _ in 0..read_varint(input)? {
         let position = Position { ledger: read_varint_i64(input)?, entry: read_varint_i64(input)? };
         let bytes = usize::try_from(read_varint(input)?).ok()?.checked_mul(8)?;
@@ -363,6 +375,7 @@ pub(super) fn decode_acks(mut encoded: &[u8], mut visit: impl FnMut(StoredAck)) 
             .map(|word| u64::from_le_bytes(word.try_into().expect("chunks are 8 bytes")));
         visit(StoredAck::BatchIndexes(position, words.collect()));
     }
+
     encoded.is_empty().then_some(())
 }
 

@@ -49,6 +49,7 @@ impl EntryRange {
     ) {
         let Self { ledger, first, count, last_confirmed } = self;
         let request = ReadRequest { ledger, first, count, last_confirmed: (ledger, last_confirmed) };
+
         // Entries already read hold a permit that cannot be released while this read waits for another.
         let may_wait = entries.is_empty();
         let callback_core = Arc::clone(core);
@@ -57,9 +58,11 @@ impl EntryRange {
                 Ok(read) => read,
                 Err(error) => return done(Err(ReadError::from(error))),
             };
+
             let received = u32::try_from(read.len()).unwrap_or(u32::MAX);
             entries.extend(read.into_iter().map(Entry::from));
-            let (first, remaining) = (first + i64::from(received), count.saturating_sub(received));
+            let first = first + i64::from(received);
+            let remaining = count.saturating_sub(received);
             if remaining == 0 {
                 done(Ok(entries));
             } else if received == 0 {
@@ -74,6 +77,7 @@ impl EntryRange {
                 });
             }
         };
+
         if may_wait {
             core.entry_cache().read(request, Vec::new(), on_read);
         } else {
@@ -99,6 +103,7 @@ impl ManagedCursor {
         let mut positions = positions.into();
         positions.sort_unstable();
         positions.dedup();
+
         let (ranges, deleted) = match self.plan_replay(positions) {
             Ok(plan) => plan,
             Err(error) => return self.ledger.complete_read(Err(error), done),
@@ -106,21 +111,29 @@ impl ManagedCursor {
         if ranges.is_empty() {
             return self.ledger.complete_read(Ok(Replayed { entries: Vec::new(), deleted }), done);
         }
+
         let done: ReplayCallback = Box::new(done);
         let results = ranges.iter().map(|_| Vec::new()).collect();
         let op =
             ReplayOp { pending_reads: ranges.len(), results, error: None, completion: Some((deleted, done)) };
         let op = Arc::new(Mutex::new(op));
+
         let is_split = ranges.len() > 1;
         for (index, range) in ranges.into_iter().enumerate() {
-            let (op, core) = (Arc::clone(&op), Arc::clone(&self.ledger));
-            let (ledger, entries) = (range.ledger, range.first..range.first + i64::from(range.count));
+            let op = Arc::clone(&op);
+            let core = Arc::clone(&self.ledger);
+            let ledger = range.ledger;
+            let entries = range.first..range.first + i64::from(range.count);
             range.read(&self.ledger, Vec::new(), move |read| {
                 // Only acknowledged entries are trimmed, so report a removed ledger's entries as
                 // acknowledged.
                 let is_removed = read.is_err() && core.spans.lock().is_removed(ledger);
-                let removed =
-                    entries.filter(|_| is_removed).map(|entry| Position { ledger, entry }).collect();
+                let removed = if is_removed {
+                    entries.map(|entry| Position { ledger, entry }).collect()
+                } else {
+                    Vec::new()
+                };
+
                 let read = match read {
                     Err(_) if is_removed => Ok(Vec::new()),
                     // The other ranges may be waiting for this one's permit.
@@ -138,8 +151,10 @@ impl ManagedCursor {
         if self.core.reader.lock().is_closed {
             return Err(ReadError::Closed);
         }
+
         let confirmed = self.core.tail.confirmed();
-        let (mut ranges, mut deleted): (Vec<EntryRange>, _) = (Vec::new(), Vec::new());
+        let mut ranges: Vec<EntryRange> = Vec::new();
+        let mut deleted = Vec::new();
         let ack_state = self.core.ack_state.lock();
         let spans = self.ledger.spans.lock();
         for position in positions {
@@ -154,6 +169,7 @@ impl ManagedCursor {
                 deleted.push(position);
                 continue;
             };
+
             match ranges.last_mut() {
                 Some(range) if range.ledger == ledger && range.first + i64::from(range.count) == entry => {
                     range.count += 1;
@@ -184,17 +200,22 @@ fn on_range_read(
         deleted.append(&mut removed);
         deleted.sort_unstable();
     }
+
     match read {
         Ok(entries) => state.results[index] = entries,
         Err(error) => state.error = Some(error),
     }
+
     state.pending_reads -= 1;
     if state.pending_reads > 0 {
         return;
     }
-    let (results, error, completion) =
-        (std::mem::take(&mut state.results), state.error.take(), state.completion.take());
+
+    let results = std::mem::take(&mut state.results);
+    let error = state.error.take();
+    let completion = state.completion.take();
     drop(state);
+
     let Some((deleted, done)) = completion else { return };
     let result = match error {
         None => Ok(Replayed { entries: results.into_iter().flatten().collect(), deleted }),

@@ -119,6 +119,7 @@ pub(super) fn start_scan<S, D>(
         visitor,
         done,
     };
+
     // The ledgers of a closed cursor may have been trimmed.
     if core.reader.lock().is_closed { scan.fail(Some(ReadError::Closed)) } else { scan.read_next() }
 }
@@ -134,6 +135,7 @@ where
         if let Err(error) = self.ledger.check_readable() {
             return self.fail(Some(error));
         }
+
         let confirmed = self.ledger.confirmed();
         if self.next_offset >= confirmed {
             return self.complete(ScanOutcome::Completed);
@@ -141,18 +143,21 @@ where
         if self.remaining == 0 || self.deadline.is_some_and(|deadline| self.ledger.clock.now() >= deadline) {
             return self.complete(ScanOutcome::Aborted);
         }
+
         let span = self.ledger.span_at(self.next_offset);
         self.next_offset = self.next_offset.max(span.base);
         let readable_end = confirmed.min(span.end());
         let max_entries = self.batch_size.min(i64::try_from(self.remaining).unwrap_or(i64::MAX));
         let count = (readable_end - self.next_offset).min(max_entries).max(0);
-        let (first, last) = (span.position(self.next_offset), span.position(readable_end - 1));
+        let first = span.position(self.next_offset);
+        let last = span.position(readable_end - 1);
         let request = ReadRequest {
             ledger: first.ledger,
             first: first.entry,
             count: u32::try_from(count).unwrap_or(u32::MAX),
             last_confirmed: (last.ledger, last.entry),
         };
+
         let ledger = Arc::clone(&self.ledger);
         let callback_core = Arc::clone(&ledger);
         ledger.entry_cache().read(request, Vec::new(), move |read| {
@@ -171,11 +176,13 @@ where
             Err(_) if self.core.ack_state.first_unacked() > self.next_offset => return self.read_next(),
             Err(error) => return self.fail(Some(error)),
         };
+
         let mut entries = entries.into_iter();
         while let Some(entry) = entries.next() {
             let offset = self.next_offset;
             self.next_offset += 1;
             self.remaining -= 1;
+
             let mut visit_result = Ok(true);
             if !self.core.ack_state.lock().acks.is_acked(offset) {
                 self.last = Some(entry.position);
@@ -186,11 +193,13 @@ where
             if matches!(visit_result, Ok(true)) {
                 continue;
             }
+
             drop_all(entries);
             let Err(payload) = visit_result else { return self.complete(ScanOutcome::Stopped) };
             unwind::discard(payload);
             return self.fail(None);
         }
+
         // All entries of this batch have been dropped, so none is held during the next read.
         self.read_next();
     }
@@ -201,7 +210,8 @@ where
     }
 
     fn fail(self, error: Option<ReadError>) {
-        let (done, last) = (self.done, self.last);
+        let done = self.done;
+        let last = self.last;
         contained(|| done(Err(ScanError { last, error })));
     }
 }

@@ -44,6 +44,7 @@ impl AckStateInner {
         persist.is_dirty = false;
         persist.in_flight_waiters.append(&mut persist.next_write_waiters);
         persist.revision += 1;
+
         let head = CursorHead {
             epoch,
             revision: persist.revision,
@@ -51,9 +52,13 @@ impl AckStateInner {
             mark_properties: (*self.mark_properties).clone(),
             ..CursorHead::default()
         };
-        let (is_reset, previous_pieces) = (persist.pending_reset.is_some(), persist.pieces);
-        let acks =
-            persist.pending_reset.as_ref().map_or_else(|| self.acks.clone(), |reset| Acks::new(reset.target));
+
+        let is_reset = persist.pending_reset.is_some();
+        let previous_pieces = persist.pieces;
+        let acks = match &persist.pending_reset {
+            Some(reset) => Acks::new(reset.target),
+            None => self.acks.clone(),
+        };
         Some(UnencodedSnapshot { name: persist.name.clone(), head, acks, previous_pieces, is_reset })
     }
 }
@@ -71,6 +76,7 @@ impl UnencodedSnapshot {
         let Self { name, mut head, acks, previous_pieces, is_reset } = self;
         // The entry ID is negative if the entry's ledger was removed after the snapshot was taken.
         head.first_unacked = (position.ledger, position.entry.max(0));
+
         let first_unacked = acks.first_unacked();
         let (encoded_acks, unpersisted_acks) = encode_acks(acks, max_bytes);
         CursorSnapshot {

@@ -64,6 +64,7 @@ impl WaitingRead {
             drop(slot);
             return self.complete(Err(ReadError::AlreadyWaiting));
         }
+
         let missed_cancels_seen = *self.missed_cancels_seen.get_or_insert(slot.missed_cancels);
         match core.wait() {
             Wait::Waiting
@@ -95,9 +96,11 @@ impl WaitingRead {
 
     fn read(self, core: &Arc<CursorCore>) {
         let Self { ledger, max_entries, limits, buffer, missed_cancels_seen, done } = self;
-        let (retry_core, retry_ledger) = (Arc::clone(core), Arc::clone(&ledger));
+        let retry_core = Arc::clone(core);
+        let retry_ledger = Arc::clone(&ledger);
         let seek_generation = core.reader.lock().seek_generation;
         let retry_limits = limits.clone();
+
         super::read::start_read(&ledger, core, max_entries, limits, buffer, move |result| match result {
             // The new entries were acknowledged concurrently, so wait again. After a seek, return the empty
             // result instead.
@@ -179,7 +182,8 @@ impl ManagedCursor {
     ) {
         unwind::clear(&mut buffer);
         let (max_entries, limits) = bounds.into().split();
-        let (ledger, done) = (Arc::clone(&self.ledger), Box::new(done));
+        let ledger = Arc::clone(&self.ledger);
+        let done = Box::new(done);
         WaitingRead { ledger, max_entries, limits, buffer, missed_cancels_seen: None, done }
             .read_or_wait(&self.core);
     }
@@ -198,6 +202,8 @@ impl ManagedCursor {
             slot.missed_cancels = slot.missed_cancels.wrapping_add(1);
         }
         drop(slot);
+
+        // Dropping the callback runs user code, so the lock must be released first.
         contained(|| drop(read));
         is_cancelled
     }

@@ -35,7 +35,9 @@ impl AppendStatistics {
         let (smallest, largest) = payloads
             .iter()
             .fold((usize::MAX, 0), |(min, max), payload| (payload.len().min(min), payload.len().max(max)));
-        let (entries, micros) = (payloads.len() as u64, latency.as_micros().try_into().unwrap_or(u64::MAX));
+        let entries = payloads.len() as u64;
+        let micros = latency.as_micros().try_into().unwrap_or(u64::MAX);
+
         // The entries of a batch mostly have similar sizes, and then need no search each.
         if bucket(smallest) == bucket(largest) {
             self.sizes[bucket(largest)] += entries;
@@ -44,6 +46,7 @@ impl AppendStatistics {
                 self.sizes[bucket(payload.len())] += 1;
             }
         }
+
         self.latencies[Self::LATENCY_BOUNDS.partition_point(|bound| *bound < micros)] += entries;
         self.latency_micros = self.latency_micros.saturating_add(micros.saturating_mul(entries));
         self.last_append_ms = now_ms;

@@ -111,6 +111,7 @@ impl<I, F: FnMut(&I) -> Answer<T, E>, T, E> Pipeline<I, F, T, E> {
             let answer = (self.start)(&item);
             self.in_flight.push_back((item, answer));
         }
+
         let (item, answer) = self.in_flight.pop_front()?;
         Some((item, answer.await))
     }

@@ -55,6 +55,7 @@ impl CacheSlot {
         if let Some(cache) = inner.pinned.get() {
             return cache.clone();
         }
+
         inner.state.lock().cache.get_or_insert_with(|| create().into()).clone()
     }
 
@@ -97,6 +98,7 @@ impl CacheSlot {
         let mut state = self.0.get()?.state.lock();
         let is_pinned = state.is_pinned;
         let cache = state.cache.take_if(|cache| !is_pinned && cache.range_cache().is_empty())?;
+
         let counts = cache.snapshot();
         state.earlier_storage_entries += counts.storage_entries;
         state.earlier_entries_hit += counts.entries_hit;

@@ -173,6 +173,7 @@ impl LedgerCore {
         let mut options = EntryCacheOptions::default();
         // Cache hits need no permits, because the size of each read already bounds them.
         options.permits = PermitsFor::StorageReads;
+
         let storage = StorageReader(Arc::clone(&self.log));
         EntryCache::new(&self.cache_manager, storage, self.active_cursors.clone(), options)
     }
@@ -204,6 +205,7 @@ impl LedgerCore {
         // Release: publishes the entries written to storage and the cache. Pairs with the Acquire in
         // `confirmed`.
         step!("ledger.confirm", self.confirmed.store(confirmed, Ordering::Release));
+
         let cursors = self.cursors.lock();
         waiting.extend(cursors.open.iter().filter(|cursor| cursor.tail.confirm(confirmed)).map(Arc::clone));
     }
@@ -211,7 +213,8 @@ impl LedgerCore {
     /// Returns the position of the last confirmed entry, or entry -1 of the first ledger if there is none.
     pub(crate) fn last_confirmed(&self) -> Position {
         let spans = self.spans.lock();
-        let (last, first) = (self.confirmed() - 1, spans.first());
+        let last = self.confirmed() - 1;
+        let first = spans.first();
         if last < first.base {
             Position { ledger: first.ledger, entry: -1 }
         } else {
@@ -241,6 +244,7 @@ impl LedgerCore {
         cursors.is_tail_closed = true;
         let waiting: Vec<_> =
             cursors.open.iter().filter(|cursor| cursor.tail.close()).map(Arc::clone).collect();
+
         // Release the lock first, because a listener may open or close cursors.
         drop(cursors);
         for_each_contained(waiting, |cursor| CursorCore::notify_reader(&cursor));
@@ -251,17 +255,21 @@ impl LedgerCore {
         let Some(cache) = self.cache_slot.get() else { return };
         let slowest = self.cursors.lock().min_first_unacked();
         let Some(slowest) = slowest else { return };
+
         // A cursor may start after the confirmed offset.
         let end = slowest.min(self.confirmed());
         let spans = self.spans.lock();
-        let (first_ledger, end_position) = (spans.first().ledger, spans.span_at(end).position(end));
+        let first_ledger = spans.first().ledger;
+        let end_position = spans.span_at(end).position(end);
         drop(spans);
+
         let _removed =
             cache.range_cache().remove_range((first_ledger, 0)..(end_position.ledger, end_position.entry));
     }
 
     /// Sends `request` to the writer. Does nothing if the writer no longer accepts requests.
     pub(crate) fn send_request(&self, request: WriterRequest) {
+        // Cloned in a statement of its own, so that the handler runs without the lock.
         let handler = self.request_handler.lock().clone();
         if let Some(handler) = handler {
             contained(|| handler(request));
@@ -277,6 +285,7 @@ impl LedgerCore {
     /// Removes `cursor` from the open cursors, and requests a trim if it may have been blocking one.
     pub(crate) fn unregister_cursor(&self, cursor: &Arc<CursorCore>) {
         self.cursors.lock().open.retain(|other| !Arc::ptr_eq(other, cursor));
+
         // Relaxed: only a hint. The writer checks again before it trims.
         if cursor.ack_state.first_unacked() < self.trim_at.load(Ordering::Relaxed) {
             self.send_request(WriterRequest::Trim);
@@ -296,6 +305,7 @@ impl LedgerCore {
             |(result, done)| done(result),
             |(_, done), reason| done(Err(ReadError::Rejected(reason))),
         );
+
         if let Err(rejected) = self.completer.complete(completion) {
             contained(|| rejected.value.refused(rejected.reason));
         }

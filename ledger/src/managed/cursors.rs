@@ -95,6 +95,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         if let Err(error) = check_properties(&options.properties) {
             return done.complete(Err(error));
         }
+
         let listener = arc_dyn!(listener => Listener);
         let request = OpenCursorRequest { name: name.to_owned(), options, listener, done };
         self.post(|writer, turn| {
@@ -136,17 +137,23 @@ impl<T: Send + 'static> ManagedLedger<T> {
             let cursors = core.cursors.lock();
             cursors.durable.iter().map(|(name, ack_state)| (name.clone(), Arc::clone(ack_state))).collect()
         };
+
         let info = |(name, ack_state): (String, Arc<crate::cursor::AckState>)| {
             let inner = ack_state.lock();
-            let (first, backlog) = (inner.acks.first_unacked(), inner.backlog(core.confirmed()));
+            let first = inner.acks.first_unacked();
+            let backlog = inner.backlog(core.confirmed());
             let persist = inner.persist.as_deref()?;
-            let (is_open, left_out, error) =
-                (persist.is_open, persist.unpersisted_acks, persist.close_reason.clone());
+            let is_open = persist.is_open;
+            let left_out = persist.unpersisted_acks;
+            let error = persist.close_reason.clone();
             let properties = Arc::clone(&inner.properties);
             drop(inner);
-            let (mark_deleted, properties) = (core.position_of(first), Properties::clone(&properties));
+
+            let mark_deleted = core.position_of(first);
+            let properties = Properties::clone(&properties);
             Some(CursorInfo { name, mark_deleted, backlog, is_open, left_out, error, properties })
         };
+
         durable.into_iter().filter_map(info).collect()
     }
 }

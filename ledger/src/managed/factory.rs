@@ -123,7 +123,8 @@ impl FactoryParts {
         metadata: impl MetadataStore,
         cache: CacheOptions,
     ) -> Result<Self, CacheOptionsError> {
-        let (timers, eviction_worker) = (Arc::new(ThreadTimers::new()), pool.worker("eviction").clone());
+        let timers = Arc::new(ThreadTimers::new());
+        let eviction_worker = pool.worker("eviction").clone();
         let cache = CacheManager::new(cache, eviction_worker, Arc::clone(&timers), SystemClock::uncached())?;
         Ok(Self::new(log, metadata, &cache, timers, Workers::ordered(pool)))
     }
@@ -165,6 +166,7 @@ impl LedgerRegistry {
                 open.push((Arc::clone(closer), Arc::clone(core)));
             }
         }
+
         open.sort_unstable_by_key(|(_, core)| core.epoch);
         open
     }
@@ -359,10 +361,12 @@ impl LedgerFactory {
         if let Err(error) = options.validate() {
             return done.complete(Err(LedgerOpenError::Config(error)));
         }
+
         let registration = match self.register(name) {
             Ok(registration) => registration,
             Err(error) => return done.complete(Err(error)),
         };
+
         let FactoryParts { log, metadata, cache, timers, workers } = &self.0.parts;
         let context = LedgerContext {
             log: Arc::clone(log),
@@ -373,6 +377,7 @@ impl LedgerFactory {
             cursor_budget: self.0.cursor_budget.clone(),
             worker: workers.0(name),
         };
+
         let mut op = OpenOp::new(context, name.to_owned(), options, registration, done);
         op.is_dated = is_dated;
         op.start(self.0.pairing.clone());
@@ -386,6 +391,7 @@ impl LedgerFactory {
         if registry.slots.contains_key(name) {
             return Err(LedgerOpenError::AlreadyOpen);
         }
+
         registry.slots.insert(name.into(), LedgerSlot::Opening);
         Ok(Registration { factory: self.clone(), name: name.into(), is_released: Mutex::new(false) })
     }
@@ -414,9 +420,11 @@ impl LedgerFactory {
             drop(registry);
             return requester.send_request(WriterRequest::StoreFull);
         }
+
         registry.reclaimed_at = Some(now);
         let open = registry.open_ledgers();
         drop(registry);
+
         for (_, core) in open {
             core.send_request(WriterRequest::StoreFull);
         }
@@ -442,6 +450,7 @@ impl LedgerFactory {
         registry.shutdown_waiters.push(done);
         let open = registry.open_ledgers();
         drop(registry);
+
         for (closer, _) in open {
             Self::close_for_shutdown(&closer);
         }
@@ -459,11 +468,11 @@ impl LedgerFactory {
         if !registry.is_shut_down || !registry.slots.is_empty() {
             return;
         }
-        let (waiters, result) = (
-            std::mem::take(&mut registry.shutdown_waiters),
-            registry.close_error.clone().map_or(Ok(()), Err),
-        );
+
+        let waiters = std::mem::take(&mut registry.shutdown_waiters);
+        let result = registry.close_error.clone().map_or(Ok(()), Err);
         drop(registry);
+
         for done in waiters {
             done.complete(result.clone());
         }
@@ -509,6 +518,7 @@ impl Registration {
         registry.slots.insert(self.name.clone(), LedgerSlot::Open(Arc::clone(closer), Arc::clone(core)));
         let is_shut_down = registry.is_shut_down;
         drop(registry);
+
         if is_shut_down {
             LedgerFactory::close_for_shutdown(closer);
         }
@@ -523,11 +533,14 @@ impl Registration {
     pub(super) fn release_with_result(&self, result: &Result<(), LedgerError>) {
         if !std::mem::replace(&mut *self.is_released.lock(), true) {
             let mut registry = self.factory.0.registry.lock();
-            if let (true, Err(error)) = (registry.is_shut_down, result) {
+            if registry.is_shut_down
+                && let Err(error) = result
+            {
                 registry.close_error = Some(error.clone());
             }
             let slot = registry.slots.remove(&self.name);
             drop(registry);
+
             // Drop the slot outside the lock, because it may hold the last reference to the managed ledger.
             drop(slot);
             self.factory.complete_shutdown_if_empty();

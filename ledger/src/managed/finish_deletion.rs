@@ -1,7 +1,7 @@
 //! Finishes the deletion of a managed ledger whose record is marked as deleted.
 //!
 //! Nothing can use such a record again, and every step tolerates having been done. Any number of factories may
-//! therefore finish one deletion at once, even while its owner is still at it.
+//! therefore finish one deletion at once, even while its owner is still deleting it.
 
 use std::collections::VecDeque;
 

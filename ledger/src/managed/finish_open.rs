@@ -57,13 +57,16 @@ impl OpenOp {
         } = *self;
         let epoch = record.epoch;
         let core = Arc::new(build_core(context, name, &options, &record, (spans, durable)));
+
         core.counters.created_ledgers.add(created_ledger.is_some().into());
         core.counters.unlisted_ledgers.set(unlisted.len() as u64);
         let unpersisted_acks =
             core.cursors.lock().durable.values().map(|ack_state| ack_state.unpersisted_acks()).sum();
         core.counters.left_out_entries.add(unpersisted_acks);
+
         let stop = StopFlag::new(options.stop_after_failure);
-        let (handover, max_queued) = (options.handover, options.max_queued);
+        let handover = options.handover;
+        let max_queued = options.max_queued;
         let worker = Arc::clone(&core.worker);
         let writer = LedgerWriter::new(
             Arc::clone(&core),
@@ -75,11 +78,13 @@ impl OpenOp {
         );
         // The statistics are correct as soon as the caller has the ledger.
         writer.update_gauges_and_trim_at();
+
         let writer_handle = WriterHandle::new(writer, Arc::clone(&worker), max_queued);
         let request_target = writer_handle.clone();
         for ledger in ledgers_to_delete {
             delete_ledger(&core, epoch, ledger);
         }
+
         let is_trim_requested = Arc::new(AtomicBool::new(false));
         let handler = move |request| match request {
             // Coalesce trim requests. AcqRel: the writer sees every requester's acknowledgements when it
@@ -105,6 +110,7 @@ impl OpenOp {
             }
         };
         *core.request_handler.lock() = Some(folio_sync::arc_dyn!(handler => RequestHandler));
+
         done.complete(Ok(OpenedLedger {
             core,
             writer: writer_handle,
@@ -129,6 +135,7 @@ fn build_core(
     if let Some(overflow) = &options.overflow {
         completer = completer.overflow(Arc::clone(overflow));
     }
+
     let clock = Arc::clone(cache.clock());
     let active_cursors = ActiveCursors::new(cache.options().ttl.saturating_mul(2), Arc::clone(&clock));
     let confirmed = record.ledgers.iter().map(|listed| listed.entries).sum();
@@ -137,6 +144,7 @@ fn build_core(
         Some(ListedLedger { closed_at: 0, .. }) => LedgerState::Opened,
         _ => LedgerState::ClosedLedger,
     };
+
     let core = LedgerCore {
         name: name.into(),
         id: record.id,
@@ -165,6 +173,7 @@ fn build_core(
         request_handler: Mutex::new(None),
         deletions: DeletionTracker::default(),
     };
+
     if cfg!(any(loom, shuttle)) {
         // Pin the cache now, because model checkers cannot see a thread that blocks on a `OnceLock`.
         core.pinned_entry_cache();

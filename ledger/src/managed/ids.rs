@@ -85,6 +85,7 @@ impl IdBlock {
         if ledger_id >= ids.end || *takeovers < wanted.takeovers {
             return None;
         }
+
         ids.start = ledger_id + 1;
         Some(ledger_id)
     }
@@ -138,13 +139,16 @@ impl LedgerIdAllocator {
                 "the last ledger ID or epoch is too large; the metadata may be damaged",
             )));
         }
+
         let mut block = self.block.lock();
         if let Some(ledger_id) = block.take(wanted) {
             drop(block);
             return done.complete(Ok(ledger_id));
         }
+
         let retry_timer = Arc::new(Mutex::new(RetryTimer::Unset));
-        let (timer_to_cancel, timers) = (Arc::clone(&retry_timer), Arc::clone(&self.timers));
+        let timer_to_cancel = Arc::clone(&retry_timer);
+        let timers = Arc::clone(&self.timers);
         let done = Done::new(move |ledger_id| {
             let previous = std::mem::replace(&mut *timer_to_cancel.lock(), RetryTimer::Cancelled);
             if let RetryTimer::Armed(timer_id) = previous {
@@ -152,13 +156,16 @@ impl LedgerIdAllocator {
             }
             done.complete(ledger_id);
         });
+
         block.waiters.push((wanted, timeout, done));
         let needs_refill = !block.is_refilling;
         let request_id = if needs_refill { block.begin_refill() } else { block.request_id };
         drop(block);
+
         let ids = self.clone();
         if let Ok(timer_id) = self.timers.once(timeout, Job::new(move || ids.retry_refill(request_id))) {
             let mut retry_timer = retry_timer.lock();
+            // The waiter may have completed before its timer was set.
             if matches!(*retry_timer, RetryTimer::Cancelled) {
                 drop(retry_timer);
                 let _cancelled = self.timers.cancel(timer_id);
@@ -166,6 +173,7 @@ impl LedgerIdAllocator {
                 *retry_timer = RetryTimer::Armed(timer_id);
             }
         }
+
         if needs_refill {
             self.refill(request_id, 1);
         }
@@ -198,6 +206,7 @@ impl LedgerIdAllocator {
             };
             ids.commit_block(expected, next, (request_id, attempts));
         });
+
         contained(|| self.metadata.get(NEXT_LEDGER_KEY, found));
     }
 
@@ -207,9 +216,11 @@ impl LedgerIdAllocator {
         let above = block.waiters.iter().map(|(wanted, ..)| wanted.above).max().unwrap_or(-1);
         let first = next.max(above + 1).max(block.floor).max(block.available.ids.end);
         drop(block);
+
         let end = first + BLOCK_SIZE;
         let reserved = Reserved { ids: first..end, takeovers: self.takeovers() };
         let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
+
         let written = Done::new(move |written: Result<Vec<_>, StoreError>| match written {
             Ok(_) => ids.finish_refill(request_id, &Ok(reserved)),
             // Another request reserved this block first.
@@ -218,6 +229,7 @@ impl LedgerIdAllocator {
             }
             Err(error) => ids.finish_refill(request_id, &Err(error)),
         });
+
         let change = Change { key: NEXT_LEDGER_KEY.to_owned(), expected, value };
         contained(|| self.metadata.commit(vec![change], written));
     }
@@ -227,11 +239,13 @@ impl LedgerIdAllocator {
         let Some(doublings) = attempts.checked_sub(IMMEDIATE_ATTEMPTS) else {
             return self.refill(request_id, attempts + 1);
         };
+
         // The clock is the source of randomness, which keeps simulations reproducible.
         let mut hasher = DefaultHasher::new();
         contained(|| (self.clock.wall(), self.clock.now().as_nanos(), attempts).hash(&mut hasher));
         let fraction = u32::try_from(hasher.finish() >> 48).unwrap_or(0);
         let delay = BACKOFF[0].saturating_mul(1 << doublings).min(BACKOFF[1]) * fraction / (1 << 16);
+
         let ids = self.clone();
         // If the timer is rejected or cancelled, dropping the callback fails the waiters.
         let resume = Done::new(move |fired: Result<(), StoreError>| match fired {
@@ -250,6 +264,7 @@ impl LedgerIdAllocator {
             // A newer request has superseded this one.
             return;
         }
+
         block.is_refilling = false;
         let waiters = std::mem::take(&mut block.waiters);
         // The block of a late response may precede the current one, and IDs must not go backwards.
@@ -259,6 +274,7 @@ impl LedgerIdAllocator {
             block.available = reserved.clone();
         }
         drop(block);
+
         for (wanted, timeout, done) in waiters {
             match result {
                 Ok(_) => self.allocate(wanted, timeout, done),

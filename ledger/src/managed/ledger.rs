@@ -96,11 +96,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Appends an entry. The sink receives the result together with `token`.
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
-        let (request, max_bytes) =
-            (AppendRequest { payload, token }, self.submitter.writer.limits.max_entry_bytes);
+        let request = AppendRequest { payload, token };
+        let max_bytes = self.submitter.writer.limits.max_entry_bytes;
         if request.payload.len() > max_bytes {
             return self.submitter.rejecter.reject_too_large(request, max_bytes);
         }
+
         self.submitter.submit(request);
     }
 
@@ -111,10 +112,12 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// appended.
     #[inline]
     pub fn append_all(&self, entries: impl IntoIterator<Item = (Bytes, T)>) {
-        let (entries, max_bytes) = (entries.into_iter(), self.submitter.writer.limits.max_entry_bytes);
+        let entries = entries.into_iter();
+        let max_bytes = self.submitter.writer.limits.max_entry_bytes;
         let (lower, upper) = entries.size_hint();
         let capacity = upper.unwrap_or(lower).min(MAX_PREALLOCATED_ENTRIES);
         let mut batch = SubmitOnDrop { submitter: &self.submitter, entries: Vec::with_capacity(capacity) };
+
         for (payload, token) in entries {
             let request = AppendRequest { payload, token };
             if request.payload.len() > max_bytes {
@@ -164,6 +167,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     pub fn cursor(&self, first: Position, listener: impl Fn() + Send + Sync + 'static) -> ManagedCursor {
         let listener = arc_dyn!(listener => Listener);
         let mut cursors = self.core.cursors.lock();
+
         // The writer advances `confirmed` before it locks `cursors`, so either this thread sees the new
         // offset or the writer sees the new cursor.
         let spans = self.core.spans.lock();
@@ -171,6 +175,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let first = spans.offset_at_or_after(first).min(confirmed).max(cursors.trim_offset);
         let span = Arc::clone(spans.span_at(first));
         drop(spans);
+
         let ack_state = Arc::new(AckState::new(Acks::new(first), span, None));
         ManagedCursor::attach(&self.core, &mut cursors, ack_state, confirmed, listener)
     }
@@ -371,11 +376,13 @@ impl<T: Send + 'static> ManagedLedger<T> {
         let spans = self.core.spans.lock();
         let confirmed = self.core.confirmed();
         let first = spans.offset_at_or_after(position);
+
         let end = (confirmed, self.core.counters.appended_bytes.get());
         let sizes = spans.sizes.as_ref().filter(|_| first < confirmed && first > spans.span_at(first).base);
         if let Some(bytes) = sizes.and_then(|sizes| sizes.bytes_from(first, end)) {
             return bytes;
         }
+
         spans.estimate_bytes(first, confirmed)
     }
 
@@ -489,13 +496,15 @@ struct CloseHandle<T: Send + 'static> {
 
 impl<T: Send + 'static> CloseHandle<T> {
     fn close(&self, done: Done<(), LedgerError>) {
-        let (writer_handle, core) = (self.submitter.writer.clone(), Arc::clone(&self.core));
+        let writer_handle = self.submitter.writer.clone();
+        let core = Arc::clone(&self.core);
         let registration = Arc::clone(&self.registration);
         let done = Done::new(move |result| {
             // Release the name first, so that the callback can reopen it.
             registration.release_with_result(&result);
             done.complete(result);
         });
+
         // Start the close timeout ahead of the queued appends, which may be stalled.
         writer_handle.post(&*core.worker, LedgerWriter::begin_close);
         self.submitter.close(move || {

@@ -74,6 +74,7 @@ impl LedgerList {
             let index = pages.partition_point(|page| page.last().is_some_and(|last| last.ledger < ledger));
             pages.get(index)?.get(if index == 0 { self.trimmed } else { 0 }..)
         });
+
         let candidates = page.unwrap_or(&self.tail);
         candidates.binary_search_by_key(&ledger, |listed| listed.ledger).ok().map(|index| &candidates[index])
     }
@@ -89,16 +90,18 @@ impl LedgerList {
     pub(crate) fn trim(&mut self, count: usize) {
         let mut pages: VecDeque<_> = self.pages().cloned().collect();
         self.trimmed += count;
+        // Remove the pages that are now trimmed entirely.
         while let Some(length) = pages.front().map(|page| page.len()).filter(|&length| length <= self.trimmed)
         {
             pages.pop_front();
             self.trimmed -= length;
             self.page_range.start += 1;
         }
+
         if pages.is_empty() {
             self.tail.drain(..std::mem::take(&mut self.trimmed));
         }
-        self.pages = (!pages.is_empty()).then(|| Arc::new(pages));
+        self.pages = if pages.is_empty() { None } else { Some(Arc::new(pages)) };
     }
 
     /// Moves full pages out of the tail, or with `all` every ledger but the last. Returns the page writes.
@@ -108,6 +111,7 @@ impl LedgerList {
         if count == 0 {
             return Vec::new();
         }
+
         let mut pages: VecDeque<_> = self.pages().cloned().collect();
         let mut changes = Vec::new();
         for page in self.tail[..count].chunks(PAGE_LEDGERS) {
@@ -117,6 +121,7 @@ impl LedgerList {
             pages.push_back(Arc::new(page.to_vec()));
             self.page_range.end += 1;
         }
+
         self.tail.drain(..count);
         self.pages = Some(Arc::new(pages));
         changes
@@ -146,11 +151,17 @@ impl LedgerList {
             read_ledgers(&mut rest).filter(|page| rest.is_empty() && !page.is_empty()).map(Arc::new)
         };
         let pages: VecDeque<_> = values.into_iter().map(decode).collect::<Option<_>>()?;
+
         let all = pages.iter().flat_map(|page| page.iter()).chain(&self.tail);
         let is_valid = pages.len() as u64 == self.page_range.end - self.page_range.start
             && self.trimmed < pages.front().map_or(1, |page| page.len())
             && all.is_sorted_by(|older, newer| older.ledger < newer.ledger);
-        is_valid.then(|| self.pages = (!pages.is_empty()).then(|| Arc::new(pages)))
+        if !is_valid {
+            return None;
+        }
+
+        self.pages = if pages.is_empty() { None } else { Some(Arc::new(pages)) };
+        Some(())
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -165,10 +176,11 @@ impl LedgerList {
     pub(super) fn decode(input: &mut &[u8], is_paged: bool) -> Option<Self> {
         let mut list = Self::new(read_ledgers(input)?);
         if is_paged {
-            (list.first_stored_page, list.page_range) =
-                (read_varint(input)?, read_varint(input)?..read_varint(input)?);
+            list.first_stored_page = read_varint(input)?;
+            list.page_range = read_varint(input)?..read_varint(input)?;
             list.trimmed = read_varint(input)?.try_into().ok()?;
         }
+
         [list.first_stored_page, list.page_range.start, list.page_range.end].is_sorted().then_some(list)
     }
 }
@@ -186,14 +198,18 @@ fn put_ledgers(out: &mut Vec<u8>, ledgers: &[ListedLedger]) {
 }
 
 fn read_ledgers(input: &mut &[u8]) -> Option<Vec<ListedLedger>> {
-    let (mut ledgers, mut previous) = (Vec::new(), 0_i64);
+    let mut ledgers = Vec::new();
+    let mut previous = 0_i64;
     for _ in 0..read_varint(input)? {
         let ledger = previous.checked_add(read_varint_i64(input)?)?;
         if ledger <= previous && !ledgers.is_empty() {
             return None;
         }
         previous = ledger;
-        let (entries, bytes, closed_at) = (read_varint_i64(input)?, read_varint(input)?, read_varint(input)?);
+
+        let entries = read_varint_i64(input)?;
+        let bytes = read_varint(input)?;
+        let closed_at = read_varint(input)?;
         ledgers.push(ListedLedger { ledger, entries, bytes, closed_at });
     }
     Some(ledgers)

@@ -146,6 +146,7 @@ impl LedgerFactory {
 async fn read_stored(stores: Stores, name: String) -> Result<Option<StoredLedger>, LedgerOpenError> {
     let record = stores.load_record(&name).await;
     let mut summary = StoredLedger { name, ..StoredLedger::default() };
+
     match record {
         Ok(None) => return Ok(None),
         // A record without ledgers was never opened successfully.

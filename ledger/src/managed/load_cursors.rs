@@ -70,7 +70,8 @@ impl OpenOp {
 
     /// Restores the cursors from the fetched values and starts rewriting them under this owner's epoch.
     fn take_over_cursors(self: Box<Self>, spans: LedgerSpans, attempts: u32, fetched: Vec<FetchedValue>) {
-        let (id, epoch) = (self.record.id, self.record.epoch);
+        let id = self.record.id;
+        let epoch = self.record.epoch;
         let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
         let mut takeover = CursorTakeover {
             spans,
@@ -80,6 +81,7 @@ impl OpenOp {
             rewrites: Vec::new(),
             deletions: VecDeque::new(),
         };
+
         // The listing is a snapshot, but the values may have changed before they were read.
         let mut is_consistent = true;
         for ((key, listed_version), value) in fetched {
@@ -91,6 +93,7 @@ impl OpenOp {
                 }
                 Err(damaged) => Err(damaged),
             };
+
             match parse_cursor_key(&key) {
                 Some((_, piece, name)) => {
                     drop(by_name.entry(name.to_owned()).or_default().insert(piece, value));
@@ -100,19 +103,26 @@ impl OpenOp {
                 None => takeover.deletions.push_back(key_deletion(key)),
             }
         }
+
         for head in by_name.values().filter_map(|values| values.get(&0)?.as_ref().ok()) {
-            takeover.previous_epochs.extend(CursorHead::decode(&head.value).map(|(head, _)| head.epoch));
+            if let Some((head, _)) = CursorHead::decode(&head.value) {
+                takeover.previous_epochs.insert(head.epoch);
+            }
         }
+        // A head with a greater epoch was written by a newer owner.
         if takeover.previous_epochs.last() > Some(&epoch) {
             return self.fail(LedgerOpenError::Contended);
         }
+
         takeover.previous_epochs.remove(&epoch);
         if !is_consistent {
             return self.fence_previous_owners(takeover);
         }
+
         let max_cursor_bytes = self.context.metadata.limits().cap_cursor_bytes(self.options.max_cursor_bytes);
         for (name, values) in by_name {
             let Some(head) = values.get(&0) else {
+                // Pieces without a head belong to no cursor.
                 for (piece, value) in values {
                     // If this owner is already fenced, a newer one may have created a cursor of this name.
                     let expected = value.map_or(Expected::Any, |value| Expected::Version(value.version));
@@ -121,9 +131,11 @@ impl OpenOp {
                 }
                 continue;
             };
+
             let version = head.as_ref().map_or(0, |head| head.version);
             let ack_state = Arc::new(restore_ack_state(&name, &values, &takeover.spans));
             takeover.durable.insert(name, Arc::clone(&ack_state));
+
             // A damaged cursor is not rewritten.
             let draft = match ack_state.lock() {
                 inner if inner.persist.as_ref().is_none_or(|persist| persist.close_reason.is_some()) => None,
@@ -141,26 +153,32 @@ impl OpenOp {
                 });
             }
         }
+
         self.rewrite_cursors(takeover);
     }
 
     /// Commits the pending rewrites in batches, then finishes the open.
     fn rewrite_cursors(self: Box<Self>, mut takeover: CursorTakeover) {
-        let (mut heads, mut batch) =
-            (Vec::new(), CommitBatch::new(self.context.metadata.limits().for_batches()));
+        let mut heads = Vec::new();
+        let mut batch = CommitBatch::new(self.context.metadata.limits().for_batches());
+
         // One cursor's changes always stay in one commit.
         while let Some(rewrite) = takeover.rewrites.pop_if(|rewrite| batch.fits(&rewrite.changes)) {
             heads.push((batch.changes.len(), rewrite.unpersisted_acks, rewrite.ack_state));
-            rewrite.changes.into_iter().for_each(|change| batch.push(change));
+            for change in rewrite.changes {
+                batch.push(change);
+            }
         }
         if takeover.rewrites.is_empty() {
             // The fences must block previous owners until the last heads are written.
             batch.fill(&mut takeover.deletions);
         }
+
         let changes = batch.changes;
         if changes.is_empty() {
             return self.finish(takeover.spans, takeover.durable);
         }
+
         self.then_result(
             move |context, done| context.metadata.commit(changes, done),
             move |op, versions: Result<Vec<Option<u64>>, _>| match versions {
@@ -190,6 +208,7 @@ impl OpenOp {
         if attempts >= MAX_ATTEMPTS {
             return self.fail(LedgerOpenError::Contended);
         }
+
         let id = self.record.id;
         let fence = |epoch| Change {
             key: cursor_fence_key(id, epoch),
@@ -211,6 +230,7 @@ impl OpenOp {
 pub(super) fn restore_ack_state(name: &str, values: &CursorPieces, spans: &LedgerSpans) -> AckState {
     let mut persist = PersistState::new(name.to_owned());
     persist.pieces = values.keys().last().copied().unwrap_or(0);
+
     let end = spans.last().base;
     let end = if spans.last().end() == i64::MAX { end } else { spans.last().end() };
     let head =
@@ -220,6 +240,7 @@ pub(super) fn restore_ack_state(name: &str, values: &CursorPieces, spans: &Ledge
         let (ledger, entry) = head.first_unacked;
         spans.offset_at_or_after(Position { ledger, entry }).min(end)
     });
+
     let mut acks = Acks::new(first);
     let encoded = head.as_ref().and_then(|(head, inline)| join_pieces(values, head.pieces, inline));
     let is_valid = encoded.is_some_and(|bytes| restore_acks(&mut acks, spans, end, &bytes));
@@ -233,15 +254,17 @@ pub(super) fn restore_ack_state(name: &str, values: &CursorPieces, spans: &Ledge
             None => CursorError::Damaged { safe },
         });
     }
+
     let span = Arc::clone(spans.span_at(acks.first_unacked()));
     if let Some((head, _)) = &head {
         persist.revision = head.revision;
     }
+
     let ack_state = AckState::new(acks, span, Some(persist));
     if let Some((head, _)) = head {
         let mut inner = ack_state.lock();
-        (inner.properties, inner.mark_properties) =
-            (Arc::new(head.properties), Arc::new(head.mark_properties));
+        inner.properties = Arc::new(head.properties);
+        inner.mark_properties = Arc::new(head.mark_properties);
     }
     ack_state
 }
@@ -274,10 +297,12 @@ mod tests {
         for offset in [52, 60, 99] {
             acks.ack(offset, before.first());
         }
+
         let ack_state =
             AckState::new(acks, Arc::clone(before.first()), Some(PersistState::new("c".to_owned())));
         let draft = ack_state.lock().begin_persist(1).expect("the cursor is durable");
         let mut snapshot = draft.encode(Position { ledger: 3, entry: 50 }, usize::MAX);
+
         let metadata: Arc<dyn MetadataStore> =
             folio_sync::arc_dyn!(MemoryMetadata::new() => dyn MetadataStore);
         metadata
@@ -287,6 +312,7 @@ mod tests {
         metadata.get(&cursor_key(7, "c", 0), Done::new(move |found| *slot.lock() = found.ok().flatten()));
         let value = value.lock().take().expect("the cursor head was committed");
         let values = CursorPieces::from([(0, Ok(value))]);
+
         for (entries, first, individual_acks) in
             [(100, 50, 3), (61, 50, 2), (55, 50, 1), (51, 50, 0), (50, 50, 0), (20, 20, 0)]
         {

@@ -25,14 +25,17 @@ impl LedgerFactory {
         mut changes: Vec<Change>,
     ) -> Result<(), LedgerOpenError> {
         let _reserved = names.iter().map(|name| self.register(name)).collect::<Result<Vec<_>, _>>()?;
-        let (stores, now) = (self.stores(), self.parts().cache.clock().now());
+        let stores = self.stores();
+        let now = self.parts().cache.clock().now();
         self.pairing().ensure_paired(&stores, self.ids(), now, self.defaults().metadata_timeout).await?;
+
         for name in names {
             let (mut record, version) = stores.load_record(name).await?.ok_or(LedgerOpenError::NotFound)?;
             record.properties.clear();
             record.revision += 1;
             changes.push(record.to_change(name, Expected::Version(version)));
         }
+
         ask(|done| stores.metadata.commit(changes, done)).await?;
         Ok(())
     }

@@ -91,6 +91,7 @@ impl OpenCompletion {
         let timers = &context.timers;
         let request = Arc::new(Mutex::new(Some(request)));
         let pending = Arc::clone(&request);
+
         let error = StoreError::Failed(format!("the managed ledger was not opened within {timeout:?}"));
         let on_timeout = move || fail_request(&pending, LedgerOpenError::Storage(error));
         let timer_id = timers.once(timeout, Job::new(on_timeout)).ok();
@@ -122,6 +123,7 @@ impl Drop for OpenCompletion {
         if let Some(timer_id) = self.timer.take() {
             let _cancelled = self.timers.cancel(timer_id);
         }
+
         // If the request is still pending, the worker rejected a step or a store dropped a callback.
         fail_request(&self.request, LedgerOpenError::Unanswered);
     }
@@ -170,6 +172,7 @@ impl OpenOp {
                 }
             }));
         });
+
         contained(|| call(&context, done));
     }
 
@@ -193,6 +196,7 @@ impl OpenOp {
             let done = storage::Done::new(|_| ());
             contained(|| self.context.log.delete(ledger, self.record.epoch, done));
         }
+
         fail_request(&self.completion.request, error);
     }
 
@@ -216,11 +220,15 @@ impl OpenOp {
     }
 
     pub(super) fn start(self: Box<Self>, pairing: PairingCheck) {
-        let (name, options, ids) = (self.name.clone(), Arc::clone(&self.options), self.context.ids.clone());
+        let name = self.name.clone();
+        let options = Arc::clone(&self.options);
+        let ids = self.context.ids.clone();
         let clock = Arc::clone(self.context.cache.clock());
+
         let read = |stores: Stores| async move {
             let unlisted_below =
                 pairing.ensure_paired(&stores, &ids, clock.now(), options.metadata_timeout).await?;
+
             let (mut record, expected) = match stores.load_record(&name).await? {
                 None if !options.create => return Err(LedgerOpenError::NotFound),
                 None => (LedgerRecord::default(), Expected::Absent),
@@ -239,10 +247,12 @@ impl OpenOp {
                 }
                 Some((record, version)) => (record, Expected::Version(version)),
             };
+
             record.unlisted_below = record.unlisted_below.max(unlisted_below);
             stores.restore_sizes(&mut record).await;
             Ok((record, expected))
         };
+
         self.then_async(read, Self::on_record_loaded);
     }
 
@@ -259,10 +269,12 @@ impl OpenOp {
     fn acquire_epoch(mut self: Box<Self>, above: u64, expected: Expected) {
         // Nothing may be deleted under an epoch that is not persisted yet.
         self.ledgers_to_delete.clear();
+
         let last = self.record.ledgers.last().map_or(-1, |listed| listed.ledger);
         let above = i64::try_from(above).map_or(i64::MAX, |above| above - 1).max(last);
         let timeout = self.options.metadata_timeout;
         let is_new = self.record.id == 0;
+
         self.then(
             move |context, done| {
                 if is_new {
@@ -280,6 +292,7 @@ impl OpenOp {
                         op.record.created_at = wall_millis(&**op.context.cache.clock());
                     }
                 }
+
                 op.write_record(expected, Self::recover_last_ledger);
             },
         );
@@ -291,6 +304,7 @@ impl OpenOp {
         let pages = self.record.seal_pages();
         let mut changes = vec![self.record.to_change(&self.name, expected)];
         changes.extend(pages);
+
         self.then_result(
             |context, done| context.metadata.commit(changes, done),
             move |mut op, versions: Result<Vec<Option<u64>>, _>| {
@@ -325,6 +339,7 @@ impl OpenOp {
     fn recover_last_ledger(self: Box<Self>) {
         let open = self.record.ledgers.last().filter(|listed| listed.closed_at == 0);
         let Some(&ListedLedger { ledger, .. }) = open else { return self.find_unlisted() };
+
         let epoch = self.record.epoch;
         self.then_async(|stores| async move { Ok(stores.recover(ledger, epoch).await) }, Self::on_recovered);
     }
@@ -344,6 +359,7 @@ impl OpenOp {
             }
             Err(error) => return self.retry_if_fenced(error),
         };
+
         if let Some(listed) = self.record.ledgers.tail.last_mut() {
             *listed = ListedLedger { entries, bytes, closed_at, ..*listed };
         }
@@ -377,12 +393,15 @@ impl OpenOp {
                     .map(|info| info.ledger)
                     .filter(|ledger| garbage.contains(ledger))
                     .collect();
+
                 if unlisted.len() == garbage.len() {
                     return op.classify_unlisted(&unlisted);
                 }
+
                 // If the record has changed, the other ledgers may belong to a later owner, even one with a
                 // smaller epoch: the managed ledger may have been deleted and recreated.
-                let (name, version) = (op.name.clone(), op.version);
+                let name = op.name.clone();
+                let version = op.version;
                 op.then_async(
                     |stores| async move { stores.check_version(&name, version).await },
                     move |op, ()| op.classify_unlisted(&unlisted),
@@ -400,8 +419,9 @@ impl OpenOp {
                 return self.fail(mismatch.into());
             }
         }
-        [self.ledgers_to_delete, self.unlisted] =
-            [garbage, retained].map(|infos| infos.iter().map(|info| info.ledger).collect());
+
+        self.ledgers_to_delete = garbage.iter().map(|info| info.ledger).collect();
+        self.unlisted = retained.iter().map(|info| info.ledger).collect();
         self.record.unlisted_below = self.unlisted.iter().max().map_or(0, |ledger| ledger + 1);
         self.create_next_ledger();
     }
@@ -410,6 +430,7 @@ impl OpenOp {
         if self.record.terminated.is_some() {
             return self.load_cursors();
         }
+
         let listed_ids = self.record.ledgers.iter().map(|listed| listed.ledger);
         let above = listed_ids
             .chain(self.ledgers_to_delete.iter().chain(&self.unlisted).copied())
@@ -419,12 +440,14 @@ impl OpenOp {
             let ledger_id = self.reserved_ledger_id;
             return self.create_ledger(ledger_id);
         }
+
         let timeout = self.options.metadata_timeout;
         self.then(move |context, done| context.ids.reserve(above, timeout, done), Self::create_ledger);
     }
 
     fn create_ledger(self: Box<Self>, ledger: i64) {
-        let (name, epoch) = (self.name.clone(), self.record.epoch);
+        let name = self.name.clone();
+        let epoch = self.record.epoch;
         self.then_result(
             move |context, done| context.log.create(&name, ledger, epoch, done),
             move |mut op, created| {
@@ -435,6 +458,7 @@ impl OpenOp {
                         let empty = op.record.ledgers.tail.pop_if(|last| last.entries == 0);
                         op.discarded_empty_ledger = empty.map(|listed| listed.ledger);
                         op.ledgers_to_delete.extend(op.discarded_empty_ledger);
+
                         // Avoid spare capacity, because most managed ledgers rarely roll over.
                         op.record.ledgers.tail.reserve_exact(1);
                         op.record.ledgers.tail.push(ListedLedger {
@@ -450,6 +474,7 @@ impl OpenOp {
                         if op.record.ledgers.last().is_some() => {}
                     Err(error) => return op.retry_if_fenced(error),
                 }
+
                 let expected = Expected::Version(op.version);
                 op.write_record(expected, Self::load_cursors);
             },

@@ -160,6 +160,7 @@ impl LedgerOptions {
         if rollover(&self) != rollover(&Self::default()) {
             return self;
         }
+
         // Without a minimum age, an entry limit would trim entries long before a first cursor is expected.
         Self { min_roll_age: Duration::ZERO, max_entries_per_ledger: u32::MAX.into(), ..self }
     }
@@ -175,10 +176,13 @@ impl LedgerOptions {
         if self.max_entries_per_ledger == 0 || self.max_bytes_per_ledger == 0 {
             return Err(ConfigError::NoRoom);
         }
-        let (min, max) = (self.min_roll_age, self.max_roll_age);
+
+        let min = self.min_roll_age;
+        let max = self.max_roll_age;
         if max < min || max.is_zero() {
             return Err(ConfigError::RollAges { min, max });
         }
+
         let timeouts = [Some(self.metadata_timeout), self.append_timeout, self.read_timeout];
         if timeouts.contains(&Some(Duration::ZERO)) {
             return Err(ConfigError::NoTime);

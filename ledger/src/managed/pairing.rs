@@ -103,6 +103,7 @@ impl PairingCheck {
                 drop(state);
                 return done.complete(Ok(unlisted_below));
             }
+
             state.waiters.push(done);
             if state.started_at.is_none_or(|started_at| now.since(started_at) >= timeout) {
                 state.started_at = Some(now);
@@ -126,10 +127,12 @@ impl PairingCheck {
             state.unlisted_below = state.unlisted_below.or(result.clone().ok());
             let waiters = std::mem::take(&mut state.waiters);
             drop(state);
+
             for done in waiters {
                 done.complete(result.clone());
             }
         });
+
         detach(async move {
             let mut result = check_and_pair(&stores, &ids).await;
             for _ in 0..RETRIES {
@@ -137,6 +140,7 @@ impl PairingCheck {
                     result = check_and_pair(&stores, &ids).await;
                 }
             }
+
             // The caller may reopen the stores as soon as it has the result.
             drop((stores, ids));
             done.complete(result);
@@ -178,6 +182,7 @@ async fn check_and_pair(
             groups.extend(ledgers.iter().map(|info| (info.ledger, name.as_str())));
         }
     }
+
     // Restored metadata may not know the newest ledgers, if they are empty.
     ids.start_at(next_ledger);
 
@@ -190,12 +195,14 @@ async fn check_and_pair(
         ask(|done| stores.metadata.commit(vec![pairing.to_change(Expected::Absent)], done)).await?;
         pairing
     };
+
     if !pairing.is_complete {
         match ask(|done| stores.log.pair(pairing.store_id, done)).await {
             // The next factory resumes the pairing.
             Err(StoreError::ReadOnly | StoreError::Full) => return Ok(Some(pairing)),
             store_id => Pairing::compare(Some(store_id?), Some(pairing))?,
         }
+
         let change = Pairing { is_complete: true, ..pairing }.to_change(Expected::Any);
         ask(|done| stores.metadata.commit(vec![change], done)).await?;
     }
@@ -235,10 +242,12 @@ async fn check_group(
 ) -> Result<Vec<LedgerInfo>, LedgerOpenError> {
     let ledgers = stores.list_ledgers(name).await?;
     let Some(record) = readable_record(stores, name).await? else { return Ok(ledgers) };
+
     for &LedgerInfo { ledger, last, .. } in &ledgers {
         if last < 0 || record.references(ledger) {
             continue;
         }
+
         // A record references a ledger from before its first entry until after its deletion, which another
         // factory may just have finished.
         match ask(|done| stores.log.last_confirmed(ledger, done)).await {
@@ -255,6 +264,7 @@ pub(super) fn accept_unlisted(name: &str, ledger: i64, unlisted_below: i64) -> R
     if ledger >= unlisted_below {
         return Err(Mismatch::OlderMetadata { name: name.to_owned(), ledger });
     }
+
     #[cfg(not(any(loom, shuttle)))]
     tracing::warn!(
         name,
@@ -270,11 +280,13 @@ async fn check_unpaired(stores: &Stores, groups: &HashMap<i64, &str>) -> Result<
     if !groups.is_empty() && ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?.is_none() {
         return Err(Mismatch::MissingMetadata.into());
     }
+
     for (key, _) in ask(|done| stores.metadata.list(&record_key(""), done)).await? {
         let Some(name) = parse_record_key(&key) else { continue };
         let Some(record) = readable_record(stores, name).await?.filter(|record| !record.is_deleted) else {
             continue;
         };
+
         for listed in record.ledgers.iter() {
             match groups.get(&listed.ledger) {
                 Some(&group) if group != name => return Err(Mismatch::ForeignMetadata.into()),

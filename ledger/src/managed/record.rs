@@ -100,7 +100,9 @@ impl LedgerRecord {
 
     /// Moves the last ledger to the garbage if it has no confirmed entries.
     pub(crate) fn discard_empty_last(&mut self) {
-        self.garbage.extend(self.ledgers.tail.pop_if(|last| last.entries == 0).map(|empty| empty.ledger));
+        if let Some(empty) = self.ledgers.tail.pop_if(|last| last.entries == 0) {
+            self.garbage.insert(empty.ledger);
+        }
     }
 
     /// Returns `true` if all entries count as rescued, and consuming them does not release them.
@@ -123,7 +125,7 @@ impl LedgerRecord {
     /// Adds a consumer of the rescued entries, unless they are held or the record has no space for its name.
     pub(crate) fn add_rescued_consumer(&mut self, name: String) {
         let can_add = !self.is_held() && self.encode().len() + name.len() < MAX_PROPERTY_BYTES;
-        if let Some(rescued) = self.rescued.as_mut().filter(|_| can_add) {
+        if can_add && let Some(rescued) = &mut self.rescued {
             rescued.consumers.push(name);
         }
     }
@@ -132,6 +134,7 @@ impl LedgerRecord {
     pub(crate) fn check_properties(&self) -> Result<(), StoreError> {
         let mut encoded = Vec::new();
         self.encode_properties(&mut encoded);
+
         let names = self.rescued.iter().flat_map(|rescued| &rescued.consumers);
         let max_bytes = MAX_PROPERTY_BYTES.saturating_sub(names.map(|name| name.len() + 2).sum());
         if encoded.len() > max_bytes {
@@ -160,19 +163,24 @@ impl LedgerRecord {
         put_varint(&mut out, self.id);
         put_varint(&mut out, self.revision);
         out.push(self.is_deleted.into());
+
         out.push(self.terminated.is_some().into());
         if let Some(end) = self.terminated {
             put_varint(&mut out, (end.ledger + 1).cast_unsigned());
             put_varint(&mut out, (end.entry + 1).cast_unsigned());
         }
+
         self.encode_properties(&mut out);
         self.ledgers.encode(&mut out);
+
         put_varint(&mut out, self.garbage.len() as u64);
         let mut previous = 0;
         for &ledger in &self.garbage {
-            put_varint(&mut out, (ledger - std::mem::replace(&mut previous, ledger)).cast_unsigned());
+            put_varint(&mut out, (ledger - previous).cast_unsigned());
+            previous = ledger;
         }
         put_varint(&mut out, self.unlisted_below.cast_unsigned());
+
         out.push(self.rescued.is_some().into());
         if let Some(rescued) = &self.rescued {
             put_varint(&mut out, rescued.last_ledger.cast_unsigned());
@@ -181,6 +189,7 @@ impl LedgerRecord {
                 put_string(&mut out, name);
             }
         }
+
         // An in-memory store keeps the value, so it should have no spare capacity.
         out.into_boxed_slice().into()
     }
@@ -213,10 +222,13 @@ impl LedgerRecord {
             ..Self::default()
         };
         record.is_deleted = read_bool(input)?;
+
         if read_bool(input)? {
-            let (ledger, entry) = (read_varint_i64(input)?, read_varint_i64(input)?);
+            let ledger = read_varint_i64(input)?;
+            let entry = read_varint_i64(input)?;
             record.terminated = Some(Position { ledger: ledger - 1, entry: entry - 1 });
         }
+
         record.properties = read_properties(input)?;
         if let Some(Ok(time @ 1..)) = record.properties.get(CREATED_PROPERTY).map(|text| text.parse()) {
             record.created_at = time;
@@ -224,21 +236,25 @@ impl LedgerRecord {
             let stored = std::mem::take(&mut record.properties).into_iter();
             record.properties = stored.filter(|(name, _)| name != CREATED_PROPERTY).collect();
         }
+
         record.ledgers = LedgerList::decode(input, version > 1)?;
         if version == 1 {
             return rest.is_empty().then_some(Self { unlisted_below: i64::MAX, ..record });
         }
+
         let mut ledger: i64 = 0;
         for _ in 0..read_varint(input)? {
             ledger = ledger.checked_add(read_varint_i64(input)?)?;
             record.garbage.insert(ledger);
         }
         record.unlisted_below = read_varint_i64(input)?;
+
         if read_bool(input)? {
             let last_ledger = read_varint_i64(input)?;
             let consumers = (0..read_varint(input)?).map(|_| read_string(input)).collect::<Option<_>>()?;
             record.rescued = Some(Box::new(Rescued { last_ledger, consumers }));
         }
+
         rest.is_empty().then_some(record)
     }
 }

@@ -42,24 +42,31 @@ pub async fn relist(
     let stores =
         Stores { log: arc_dyn!(log => dyn LogStorage), metadata: arc_dyn!(metadata => dyn MetadataStore) };
     groups.extend(stores.list_names("").await?);
+
     let mut reads = Pipeline::new(Vec::from_iter(groups), |name: &String| {
         spawn(Stored::read(stores.clone(), name.clone()))
     });
-    let (mut all, mut changed) = (Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
+    let mut changed = BTreeMap::new();
     while let Some((_, found)) = reads.next().await {
         all.extend(found?);
     }
+
     let newest = all.iter().filter_map(|found| found.ledgers.last()).map(|info| info.ledger).max();
     all.retain(|found| must_hold || !found.is_current());
     if all.is_empty() {
         return Ok(changed);
     }
+
     let first_id = reserve_ids(&stores, newest.unwrap_or(0), all.len()).await?;
     let all: Vec<_> = (first_id..).zip(all.into_iter().map(Arc::new)).collect();
     let mut writes = Pipeline::new(all, |(id, found): &(i64, Arc<Stored>)| {
-        let (stores, id, found) = (stores.clone(), *id, Arc::clone(found));
+        let stores = stores.clone();
+        let id = *id;
+        let found = Arc::clone(found);
         spawn(async move { found.update(&stores, id, must_hold).await })
     });
+
     while let Some(((_, found), written)) = writes.next().await {
         written?;
         changed.insert(found.name.clone(), found.record.is_none());
@@ -86,6 +93,7 @@ async fn reserve_ids(stores: &Stores, newest: i64, count: usize) -> Result<i64, 
     let next = found.and_then(|found| Some(i64::from_le_bytes(*found.value.first_chunk()?)));
     let first = next.unwrap_or(0).max(newest).saturating_add(ID_MARGIN);
     let end = first.saturating_add(count.try_into().unwrap_or(i64::MAX));
+
     let value = Some(Bytes::copy_from_slice(&end.to_le_bytes()));
     let change = Change { key: NEXT_LEDGER_KEY.to_owned(), expected: Expected::Any, value };
     ask(|done| stores.metadata.commit(vec![change], done)).await.map(|_| first)
@@ -108,20 +116,22 @@ impl Stored {
             Err(LedgerOpenError::Damaged) => None,
             found => found?.map(|(record, _)| record),
         };
+
         let mut garbage = record.as_ref().map(|record| record.garbage.clone()).unwrap_or_default();
         if let Some(deleted) = record.take_if(|record| record.is_deleted) {
             garbage.extend(deleted.ledgers.iter().map(|listed| listed.ledger));
         }
+
         let mut ledgers = stores.list_ledgers(&name).await?;
         garbage.retain(|ledger| ledgers.iter().any(|info| info.ledger == *ledger));
         ledgers.retain(|info| !garbage.contains(&info.ledger));
+
         let exists = record.as_ref().is_some_and(|record| record.ledgers.last().is_some());
-        Ok((exists || ledgers.iter().any(|info| info.last >= 0)).then_some(Self {
-            name,
-            record,
-            ledgers,
-            garbage,
-        }))
+        let has_entries = ledgers.iter().any(|info| info.last >= 0);
+        if !exists && !has_entries {
+            return Ok(None);
+        }
+        Ok(Some(Self { name, record, ledgers, garbage }))
     }
 
     fn listed(&self, ledger: i64) -> Option<ListedLedger> {
@@ -140,10 +150,13 @@ impl Stored {
 
     /// Stores the new list. `unused_id` is a ledger ID that is greater than all others.
     async fn update(&self, stores: &Stores, unused_id: i64, must_hold: bool) -> Result<(), LedgerOpenError> {
-        let (epoch, now) = (unused_id.cast_unsigned() + 1, wall_millis(&SystemClock::new()));
+        let epoch = unused_id.cast_unsigned() + 1;
+        let now = wall_millis(&SystemClock::new());
+
         let mut list = Vec::new();
         for info in self.ledgers.iter().filter(|info| info.last >= 0) {
-            let (ledger, entries) = (info.ledger, info.last + 1);
+            let ledger = info.ledger;
+            let entries = info.last + 1;
             if let Some(listed) = self.listed(ledger).filter(|listed| listed.closed_at > 0) {
                 // Entries after the listed end were never acknowledged.
                 list.push(ListedLedger { entries: listed.entries.min(entries), ..listed });
@@ -152,6 +165,7 @@ impl Stored {
                 list.push(ListedLedger { ledger, entries, bytes, closed_at: now });
             }
         }
+
         list.retain(|listed| listed.entries > 0);
         if list.is_empty() {
             // A record without ledgers means that the creation failed.
@@ -159,6 +173,7 @@ impl Stored {
             ask(|done| stores.log.close(unused_id, epoch, done)).await?;
             list.push(ListedLedger { ledger: unused_id, entries: 0, bytes: 0, closed_at: now });
         }
+
         let mut record =
             self.record.clone().unwrap_or_else(|| LedgerRecord { id: epoch, ..LedgerRecord::default() });
         let first_added = list.iter().find(|new| new.entries > 0 && self.listed(new.ledger).is_none());
@@ -166,16 +181,21 @@ impl Stored {
             Some(added) => rewind_cursors(stores, record.id, added.ledger).await?,
             None => VecDeque::new(),
         };
+
         // Entries after the recorded end belong to a later managed ledger of this name.
         let end = list.last().filter(|_| record.terminated.is_some() && first_added.is_none());
         record.terminated = end.map(|end| Position { ledger: end.ledger, entry: end.entries - 1 });
-        (record.epoch, record.revision, record.garbage) = (epoch, record.revision + 1, self.garbage.clone());
+
+        record.epoch = epoch;
+        record.revision += 1;
+        record.garbage = self.garbage.clone();
         let is_dropped = |ledger: &i64| list.binary_search_by_key(ledger, |listed| listed.ledger).is_err();
         record.garbage.extend(self.ledgers.iter().map(|info| info.ledger).filter(is_dropped));
         record.ledgers.replace(list);
         if must_hold {
             record.hold();
         }
+
         // The record goes last. Until then, nothing refers to the new pages.
         changes.extend(record.seal_pages());
         changes.push_back(record.to_change(&self.name, Expected::Any));
@@ -188,14 +208,18 @@ impl Stored {
 /// A cursor can point to a later ledger that was empty, and has been deleted.
 async fn rewind_cursors(stores: &Stores, id: u64, ledger: i64) -> Result<VecDeque<Change>, StoreError> {
     let rewind = |((key, _), value): FetchedValue| {
-        let value = value
-            .ok()
-            .flatten()
-            .filter(|_| parse_cursor_key(&key).is_some_and(|(_, piece, _)| piece == 0))?;
+        let value = value.ok().flatten()?;
+        let is_head = parse_cursor_key(&key).is_some_and(|(_, piece, _)| piece == 0);
+        if !is_head {
+            return None;
+        }
+
         let (head, acks) =
             CursorHead::decode(&value.value).filter(|(head, _)| head.first_unacked > (ledger, 0))?;
+
         let value = [&CursorHead { first_unacked: (ledger, 0), ..head }.encode(), acks].concat();
         Some(Change { key, expected: Expected::Any, value: Some(value.into()) })
     };
+
     Ok(stores.fetch_cursor_values(id).await?.into_iter().filter_map(rewind).collect())
 }

@@ -39,11 +39,13 @@ impl SizeIndex {
     fn thin(&mut self, total: u64) {
         let mut kept = vec![self.checkpoints[0]];
         for pair in self.checkpoints[1..].windows(2) {
-            let (previous_bytes, next_bytes) = (kept[kept.len() - 1].1, pair[1].1);
+            let previous_bytes = kept[kept.len() - 1].1;
+            let next_bytes = pair[1].1;
             if next_bytes - previous_bytes > (total - next_bytes) / PRECISION {
                 kept.push(pair[0]);
             }
         }
+
         kept.extend(self.checkpoints.last());
         self.thin_at = (2 * kept.len()).max(MIN_THINNING_LEN);
         self.checkpoints = kept;
@@ -53,9 +55,11 @@ impl SizeIndex {
     /// open.
     pub(super) fn bytes_from(&self, offset: i64, end: Checkpoint) -> Option<u64> {
         let index = self.checkpoints.partition_point(|checkpoint| checkpoint.0 <= offset);
-        let (before, after) =
-            (self.checkpoints[index.checked_sub(1)?], *self.checkpoints.get(index).unwrap_or(&end));
-        let [remaining, entries] = [offset, before.0].map(|from| u128::try_from(after.0 - from).unwrap_or(0));
+        let before = self.checkpoints[index.checked_sub(1)?];
+        let after = *self.checkpoints.get(index).unwrap_or(&end);
+
+        let remaining = u128::try_from(after.0 - offset).unwrap_or(0);
+        let entries = u128::try_from(after.0 - before.0).unwrap_or(0);
         let within =
             (u128::from(after.1.saturating_sub(before.1)) * remaining).checked_div(entries).unwrap_or(0);
         Some(end.1.saturating_sub(after.1).saturating_add(u64::try_from(within).unwrap_or(u64::MAX)))
@@ -70,16 +74,20 @@ mod tests {
     fn estimates_stay_close_while_the_index_stays_small() {
         // Long runs of small entries alternate with single large ones.
         let batch = |number: u64| if number % 7 < 2 { (1, 1 << 20) } else { (1_000, SPACING_BYTES) };
-        let (mut index, mut exact) = (SizeIndex::new(5), vec![(5, 0)]);
+        let mut index = SizeIndex::new(5);
+        let mut exact = vec![(5, 0)];
         for number in 0..100_000 {
-            let ((entries, bytes), (offset, total)) = (batch(number), exact[exact.len() - 1]);
+            let (entries, bytes) = batch(number);
+            let (offset, total) = exact[exact.len() - 1];
             exact.push((offset + entries, total + bytes));
             index.push((offset + entries, total + bytes));
             assert!(index.checkpoints.len() < 1_500);
         }
+
         let end = exact[exact.len() - 1];
         for (offset, before) in exact {
-            let (estimate, actual) = (index.bytes_from(offset, end).unwrap(), end.1 - before);
+            let estimate = index.bytes_from(offset, end).unwrap();
+            let actual = end.1 - before;
             assert!(estimate.abs_diff(actual) <= actual / PRECISION, "{estimate} for {actual}");
         }
         assert_eq!(index.bytes_from(4, end), None);

@@ -120,8 +120,9 @@ impl LedgerSpans {
     pub(crate) fn estimate_bytes(&self, first: i64, confirmed: i64) -> u64 {
         let bytes = self.iter().rev().take_while(|span| span.end() > first).map(|span| {
             let end = span.end().min(confirmed);
-            let [total, remaining] =
-                [span.base, first.max(span.base)].map(|from| u64::try_from(end - from).unwrap_or(0));
+            let total = u64::try_from(end - span.base).unwrap_or(0);
+            let remaining = u64::try_from(end - first.max(span.base)).unwrap_or(0);
+
             let remaining = u128::from(span.bytes()) * u128::from(remaining);
             remaining
                 .checked_div(total.into())
@@ -159,7 +160,11 @@ impl LedgerSpans {
     /// Removes and returns the last span if it is closed, empty and not the only one.
     pub(crate) fn pop_empty_last(&mut self) -> Option<Arc<LedgerSpan>> {
         let is_empty = self.len() > 1 && self.last().end() == self.last().base;
-        let removed = is_empty.then(|| self.all.pop_back())?;
+        if !is_empty {
+            return None;
+        }
+
+        let removed = self.all.pop_back();
         self.bytes_before_last -= self.last().bytes();
         removed
     }

@@ -61,6 +61,7 @@ impl Stores {
             DecodeError::Damaged => LedgerOpenError::Damaged,
             DecodeError::Version(found) => LedgerOpenError::Version { found, known: VERSION },
         })?;
+
         let mut pages = Vec::new();
         let keys = record.ledgers.page_keys(record.id).collect();
         let mut reads = Pipeline::new(keys, |key: &String| ask(|done| self.metadata.get(key, done)));
@@ -68,6 +69,7 @@ impl Stores {
             let Some(page) = page? else { break };
             pages.push(page.value);
         }
+
         // If commits are limited, a deletion removes the pages before the record, but after all ledgers.
         let may_lack_pages = record.is_deleted && self.metadata.limits() != MetadataLimits::UNLIMITED;
         if record.ledgers.load_pages(pages).is_none() && !may_lack_pages {
@@ -118,6 +120,7 @@ impl Stores {
         if ledgers.is_empty() || self.log.capabilities().fences != FenceScope::Ledger {
             return;
         }
+
         let key = record_key(name);
         detach(async move {
             let Ok(stored) = ask(|done| self.metadata.get(&key, done)).await else { return };
@@ -127,6 +130,7 @@ impl Stores {
                 Some(Ok(record)) if record.epoch != epoch => ledgers.retain(|&id| !record.references(id)),
                 Some(_) => return,
             }
+
             for ledger in ledgers {
                 let _best_effort = ask(|done| self.log.delete(ledger, epoch, done)).await;
             }
@@ -143,9 +147,11 @@ impl Stores {
         if entries == 0 {
             return Ok((0, 0));
         }
+
         if let Ok(Some(bytes)) = ask(|done| self.log.payload_bytes(ledger, done)).await {
             return Ok((entries, bytes));
         }
+
         // An unreadable entry must not prevent opening.
         let sample = ask(|done| self.log.read(ledger, 0, SAMPLE, done)).await.unwrap_or_default();
         let bytes: u64 = sample.iter().map(|entry| entry.len() as u64).sum();

@@ -72,6 +72,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             }
             Handover::Batched { .. } | Handover::Single => SubmitMode::Single(Arc::default()),
         };
+
         Self { writer, rejecter, worker, max_queued, mode }
     }
 
@@ -83,6 +84,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             builder =
                 builder.max_weight(bytes).weigh(|request: &AppendRequest<T>| request.payload.len() as u64);
         }
+
         let built = builder.on_rejected(move |rejected| rejecter.on_rejected(rejected));
         built.build(Arc::clone(&self.worker)).expect("the ledger's options are valid")
     }
@@ -105,6 +107,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         if requests.is_empty() {
             return;
         }
+
         match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
                 let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
@@ -115,7 +118,9 @@ impl<T: Send + 'static> AppendSubmitter<T> {
                 }
             }
             SubmitMode::Single(state) => {
-                requests.drain(..).for_each(|request| self.submit_single(state, request));
+                for request in requests.drain(..) {
+                    self.submit_single(state, request);
+                }
             }
         }
     }
@@ -140,8 +145,9 @@ impl<T: Send + 'static> AppendSubmitter<T> {
                 self.flush(done);
             }
             SubmitMode::Single(state) => {
-                let (writer, worker, state) =
-                    (self.writer.clone(), Arc::clone(&self.worker), Arc::clone(state));
+                let writer = self.writer.clone();
+                let worker = Arc::clone(&self.worker);
+                let state = Arc::clone(state);
                 self.run_after_queued(move || {
                     // Relaxed: only the worker accesses the flag, unless it rejects this job.
                     state.is_closed.store(true, Ordering::Relaxed);
@@ -153,7 +159,8 @@ impl<T: Send + 'static> AppendSubmitter<T> {
 
     /// Calls `done` once all earlier appends have completed.
     pub(crate) fn flush(&self, done: impl FnOnce() + Send + 'static) {
-        let (writer, worker) = (self.writer.clone(), Arc::clone(&self.worker));
+        let writer = self.writer.clone();
+        let worker = Arc::clone(&self.worker);
         let callback = move || writer.flush(&*worker, done);
         match &self.mode {
             SubmitMode::Batched { executor, .. } => match executor.get() {
@@ -168,13 +175,18 @@ impl<T: Send + 'static> AppendSubmitter<T> {
     fn submit_single(&self, state: &Arc<SingleModeState>, request: AppendRequest<T>) {
         // Relaxed: the count publishes no other data.
         let queued = state.queued.fetch_add(1, Ordering::Relaxed);
-        let (state, writer, rejecter) = (Arc::clone(state), self.writer.clone(), self.rejecter.clone());
+        let state = Arc::clone(state);
+        let writer = self.writer.clone();
+        let rejecter = self.rejecter.clone();
         let mut append =
             SingleAppendJob { request: Some(request), state, rejecter, reason: RejectReason::Refused };
+
         if queued >= self.max_queued {
+            // Dropping the job rejects the append, and decrements the count.
             append.reason = RejectReason::Full;
             return;
         }
+
         let job = Job::new(move || append.run(&writer));
         // If the worker rejects the job, dropping it rejects the append.
         let _submitted = self.worker.submit(job);
@@ -224,10 +236,9 @@ impl<T: Send + 'static> SingleAppendJob<T> {
             let mut batch = TypedBatch::default();
             batch.push(request.payload, request.token);
             if let Err(batch) = writer.submit_batch(&mut batch, &self.rejecter.sink) {
-                batch
-                    .into_tokens()
-                    .into_iter()
-                    .for_each(|token| self.rejecter.reject(token, RejectReason::Full));
+                for token in batch.into_tokens() {
+                    self.rejecter.reject(token, RejectReason::Full);
+                }
             }
         }
     }
@@ -237,6 +248,7 @@ impl<T: Send + 'static> Drop for SingleAppendJob<T> {
     fn drop(&mut self) {
         // Relaxed: the count publishes no other data.
         self.state.queued.fetch_sub(1, Ordering::Relaxed);
+
         if let Some(AppendRequest { payload, token }) = self.request.take() {
             contained(|| drop(payload));
             self.rejecter.reject(token, self.reason);

@@ -47,13 +47,18 @@ impl LedgerFactory {
         let stores = self.stores();
         let mut names = stores.list_names("").await?;
         names.retain(|name| is_wanted(name));
+
         let mut reads = Pipeline::new(names, |name: &String| {
-            let (stores, name) = (stores.clone(), name.clone());
+            let stores = stores.clone();
+            let name = name.clone();
             spawn(async move { summarize(&stores, &name).await })
         });
+
         let mut summaries = Vec::new();
         while let Some((name, summary)) = reads.next().await {
-            summaries.extend(summary.transpose().map(|summary| (name, summary)));
+            if let Some(summary) = summary.transpose() {
+                summaries.push((name, summary));
+            }
         }
         Ok(summaries)
     }
@@ -80,17 +85,21 @@ async fn summarize(stores: &Stores, name: &str) -> Result<Option<LedgerSummary>,
         return Ok(None);
     };
     let spans = stored_spans(stores, name, &record).await?;
+
     let mut by_name: BTreeMap<String, CursorPieces> = BTreeMap::new();
     for ((key, _), value) in stores.fetch_cursor_values(record.id).await? {
         if let (Some((_, piece, cursor)), Some(value)) = (parse_cursor_key(&key), value.transpose()) {
             by_name.entry(cursor.to_owned()).or_default().insert(piece, value);
         }
     }
+    // Pieces without a head belong to no cursor.
     by_name.retain(|_, pieces| pieces.contains_key(&0));
+
     let cursors = by_name.into_iter().map(|(name, pieces)| {
         let ack_state = restore_ack_state(&name, &pieces, &spans);
         let inner = ack_state.lock();
-        let (first, end) = (inner.acks.first_unacked(), spans.last().end());
+        let first = inner.acks.first_unacked();
+        let end = spans.last().end();
         let info = CursorInfo {
             name,
             mark_deleted: spans.span_at(first).position(first),
@@ -102,12 +111,14 @@ async fn summarize(stores: &Stores, name: &str) -> Result<Option<LedgerSummary>,
         };
         (info, spans.estimate_bytes(first, end))
     });
+
     Ok(Some(LedgerSummary { bytes: spans.bytes(), cursors: cursors.collect() }))
 }
 
 /// Returns the ledgers of `record` as closed spans. The size of one that is still open comes from the log.
 async fn stored_spans(stores: &Stores, name: &str, record: &LedgerRecord) -> Result<LedgerSpans, StoreError> {
-    let (mut spans, mut base) = (Vec::new(), 0);
+    let mut spans = Vec::new();
+    let mut base = 0;
     for mut listed in record.ledgers.iter().copied().collect::<Vec<_>>() {
         if listed.closed_at == 0
             && let Some(info) =
@@ -116,6 +127,7 @@ async fn stored_spans(stores: &Stores, name: &str, record: &LedgerRecord) -> Res
             listed.entries = info.last + 1;
             listed.bytes = ask(|done| stores.log.payload_bytes(listed.ledger, done)).await?.unwrap_or(0);
         }
+
         spans.push(Arc::new(LedgerSpan::closed(
             listed.ledger,
             base,

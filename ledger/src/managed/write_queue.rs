@@ -51,7 +51,7 @@ type FlushCallback = Box<dyn FnOnce() + Send>;
 pub(crate) type WriterEvent = Box<dyn FnOnce(&mut LedgerWriter, &Turn<LedgerWriter>) + Send>;
 
 /// Payloads to store and their sink tokens, in matching order.
-pub(crate) struct Batch<K = Box<dyn Tokens>> {
+pub(crate) struct WriteBatch<K = Box<dyn Tokens>> {
     pub(crate) payloads: Vec<Bytes>,
     pub(crate) tokens: K,
     /// The total size, including [`ENTRY_OVERHEAD`] for each entry.
@@ -61,7 +61,7 @@ pub(crate) struct Batch<K = Box<dyn Tokens>> {
 }
 
 /// A batch that is being filled. Its tokens keep their type until it is queued.
-pub(crate) type TypedBatch<T> = Batch<Vec<T>>;
+pub(crate) type TypedBatch<T> = WriteBatch<Vec<T>>;
 
 /// The batch and entry size limits for a store.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,7 @@ impl<T> Default for TypedBatch<T> {
     }
 }
 
-impl<K> Batch<K> {
+impl<K> WriteBatch<K> {
     fn empty(tokens: K) -> Self {
         Self { payloads: Vec::new(), tokens, bytes: 0, sent_at: Instant::ORIGIN }
     }
@@ -128,7 +128,7 @@ impl<T> TypedBatch<T> {
     }
 }
 
-impl Batch {
+impl WriteBatch {
     /// Exchanges the entries and the allocations of the two batches.
     fn swap<T: 'static>(&mut self, other: &mut TypedBatch<T>) {
         std::mem::swap(&mut self.bytes, &mut other.bytes);
@@ -151,6 +151,7 @@ impl Batch {
         if self.len() <= max_entries && self.payload_bytes() <= capacity.bytes {
             return None;
         }
+
         let mut bytes = 0;
         let reaches_limit = |payload: &Bytes| {
             bytes += payload.len() as u64;
@@ -165,6 +166,7 @@ impl Batch {
         if split_at >= self.len() {
             return None;
         }
+
         let payloads = self.payloads.split_off(split_at);
         let rest_bytes = payloads.iter().map(|payload| payload.len() + ENTRY_OVERHEAD).sum();
         self.bytes -= rest_bytes;
@@ -185,7 +187,10 @@ fn clone_all(payloads: &[Bytes]) -> Vec<Bytes> {
     let mut clones = Vec::with_capacity(payloads.len());
     let (chunks, rest) = payloads.as_chunks::<4>();
     for [one, two, three, four] in chunks {
-        let (one, two, three, four) = (one.clone(), two.clone(), three.clone(), four.clone());
+        let one = one.clone();
+        let two = two.clone();
+        let three = three.clone();
+        let four = four.clone();
         clones.push(one);
         clones.push(two);
         clones.push(three);
@@ -210,7 +215,7 @@ pub(crate) enum BatchState {
 }
 
 pub(crate) enum QueueItem {
-    Batch(Batch, BatchState),
+    Batch(WriteBatch, BatchState),
     Flush(FlushCallback),
 }
 
@@ -227,7 +232,7 @@ pub(crate) struct WriteQueue {
     /// Incremented whenever batches are requeued, to identify stale results.
     generation: u64,
     /// Empty batches whose allocations are reused.
-    spare_batches: Vec<Batch>,
+    spare_batches: Vec<WriteBatch>,
     pub(crate) events: VecDeque<WriterEvent>,
 }
 
@@ -265,6 +270,7 @@ impl WriteQueue {
     ) {
         self.unsent_entries += batch.len();
         self.pending_entries += batch.len();
+
         match self.items.back_mut() {
             Some(QueueItem::Batch(last, BatchState::Unsent))
                 if last.can_fit(batch.len(), batch.bytes, limits) =>
@@ -273,7 +279,7 @@ impl WriteQueue {
             }
             _ => {
                 let spare = self.spare_batches.pop();
-                let mut queued = spare.unwrap_or_else(|| Batch::empty(<dyn Tokens>::empty(sink)));
+                let mut queued = spare.unwrap_or_else(|| WriteBatch::empty(<dyn Tokens>::empty(sink)));
                 queued.swap(batch);
 
                 if self.items.capacity() == 0 {
@@ -286,14 +292,16 @@ impl WriteQueue {
     }
 
     /// Removes a finished batch's `entries` from the pending count, and recycles the emptied batch.
-    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: Batch) {
+    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: WriteBatch) {
         self.pending_entries -= entries;
         empty.bytes = 0;
+
         if self.spare_batches.capacity() == 0 {
             // The first batch of a nearly idle managed ledger shows how much capacity it needs.
             empty.payloads.shrink_to(entries);
             empty.tokens.shrink_to(entries);
         }
+
         if self.spare_batches.len() < MAX_SPARE_BATCHES {
             // Avoid spare capacity, as in `enqueue`.
             self.spare_batches.reserve_exact(1);
@@ -329,22 +337,26 @@ impl WriteQueue {
         if self.unsent_entries == 0 {
             return None;
         }
+
         // All sent batches precede the first unsent one, so the search can skip that many items.
         let mut index = self.in_flight_batches;
         while !matches!(self.items.get(index)?, QueueItem::Batch(_, BatchState::Unsent)) {
             index += 1;
         }
+
         let Some(QueueItem::Batch(batch, state)) = self.items.get_mut(index) else { return None };
         *state = BatchState::InFlight(now);
         let rest = batch.split_off(capacity);
         self.in_flight_batches += 1;
         self.unsent_entries -= batch.len();
+
         let outgoing = OutgoingBatch {
             sequence: self.front_sequence + index as u64,
             generation: self.generation,
             payloads: clone_all(&batch.payloads),
             bytes: batch.payload_bytes(),
         };
+
         if let Some(rest) = rest {
             // No later batch has been sent, so this does not shift a sequence number that is in use.
             self.items.insert(index + 1, QueueItem::Batch(rest, BatchState::Unsent));
@@ -353,7 +365,7 @@ impl WriteQueue {
     }
 
     /// Puts a popped batch back at the front as in flight, so that `requeue_in_flight` includes it.
-    pub(crate) fn push_front(&mut self, batch: Batch) {
+    pub(crate) fn push_front(&mut self, batch: WriteBatch) {
         self.front_sequence -= 1;
         self.in_flight_batches += 1;
         self.items.push_front(QueueItem::Batch(batch, BatchState::InFlight(Instant::ORIGIN)));
@@ -393,6 +405,7 @@ impl WriteQueue {
             QueueItem::Batch(_, BatchState::Completed(_)) => self.in_flight_batches -= 1,
             QueueItem::Flush(_) => {}
         }
+
         self.front_sequence += 1;
         self.items.pop_front()
     }
@@ -416,8 +429,9 @@ impl WriterHandle {
     ) -> Self {
         /// The number of steps that the writer runs before it yields the worker to other jobs.
         const BUDGET: u32 = 64;
-        let (queue, limits) =
-            (Arc::clone(&writer.queue), BatchLimits::for_storage(&writer.core.log.capabilities()));
+
+        let queue = Arc::clone(&writer.queue);
+        let limits = BatchLimits::for_storage(&writer.core.log.capabilities());
         Self {
             queue,
             turn: Turn::builder(writer).budget(BUDGET).yield_to_serial(worker),
@@ -438,11 +452,14 @@ impl WriterHandle {
         sink: &Arc<dyn AppendSink<T>>,
     ) -> Result<(), TypedBatch<T>> {
         let mut queue = self.queue.lock();
+        // A batch that alone exceeds the limit is accepted if no entry is waiting.
         if queue.unsent_entries.saturating_add(batch.len()) > self.max_unsent_entries.max(batch.len()) {
             return Err(std::mem::take(batch));
         }
+
         queue.enqueue(batch, sink, self.limits);
         drop(queue);
+
         self.run_inline();
         Ok(())
     }
@@ -457,6 +474,7 @@ impl WriterHandle {
             drop(queue);
             return contained(callback);
         }
+
         queue.items.push_back(QueueItem::Flush(Box::new(callback)));
         drop(queue);
         wake_writer(&self.turn, worker);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use folio_log::storage::ask;
 use folio_log::wait;
 
-use self::batch::Batch;
+use self::batch::ImportBatch;
 use self::items::{Item, READ_LIMITS};
 use crate::encoding::Properties;
 use crate::error::Mismatch;
@@ -219,7 +219,7 @@ impl ImportSource {
         let start = stored.and_then(|stored| stored.value[..].try_into().ok()).map_or(0, u64::from_le_bytes);
         progress(start);
 
-        let mut write = |batch: Batch, end: u64| -> Result<(), ImportError> {
+        let mut write = |batch: ImportBatch, end: u64| -> Result<(), ImportError> {
             batch.write(self, log, metadata, progress)?;
 
             let position = put(position_key.to_owned(), Bytes::copy_from_slice(&end.to_le_bytes()));
@@ -228,7 +228,7 @@ impl ImportSource {
             Ok(())
         };
 
-        let mut batch = Batch::starting_at(start);
+        let mut batch = ImportBatch::starting_at(start);
         if start == 0 {
             for (key, value) in self.conversion.defaults() {
                 batch.push(Item::Value(key, value));
@@ -242,7 +242,7 @@ impl ImportSource {
                 batch.push(item);
             }
             if batch.is_full(log) {
-                write(std::mem::replace(&mut batch, Batch::starting_at(position)), position)?;
+                write(std::mem::replace(&mut batch, ImportBatch::starting_at(position)), position)?;
             }
             Ok(())
         })?;

@@ -63,7 +63,8 @@ proptest! {
     /// and its count match the model.
     #[test]
     fn acks_match_a_reference_set(steps in steps()) {
-        let (mut acks, mut model) = (Acks::new(0), ReferenceSet::default());
+        let mut acks = Acks::new(0);
+        let mut model = ReferenceSet::default();
         for step in steps {
             let previous = model.first_unacked();
             match step {
@@ -87,6 +88,7 @@ proptest! {
                     }
                 }
             }
+
             let first_unacked = model.first_unacked();
             prop_assert_eq!(acks.first_unacked(), first_unacked);
             prop_assert!(previous <= first_unacked, "`first_unacked` decreased");
@@ -97,6 +99,7 @@ proptest! {
             prop_assert_eq!(acks.ack_set_bytes(), acks.batch_acks().len() * 8);
             prop_assert!(acks.batch_acks().all(|batch_ack| *batch_ack.ack_set != [0]));
         }
+
         let unacked: Vec<_> = (0..1_500).filter(|offset| !model.acked.contains(offset)).collect();
         for offset in 0..1_400 {
             prop_assert_eq!(acks.is_acked(offset), model.acked.contains(&offset));
@@ -115,6 +118,7 @@ proptest! {
                 );
             }
         }
+
         let mut restored = Acks::new(acks.first_unacked());
         for chunk in acks.chunks() {
             restored.restore(
@@ -149,7 +153,8 @@ fn entry_ids_beyond_32_bits_can_be_acked() {
 
 #[test]
 fn groups_end_at_chunk_boundaries() {
-    let (span, boundary) = (LedgerSpan::open(1, 0), 1 << 32);
+    let span = LedgerSpan::open(1, 0);
+    let boundary = 1 << 32;
     let mut acks = Acks::new(boundary - 2);
     let positions = [3, -1, 0, -2, -3, 3].map(|near| span.position(boundary + near));
     assert_eq!(AckGroup::split(&positions).map(|group| acks.ack_group(&group, &span)).sum::<u64>(), 4);

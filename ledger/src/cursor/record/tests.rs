@@ -14,7 +14,8 @@ fn ledger_spans() -> LedgerSpans {
 const END: i64 = 300_000;
 
 fn acks(first: i64, acked: impl IntoIterator<Item = i64>) -> Acks {
-    let (mut acks, spans) = (Acks::new(first), ledger_spans());
+    let mut acks = Acks::new(first);
+    let spans = ledger_spans();
     for offset in acked {
         acks.ack(offset, spans.span_at(offset));
     }
@@ -50,6 +51,7 @@ fn assert_round_trips(acks: &Acks, offsets: std::ops::Range<i64>) {
     let changes = head.build_changes((7, "c"), Expected::Absent, &encoded, 0);
     let (decoded, encoded) = read(&changes);
     assert_eq!(decoded, head);
+
     let mut restored = Acks::new(acks.first_unacked());
     assert!(restore_acks(&mut restored, &ledger_spans(), END, &encoded));
     assert_eq!(
@@ -92,6 +94,7 @@ fn large_state_is_split_into_pieces_and_obsolete_ones_are_deleted() {
     let long: Vec<u8> = encoded.iter().copied().cycle().take(200_000).collect();
     let mut head = head();
     let changes = head.build_changes((7, "c"), Expected::Version(3), &long.clone().into(), 9);
+
     assert_eq!((head.pieces, changes.len()), (3, 10));
     assert!(
         changes.iter().all(|change| change.value.as_ref().is_none_or(|value| value.len() <= MAX_VALUE_BYTES))
@@ -125,6 +128,7 @@ fn decoding_a_truncated_or_corrupt_value_does_not_panic() {
     let (encoded, _) = encode_acks(sample, usize::MAX);
     let changes = head().build_changes((7, "c"), Expected::Any, &encoded, 0);
     let value = changes[0].value.clone().expect("the change has a value").to_vec();
+
     let restores = |value: &[u8]| {
         let Some((_, encoded)) = CursorHead::decode(value) else { return false };
         restore_acks(&mut Acks::new(0), &ledger_spans(), END, encoded)
@@ -134,6 +138,7 @@ fn decoding_a_truncated_or_corrupt_value_does_not_panic() {
     for end in 0..value.len() {
         assert!(!restores(&value[..end]) || end == head_len, "{end} bytes");
     }
+
     for bit in 0..value.len() * 8 {
         let mut flipped = value.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);

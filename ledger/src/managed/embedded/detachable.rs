@@ -63,7 +63,9 @@ impl<S: ?Sized> Detachable<S> {
         let handles = shards.iter_mut().filter_map(|shard| shard.take());
         let store = handles.map(|handle| Arc::clone(&handle.0)).reduce(|first, _| first);
         drop(shards);
+
         let Some(store) = store else { return };
+        // A call in progress holds its shard's handle, and with it a reference to the store.
         while Arc::strong_count(&store) > 1 {
             thread::sleep(Duration::from_millis(1));
         }
@@ -204,8 +206,11 @@ mod tests {
         let is_refused = |log: &Detachable<dyn LogStorage>| {
             matches!(wait(ask(|done| log.list("group", done))), Err(StoreError::Shut))
         };
-        let ((entered, has_entered), (finish, may_finish)) = (mpsc::channel(), mpsc::channel());
-        let (calling, detaching) = (log.clone(), log.clone());
+
+        let (entered, has_entered) = mpsc::channel();
+        let (finish, may_finish) = mpsc::channel();
+        let calling = log.clone();
+        let detaching = log.clone();
         let caller = thread::spawn(move || {
             calling.call(Done::<()>::new(drop), |_, _| {
                 entered.send(()).unwrap();
@@ -214,6 +219,7 @@ mod tests {
             is_refused(&calling)
         });
         has_entered.recv().unwrap();
+
         let observed = Arc::clone(&store);
         let detacher = thread::spawn(move || {
             detaching.detach();
@@ -223,6 +229,7 @@ mod tests {
             thread::yield_now();
         }
         assert!(!detacher.is_finished());
+
         finish.send(()).unwrap();
         assert_eq!(detacher.join().unwrap(), 2, "only the test's own references remain");
         assert!(caller.join().unwrap());

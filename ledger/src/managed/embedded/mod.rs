@@ -129,7 +129,7 @@ impl FactoryBuilder {
         self
     }
 
-    /// Opens a directory, once `prepare` has accepted it. That also learns whether the store will be read-only.
+    /// Opens a directory, once `prepare` has accepted it. `prepare` also receives whether the store is read-only.
     ///
     /// Not generic, so that it is compiled once instead of in each calling crate.
     pub(crate) fn open_path(
@@ -188,18 +188,26 @@ impl FactoryBuilder {
         open_stores: impl FnOnce() -> Result<(L, M, Option<BackupSource>), OpenError>,
     ) -> Result<LedgerFactory, StartError> {
         self.options.validate()?;
+
         let pool = self.pool.allow_inline(self.allow_inline).build().map_err(StartError::Threads)?;
-        let evictor =
-            self.allow_inline.then(|| OrderedExecutor::builder().name("folio-evict").threads(1).build());
-        let (evictor, timers) =
-            (evictor.transpose().map_err(StartError::Threads)?, Arc::new(ThreadTimers::new()));
+        let evictor = if self.allow_inline {
+            let builder = OrderedExecutor::builder().name("folio-evict").threads(1);
+            Some(builder.build().map_err(StartError::Threads)?)
+        } else {
+            None
+        };
+
+        let timers = Arc::new(ThreadTimers::new());
         let eviction_worker = evictor.as_ref().unwrap_or(&pool).worker("eviction").clone();
         let cache =
             CacheManager::new(self.cache, eviction_worker, Arc::clone(&timers), SystemClock::uncached())?;
+
         let (log, metadata, backup) = open_stores()?;
-        let (log, metadata) = (Detachable::log(log), Detachable::metadata(metadata));
+        let log = Detachable::log(log);
+        let metadata = Detachable::metadata(metadata);
         let workers = Workers::ordered(&pool);
         let parts = FactoryParts::new(log.clone(), metadata.clone(), &cache, Arc::clone(&timers), workers);
+
         let owned = OwnedResources {
             workers: pool.workers().to_vec(),
             memory_store_id,
@@ -242,10 +250,12 @@ impl OwnedResources {
         // The stores complete their last requests on the workers, so they go first.
         log.detach();
         metadata.detach();
+
         // Run the pending timers early, so that nothing keeps waiting for one. New timers are rejected.
         for job in timers.close() {
             folio_sync::unwind::contained(|| job.run());
         }
+
         drop(pool.join());
         drop(evictor.map(OrderedExecutor::join));
     }
@@ -301,6 +311,7 @@ impl LedgerFactory {
         if self.owned().is_none() {
             return done.complete(result);
         }
+
         // This may run on a worker or on a store's thread, which cannot wait for itself.
         let done = Arc::new(Mutex::new(Some(done)));
         let thread_done = Arc::clone(&done);
@@ -310,12 +321,14 @@ impl LedgerFactory {
                 done.complete(result);
             }
         };
+
         let spawned = thread::Builder::new().name("folio-close".to_owned()).spawn(move || {
             if let Some(owned) = self.owned() {
                 owned.release();
             }
             complete(&thread_done, result);
         });
+
         if let Err(error) = spawned {
             let error =
                 StoreError::Failed(format!("failed to start the thread that closes the store: {error}"));

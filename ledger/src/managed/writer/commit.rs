@@ -105,9 +105,11 @@ impl LedgerWriter {
                 // Operations are rare, so free the queue's memory.
                 return self.metadata_writer.queued_ops.shrink_to_fit();
             };
+
             self.metadata_writer.written_at = self.wall_millis();
             self.metadata_writer.attempted_revision += 1;
             let Some((record, pages)) = self.prepare_record(turn, &op) else { continue };
+
             let request_id = self.next_request_id();
             self.metadata_writer.in_flight = Some(Box::new(InFlightCommit {
                 request_id,
@@ -118,6 +120,7 @@ impl LedgerWriter {
                 ambiguous_error: None,
                 cursor_version: None,
             }));
+
             match self.metadata_writer.version {
                 Some(version) => self.write_record(turn, version),
                 None => self.reread_record(turn, None),
@@ -131,16 +134,20 @@ impl LedgerWriter {
             Some(InFlightCommit { op: MetadataOp::Cursor(op), .. }) => self.prepare_cursor_changes(op),
             _ => Vec::new(),
         };
+
         let Some(commit) = &mut self.metadata_writer.in_flight else { return };
         commit.request_id = request_id;
         commit.attempts += 1;
+
         let is_properties = matches!(commit.op, MetadataOp::Properties(..));
         let checked = if is_properties { commit.record.check_properties() } else { Ok(()) };
         let record_change = commit.record.to_change(&self.core.name, Expected::Version(version));
+        // The callback relies on this order: the record is first, and a cursor's head second.
         let changes = std::iter::once(record_change)
             .chain(cursor_changes)
             .chain(commit.pages.iter().cloned())
             .collect();
+
         let done = self.store_callback(turn, move |writer, turn, versions: Result<Vec<_>, _>| {
             if let (Ok(versions), Some(commit)) = (&versions, &mut writer.metadata_writer.in_flight)
                 && commit.request_id == request_id
@@ -153,10 +160,12 @@ impl LedgerWriter {
                 versions.map(|versions| versions.first().copied().flatten()),
             );
         });
+
         if let Err(error) = checked {
             // Fail in a separate step to avoid recursion, because the next operation may be too large too.
             return done.complete(Err(error));
         }
+
         self.set_commit_timer(turn, request_id, Self::on_record_written);
         contained(|| self.core.metadata.commit(changes, done));
     }
@@ -198,6 +207,7 @@ impl LedgerWriter {
         if !self.accept_commit_response(request_id) {
             return;
         }
+
         match result {
             Ok(version @ Some(_)) => {
                 self.metadata_writer.version = version;
@@ -219,6 +229,7 @@ impl LedgerWriter {
         let Some(commit) = &mut self.metadata_writer.in_flight else { return };
         commit.request_id = request_id;
         commit.ambiguous_error = ambiguous_error;
+
         self.set_commit_timer(turn, request_id, Self::on_record_read);
         let done = self
             .store_callback(turn, move |writer, turn, found| writer.on_record_read(turn, request_id, found));
@@ -234,6 +245,7 @@ impl LedgerWriter {
         if !self.accept_commit_response(request_id) {
             return;
         }
+
         let found = match found {
             Ok(found) => found,
             Err(error) => {
@@ -242,11 +254,13 @@ impl LedgerWriter {
                 return self.finish_commit(turn, Err(CommitFailure { error, is_definite }));
             }
         };
+
         if found.is_none() && self.state == LedgerState::FencedForDeletion {
             // The managed ledger is already deleted.
             self.metadata_writer.in_flight = None;
             return self.finish_delete(Ok(()));
         }
+
         // A missing or undecodable record means that another owner has changed it.
         let stored = found.and_then(|found| Some((found.version, LedgerRecord::decode(&found.value).ok()?)));
         let Some((version, stored)) =
@@ -254,11 +268,13 @@ impl LedgerWriter {
         else {
             return self.fence();
         };
+
         self.metadata_writer.version = Some(version);
         let Some(commit) = &mut self.metadata_writer.in_flight else { return };
         if commit.record.revision == stored.revision {
             return self.finish_commit(turn, Ok(()));
         }
+
         match commit.ambiguous_error.take() {
             None | Some(StoreError::Conflict { .. }) if commit.attempts < MAX_ATTEMPTS => {
                 self.write_record(turn, version);
@@ -276,6 +292,7 @@ impl LedgerWriter {
     fn finish_commit(&mut self, turn: &Turn<Self>, result: Result<(), CommitFailure>) {
         let Some(commit) = self.metadata_writer.in_flight.take() else { return };
         let InFlightCommit { op, record, cursor_version, .. } = *commit;
+
         let result = match result {
             Ok(()) => {
                 self.metadata_writer.record = record;
@@ -291,6 +308,7 @@ impl LedgerWriter {
             }
             Err(error) => Err(error),
         };
+
         match (op, result) {
             (MetadataOp::Roll { request_id, ledger }, Ok(())) => {
                 self.on_roll_committed(turn, request_id, ledger);
@@ -343,6 +361,7 @@ impl LedgerWriter {
                 self.on_marked_deleted(turn, result.map_err(|failure| failure.error));
             }
         }
+
         self.start_next_commit(turn);
     }
 
@@ -360,6 +379,7 @@ impl LedgerWriter {
             // The commit may still add this ledger to the list, so it must not be deleted.
             self.metadata_writer.in_doubt_ledgers.push(ledger);
         }
+
         let queued = std::mem::take(&mut self.metadata_writer.queued_ops);
         for op in in_flight.into_iter().chain(queued) {
             match op {
@@ -382,6 +402,7 @@ impl LedgerWriter {
                 | MetadataOp::Delete => {}
             }
         }
+
         self.is_trim_queued = false;
     }
 }

@@ -77,7 +77,9 @@ impl CursorWrites {
     /// The first `close` call sets `is_first`, which discards any earlier write error.
     pub(super) fn request_final_flush(&mut self, is_first: bool) {
         self.is_final_flush_started = false;
-        self.failure.take_if(|_| is_first);
+        if is_first {
+            self.failure = None;
+        }
     }
 
     /// Removes and returns the error of the last failed write, if any.
@@ -111,13 +113,16 @@ impl LedgerWriter {
             }
             _ => return,
         };
+
         // An urgent write can start before the throttle timer fires.
         let mut timer = self.cursor_writes.take_throttle_timer(throttle_id);
         self.cancel_timer(&mut timer);
+
         let Some(mut snapshot) = self.begin_cursor_write(&ack_state) else { return };
         if self.core.cursor_budget.is_some() {
             snapshot.use_journal(journaled);
         }
+
         let write =
             CursorWrite { ack_state, snapshot, attempts: 0, bytes: 0, ambiguous_error: None, timer: None };
         match version {
@@ -133,6 +138,7 @@ impl LedgerWriter {
         if std::mem::replace(&mut self.cursor_writes.is_final_flush_started, true) {
             return false;
         }
+
         // This flush supersedes any write that failed earlier.
         self.cursor_writes.failure = None;
         let durable: Vec<_> = self.core.cursors.lock().durable.values().map(Arc::clone).collect();
@@ -145,6 +151,7 @@ impl LedgerWriter {
                 self.persist_cursor_now(turn, ack_state);
             }
         }
+
         self.cursor_writes.is_busy()
     }
 
@@ -165,6 +172,8 @@ impl LedgerWriter {
                 blocking.push(Arc::clone(ack_state));
             }
         }
+
+        // A separate loop, so that the writes start without the registry lock.
         for ack_state in blocking {
             self.persist_cursor(turn, ack_state);
         }
@@ -173,15 +182,19 @@ impl LedgerWriter {
     fn write_cursor(&mut self, turn: &Turn<Self>, mut write: CursorWrite, version: u64) {
         write.attempts += 1;
         let request_id = self.next_request_id();
+
         let mut changes =
             write.snapshot.build_changes(self.metadata_writer.record.id, Expected::Version(version));
         write.bytes += changes.iter().map(storage::Change::size).sum::<usize>();
         // This change is only a condition: it fails the commit if a new owner has created the fence key.
         changes.push(storage::Change { key: self.fence_key(), expected: Expected::Absent, value: None });
+
+        // Count the pieces before the commit, because it may be applied even if it reports an error.
         let pieces = write.snapshot.head.pieces;
         if let Some(persist) = write.ack_state.lock().persist.as_deref_mut() {
             persist.pieces = persist.pieces.max(pieces);
         }
+
         let done = self.store_callback(turn, move |writer, turn, versions: Result<Vec<_>, _>| {
             writer.on_cursor_written(
                 turn,
@@ -215,6 +228,7 @@ impl LedgerWriter {
             // An emptied map retains its root node.
             self.cursor_writes.in_flight.clear();
         }
+
         self.cancel_timer(&mut write.timer);
         Some(write)
     }
@@ -228,6 +242,7 @@ impl LedgerWriter {
         let Some(mut write) = self.take_cursor_write(request_id).filter(CursorWrite::is_cursor_live) else {
             return;
         };
+
         match result {
             Ok(Some(version)) => self.finish_cursor_write(turn, write, Ok(version)),
             Ok(None) => self.reread_cursor(turn, write),
@@ -265,6 +280,7 @@ impl LedgerWriter {
         let Some(mut write) = self.take_cursor_write(request_id).filter(CursorWrite::is_cursor_live) else {
             return;
         };
+
         let found = match found {
             Ok(found) => found,
             Err(error) => return self.finish_cursor_write(turn, write, Err(error)),
@@ -273,6 +289,7 @@ impl LedgerWriter {
             // Only another owner can have deleted the head of a live cursor.
             return self.fence();
         };
+
         let stored = CursorHead::decode(&value).map(|(head, _)| (head.epoch, head.revision));
         match (stored, write.ambiguous_error.take()) {
             (Some((epoch, _)), _) if epoch > self.metadata_writer.record.epoch => self.fence(),
@@ -309,21 +326,25 @@ impl LedgerWriter {
         let CursorWrite { ack_state, snapshot, bytes, .. } = write;
         let interval = self.interval_after(bytes);
         let throttle_id = self.next_request_id();
+
         let cursors = self.core.cursors.lock();
         let mut inner = ack_state.lock();
         let Some(persist) = inner.persist.as_deref_mut() else { return };
         if persist.close_reason.is_some() {
             return;
         }
+
         let waiters = std::mem::take(&mut persist.in_flight_waiters);
         // A reset that was requested during this write belongs to the next one.
-        let reset = persist.pending_reset.take_if(|_| snapshot.is_reset);
+        let reset = if snapshot.is_reset { persist.pending_reset.take() } else { None };
         persist.version = result.as_ref().ok().copied();
+
         // Relaxed: only the writer changes `trim_at`.
         let trim_at = self.core.trim_at.load(Ordering::Relaxed);
         let mut unblocks_trim = false;
         if result.is_ok() {
-            (persist.pieces, persist.journaled) = (snapshot.head.pieces, snapshot.journaled);
+            persist.pieces = snapshot.head.pieces;
+            persist.journaled = snapshot.journaled;
             persist.set_unpersisted_acks(snapshot.unpersisted_acks, &self.core.counters.left_out_entries);
             // Keep the target of a pending reset pinned.
             let first = persist
@@ -333,27 +354,35 @@ impl LedgerWriter {
                 .min(snapshot.first_unacked);
             unblocks_trim = ack_state.replace_pin(first) < trim_at && trim_at <= first;
         }
+
         persist.is_dirty |= result.is_err();
         let delay = match &result {
             Ok(_) => interval,
             Err(_) => interval.max(RETRY_DELAY),
         };
+
         // A failed reset may still be applied by the store, so overwrite it with the current state at once.
         let reset_failed = reset.is_some() && result.is_err();
-        self.cursor_writes.is_final_flush_started &= !reset_failed;
+        if reset_failed {
+            self.cursor_writes.is_final_flush_started = false;
+        }
+
         let still_blocks_trim = result.is_ok() && ack_state.blocks_trim_until_persisted(trim_at);
         let is_urgent = !persist.next_write_waiters.is_empty()
             || persist.pending_reset.is_some()
             || reset_failed
             || still_blocks_trim;
         let write_again = persist.is_dirty && (is_urgent || delay.is_zero());
+
         persist.phase = match (write_again, delay.is_zero()) {
             (true, _) => PersistPhase::Queued,
             (false, true) => PersistPhase::Idle,
             (false, false) => PersistPhase::Throttled,
         };
-        let (is_throttled, status) = (persist.phase == PersistPhase::Throttled, persist.last_write_status());
+        let is_throttled = persist.phase == PersistPhase::Throttled;
+        let status = persist.last_write_status();
         persist.throttle_id = if is_throttled { throttle_id } else { 0 };
+
         let mut seek = None;
         if let (Some(reset), Ok(_)) = (&reset, &result) {
             let span = self.core.span_at(reset.target);
@@ -363,15 +392,18 @@ impl LedgerWriter {
             seek = cursors.find_open(&ack_state).map(|reader| (reader, reset.target, position));
         }
         drop((inner, cursors));
+
         if let Some((reader, offset, position)) = seek {
             CursorCore::seek_to(&reader, &self.core, offset, position);
         }
+
         self.core.counters.cursor_writes.add(result.is_ok().into());
         self.core.counters.failed_cursor_writes.add(result.is_err().into());
         let error = result.err();
         if let Some(error) = &error {
             self.cursor_writes.failure = Some(Box::new(error.clone()));
         }
+
         let outcome = error.map_or(Ok(()), |error| Err(CursorError::from(LedgerError::Storage(error))));
         for done in waiters {
             done.complete(outcome.clone().map(|()| status));
@@ -379,9 +411,11 @@ impl LedgerWriter {
         if let Some(reset) = reset {
             reset.done.complete(outcome);
         }
+
         if unblocks_trim {
             self.request_trim(turn);
         }
+
         if write_again {
             self.persist_cursor(turn, ack_state);
         } else if is_throttled {
@@ -392,7 +426,9 @@ impl LedgerWriter {
                 }
             });
             // If the timer cannot be set, the cursor stays throttled until an urgent write is requested.
-            self.cursor_writes.throttle_timers.extend(timer.map(|timer| (throttle_id, timer)));
+            if let Some(timer) = timer {
+                self.cursor_writes.throttle_timers.insert(throttle_id, timer);
+            }
         }
     }
 
@@ -404,6 +440,7 @@ impl LedgerWriter {
         else {
             return;
         };
+
         persist.phase = if persist.is_dirty { PersistPhase::Queued } else { PersistPhase::Idle };
         drop(inner);
         self.persist_cursor(turn, ack_state);
@@ -417,6 +454,7 @@ impl LedgerWriter {
         for (_, timer) in std::mem::take(&mut self.cursor_writes.throttle_timers) {
             self.cancel_timer(&mut Some(timer));
         }
+
         let durable: Vec<_> = self.core.cursors.lock().durable.values().map(Arc::clone).collect();
         for ack_state in durable {
             let aborted =

@@ -49,8 +49,10 @@ impl LedgerWriter {
         if !self.state.is_readable() {
             return request.done.complete(Err(self.rejection_error().into()));
         }
+
         let mut cursors = self.core.cursors.lock();
         let existing = cursors.durable.get(&request.name).cloned();
+        // `None` means that the cursor must be created, or created again to repair it.
         let result = match &existing {
             Some(ack_state) => {
                 let mut inner = ack_state.lock();
@@ -71,6 +73,7 @@ impl LedgerWriter {
             None if !request.options.create => Some(Err(CursorError::NotFound)),
             None => None,
         };
+
         match result {
             Some(Ok(ack_state)) => {
                 let OpenCursorRequest { listener, done, .. } = request;
@@ -95,6 +98,7 @@ impl LedgerWriter {
                 let first = first.min(self.confirmed).max(cursors.trim_offset);
                 let span = Arc::clone(spans.span_at(first));
                 drop(spans);
+
                 let mut persist = PersistState::new(request.name.clone());
                 persist.is_open = true;
                 let mut properties = (Arc::new(request.options.properties.clone()), Arc::default());
@@ -106,12 +110,14 @@ impl LedgerWriter {
                         ..
                     } = &*existing.lock()
                 {
-                    (persist.pieces, persist.revision) = (previous.pieces, previous.revision);
+                    persist.pieces = previous.pieces;
+                    persist.revision = previous.revision;
                     // The damaged cursor's head was readable, so preserve its properties.
                     if previous.revision > 0 {
                         properties = (Arc::clone(cursor_properties), Arc::clone(mark_properties));
                     }
                 }
+
                 let ack_state = Arc::new(AckState::new(Acks::new(first), span, Some(persist)));
                 {
                     let mut inner = ack_state.lock();
@@ -119,6 +125,7 @@ impl LedgerWriter {
                 }
                 cursors.durable.insert(request.name.clone(), Arc::clone(&ack_state));
                 drop(cursors);
+
                 self.enqueue_metadata_op(
                     turn,
                     MetadataOp::Cursor(CursorOp::Create(ack_state, existing, request)),
@@ -132,6 +139,7 @@ impl LedgerWriter {
         if !self.state.is_readable() {
             return done.complete(Err(self.rejection_error().into()));
         }
+
         let cursors = self.core.cursors.lock();
         let Some(ack_state) = cursors.durable.get(name).cloned() else {
             drop(cursors);
@@ -139,6 +147,7 @@ impl LedgerWriter {
         };
         let reader = cursors.find_open(&ack_state);
         drop(cursors);
+
         let mut inner = ack_state.lock();
         let Some(persist) = inner.persist.as_deref_mut() else { return };
         persist.delete_waiters.push(done);
@@ -146,12 +155,14 @@ impl LedgerWriter {
         let is_first = persist.delete_waiters.len() == 1;
         let aborted = persist.close(CursorError::Deleted);
         drop(inner);
+
         aborted.notify();
         if let Some(reader) = reader
             && reader.close()
         {
             contained(|| CursorCore::notify_reader(&reader));
         }
+
         if is_first {
             self.enqueue_metadata_op(turn, MetadataOp::Cursor(CursorOp::Delete(ack_state)));
         }
@@ -187,11 +198,13 @@ impl LedgerWriter {
                 let opened = result.and_then(|version| match ack_state.lock().persist.as_deref_mut() {
                     Some(PersistState { close_reason: Some(reason), .. }) => Err(reason.clone()),
                     Some(persist) => {
-                        (persist.version, persist.phase) = (version, PersistPhase::Idle);
+                        persist.version = version;
+                        persist.phase = PersistPhase::Idle;
                         Ok(())
                     }
                     None => Err(CursorError::NotFound),
                 });
+
                 let opened = match opened {
                     Ok(()) => Ok(ManagedCursor::attach(
                         &self.core,
@@ -218,6 +231,7 @@ impl LedgerWriter {
                     }
                 };
                 drop(cursors);
+
                 done.complete(opened);
             }
             CursorOp::Delete(ack_state) => {
@@ -237,13 +251,16 @@ impl LedgerWriter {
                     // A handle that is still open must not block trimming.
                     cursors.open.retain(|cursor| !Arc::ptr_eq(&cursor.ack_state, &ack_state));
                 }
+
                 let waiters = std::mem::take(&mut persist.delete_waiters);
                 drop((inner, cursors));
+
                 for done in waiters {
                     done.complete(result.clone().map(|_| ()));
                 }
             }
         }
+
         self.request_trim(turn);
     }
 }

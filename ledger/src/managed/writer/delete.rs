@@ -55,18 +55,22 @@ impl DeletionTracker {
             state.last_retry_id += 1;
             state.last_retry_id
         });
+
         let job_core = Arc::clone(core);
         let job = Job::new(move || {
             let _fired = job_core.deletions.with(|state| state.timers.remove(&retry_id));
             retry();
         });
+
         // If the timer cannot be set, the job is dropped without calling the deletion's callback.
         let Ok(timer) = core.timers.once(delay, job) else { return };
-        if core
-            .deletions
-            .with(|state| (!state.is_closed).then(|| state.timers.insert(retry_id, timer)))
-            .is_none()
-        {
+        let is_closed = core.deletions.with(|state| {
+            if !state.is_closed {
+                state.timers.insert(retry_id, timer);
+            }
+            state.is_closed
+        });
+        if is_closed {
             let _cancelled = core.timers.cancel(timer);
         }
     }
@@ -90,6 +94,7 @@ pub(crate) fn delete_ledger(core: &Arc<LedgerCore>, epoch: u64, ledger: i64) {
         if result.is_err() {
             return callback_core.deletions.with(|state| state.abandoned.push(ledger));
         }
+
         let is_trim_paused = callback_core.deletions.with(|state| {
             state.deleted.push(ledger);
             std::mem::take(&mut state.is_trim_paused)
@@ -105,6 +110,7 @@ pub(super) fn collect_garbage(core: &Arc<LedgerCore>, garbage: &mut BTreeSet<i64
     if garbage.is_empty() {
         return;
     }
+
     let abandoned = core.deletions.with(|state| {
         for ledger in std::mem::take(&mut state.deleted) {
             garbage.remove(&ledger);
@@ -112,6 +118,7 @@ pub(super) fn collect_garbage(core: &Arc<LedgerCore>, garbage: &mut BTreeSet<i64
         state.is_trim_paused = garbage.len() >= MAX_GARBAGE;
         if state.is_trim_paused { std::mem::take(&mut state.abandoned) } else { Vec::new() }
     });
+
     for ledger in abandoned {
         delete_ledger(core, core.epoch, ledger);
     }
@@ -142,6 +149,7 @@ fn delete_with_retry(
         }
         Err(error) => {
             callback_core.counters.failed_deletions.add(1);
+
             // Retrying cannot succeed if this owner is fenced, or the store is shut down or read-only.
             let is_permanent =
                 matches!(error, StoreError::Fenced { .. } | StoreError::Shut | StoreError::ReadOnly);
@@ -149,6 +157,7 @@ fn delete_with_retry(
             if is_permanent || is_closed || attempt >= MAX_ATTEMPTS {
                 return on_complete(Err(error));
             }
+
             let delay = INITIAL_BACKOFF.saturating_mul(1 << (attempt - 1));
             let core = Arc::clone(&callback_core);
             DeletionTracker::schedule_retry(&callback_core, delay, move || {
@@ -156,5 +165,6 @@ fn delete_with_retry(
             });
         }
     });
+
     contained(|| core.log.delete(ledger, epoch, done));
 }

@@ -28,6 +28,7 @@ impl LedgerWriter {
         if self.lifecycle.is_close_requested() {
             return done.complete(Err(self.rejection_error()));
         }
+
         if self.state == LedgerState::FencedForDeletion {
             self.lifecycle.delete_waiters.push(done);
         } else if self.transition(StateEvent::Delete) {
@@ -36,6 +37,8 @@ impl LedgerWriter {
         } else {
             return done.complete(Err(self.rejection_error()));
         }
+
+        // Concurrent deletions share the first one's commit.
         if self.lifecycle.delete_waiters.len() == 1 {
             self.enqueue_metadata_op(turn, MetadataOp::Delete);
         }
@@ -46,9 +49,11 @@ impl LedgerWriter {
         if let Err(error) = result {
             return self.finish_delete(Err(error));
         }
+
         if let Some(cache) = self.core.cache_slot.get() {
             let _removed = cache.clear();
         }
+
         let record = &self.metadata_writer.record;
         let listed = record.ledgers.iter().map(|listed| &listed.ledger);
         let unlisted = self.unlisted.iter().flat_map(|unlisted| &unlisted.0);
@@ -65,6 +70,8 @@ impl LedgerWriter {
                 "deleting the ledgers timed out after {timeout:?}"
             ))));
         });
+
+        // The number of unfinished deletions, and the last error among the finished ones.
         let progress = Arc::new(Mutex::new((batch.len(), Ok(()))));
         let done = self.store_callback(turn, move |writer, turn, result| match result {
             _ if !writer.is_current_request(request_id) => {}
@@ -72,16 +79,20 @@ impl LedgerWriter {
             result => writer.on_ledgers_deleted(turn, result),
         });
         let done = Arc::new(Mutex::new(Some(done)));
+
         for ledger in batch {
-            let (progress, done) = (Arc::clone(&progress), Arc::clone(&done));
+            let progress = Arc::clone(&progress);
+            let done = Arc::clone(&done);
             delete_ledger_then(&self.core, self.metadata_writer.record.epoch, ledger, move |deleted| {
                 let mut progress = progress.lock();
                 progress.0 -= 1;
                 if deleted.is_err() {
                     progress.1 = deleted;
                 }
-                let (is_last, result) = (progress.0 == 0, progress.1.clone());
+                let is_last = progress.0 == 0;
+                let result = progress.1.clone();
                 drop(progress);
+
                 let done = if is_last { done.lock().take() } else { None };
                 if let Some(done) = done {
                     done.complete(result);
@@ -94,17 +105,20 @@ impl LedgerWriter {
         if let Err(error) = result {
             return self.finish_delete(Err(error));
         }
+
         let timeout = self.options.metadata_timeout;
         let request_id = self.begin_request(turn, timeout, move |writer, _| {
             writer.finish_delete(Err(StoreError::Failed(format!(
                 "listing the cursors timed out after {timeout:?}"
             ))));
         });
+
         let done = self.store_callback(turn, move |writer, turn, keys: Result<Vec<_>, _>| match keys {
             _ if !writer.is_current_request(request_id) => {}
             Ok(keys) => writer.delete_metadata(turn, keys),
             Err(error) => writer.finish_delete(Err(error)),
         });
+
         // List the stored cursors, because a creation that was reported as failed may have been applied.
         let prefix = cursor_key_prefix(self.metadata_writer.record.id);
         contained(|| self.core.metadata.list(&prefix, done));
@@ -117,6 +131,7 @@ impl LedgerWriter {
         let record = &self.metadata_writer.record;
         let mut changes: VecDeque<_> = record.ledgers.delete_all_pages(record.id).collect();
         changes.extend(cursor_keys.into_iter().map(|(key, _)| key_deletion(key)));
+
         // The version check protects a record that another owner has written in the meantime. The other keys
         // need none, because they contain an ID that is never used again.
         let expected = self.metadata_writer.version().map_or(Expected::Absent, Expected::Version);
@@ -132,6 +147,7 @@ impl LedgerWriter {
                 "deleting the metadata timed out after {timeout:?}"
             ))));
         });
+
         let done = self.store_callback(turn, move |writer, turn, result: Result<Vec<_>, _>| match result {
             _ if !writer.is_current_request(request_id) => {}
             Ok(_) if remaining.is_empty() => writer.finish_delete(Ok(())),
@@ -147,6 +163,7 @@ impl LedgerWriter {
         let request_id = self.begin_request(turn, self.options.metadata_timeout, move |writer, _| {
             writer.finish_delete(Err(error));
         });
+
         let done = self.store_callback(turn, move |writer, _, found: Result<Option<_>, _>| {
             if writer.is_current_request(request_id) {
                 writer.finish_delete(if matches!(found, Ok(None)) { Ok(()) } else { Err(commit_error) });

@@ -106,10 +106,12 @@ impl LedgerWriter {
         if !self.accepts_changes() {
             return done.complete(Err(self.rejection_error()));
         }
+
         if self.transition(StateEvent::Terminate) {
             // Abandon any ledger that is being created. In-flight batches may still complete.
             self.cancel_roll();
         }
+
         self.lifecycle.terminate_waiters.push(done);
         if self.lifecycle.terminate_phase == TerminatePhase::Idle {
             self.lifecycle.terminate_phase = TerminatePhase::Draining;
@@ -120,12 +122,15 @@ impl LedgerWriter {
     pub(super) fn close_ledger_for_terminate(&mut self, turn: &Turn<Self>) {
         self.lifecycle.terminate_phase = TerminatePhase::Committing;
         let request_id = self.begin_request(turn, self.options.metadata_timeout, Self::commit_terminate);
+
         let done = self.store_callback(turn, move |writer, turn, result: Result<i64, _>| match result {
             _ if !writer.is_current_request(request_id) => {}
             Err(StoreError::Fenced { .. }) => writer.fence(),
             _ => writer.commit_terminate(turn),
         });
-        let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
+
+        let ledger = self.rollover.span.ledger;
+        let epoch = self.metadata_writer.record.epoch;
         contained(|| self.core.log.close(ledger, epoch, done));
     }
 
@@ -149,6 +154,7 @@ impl LedgerWriter {
                 if let Some(removed) = removed {
                     delete_ledger(&self.core, self.metadata_writer.record.epoch, removed.ledger);
                 }
+
                 let end = self.core.last_confirmed();
                 self.lifecycle.terminated = Some(end);
                 self.update_gauges_and_trim_at();
@@ -157,6 +163,7 @@ impl LedgerWriter {
             }
             Err(error) => Err(LedgerError::Storage(error)),
         };
+
         for done in self.lifecycle.terminate_waiters.drain(..) {
             done.complete(result.clone());
         }
@@ -177,6 +184,7 @@ impl LedgerWriter {
             self.abort_metadata_ops(&LedgerError::Fenced);
             self.finish_close(Err(LedgerError::Fenced));
         }
+
         self.discard_in_doubt_ledgers();
     }
 
@@ -206,6 +214,7 @@ impl LedgerWriter {
         if self.lifecycle.is_closed {
             return done.complete(Ok(()));
         }
+
         self.cursor_writes.request_final_flush(self.lifecycle.close_waiters.is_empty());
         self.lifecycle.close_waiters.push(done);
     }
@@ -217,6 +226,7 @@ impl LedgerWriter {
         let has_pending_ops = self.metadata_writer.is_busy()
             || !lifecycle.terminate_waiters.is_empty()
             || !lifecycle.delete_waiters.is_empty();
+
         let is_blocked = match lifecycle.close_phase {
             ClosePhase::NotRequested | ClosePhase::Draining => {
                 has_pending_ops || self.cursor_writes.is_busy()
@@ -232,16 +242,20 @@ impl LedgerWriter {
         let previous = self.state;
         let mut timer = self.lifecycle.close_timer.take();
         self.cancel_timer(&mut timer);
+
         self.transition(StateEvent::Close);
         self.core.deletions.close(&*self.core.timers);
         self.abort_all(&LedgerError::Closed);
+
         // An uncommitted termination has no effect: the next owner appends after the last confirmed entry.
         let needs_ledger_close =
             previous.is_live() || previous == LedgerState::Terminated && self.lifecycle.terminated.is_none();
         if !needs_ledger_close {
             return self.finish_close(Ok(()));
         }
-        let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
+
+        let ledger = self.rollover.span.ledger;
+        let epoch = self.metadata_writer.record.epoch;
         // The managed ledger closes even if the store fails or times out. The next open then recovers the
         // last ledger.
         let timeout = self.options.metadata_timeout;
@@ -249,6 +263,7 @@ impl LedgerWriter {
             let error = StoreError::Failed(format!("closing the ledger timed out after {timeout:?}"));
             writer.finish_close(Err(LedgerError::Storage(error)));
         });
+
         let done = self.store_callback(turn, move |writer, turn, result: Result<i64, _>| {
             if writer.is_current_request(request_id) {
                 writer.on_last_ledger_closed(turn, result);
@@ -272,6 +287,7 @@ impl LedgerWriter {
     pub(super) fn finish_close(&mut self, result: Result<(), LedgerError>) {
         self.clear_request();
         self.lifecycle.is_closed = true;
+
         let result =
             self.cursor_writes.take_failure().map_or(result, |error| Err(LedgerError::Storage(error)));
         for done in self.lifecycle.close_waiters.drain(..) {
@@ -284,6 +300,7 @@ impl LedgerWriter {
         self.cancel_timers();
         self.abort_cursor_writes(error);
         self.abort_pending_ops(error);
+
         // The handler holds the writer, so dropping it breaks a reference cycle.
         let handler = self.core.request_handler.lock().take();
         drop(handler);
@@ -293,8 +310,10 @@ impl LedgerWriter {
     /// Fails pending metadata operations, terminations and deletions, and abandons in-flight batches.
     fn abort_pending_ops(&mut self, error: &LedgerError) {
         self.abort_metadata_ops(error);
+
         // The outcome of in-flight batches is unknown. Requeue them so that they fail with the unsent ones.
         self.queue.lock().requeue_in_flight();
+
         for done in self.lifecycle.terminate_waiters.drain(..) {
             done.complete(Err(error.clone()));
         }

@@ -70,8 +70,10 @@ impl LedgerWriter {
             revision: self.metadata_writer.attempted_revision,
             ..self.metadata_writer.record.clone()
         };
+
         let max_deletions = self.core.metadata.limits().max_page_deletions();
         let mut pages = record.ledgers.delete_trimmed_pages(record.id, max_deletions);
+
         match op {
             MetadataOp::Roll { ledger, .. } => {
                 self.mark_last_closed(&mut record);
@@ -85,7 +87,11 @@ impl LedgerWriter {
             }
             MetadataOp::Trim | MetadataOp::Truncate(_) => {
                 // A truncation always commits, so that a fenced owner does not report success.
-                let count = self.begin_trim(turn).or(matches!(op, MetadataOp::Truncate(_)).then_some(0))?;
+                let count = match self.begin_trim(turn) {
+                    Some(count) => count,
+                    None if matches!(op, MetadataOp::Truncate(_)) => 0,
+                    None => return None,
+                };
                 record.garbage.extend(record.ledgers.iter().take(count).map(|listed| listed.ledger));
                 record.ledgers.trim(count);
             }
@@ -113,6 +119,7 @@ impl LedgerWriter {
             MetadataOp::CloseEmpty => self.mark_last_closed(&mut record),
             MetadataOp::Delete => record.is_deleted = true,
         }
+
         pages.extend(record.seal_pages());
         Some((record, pages))
     }
@@ -121,7 +128,8 @@ impl LedgerWriter {
     fn mark_last_closed(&self, record: &mut LedgerRecord) {
         if let Some(last) = record.ledgers.tail.last_mut().filter(|last| last.closed_at == 0) {
             let span = &self.rollover.span;
-            (last.entries, last.bytes) = (self.confirmed - span.base, span.bytes());
+            last.entries = self.confirmed - span.base;
+            last.bytes = span.bytes();
             last.closed_at = self.metadata_writer.written_at;
         }
     }

@@ -184,7 +184,9 @@ impl LedgerWriter {
         turn: &Turn<Self>,
         handler: impl FnOnce(&mut Self, &Turn<Self>, Result<A, StoreError>) + Send + 'static,
     ) -> storage::Done<A> {
-        let (queue, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
+        let queue = Arc::clone(&self.queue);
+        let turn = turn.clone();
+        let worker = Arc::clone(&self.core.worker);
         storage::Done::new(move |result| {
             post(&queue, &turn, &*worker, Box::new(move |writer, turn| handler(writer, turn, result)));
         })
@@ -199,7 +201,9 @@ impl LedgerWriter {
         delay: Duration,
         handler: impl FnOnce(&mut Self, &Turn<Self>) + Send + 'static,
     ) -> Option<TimerId> {
-        let (queue, turn, worker) = (Arc::clone(&self.queue), turn.clone(), Arc::clone(&self.core.worker));
+        let queue = Arc::clone(&self.queue);
+        let turn = turn.clone();
+        let worker = Arc::clone(&self.core.worker);
         let job = Job::new(move || post(&queue, &turn, &*worker, Box::new(handler)));
         self.core.timers.once(delay, job).ok()
     }
@@ -262,12 +266,14 @@ impl Work for LedgerWriter {
         // The send time is needed only for `append_timeout`, so avoid reading the clock otherwise.
         let needs_send_time = capacity.is_some() && self.options.append_timeout.is_some();
         let now = if needs_send_time { self.now() } else { Instant::ORIGIN };
+
         let mut queue = self.queue.lock();
         if let Some(event) = queue.events.pop_front() {
             drop(queue);
             contained(|| event(self, turn));
             return Next::Again;
         }
+
         // Handle completed batches first, so that nothing more is sent after a failure.
         let ready = queue.pop_ready(self.rejects_appends());
         if self.is_draining_rejected && ready.is_none() && queue.in_flight_batches == 0 {
@@ -278,6 +284,7 @@ impl Work for LedgerWriter {
             // Recompute the capacity, because the ledger may no longer be full.
             return Next::Again;
         }
+
         let can_send = !self.is_draining_rejected
             && !self.is_backing_off
             && !self.is_paused(queue.unsent_entries)
@@ -297,6 +304,7 @@ impl Work for LedgerWriter {
             },
         };
         drop(queue);
+
         match action {
             Action::Complete(QueueItem::Batch(batch, BatchState::Completed(result))) => {
                 self.complete_batch(turn, batch, result.map_err(|error| *error));
@@ -332,9 +340,11 @@ impl LedgerWriter {
         if self.state != LedgerState::Opened || self.rejects_appends() || self.is_full() {
             return None;
         }
-        let (max_entries, max_bytes) =
-            (self.options.max_entries_per_ledger, self.options.max_bytes_per_ledger);
+
+        let max_entries = self.options.max_entries_per_ledger;
+        let max_bytes = self.options.max_bytes_per_ledger;
         let entries = self.entries_sent();
+
         // A ledger may grow past its limits until it reaches `min_roll_age`.
         let is_limited =
             self.options.min_roll_age.is_zero() && entries < max_entries && self.sent_bytes < max_bytes;
@@ -386,6 +396,7 @@ impl LedgerWriter {
             }
             return Next::Again;
         }
+
         match self.state {
             LedgerState::Opened if self.is_draining_rejected || !self.is_full() => {
                 self.schedule_reclaim(turn);

@@ -53,6 +53,7 @@ impl LedgerWriter {
         {
             return;
         }
+
         if self.retention.time() == Some(Duration::ZERO) || self.retention.bytes() == Some(0) {
             let delay = self.options.min_roll_age.saturating_sub(self.now().since(self.rollover.created_at));
             self.reclaim.get_or_insert_default().timer =
@@ -76,6 +77,7 @@ impl LedgerWriter {
         if slowest.is_some() {
             self.reclaim.get_or_insert_default().had_cursor = true;
         }
+
         let Some(reclaim) = &self.reclaim else { return };
         let is_consumed = |offset| slowest.map_or(reclaim.had_cursor, |slowest| offset <= slowest);
         if self.state == LedgerState::Opened && reclaim.roll_at.is_some_and(is_consumed) {

@@ -28,6 +28,7 @@ impl LedgerWriter {
             // An open ledger has no end yet.
             return Some(spans.last().base);
         }
+
         Some(spans.offset_at_or_after(Position { ledger: rescued.last_ledger, entry: i64::MAX }))
     }
 
@@ -46,6 +47,7 @@ impl LedgerWriter {
         let Some(name) = ack_state.lock().persist.as_ref().map(|persist| persist.name.clone()) else {
             return;
         };
+
         rescued.consumers.retain(|consumer| *consumer != name);
         if matches!(op, CursorOp::Create(.., request) if !is_internal_cursor(&request.options.properties))
             && ack_state.first_unacked() <= self.core.spans.lock().first().base

@@ -29,7 +29,8 @@ impl LedgerWriter {
     /// The store rejects the later batches too, because they would leave a gap.
     pub(super) fn resend_later(&mut self, turn: &Turn<Self>) {
         self.queue.lock().requeue_in_flight();
-        (self.send_offset, self.sent_bytes) = (self.confirmed, self.rollover.span.bytes());
+        self.send_offset = self.confirmed;
+        self.sent_bytes = self.rollover.span.bytes();
         if !self.back_off(turn, INITIAL_DELAY) {
             self.on_write_failed(StoreError::Busy);
         }
@@ -41,6 +42,7 @@ impl LedgerWriter {
         if !is_outage || !self.waits_out_outages() {
             return false;
         }
+
         let delay = INITIAL_DELAY * (1 << self.roll_retries);
         self.roll_retries = (self.roll_retries + 1).min(MAX_DOUBLINGS);
         self.back_off(turn, delay)

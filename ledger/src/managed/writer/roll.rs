@@ -72,6 +72,7 @@ impl LedgerWriter {
         self.clear_request();
         let request_id = self.next_request_id();
         self.rollover.pending_request = Some(request_id);
+
         self.rollover.request_timer = self.set_timer(turn, timeout, move |writer, turn| {
             if writer.rollover.pending_request == Some(request_id) {
                 writer.rollover.request_timer = None;
@@ -97,19 +98,23 @@ impl LedgerWriter {
     pub(super) fn close_ledger(&mut self, turn: &Turn<Self>) {
         let mut timer = self.rollover.age_timer.take();
         self.cancel_timer(&mut timer);
+
         let timeout = self.options.metadata_timeout;
         let request_id = self.begin_request(turn, timeout, Self::on_ledger_closed);
         let done = self.store_callback(turn, move |writer, turn, result: Result<i64, _>| {
             if writer.rollover.pending_request != Some(request_id) {
                 return;
             }
+
             match result {
                 Err(StoreError::Fenced { .. }) => writer.fence(),
                 // Continue even if the close failed, because the ledger list determines the ledger's length.
                 _ => writer.on_ledger_closed(turn),
             }
         });
-        let (ledger, epoch) = (self.rollover.span.ledger, self.metadata_writer.record.epoch);
+
+        let ledger = self.rollover.span.ledger;
+        let epoch = self.metadata_writer.record.epoch;
         contained(|| self.core.log.close(ledger, epoch, done));
     }
 
@@ -118,6 +123,7 @@ impl LedgerWriter {
         if !self.transition(StateEvent::LedgerClosed) {
             return;
         }
+
         if self.rollover.failed_writes >= MAX_FAILED_WRITES {
             self.transition(StateEvent::RetriesExhausted);
             return;
@@ -130,6 +136,7 @@ impl LedgerWriter {
         if !self.transition(StateEvent::Create) {
             return;
         }
+
         let timeout = self.options.metadata_timeout.saturating_mul(2);
         let request_id = self.begin_request(turn, timeout, move |writer, turn| {
             writer.on_create_failed(
@@ -137,6 +144,7 @@ impl LedgerWriter {
                 StoreError::Failed(format!("creating a ledger timed out after {timeout:?}")),
             );
         });
+
         let done = self.store_callback(turn, move |writer, turn, ledger| {
             writer.on_id_reserved(turn, request_id, ledger);
         });
@@ -147,10 +155,12 @@ impl LedgerWriter {
         if self.rollover.pending_request != Some(request_id) {
             return;
         }
+
         let ledger = match ledger {
             Ok(ledger) => ledger,
             Err(error) => return self.on_create_failed(turn, error),
         };
+
         let done = self.store_callback(turn, move |writer, turn, result: Result<(), _>| {
             writer.on_ledger_created(turn, request_id, ledger, result);
         });
@@ -184,26 +194,31 @@ impl LedgerWriter {
 
     /// Makes `ledger` the current ledger, after the commit that listed it has succeeded.
     pub(super) fn on_roll_committed(&mut self, turn: &Turn<Self>, request_id: u64, ledger: i64) {
-        let (closed_at, span) =
-            (self.metadata_writer.written_at, Arc::new(LedgerSpan::open(ledger, self.confirmed)));
+        let closed_at = self.metadata_writer.written_at;
+        let span = Arc::new(LedgerSpan::open(ledger, self.confirmed));
         if self.rollover.span.closed_at() == 0 {
             self.rollover.span.close(self.confirmed, closed_at);
         }
+
         let removed = self.core.spans.lock().push(Arc::clone(&span));
         if let Some(removed) = removed {
             delete_ledger(&self.core, self.metadata_writer.record.epoch, removed.ledger);
         }
+
         self.rollover.span = span;
         self.roll_retries = 0;
         self.cancel_reclaim();
-        (self.send_offset, self.sent_bytes) = (self.confirmed, 0);
+        self.send_offset = self.confirmed;
+        self.sent_bytes = 0;
         self.core.counters.created_ledgers.add(1);
         self.update_gauges_and_trim_at();
+
         if self.rollover.pending_request == Some(request_id) && self.transition(StateEvent::Created) {
             self.clear_request();
             self.rollover.created_at = self.now();
             self.set_age_timer(turn);
         }
+
         self.request_trim(turn);
     }
 
@@ -220,6 +235,7 @@ impl LedgerWriter {
         if error == StoreError::Full {
             self.on_store_full();
         }
+
         let is_retried = self.retry_roll_later(turn, &error);
         self.rollover.last_error = Some(Box::new(match error {
             // Wrap errors that would mislead as append errors. `TooLarge` would blame the entry. The others
@@ -230,6 +246,7 @@ impl LedgerWriter {
             }
             error => error,
         }));
+
         let has_pending_appends = !is_retried && self.queue.lock().unsent_entries > 0;
         self.transition(StateEvent::CreateFailed { has_pending_appends });
     }
@@ -251,6 +268,7 @@ impl LedgerWriter {
             if writer.rollover.span.ledger != ledger || writer.state != LedgerState::Opened {
                 return;
             }
+
             writer.rollover.age_timer = None;
             // An empty ledger needs no rollover, and no timer until its first entry.
             if writer.send_offset != writer.rollover.span.base {

@@ -12,7 +12,7 @@ use crate::cursor::CursorCore;
 use crate::error::AppendError;
 use crate::managed::sizes::{SPACING_BYTES, SizeIndex};
 use crate::managed::state::{LedgerState, StateEvent};
-use crate::managed::write_queue::{Batch, OutgoingBatch, wake_writer};
+use crate::managed::write_queue::{OutgoingBatch, WriteBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
 
 /// A smaller batch is never hinted as uncached. A store may sort such records, for which it reads them.
@@ -41,19 +41,25 @@ impl LedgerWriter {
             first: self.send_offset - span.base,
             entries: payloads,
         };
+
         let is_uncached =
             bytes >= MIN_UNCACHED_BYTES && self.is_only_tailed(bytes / append.entries.len() as u64);
         self.send_offset += len_to_i64(append.entries.len());
         self.sent_bytes += bytes;
-        let (turn, queue, worker) = (turn.clone(), Arc::clone(&self.queue), Arc::clone(&self.core.worker));
+
+        let turn = turn.clone();
+        let queue = Arc::clone(&self.queue);
+        let worker = Arc::clone(&self.core.worker);
         if self.options.append_timeout.is_some() && self.append_timer.is_none() {
             self.set_append_timer(&turn);
         }
+
         let sent_at = self.now();
         let done = Done::new(move |result: Result<_, StoreError>| {
             queue.lock().record_result(sequence, generation, sent_at, result.map(|_| ()));
             wake_writer(&turn, &*worker);
         });
+
         // If the store panics, `done` is dropped, which completes it with an error.
         let log = &self.core.log;
         let send = || if is_uncached { log.append_uncached(append, done) } else { log.append(append, done) };
@@ -66,7 +72,10 @@ impl LedgerWriter {
     fn is_only_tailed(&self, entry_bytes: u64) -> bool {
         let cursors = self.core.cursors.lock();
         let are_all_active = self.core.active_cursors.len() as usize >= cursors.durable.len().max(1);
-        let Some(slowest) = cursors.min_first_unacked().filter(|_| are_all_active) else { return false };
+        if !are_all_active {
+            return false;
+        }
+        let Some(slowest) = cursors.min_first_unacked() else { return false };
         drop(cursors);
 
         let backlog_bytes =
@@ -75,15 +84,18 @@ impl LedgerWriter {
     }
 
     /// Inserts a batch into the cache if a cursor is expected to read it.
-    fn cache_batch(&mut self, batch: &mut Batch, now: Instant) {
+    fn cache_batch(&mut self, batch: &mut WriteBatch, now: Instant) {
         let active = &self.core.active_cursors;
         if !active.worth_caching(now) {
             return;
         }
+
         let first = self.rollover.span.position(self.confirmed);
-        let (ledger, expected_reads) = (first.ledger, active.len());
+        let ledger = first.ledger;
+        let expected_reads = active.len();
         let entries = (first.entry..).zip(batch.payloads.drain(..));
         let entries = entries.map(move |(entry, payload)| ((ledger, entry), payload, expected_reads));
+
         // Entries that the cache rejects are read from storage.
         let inserter = self.inserter.get_or_insert_with(|| self.core.entry_cache().inserter());
         inserter.insert_batch(entries, now);
@@ -143,7 +155,7 @@ impl LedgerWriter {
     pub(super) fn complete_batch(
         &mut self,
         turn: &Turn<Self>,
-        mut batch: Batch,
+        mut batch: WriteBatch,
         result: Result<(), StoreError>,
     ) {
         match self.handle_append_result(result) {
@@ -158,25 +170,33 @@ impl LedgerWriter {
                 return self.resend_later(turn);
             }
         }
+
         let now = self.now();
-        let (len, bytes) = (batch.len(), batch.payload_bytes());
+        let len = batch.len();
+        let bytes = batch.payload_bytes();
         let first = self.rollover.span.position(self.confirmed);
-        let (latency, now_ms) = (now.since(batch.sent_at), self.wall_millis());
+        let latency = now.since(batch.sent_at);
+        let now_ms = self.wall_millis();
         self.core.appends.lock().get_or_insert_default().record(&batch.payloads, latency, now_ms);
+
+        // Cache before confirming, so that a cursor at the tail does not read the entries from storage.
         contained(|| self.cache_batch(&mut batch, now));
         self.confirmed += len_to_i64(len);
         self.rollover.span.add_bytes(bytes);
         self.rollover.failed_writes = 0;
         self.resume_age_timer(turn);
+
         // Confirm before notifying, so that a callback can read the entries through any cursor.
         self.core.confirm(self.confirmed, &mut self.cursors_to_notify);
         self.core.counters.record_append(len as u64, bytes);
         self.index_sizes(len_to_i64(len), bytes);
+
         // Drop the payloads that were not cached.
         drop_all(batch.payloads.drain(..));
         batch.tokens.notify_appended(first, now);
         self.queue.lock().release_batch(len, batch);
         for_each_contained(self.cursors_to_notify.drain(..), |cursor| CursorCore::notify_reader(&cursor));
+
         self.trim_if_outgrown(turn, bytes);
     }
 
@@ -186,6 +206,7 @@ impl LedgerWriter {
         if total / SPACING_BYTES == (total - bytes) / SPACING_BYTES {
             return;
         }
+
         let first = self.confirmed - self.core.counters.appended_entries.get().cast_signed();
         let mut spans = self.core.spans.lock();
         let sizes = spans.sizes.get_or_insert_with(|| Box::new(SizeIndex::new(first)));
@@ -197,15 +218,17 @@ impl LedgerWriter {
     }
 
     /// Fails a batch that was not sent.
-    pub(super) fn fail_unsent_batch(&mut self, batch: Batch) {
+    pub(super) fn fail_unsent_batch(&mut self, batch: WriteBatch) {
         let error = self.append_error();
         self.fail_batch(batch, &error);
     }
 
-    fn fail_batch(&mut self, mut batch: Batch, error: &AppendError) {
-        let (now, len) = (self.now(), batch.len());
+    fn fail_batch(&mut self, mut batch: WriteBatch, error: &AppendError) {
+        let now = self.now();
+        let len = batch.len();
         self.stop.set(true);
         self.core.counters.failed_appends.add(len as u64);
+
         drop_all(batch.payloads.drain(..));
         batch.tokens.notify_failed(error, now);
         self.queue.lock().release_batch(len, batch);
@@ -230,9 +253,11 @@ impl LedgerWriter {
         self.core.counters.failed_batches.add(1);
         self.rollover.last_error = Some(Box::new(error));
         self.rollover.failed_writes += 1;
+
         self.queue.lock().requeue_in_flight();
         self.send_offset = self.confirmed;
         self.is_draining_rejected = false;
+
         // If a rollover is already in progress, its new ledger receives the requeued batches.
         self.transition(StateEvent::Roll);
     }
@@ -242,6 +267,7 @@ impl LedgerWriter {
         let Some(timeout) = self.options.append_timeout else { return };
         let sent_at = self.queue.lock().oldest_sent_at();
         let elapsed = sent_at.map_or(Duration::ZERO, |sent_at| self.now().since(sent_at));
+
         self.append_timer = self.set_timer(turn, timeout.saturating_sub(elapsed), move |writer, turn| {
             writer.append_timer = None;
             // If nothing is in flight, the next send sets the timer again.

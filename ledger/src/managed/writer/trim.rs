@@ -73,19 +73,22 @@ impl LedgerWriter {
         if !self.accepts_changes() {
             return done.complete(Err(self.rejection_error()));
         }
+
         self.exceptions.get_or_insert_default().truncated_below = self.rollover.span.ledger;
         self.enqueue_metadata_op(turn, MetadataOp::Truncate(done));
     }
 
     /// Requests a trim if the `added` bytes have taken the oldest ledger out of the retained size.
     pub(super) fn trim_if_outgrown(&mut self, turn: &Turn<Self>, added: u64) {
-        let Some(limit @ 1..) = self.retention.bytes().filter(|_| self.core.counters.ledgers.get() > 1)
-        else {
+        let Some(limit @ 1..) = self.retention.bytes() else { return };
+        if self.core.counters.ledgers.get() <= 1 {
             return;
-        };
+        }
+
         let spans = self.core.spans.lock();
         let later_bytes = spans.bytes() - spans.first().bytes();
         drop(spans);
+
         if later_bytes >= limit && later_bytes.saturating_sub(added) < limit {
             self.request_trim(turn);
         }
@@ -98,10 +101,13 @@ impl LedgerWriter {
         self.is_trim_queued = false;
         let mut timer = self.retention_timer.take();
         self.cancel_timer(&mut timer);
+
         let now = self.wall_millis();
         self.previous_trim_offset = self.core.cursors.lock().trim_offset;
         // Publish `trim_at` before reading the cursor positions, so that no concurrent ack is missed.
         self.update_gauges_and_trim_at();
+
+        // Nothing is trimmed until the rescued entries are released.
         if self.metadata_writer.record.rescued.is_some() {
             self.persist_cursors_blocking_trim(turn);
             if self.are_rescued_consumed() {
@@ -109,10 +115,12 @@ impl LedgerWriter {
             }
             return None;
         }
+
         let mut cursors = self.core.cursors.lock();
         let slowest = cursors.min_first_needed();
         let slowest_reader = cursors.non_retaining().map(|cursor| cursor.ack_state.first_unacked()).min();
         let spans = self.core.spans.lock();
+
         // Without cursors, all confirmed entries can be trimmed. A cursor may start after `confirmed`.
         let first_needed = slowest.unwrap_or(i64::MAX).min(self.confirmed);
         let plan = self.find_trimmable(&spans, first_needed, slowest_reader, now);
@@ -122,9 +130,11 @@ impl LedgerWriter {
             cursors.trim_offset = cursors.trim_offset.max(end);
         }
         drop((spans, cursors));
+
         // A cursor that does not retain its entries counts as having consumed them.
         self.roll_if_consumed(slowest.or(slowest_reader.map(|_| i64::MAX)));
         self.persist_cursors_blocking_trim(turn);
+
         if let Some(delay) = plan.retained_for {
             self.set_retention_timer(turn, delay.min(MAX_RETENTION_WAIT));
         }
@@ -145,11 +155,13 @@ impl LedgerWriter {
         let limit = MAX_GARBAGE.saturating_sub(self.metadata_writer.record.garbage.len());
         let mut fallback_time = None;
         let mut plan = TrimPlan { count: 0, retained_for: None };
+
         // Never trim the last ledger, which receives appends or holds the termination position.
         for span in spans.iter().take(spans.len() - 1).take(limit) {
             if span.end() > first_needed {
                 break;
             }
+
             remaining_bytes = remaining_bytes.saturating_sub(span.bytes());
             let closed_at = match span.closed_at() {
                 time if time <= now => {
@@ -159,6 +171,7 @@ impl LedgerWriter {
                 // The close time is in the future, so the clock was ahead when it was recorded.
                 _ => *fallback_time.get_or_insert_with(|| next_valid_close_time(spans, span.ledger, now)),
             };
+
             let age = Duration::from_millis(now.saturating_sub(closed_at));
             let exceeds_size = self.retention.bytes().is_some_and(|max_bytes| remaining_bytes >= max_bytes);
             let retained_for = self.retention.time().map(|max_age| max_age.saturating_sub(age));
@@ -169,6 +182,7 @@ impl LedgerWriter {
                 plan.retained_for = retained_for;
                 break;
             }
+
             if !is_truncated
                 && let Some(grace) = exceptions.and_then(|exceptions| exceptions.reopen_grace.as_ref())
                 && let Some(remaining) = grace.remaining(span.ledger, self.now())
@@ -176,12 +190,14 @@ impl LedgerWriter {
                 plan.retained_for = Some(remaining);
                 break;
             }
+
             // Close times can be in the future, and must not extend the wait.
             let is_recent = span.closed_at() <= now && age < READER_GRACE;
             if is_recent && slowest_reader.is_some_and(|reader| reader < span.end()) {
                 plan.retained_for = READER_GRACE.checked_sub(age);
                 break;
             }
+
             plan.count += 1;
         }
         plan
@@ -198,12 +214,15 @@ impl LedgerWriter {
             // After an unknown outcome the commit may still be applied, so `trim_offset` stays advanced.
             return self.schedule_trim_retry(turn);
         }
+
         let first =
             self.metadata_writer.record.ledgers.iter().next().map_or(i64::MIN, |listed| listed.ledger);
         let mut spans = self.core.spans.lock();
         let count = spans.iter().take_while(|span| span.ledger < first).count();
-        let (removed, retained_from) = (spans.remove_oldest(count), spans.first().base);
+        let removed = spans.remove_oldest(count);
+        let retained_from = spans.first().base;
         drop(spans);
+
         self.skip_trimmed(retained_from);
         self.core.counters.trimmed_ledgers.add(removed.len() as u64);
         for span in removed {
@@ -213,6 +232,7 @@ impl LedgerWriter {
             // Delete only after the commit, because a reader of the previous list may need the ledger.
             delete_ledger(&self.core, self.metadata_writer.record.epoch, span.ledger);
         }
+
         self.update_gauges_and_trim_at();
         // More ledgers may have become trimmable during the commit.
         self.request_trim(turn);
@@ -246,8 +266,10 @@ impl LedgerWriter {
         counters.ledgers.set(spans.len() as u64);
         counters.entries.set((self.confirmed - spans.first().base).cast_unsigned());
         counters.bytes.set(spans.bytes());
+
         let rescued_end = self.rescued_end(&spans);
         counters.rescued_entries.set(rescued_end.map_or(0, |end| (end - spans.first().base).cast_unsigned()));
+
         let first_end = if spans.len() > 1 {
             Some(spans.first().end())
         } else {
@@ -255,6 +277,7 @@ impl LedgerWriter {
         };
         let first_end = rescued_end.or(first_end).unwrap_or(i64::MAX);
         drop(spans);
+
         // AcqRel: pairs with the read-modify-write after a cursor's ack. Either the cursor sees this offset,
         // or the writer's next scan of the cursors sees the ack.
         self.core.trim_at.swap(first_end, Ordering::AcqRel);

@@ -22,7 +22,7 @@ const MAX_WINDOWS: u64 = 4;
 
 /// The items that an interrupted import repeats together. Their entries are read only when they are written.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct ImportBatch {
     /// The work of all earlier items.
     start: u64,
     ledgers: Vec<SourceLedger>,
@@ -31,7 +31,7 @@ pub(super) struct Batch {
     value_bytes: usize,
 }
 
-impl Batch {
+impl ImportBatch {
     pub(super) fn starting_at(start: u64) -> Self {
         Self { start, ..Self::default() }
     }
