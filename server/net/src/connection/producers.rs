@@ -41,7 +41,7 @@ pub(super) struct Created {
     schema_version: Vec<u8>,
 }
 
-pub(super) enum ProducerState {
+pub(super) enum ProducerPhase {
     Creating {
         request_id: u64,
     },
@@ -53,7 +53,7 @@ pub(super) enum ProducerState {
 }
 
 pub(super) struct ProducerSlot {
-    pub(super) state: ProducerState,
+    pub(super) state: ProducerPhase,
     pub(super) listener: Arc<Listener>,
     pub(super) receipts: Receipts,
     pub(super) parked: Option<Box<Parked>>,
@@ -78,8 +78,8 @@ impl Connection {
         let request_id = request.request_id;
         if let Some(slot) = self.producers.get(&request.producer_id) {
             return match &slot.state {
-                ProducerState::Open(producer) => self.output.push(&ready(request_id, producer, slot)),
-                ProducerState::Stream(stream) => self.output.push(&stream.ready(request_id)),
+                ProducerPhase::Open(producer) => self.output.push(&ready(request_id, producer, slot)),
+                ProducerPhase::Stream(stream) => self.output.push(&stream.ready(request_id)),
                 _ => self.refuse(request_id, Refusal::temporary("the producer ID is still in use")),
             };
         }
@@ -94,7 +94,7 @@ impl Connection {
         let key = self.next_key(request.producer_id);
         let listener = Arc::new(Listener::new(Arc::clone(&self.mailbox), key));
         let slot = ProducerSlot {
-            state: ProducerState::Creating { request_id },
+            state: ProducerPhase::Creating { request_id },
             listener: Arc::clone(&listener),
             receipts: Receipts::default(),
             parked: None,
@@ -138,11 +138,11 @@ impl Connection {
             return;
         }
         match self.producers.get_mut(&request.producer_id).map(|slot| &mut slot.state) {
-            Some(ProducerState::Open(_) | ProducerState::Stream(_)) => {
+            Some(ProducerPhase::Open(_) | ProducerPhase::Stream(_)) => {
                 self.close_producer(request.producer_id, Some(request.request_id));
             }
-            Some(ProducerState::Closing(request_id @ None)) => *request_id = Some(request.request_id),
-            Some(&mut ProducerState::Creating { request_id }) => {
+            Some(ProducerPhase::Closing(request_id @ None)) => *request_id = Some(request.request_id),
+            Some(&mut ProducerPhase::Creating { request_id }) => {
                 self.producers.remove(&request.producer_id);
                 self.refuse(request_id, Refusal::temporary("the producer was closed before it was ready"));
                 self.succeed(request.request_id);
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     pub(super) fn close_all_producers(&mut self) {
-        self.producers.retain(|_, slot| !matches!(slot.state, ProducerState::Creating { .. }));
+        self.producers.retain(|_, slot| !matches!(slot.state, ProducerPhase::Creating { .. }));
         for id in self.producers.keys().copied().collect::<Vec<_>>() {
             self.close_producer(id, None);
         }
@@ -161,12 +161,12 @@ impl Connection {
     /// Starts closing an open producer. The client is notified after the receipts of its stored messages.
     pub(super) fn close_producer(&mut self, id: u64, request_id: Option<u64>) {
         let Some(slot) = self.producers.get_mut(&id) else { return };
-        if matches!(slot.state, ProducerState::Stream(_)) {
+        if matches!(slot.state, ProducerPhase::Stream(_)) {
             return self.close_stream(id, request_id);
         }
         let request_id = request_id.or(slot.parked.as_ref().and_then(|parked| parked.close_request));
-        match std::mem::replace(&mut slot.state, ProducerState::Closing(request_id)) {
-            ProducerState::Open(Created { producer, .. }) => {
+        match std::mem::replace(&mut slot.state, ProducerPhase::Closing(request_id)) {
+            ProducerPhase::Open(Created { producer, .. }) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
                 self.unanswered -= slot.parked.take().map_or(0, |parked| parked.weight());
                 let listener = Arc::clone(&slot.listener);
@@ -189,10 +189,10 @@ impl Connection {
             (ProducerEvent::Resumed, _) => {
                 self.paused_producers -= usize::from(std::mem::take(&mut slot.is_paused));
             }
-            (ProducerEvent::Created(created), &ProducerState::Creating { request_id }) => match *created {
+            (ProducerEvent::Created(created), &ProducerPhase::Creating { request_id }) => match *created {
                 Ok(created) => {
                     self.output.push(&ready(request_id, &created, slot));
-                    slot.state = ProducerState::Open(created);
+                    slot.state = ProducerPhase::Open(created);
                     if slot.is_closed_early {
                         self.close_producer(key.id, None);
                     }
@@ -202,9 +202,9 @@ impl Connection {
                     self.refuse(request_id, refusal);
                 }
             },
-            (ProducerEvent::Closed, ProducerState::Creating { .. }) => slot.is_closed_early = true,
+            (ProducerEvent::Closed, ProducerPhase::Creating { .. }) => slot.is_closed_early = true,
             (ProducerEvent::Closed, _) => self.close_producer(key.id, None),
-            (ProducerEvent::Drained, &ProducerState::Closing(request_id)) => {
+            (ProducerEvent::Drained, &ProducerPhase::Closing(request_id)) => {
                 // The client resends the remaining messages when it has reconnected.
                 self.unanswered -= slot.receipts.weight();
                 self.producers.remove(&key.id);

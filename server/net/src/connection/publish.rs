@@ -33,7 +33,7 @@ use self::parked::with_transaction;
 use super::mailbox::{Event, Key, Mailbox, ProducerEvent};
 use super::output::Output;
 use super::position::message_id;
-use super::producers::{Created, ProducerState};
+use super::producers::{Created, ProducerPhase};
 use super::{Connection, Violation};
 
 /// The response to a message that is not appended.
@@ -154,6 +154,17 @@ impl<'a> PublishRun<'a> {
     }
 }
 
+/// How to handle the first `SEND` of a run.
+enum RunKind {
+    Plain,
+    /// The message is in a transaction, or must not overtake the producer's [`Parked`] messages.
+    Transactional,
+    /// The producer is the replicator of another cluster.
+    Stream,
+    /// The client sent the message before it learned that the producer is closed, and will resend it.
+    Discarded,
+}
+
 /// Checks an entry, and returns its message without the payload. Sets `transaction` if it has one.
 #[inline]
 fn parse(
@@ -195,10 +206,13 @@ impl Connection {
         payload: &'a [u8],
         run: &mut PublishRun<'a>,
     ) -> Result<(), Violation> {
-        let (producer_id, mut entry, mut transaction) = (send.producer_id, with_checksum(payload), None);
+        let producer_id = send.producer_id;
+        let mut entry = with_checksum(payload);
         if send.txn_least_bits() | send.txn_most_bits() != 0 {
             entry = with_transaction(send, entry);
         }
+
+        let mut transaction = None;
         let message = parse(&entry, &mut transaction, || self.has_persistent_topic(producer_id));
         let continues_run = run.producer_id == producer_id
             && run.transaction.as_ref().map(|(id, _)| *id) == transaction
@@ -209,31 +223,24 @@ impl Connection {
             weight: (entry.len() / BYTES_PER_UNANSWERED).max(1),
             unstored: None,
         };
+
         if !continues_run {
-            if run.stream != Some(producer_id) {
-                self.publish(run);
-            }
-            match self.producers.get_mut(&producer_id).map(|slot| (&mut slot.state, slot.parked.is_some())) {
-                Some((ProducerState::Open(created), has_parked)) => {
-                    (run.producer_id, run.has_rules) = (producer_id, created.rules.refresh(&self.service));
-                    if has_parked || transaction.is_some() {
-                        match self.start_transactional_run(send, &entry, transaction, pending, run) {
-                            Some(admitted) => pending = admitted,
-                            None => return Ok(()),
-                        }
+            match self.start_run(producer_id, transaction.is_some(), run)? {
+                RunKind::Plain => {}
+                RunKind::Transactional => {
+                    match self.start_transactional_run(send, &entry, transaction, pending, run) {
+                        Some(admitted) => pending = admitted,
+                        None => return Ok(()),
                     }
                 }
-                Some((ProducerState::Stream(_), _)) => {
-                    run.stream = Some(producer_id);
+                RunKind::Stream => {
                     self.on_stream_send(send, &entry, message.err());
                     return Ok(());
                 }
-                // The client sent this before it learned that the producer is closed, and will resend it.
-                Some((ProducerState::Closing(_), _)) => return Ok(()),
-                None if self.has_closed_producer => return Ok(()),
-                _ => return Err(Violation::UnknownProducer(producer_id)),
+                RunKind::Discarded => return Ok(()),
             }
         }
+
         if run.has_rules
             && message.is_ok()
             && let Err(refusal) = self.check_rules(producer_id, &entry)
@@ -243,6 +250,7 @@ impl Connection {
             self.reject(producer_id, pending, refusal);
             return Ok(());
         }
+
         match message {
             Ok(message) => {
                 run.frames.push((entry, message.sequence, pending));
@@ -253,10 +261,39 @@ impl Connection {
         Ok(())
     }
 
+    /// Publishes the previous run, starts a run for `producer_id`, and returns how to handle its first `SEND`.
+    #[inline]
+    fn start_run(
+        &mut self,
+        producer_id: u64,
+        has_transaction: bool,
+        run: &mut PublishRun<'_>,
+    ) -> Result<RunKind, Violation> {
+        // Every `SEND` of a replication stream gets here, and consecutive ones must stay in one batch.
+        if run.stream != Some(producer_id) {
+            self.publish(run);
+        }
+
+        match self.producers.get_mut(&producer_id).map(|slot| (&mut slot.state, slot.parked.is_some())) {
+            Some((ProducerPhase::Open(created), has_parked)) => {
+                run.producer_id = producer_id;
+                run.has_rules = created.rules.refresh(&self.service);
+                Ok(if has_parked || has_transaction { RunKind::Transactional } else { RunKind::Plain })
+            }
+            Some((ProducerPhase::Stream(_), _)) => {
+                run.stream = Some(producer_id);
+                Ok(RunKind::Stream)
+            }
+            Some((ProducerPhase::Closing(_), _)) => Ok(RunKind::Discarded),
+            None if self.has_closed_producer => Ok(RunKind::Discarded),
+            _ => Err(Violation::UnknownProducer(producer_id)),
+        }
+    }
+
     #[cold]
     fn has_persistent_topic(&self, producer_id: u64) -> bool {
         match self.producers.get(&producer_id).map(|slot| &slot.state) {
-            Some(ProducerState::Open(created)) => created.is_persistent,
+            Some(ProducerPhase::Open(created)) => created.is_persistent,
             _ => true,
         }
     }
@@ -264,7 +301,7 @@ impl Connection {
     #[inline(never)]
     fn check_rules(&self, producer_id: u64, entry: &[u8]) -> Result<(), Refusal> {
         match self.producers.get(&producer_id).map(|slot| &slot.state) {
-            Some(ProducerState::Open(created)) => created.rules.check(entry),
+            Some(ProducerPhase::Open(created)) => created.rules.check(entry),
             _ => Ok(()),
         }
     }
@@ -289,7 +326,7 @@ impl Connection {
             return;
         }
         let Some(slot) = self.producers.get_mut(&run.producer_id) else { return };
-        let ProducerState::Open(Created { producer, stats, is_persistent, numbering, .. }) = &mut slot.state
+        let ProducerPhase::Open(Created { producer, stats, is_persistent, numbering, .. }) = &mut slot.state
         else {
             return;
         };

@@ -11,7 +11,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::protocol::{Command, SchemaRequest};
 
 use super::Connection;
-use super::producers::ProducerState;
+use super::producers::ProducerPhase;
 
 impl Connection {
     pub(super) fn on_schema_request(&mut self, request: SchemaRequest) {
@@ -48,7 +48,7 @@ impl Connection {
 
     /// Returns the sender of this connection's schemas. A replicator's connections have no other producers.
     fn origin(&self) -> Origin {
-        let is_stream = |state: &_| matches!(state, ProducerState::Stream(stream) if stream.is_from_folio());
+        let is_stream = |state: &_| matches!(state, ProducerPhase::Stream(stream) if stream.is_from_folio());
         if self.producers.values().any(|slot| is_stream(&slot.state)) {
             Origin::Replicator
         } else {

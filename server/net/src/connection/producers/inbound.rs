@@ -24,7 +24,7 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 use folio_wire::{Entry, Metadata, message};
 
-use super::{ProducerState, pulsar};
+use super::{ProducerPhase, pulsar};
 use crate::connection::mailbox::{Key, ProducerEvent};
 use crate::connection::position::message_id;
 use crate::connection::publish::Listener;
@@ -263,7 +263,7 @@ impl Connection {
         refusal: Option<Refusal>,
     ) {
         let id = send.producer_id;
-        let Some(ProducerState::Stream(stream)) = self.producers.get_mut(&id).map(|slot| &mut slot.state)
+        let Some(ProducerPhase::Stream(stream)) = self.producers.get_mut(&id).map(|slot| &mut slot.state)
         else {
             return;
         };
@@ -287,7 +287,7 @@ impl Connection {
     /// Passes the batch of the stream `id` to the broker, and responds to the entries that are stored.
     pub(in crate::connection) fn flush_stream(&mut self, id: u64) {
         let Some(slot) = self.producers.get_mut(&id) else { return };
-        let ProducerState::Stream(stream) = &mut slot.state else { return };
+        let ProducerPhase::Stream(stream) = &mut slot.state else { return };
         let (entries, messages) = std::mem::take(&mut stream.batch);
         if !entries.is_empty() {
             stream.stats.record(messages, entries.iter().map(|entry| entry.payload.len() as u64).sum());
@@ -320,7 +320,7 @@ impl Connection {
 
     /// Closes the stream `id`. A Pulsar source first gets its receipts, so that it sends nothing twice.
     pub(super) fn close_stream(&mut self, id: u64, request_id: Option<u64>) {
-        if let Some(ProducerState::Stream(stream)) = self.producers.get_mut(&id).map(|slot| &mut slot.state) {
+        if let Some(ProducerPhase::Stream(stream)) = self.producers.get_mut(&id).map(|slot| &mut slot.state) {
             let earlier = stream.closing.and_then(|Closing(request_id)| request_id);
             stream.closing = Some(Closing(request_id.or(earlier)));
             self.flush_stream(id);
@@ -332,7 +332,7 @@ impl Connection {
         let Some(slot) = self.producers.remove(&id) else { return };
         self.paused_producers -= usize::from(slot.is_paused);
         self.has_closed_producer = true;
-        let ProducerState::Stream(stream) = &slot.state else { return };
+        let ProducerPhase::Stream(stream) = &slot.state else { return };
         if let Some(error) = &error {
             tracing::info!(client = %self.client.address, error, "replication stream closed");
         }
@@ -357,20 +357,20 @@ impl Connection {
     pub(super) fn on_stream_event(&mut self, key: Key, event: StreamEvent) {
         let Some(slot) = self.producers.get_mut(&key.id) else { return };
         let (request_id, refusal) = match (event, &mut slot.state) {
-            (StreamEvent::Opened(opened), &mut ProducerState::Creating { request_id }) => match *opened {
+            (StreamEvent::Opened(opened), &mut ProducerPhase::Creating { request_id }) => match *opened {
                 Ok(stream) => {
                     self.output.push(&stream.ready(request_id));
-                    slot.state = ProducerState::Stream(Box::new(stream));
+                    slot.state = ProducerPhase::Stream(Box::new(stream));
                     return;
                 }
                 Err(refusal) => (request_id, refusal),
             },
             // The failure has overtaken `Opened`.
-            (StreamEvent::Failed(error), &mut ProducerState::Creating { request_id }) => {
+            (StreamEvent::Failed(error), &mut ProducerPhase::Creating { request_id }) => {
                 (request_id, Refusal::temporary(error))
             }
             (StreamEvent::Failed(error), _) => return self.remove_stream(key.id, Some(error)),
-            (StreamEvent::Acknowledged(position), ProducerState::Stream(stream)) => {
+            (StreamEvent::Acknowledged(position), ProducerPhase::Stream(stream)) => {
                 stream.acknowledged = stream.acknowledged.max(position);
                 return self.flush_stream(key.id);
             }

@@ -12,7 +12,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 use super::{Pending, PublishRun};
 use crate::connection::Connection;
 use crate::connection::mailbox::ProducerEvent;
-use crate::connection::producers::ProducerState;
+use crate::connection::producers::ProducerPhase;
 use crate::connection::transactions::NOT_PERSISTENT;
 
 struct ParkedSend {
@@ -67,7 +67,7 @@ impl Connection {
         run: &mut PublishRun<'_>,
     ) -> Option<Pending> {
         let slot = self.producers.get_mut(&send.producer_id)?;
-        let ProducerState::Open(created) = &slot.state else { return None };
+        let ProducerPhase::Open(created) = &slot.state else { return None };
 
         // No message may overtake a parked message, even if it has no transaction.
         if slot.parked.as_ref().is_none_or(|parked| parked.sends.is_empty()) {
