@@ -120,7 +120,7 @@ impl SharedDispatcher {
         }
     }
 
-    /// Brings the charges up to date.
+    /// Reports the current size of the queue and indexes to the memory budget.
     #[inline]
     pub(super) fn update_charges(&mut self) {
         let Some(charges) = &mut self.charges else { return };

@@ -127,7 +127,7 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Reports a difference that no repetition removes, or a warning if the user has accepted it.
+    /// Reports a difference that running the migration again cannot fix, or a warning if the user has accepted it.
     fn report_loss(&self, loss: Loss, subject: impl Display, text: impl Display) {
         if self.options.accepted.contains(&loss) {
             self.report.warn(subject, text);

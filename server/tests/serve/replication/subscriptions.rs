@@ -68,7 +68,7 @@ fn a_long_backlog_is_followed_exactly_after_restarts_and_a_repair() {
 }
 
 #[test]
-fn messages_that_the_sender_never_had_are_spared() {
+fn messages_missing_from_the_sender_stay_unacknowledged() {
     let [us, eu, asia] = ["us", "eu", "asia"].map(Site::new);
     eu.publish("A");
     us.replicate_to(&[&eu, &asia]);
@@ -223,7 +223,7 @@ fn a_restored_receiver_keeps_its_new_messages() {
 }
 
 #[test]
-fn messages_that_a_restored_sender_has_lost_are_spared() {
+fn messages_that_a_restored_sender_has_lost_stay_unacknowledged() {
     for restore in [Site::restore, Site::restore_with_new_ids] {
         let [mut us, eu] = mesh(["us", "eu"]);
         us.share("a");

@@ -32,7 +32,7 @@ impl MessageRules {
         self.requires_encryption = service.requires_encryption(&self.topic);
     }
 
-    /// Brings the rules up to date, and returns `true` if there are any.
+    /// Reads the policies again if they have changed, and returns `true` if any of them restricts messages.
     #[inline]
     pub(in crate::connection) fn refresh(&mut self, service: &Service) -> bool {
         if self.changes.has_changed().unwrap_or(false) {

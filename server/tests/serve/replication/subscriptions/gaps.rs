@@ -26,7 +26,7 @@ fn assert_approval_is_outdated(site: &Site) {
 }
 
 #[test]
-fn a_message_that_a_repair_has_lost_is_spared() {
+fn a_message_that_a_repair_has_lost_stays_unacknowledged() {
     for is_subscribed in [false, true] {
         let [mut us, eu] = mesh(["us", "eu"]);
         if is_subscribed {
@@ -50,7 +50,7 @@ fn a_message_that_a_repair_has_lost_is_spared() {
 }
 
 #[test]
-fn a_message_that_a_cluster_has_lost_is_spared() {
+fn a_message_that_a_cluster_has_lost_stays_unacknowledged() {
     for is_copy in [false, true] {
         let engines = MemoryEngines::new();
         let mut us = Site::with_engines("us", Some(engines.clone()));
@@ -82,7 +82,7 @@ fn a_message_that_a_cluster_has_lost_is_spared() {
 }
 
 #[test]
-fn a_message_that_a_recovery_has_lost_is_spared() {
+fn a_message_that_a_recovery_has_lost_stays_unacknowledged() {
     for is_copy in [false, true] {
         let mut us = Site::with_engines("us", Some(MemoryEngines::new()));
         let eu = Site::new("eu");
@@ -135,7 +135,7 @@ fn a_running_broker_learns_of_a_loss_when_it_opens_a_topic() {
 }
 
 #[test]
-fn a_message_that_has_expired_before_it_reached_the_sender_is_spared() {
+fn a_message_that_has_expired_before_it_reached_the_sender_stays_unacknowledged() {
     let [us, eu, asia] = mesh(["us", "eu", "asia"]);
     asia.share("0");
     wait(ask(|done| asia.topic().pause_remote("us", done))).unwrap();
@@ -152,7 +152,7 @@ fn a_message_that_has_expired_before_it_reached_the_sender_is_spared() {
 }
 
 #[test]
-fn a_message_that_pulsar_has_omitted_between_connections_is_spared() {
+fn a_message_that_pulsar_has_omitted_between_connections_stays_unacknowledged() {
     let [mut us, eu] = mesh(["us", "eu"]);
     let mut to_eu = replicator(eu.server());
     replicate_letters(&mut to_eu, "abcd");
