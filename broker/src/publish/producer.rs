@@ -224,6 +224,7 @@ impl Producer {
     ///
     /// This becomes durable with the next stored message. An earlier message with such an ID is stored again if it
     /// is resent. Does nothing if deduplication is disabled.
+    #[doc(hidden)]
     pub fn rewind_sequence(&mut self, first: u64) {
         if let Some(sequences) = self.0.tracked_sequences() {
             sequences.rewind(first);
@@ -234,6 +235,7 @@ impl Producer {
     ///
     /// Encrypted batches and batches by key otherwise count as resent if they start with a duplicate and are no
     /// newer than the name's last batch. Call this before publishing. Does nothing if deduplication is disabled.
+    #[doc(hidden)]
     pub fn expect_no_resends(&mut self) {
         if let Some(sequences) = self.0.tracked_sequences() {
             sequences.forget_publish_time();

@@ -25,6 +25,7 @@ impl ConsumerHandle {
     ///
     /// A client that seeks to a message ID skips the lower indexes of that batch by itself, until it is closed or seeks
     /// again. Each call replaces the earlier exemption, and `None` removes it.
+    #[doc(hidden)]
     pub fn keep_batch_indexes(&self, position: Option<Position>) {
         if let Some(client) = self.renumbered_for() {
             self.state().set_sought(client, position);
@@ -39,6 +40,7 @@ impl ConsumerHandle {
     /// Returns the size with which an unacknowledged batch from the compacted snapshot was last delivered.
     ///
     /// Returns `None` for any other entry.
+    #[doc(hidden)]
     pub fn compacted_batch_size(&self, position: Position) -> Option<u32> {
         if self.consumer.is_compacted { self.state().copy_size(position, &self.consumer) } else { None }
     }
@@ -64,6 +66,7 @@ impl ConsumerHandle {
     /// Pulsar's Go client sends such *running* ack sets. Its later plain acknowledgements then leave the cleared messages
     /// to their transactions, even after a reconnection. Call this before [acknowledging](crate::Topic::acknowledge_in)
     /// the request's own message, and also if the request is refused.
+    #[doc(hidden)]
     pub fn report_running_ack_set(&self, position: Position, ack_set: &[u64], batch_size: u32) {
         let state = self.state();
         let restored = if state.renumbers_for(&self.consumer) {
@@ -79,9 +82,10 @@ impl ConsumerHandle {
 
     /// Returns `true` if a transactional request for a whole entry may be for only its last message.
     ///
-    /// That is so if the client has sent [running ack sets](Self::report_running_ack_set) for the entry, possibly on an
+    /// That is so if the client has sent running ack sets (see `report_running_ack_set`) for the entry, possibly on an
     /// earlier connection. Applying the request would then also cover the messages of other transactions.
     #[must_use]
+    #[doc(hidden)]
     pub fn may_end_running_ack_sets(&self, position: Position) -> bool {
         !self.consumer.acks_omitted() && self.state().may_end_running(&self.consumer, position)
     }

@@ -13,6 +13,7 @@
 mod archived;
 mod compacted;
 mod contents;
+mod hidden_api;
 mod node;
 mod upgrade;
 mod verify;
