@@ -113,6 +113,7 @@ mod stall;
 mod subscription;
 mod topic;
 mod transaction;
+pub mod unstable;
 mod util;
 
 pub use bytes::Bytes;

@@ -54,7 +54,7 @@ impl Broker {
     fn run_maintenance(&self) {
         self.0.registry.lock().is_maintenance_scheduled = false;
         if let Some(idle_limit) = self.unload_idle_after() {
-            self.unload_idle_topics(idle_limit);
+            self.unload_idle_topics(|_| Some(idle_limit));
         }
         self.balance_memory();
         let topics = self.0.registry.lock().open();
@@ -76,10 +76,11 @@ impl Broker {
         }
     }
 
-    /// Unloads the topics that have been idle, and not requested, for `idle_limit`.
-    fn unload_idle_topics(&self, idle_limit: Duration) {
+    /// Unloads the topics that have been idle, and not requested, for their `idle_limit`.
+    pub(crate) fn unload_idle_topics(&self, idle_limit: impl Fn(&Topic) -> Option<Duration>) {
         let now = self.clock().now();
         for IdleTopic { topic, since, has_unretained_messages } in self.mark_idle_topics() {
+            let Some(idle_limit) = idle_limit(&topic) else { continue };
             if !has_unretained_messages && since.is_some_and(|since| now.since(since) >= idle_limit) {
                 self.unload_idle(&topic);
             }

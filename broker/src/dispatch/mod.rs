@@ -83,9 +83,9 @@ pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::batches::{ClientId, Coverage, Selection};
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::expiry::EntryAge;
-pub use self::holds::Acknowledgement;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::holds::acknowledge_stored;
+pub use self::holds::{Acknowledgement, HeldPrefix};
 pub(crate) use self::holds::{HoldEvents, Indexes, Returned, stored_holders};
 pub(crate) use self::key_filter::{KeyFilter, LogSearch, SnapshotSearch};
 pub(crate) use self::membership::SubscriptionPhase;

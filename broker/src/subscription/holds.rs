@@ -6,7 +6,7 @@ use folio_ledger::{Answer, CursorError, Done, PersistStatus, Position, Unanswere
 use folio_sync::Arc;
 
 use super::{ConsumerHandle, Inner, Subscription};
-use crate::dispatch::{ACKED, Acknowledgement, ConsumerState, ENTRIES, HoldEvents, REDELIVER};
+use crate::dispatch::{ACKED, Acknowledgement, ConsumerState, ENTRIES, HeldPrefix, HoldEvents, REDELIVER};
 use crate::error::{AckError, TransactionError};
 use crate::transaction::{Participants, TransactionState};
 use crate::util::StdArc;
@@ -26,6 +26,10 @@ pub(crate) enum Storing {
 }
 
 impl ConsumerHandle {
+    pub(crate) fn held_prefix(&self, id: u64) -> HeldPrefix {
+        self.state().held_prefix(id)
+    }
+
     pub(crate) fn holder(&self) -> Result<Holder, TransactionError> {
         if !self.state().membership.lock().options.is_durable {
             return Err(TransactionError::Unsupported("to a reader or a non-durable subscription"));
@@ -40,6 +44,7 @@ impl Holder {
         &self,
         id: u64,
         mut acks: Vec<Acknowledgement>,
+        prefix: &HeldPrefix,
         participants: &Participants,
     ) -> Result<Storing, TransactionError> {
         if self.consumer.is_shared && acks.iter().any(|ack| ack.is_cumulative) {
@@ -56,7 +61,7 @@ impl Holder {
             acks = restored.inspect_err(|_| inner.demand(REDELIVER))?;
         }
 
-        let events = inner.state.hold(id, &self.consumer, &acks)?;
+        let events = inner.state.hold(id, &self.consumer, &acks, prefix)?;
         if self.consumer.is_shared && inner.state.push_hold_events(events) {
             inner.demand(ACKED);
         }

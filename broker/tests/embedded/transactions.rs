@@ -168,6 +168,22 @@ fn a_cumulative_hold_pauses_redelivery_until_it_ends() {
 }
 
 #[test]
+fn a_cumulative_acknowledgement_that_goes_back_fails_the_commit() {
+    let node = broker();
+    let consumer = node.consumer();
+    node.send_numbers(&node.producer(), 0..3);
+    let messages = node.available(&consumer);
+
+    let transaction = node.begin();
+    consumer.acknowledge_up_to_in(&transaction, &messages[2]).unwrap();
+    node.run();
+    consumer.acknowledge_up_to_in(&transaction, &messages[1]).unwrap();
+
+    assert_eq!(node.error_kind(transaction.commit()), ErrorKind::TransactionConflict);
+    assert_eq!(node.received(&consumer), "0 1 2");
+}
+
+#[test]
 fn a_failed_send_fails_the_commit() {
     let node = TestNode::built(TopicOptions { max_message_bytes: 200, ..TopicOptions::default() });
     let (consumer, producer, transaction) = (node.consumer(), node.producer(), node.begin());

@@ -23,7 +23,8 @@ impl Consumer {
 
     /// Cumulatively [acknowledges](Self::acknowledge_in) all messages up to and including `message`.
     ///
-    /// Only one open transaction at a time can do this in a subscription.
+    /// Only one open transaction at a time can do this in a subscription. Each of its calls must name a later message
+    /// than the previous one, or the commit can fail with a conflict.
     ///
     /// # Errors
     /// Fails like [`acknowledge_in`](Self::acknowledge_in). In a Shared or `Key_Shared` subscription, the commit fails.
@@ -57,10 +58,11 @@ impl Consumer {
         let name = self.inner.topic.clone();
         let operation = Shared::start(shared);
         let id = shared.id;
+        let prefix = handle.held_prefix(id);
         detach(async move {
             let request = async {
                 let topic = broker.existing_topic(&name).await?;
-                topic.acknowledge_in(id, &handle, acks.clone()).await
+                topic.acknowledge_after(id, &handle, acks.clone(), prefix).await
             };
             let held = request.await;
 

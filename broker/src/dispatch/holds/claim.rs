@@ -59,6 +59,38 @@ impl Acknowledgement {
     }
 }
 
+/// The messages that a transaction held cumulatively when a request arrived. The default has none.
+///
+/// A cumulative acknowledgement conflicts unless it goes beyond these. It cannot be compared with the current hold
+/// instead: requests run concurrently, so a later one may have extended the hold first.
+#[derive(Clone, Debug, Default)]
+pub struct HeldPrefix {
+    /// All entries before this position were held.
+    before: Option<Position>,
+    /// The held messages of the batch at `before`.
+    indexes: Option<Indexes>,
+}
+
+impl HeldPrefix {
+    pub(super) fn of(hold: &Hold) -> Self {
+        let indexes = hold.before.and_then(|before| hold.batches.get(&before)).cloned();
+        Self { before: hold.before, indexes }
+    }
+
+    /// Returns `true` if the cumulative `ack` adds no message, given the `unacked` messages of its entry.
+    pub(super) fn covers(&self, ack: &Acknowledgement, unacked: &Selection) -> bool {
+        let Some(before) = self.before else { return false };
+        match &self.indexes {
+            Some(held) if ack.position == before => {
+                let mut remaining = unacked.clone();
+                remaining.subtract(&held.mask, held.batch_size);
+                !ack.overlaps(&remaining)
+            }
+            _ => ack.position < before,
+        }
+    }
+}
+
 impl Hold {
     /// Returns `true` if any message of the entry that `ack` names is both held and selected by `ack`.
     fn overlaps(&self, ack: &Acknowledgement) -> bool {
@@ -144,7 +176,7 @@ impl Holds {
         if is_repeated {
             return Err(TransactionError::Held(position, id));
         }
-        // Acknowledgements run concurrently, so a cumulative one can be overtaken by the next.
+        // The caller has checked the `HeldPrefix`, so a concurrent request has overtaken this one.
         if ack.is_cumulative && own.before.is_some_and(|before| position < before) {
             return Ok(());
         }

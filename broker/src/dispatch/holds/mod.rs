@@ -22,7 +22,7 @@ use crate::consumer::Message;
 use crate::error::{AckError, TransactionError};
 use crate::util::mask;
 
-pub use self::claim::Acknowledgement;
+pub use self::claim::{Acknowledgement, HeldPrefix};
 pub(crate) use self::hold::Indexes;
 pub(crate) use self::release::{HoldEvents, Returned};
 #[cfg(not(any(loom, shuttle)))]
@@ -83,6 +83,12 @@ impl DispatchState {
         self.holds.get().map(|holds| list(&holds.lock())).unwrap_or_default()
     }
 
+    /// Returns the messages that the transaction `id` is known to hold cumulatively.
+    pub(crate) fn held_prefix(&self, id: u64) -> HeldPrefix {
+        let Some(holds) = self.holds.get().map(|holds| holds.lock()) else { return HeldPrefix::default() };
+        holds.by_id.get(&id).filter(|hold| !hold.is_damaged()).map(HeldPrefix::of).unwrap_or_default()
+    }
+
     /// Returns the total size in bytes of the held batch indexes.
     pub(crate) fn held_index_bytes(&self) -> usize {
         let Some(holds) = self.holds.get().map(|holds| holds.lock()) else { return 0 };
@@ -95,6 +101,7 @@ impl DispatchState {
         id: u64,
         consumer: &ConsumerState,
         acks: &[Acknowledgement],
+        prefix: &HeldPrefix,
     ) -> Result<HoldEvents, TransactionError> {
         let is_compacted = consumer.is_compacted;
         let mut holds = self.lock_holds();
@@ -110,6 +117,9 @@ impl DispatchState {
                 || is_compacted && self.is_pending_compacted(position);
             if !may_exist {
                 return Err(AckError::Cursor(CursorError::NoSuchEntry(position)).into());
+            }
+            if ack.is_cumulative && prefix.covers(ack, &unacked) {
+                return Err(TransactionError::Held(position, id));
             }
             holds.claim(id, &mut own, ack, &unacked)?;
             if is_compacted {

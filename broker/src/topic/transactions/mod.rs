@@ -18,7 +18,7 @@ pub(crate) use self::offline::{LastWrite, predate_journals, store_aborted, store
 pub(crate) use self::resolve::{Confirmation, Urgency};
 use self::store::{Cursors, Store};
 use super::{Topic, TopicState};
-use crate::dispatch::Acknowledgement;
+use crate::dispatch::{Acknowledgement, HeldPrefix};
 use crate::error::{AckError, Error, TopicError, TransactionError};
 use crate::options::PayloadFormat;
 use crate::publish::PendingPublish;
@@ -105,6 +105,8 @@ impl Topic {
     /// A commit acknowledges the messages. Until then, they are not redelivered, and no other transaction can
     /// hold them. An abort redelivers the messages, unless they are held cumulatively.
     ///
+    /// A cumulative acknowledgement must go beyond the messages that `id` holds cumulatively when this is called.
+    ///
     /// # Errors
     /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
     /// acknowledged or held, also by `id` itself. Also fails if the transaction is not open, the consumer is
@@ -118,6 +120,17 @@ impl Topic {
         id: u64,
         consumer: &ConsumerHandle,
         acks: Vec<Acknowledgement>,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.acknowledge_after(id, consumer, acks, consumer.held_prefix(id))
+    }
+
+    /// Like [`acknowledge_in`](Self::acknowledge_in), for a request that arrived when `id` held `prefix`.
+    pub(crate) fn acknowledge_after(
+        &self,
+        id: u64,
+        consumer: &ConsumerHandle,
+        acks: Vec<Acknowledgement>,
+        prefix: HeldPrefix,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let topic = StdArc::clone(&self.0);
         let holder = consumer.holder();
@@ -137,7 +150,7 @@ impl Topic {
             let guard = TopicState::enlist(&topic, id, Role::Holder).await?;
             let Transactions { participants, store, .. } = topic.transactions();
             participants.add_holder(id, &subscription);
-            let storing = holder.hold(id, acks, participants)?;
+            let storing = holder.hold(id, acks, &prefix, participants)?;
             drop(guard);
 
             match storing {

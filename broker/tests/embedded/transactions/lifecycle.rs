@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use folio_broker::ledger::ask;
+use folio_broker::unstable::{acknowledge_after, held_prefix};
 use folio_broker::{Acknowledgement, Error, ErrorKind, Position, SubscriptionType, TopicError, TopicOptions};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
@@ -273,4 +274,27 @@ fn a_subscription_with_holds_is_in_use() {
     node.ok(transaction.commit());
     node.run();
     node.ok(unsubscribe());
+}
+
+#[test]
+fn an_overtaken_cumulative_acknowledgement_does_not_conflict() {
+    let node = TestNode::new(retain_all());
+    let topic = node.topic();
+    let (recorder, handle) = join(&node.subscribe(&topic, SubscriptionType::Exclusive), "one", 100);
+    let _backpressure = producer(&topic, "one").1.publish(crate::support::node::batch("one", 0, 3));
+    node.run();
+
+    let whole = Acknowledgement::new(recorder.positions()[0]).cumulative();
+    let first = vec![whole.clone().batch_indexes(&[0b110], 3)];
+    let second = whole.clone().batch_indexes(&[0b100], 3);
+    let id = node.ok(node.broker.coordinator().begin(HOUR, ""));
+    let on_arrival = held_prefix(&handle, id);
+
+    for later in [second, whole] {
+        node.ok(topic.acknowledge_in(id, &handle, vec![later]));
+        node.ok(acknowledge_after(&topic, id, &handle, first.clone(), on_arrival.clone()));
+
+        let new_request = topic.acknowledge_in(id, &handle, first.clone());
+        assert_eq!(node.error_kind(new_request), ErrorKind::TransactionConflict);
+    }
 }

@@ -287,6 +287,34 @@ fn repeated_cumulative_acknowledgement_conflicts() {
 }
 
 #[test]
+fn cumulative_acknowledgement_of_an_earlier_message_conflicts_even_after_an_unload() {
+    let server = server();
+    let mut consumer = java(&server, "first", Exclusive);
+    publish(&server, &["a", "b c", "d e f", "g"]);
+    let messages = consumer.receive(7);
+
+    let id = begin(&server);
+    let assert_conflicts = |consumer: &mut Peer, held: &[Received]| {
+        for message in held.chunks(1) {
+            let result = consumer.try_ack(Some(id), message, true);
+            assert_eq!(result, Err(ErrorCode::TransactionConflict), "{message:?}");
+        }
+    };
+    for last in 0..5 {
+        consumer.try_ack(Some(id), &messages[last..=last], true).unwrap();
+        assert_conflicts(&mut consumer, &messages[..=last]);
+    }
+
+    unload(&server);
+    let mut consumer = java(&server, "second", Exclusive);
+    assert_conflicts(&mut consumer, &messages[..5]);
+
+    // The conflicts have changed neither the hold nor the transaction.
+    end(&server, id, true);
+    assert_eq!(values(&consumer.receive(2)), "f g");
+}
+
+#[test]
 fn plain_acknowledgements_of_go_spare_the_messages_of_its_transactions() {
     let server = server();
     let mut go = Peer::connect(server.address(), Dialect::NativeWithAckSets, TOPIC, |request| {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
+use folio_broker::unstable::{self, HeldPrefix};
 use folio_broker::{Acknowledgement, ConsumerHandle, Position, Topic};
 use folio_service::refusal::Refusal;
 use folio_service::security::Principal;
@@ -26,6 +27,8 @@ struct Acknowledger {
     deliveries: Arc<Mutex<Deliveries>>,
     is_shared: bool,
     client: Arc<Client>,
+    /// Taken when the request arrives, because later requests can overtake it while it is converted and authorized.
+    prefix: HeldPrefix,
 }
 
 impl Acknowledger {
@@ -155,7 +158,13 @@ impl Acknowledger {
             let id = transaction_id(ack.txn_most_bits(), ack.txn_least_bits())?;
             converted?;
             service.authorize_transaction(principal, id).await?;
-            let held = self.topic.acknowledge_in(id, &*self.handle()?, acks.clone());
+            let held = unstable::acknowledge_after(
+                &self.topic,
+                id,
+                &*self.handle()?,
+                acks.clone(),
+                self.prefix.clone(),
+            );
             Ok(held.await?)
         };
         let result = held.await;
@@ -171,11 +180,17 @@ impl Acknowledger {
 }
 
 impl Connection {
-    fn acknowledger(&mut self, consumer_id: u64) -> Result<Acknowledger, Refusal> {
+    fn acknowledger(&mut self, ack: &command::Ack) -> Result<Acknowledger, Refusal> {
         let client = Arc::clone(&self.client);
-        let consumer = self.consumer(consumer_id)?;
+        let consumer = self.consumer(ack.consumer_id)?;
+        let prefix = match transaction_id(ack.txn_most_bits(), ack.txn_least_bits()) {
+            Ok(id) if ack.is_cumulative => unstable::held_prefix(&consumer.handle, id),
+            _ => HeldPrefix::default(),
+        };
+
         let acknowledger = Acknowledger {
             client,
+            prefix,
             topic: consumer.source.topic.clone(),
             handle: Arc::downgrade(&consumer.handle),
             deliveries: Arc::clone(consumer.deliveries.get_or_insert_default()),
@@ -186,7 +201,7 @@ impl Connection {
     }
 
     pub(in crate::connection) fn on_transactional_ack(&mut self, ack: command::Ack) {
-        let acknowledger = self.acknowledger(ack.consumer_id);
+        let acknowledger = self.acknowledger(&ack);
         if ack.request_id.is_none() {
             // Without a response, the client could commit before the transaction holds the messages.
             let refusal = Refusal::permanent("an acknowledgement in a transaction must have a request ID");

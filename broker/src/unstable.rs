@@ -1,0 +1,30 @@
+//! Hooks for Folio's server. They are unstable: any release may change or remove them.
+#![doc(hidden)]
+
+use std::time::Duration;
+
+pub use crate::dispatch::HeldPrefix;
+use crate::{Acknowledgement, Broker, ConsumerHandle, Error, Topic};
+
+/// Returns the messages of the subscription of `consumer` that the transaction `id` holds cumulatively.
+pub fn held_prefix(consumer: &ConsumerHandle, id: u64) -> HeldPrefix {
+    consumer.held_prefix(id)
+}
+
+/// Like [`Topic::acknowledge_in`], for a request that has waited since its [`held_prefix`] was taken.
+pub fn acknowledge_after(
+    topic: &Topic,
+    id: u64,
+    consumer: &ConsumerHandle,
+    acks: Vec<Acknowledgement>,
+    prefix: HeldPrefix,
+) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    topic.acknowledge_after(id, consumer, acks, prefix)
+}
+
+/// Starts unloading each topic that has been idle, and not requested, for the time that `idle_limit` returns for it.
+///
+/// The time starts when a call, or the broker's own maintenance, first finds the topic idle.
+pub fn unload_idle_topics(broker: &Broker, idle_limit: impl Fn(&Topic) -> Option<Duration>) {
+    broker.unload_idle_topics(idle_limit);
+}
