@@ -137,14 +137,29 @@ pub(super) fn replace_lost(records: &mut SalvagedRecords<'_>, evidence: &Evidenc
 /// Replaces the record of the dynamic settings, and describes the loss.
 fn replace_settings(key: &Key, records: &mut SalvagedRecords<'_>) -> String {
     const DELETES_TOPICS: &str = "brokerDeleteInactiveTopicsEnabled";
+    const CLOSES_TOPICS: &str = "brokerCloseInactiveTopicsEnabled";
 
     // The lost values may have protected topics and subscriptions that the configured ones delete. No other dynamic
     // setting deletes anything.
     let mut record = Record::default();
     record.set(DELETES_TOPICS, "false");
-    records.set(key, &record);
+    let mut loss = format!(
+        "the dynamic settings; set them again. `{DELETES_TOPICS}` is false until you change or delete it"
+    );
 
-    format!("the dynamic settings; set them again. `{DELETES_TOPICS}` is false until you change or delete it")
+    // They may also have overridden the policies that delete topics.
+    if records.intact().any(|record| deletes_inactive_topics(&record)) {
+        record.set(CLOSES_TOPICS, "true");
+        loss = format!("{loss}, and `{CLOSES_TOPICS}` is true, so that no policy deletes a topic");
+    }
+
+    records.set(key, &record);
+    loss
+}
+
+fn deletes_inactive_topics(record: &Record) -> bool {
+    let policy: Option<serde_json::Value> = record.get("inactiveTopicPolicies");
+    policy.is_some_and(|policy| policy["deleteWhileInactive"] == true)
 }
 
 /// Replaces the record of a namespace, and describes the loss.
@@ -188,4 +203,26 @@ fn replace_topic(key: &Key, records: &mut SalvagedRecords<'_>, evidence: &Eviden
         "the partition count, policies, replication clusters and properties of the topic {name:?}; set them again. \
          {advice}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_settings_suspend_the_policies_that_delete_topics() {
+        for deletes in [false, true] {
+            let mut values = BTreeMap::new();
+            let mut records = SalvagedRecords::new(&mut BTreeMap::new(), &mut values, |_, _, _| true);
+            let mut namespace = Record::default();
+            namespace.set("inactiveTopicPolicies", serde_json::json!({ "deleteWhileInactive": deletes }));
+            records.set(&Key::namespace("shop/eu"), &namespace);
+
+            let key = Key::new(Kind::Server, "configuration");
+            replace_settings(&key, &mut records);
+
+            let closes: Option<String> = records.get(&key).unwrap().get("brokerCloseInactiveTopicsEnabled");
+            assert_eq!(closes.as_deref(), deletes.then_some("true"));
+        }
+    }
 }

@@ -55,6 +55,11 @@ impl<'a> SalvagedRecords<'a> {
         Record::decode(self.values.get(&key.metadata_key())?.as_ref()?).ok()
     }
 
+    /// Returns the records that can be read.
+    pub fn intact(&self) -> impl Iterator<Item = Record> {
+        self.values.keys().filter_map(|key| self.get(&Key::from_metadata_key(key)?))
+    }
+
     pub fn set(&mut self, key: &Key, record: &Record) {
         match record.encode() {
             None => self.values.remove(&key.metadata_key()),

@@ -1,4 +1,4 @@
-//! The settings for the deletion of inactive topics and subscriptions.
+//! The settings for inactive topics and subscriptions.
 
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use crate::policy::table::expiry::{DeleteMode, INACTIVE_TOPICS, InactiveTopics};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpirySettings {
     pub(crate) deletes_topics: bool,
+    /// Whether inactive topics are closed. None is deleted then, whatever `deletes_topics` and the policies say.
+    pub(crate) closes_topics: bool,
     mode: DeleteMode,
     /// Defaults to `topic_interval`. With -1, no topic becomes inactive.
     max_inactive_seconds: Option<i32>,
@@ -26,6 +28,7 @@ impl Default for ExpirySettings {
     fn default() -> Self {
         Self {
             deletes_topics: false,
+            closes_topics: false,
             mode: DeleteMode::NoSubscriptions,
             max_inactive_seconds: None,
             deletes_partitioned: false,
@@ -40,6 +43,23 @@ impl ExpirySettings {
     pub(crate) fn is_changed_by(key: &Key, previous: &Record, current: &Record) -> bool {
         dynamic::is_record(key)
             && SETTINGS.iter().any(|setting| previous.json(setting.name) != current.json(setting.name))
+    }
+
+    /// Fails if the configured settings contradict each other.
+    ///
+    /// Dynamic values are not checked, so that a server can change from deleting to closing in either order.
+    pub(super) fn check(&self) -> Result<(), &'static str> {
+        if self.closes_topics && self.deletes_topics {
+            return Err(
+                "`brokerCloseInactiveTopicsEnabled` and `brokerDeleteInactiveTopicsEnabled` are mutually \
+                        exclusive; set one of them to false",
+            );
+        }
+        if self.closes_topics && self.mode != DeleteMode::NoSubscriptions {
+            return Err("`brokerCloseInactiveTopicsEnabled` needs \
+                        `brokerDeleteInactiveTopicsMode=delete_when_no_subscriptions`");
+        }
+        Ok(())
     }
 
     /// Returns the policy of the topics that neither have nor inherit one.
@@ -68,6 +88,7 @@ macro_rules! field {
 
 pub(super) const SETTINGS: &[Setting] = &[
     field!("brokerDeleteInactiveTopicsEnabled", Flag, deletes_topics).dynamic(),
+    field!("brokerCloseInactiveTopicsEnabled", Flag, closes_topics).dynamic(),
     field!("brokerDeleteInactiveTopicsMode", Choice(&DeleteMode::NAMES), mode).dynamic(),
     field!("brokerDeleteInactiveTopicsFrequencySeconds", ZeroIsNone(SECONDS), topic_interval).dynamic(),
     field!(

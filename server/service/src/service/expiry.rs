@@ -8,7 +8,10 @@
 //! The times are only in memory, so they start again after a restart, when topics may have moved between
 //! brokers, after a change of the settings, and after an error. What a sweep finds due is checked again as it is
 //! [deleted](delete).
+//!
+//! With `brokerCloseInactiveTopicsEnabled`, sweeps delete only subscriptions, and topics are [closed](close).
 
+mod close;
 mod delete;
 mod dormant;
 mod patterns;
@@ -51,8 +54,10 @@ impl Service {
         Some(Duration::from_secs(u64::from(minutes) * 60))
     }
 
+    /// Returns the mode and the time after which the topic `name` is deleted, or `None` if it never is.
     fn topic_limit(&self, name: &TopicName) -> Option<(DeleteMode, Duration)> {
-        self.policies.get(&INACTIVE_TOPICS, name)?.limit()
+        let limit = self.policies.get(&INACTIVE_TOPICS, name)?.limit();
+        limit.filter(|_| !self.live.current().expiry.closes_topics)
     }
 
     fn inherited_retention(&self, name: &TopicName) -> Duration {
@@ -90,14 +95,16 @@ impl Service {
 
     /// Returns `true` if a setting or a stored policy deletes inactive topics or subscriptions.
     fn has_expiry_policy(&self) -> bool {
+        let ExpirySettings { deletes_topics, closes_topics, .. } = self.live.current().expiry;
         let default_minutes = self.settings.policy_defaults.get(&SUBSCRIPTION_EXPIRY);
         let has_policy = |key: Key| {
             self.policies.own(&SUBSCRIPTION_EXPIRY, &key).is_some_and(|minutes| minutes > 0)
-                || self.policies.own(&INACTIVE_TOPICS, &key).and_then(InactiveTopics::limit).is_some()
+                || !closes_topics
+                    && self.policies.own(&INACTIVE_TOPICS, &key).and_then(InactiveTopics::limit).is_some()
         };
         let any_record_has_policy =
             |kind| self.catalog.names(kind, "").iter().any(|name| has_policy(Key::new(kind, name)));
-        self.live.current().expiry.deletes_topics
+        deletes_topics && !closes_topics
             || default_minutes.is_some_and(|minutes| minutes != 0)
             || [Kind::Namespace, Kind::Topic].into_iter().any(any_record_has_policy)
     }
@@ -107,8 +114,11 @@ impl Service {
 pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
-            sweep_until_settings_change(&service).await;
-            service.stats.activity.stop();
+            // A sweep can wait for the store, or for a policy to be set, which must not delay the closing.
+            tokio::select! {
+                () = sweep_until_settings_change(&service) => service.stats.activity.stop(),
+                never = close::close_inactive_topics(&service) => match never {},
+            }
         }
     })
 }
@@ -117,7 +127,7 @@ pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
 async fn sweep_until_settings_change(service: &Arc<Service>) {
     let mut new_settings = service.catalog.changes_where(ExpirySettings::is_changed_by);
     let settings = service.live.current().expiry;
-    if settings.deletes_topics {
+    if settings.deletes_topics && !settings.closes_topics {
         tracing::warn!(
             "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
              policies and permissions, unless that would lose messages"

@@ -1,4 +1,4 @@
-//! The deletion of inactive topics by running servers. The rules have unit tests, on a paused clock.
+//! The deletion and closing of inactive topics by running servers. The rules have unit tests, on a paused clock.
 
 use folio::{Server, ServerBuilder};
 use folio_broker::wait;
@@ -10,6 +10,7 @@ use crate::client::{Client, change, http, server};
 use crate::cluster::Brokers;
 
 const POLICY: &str = "inactiveTopicPolicies";
+const CLOSES_TOPICS: &str = "brokerCloseInactiveTopicsEnabled";
 
 fn inactive(is_enabled: bool, seconds: i32) -> Value {
     json!({
@@ -98,4 +99,48 @@ fn each_broker_of_a_cluster_deletes_its_own_inactive_topics() {
     brokers.stop(1).unwrap();
     set(brokers.server(0), NAMESPACE, POLICY, &inactive(true, 0));
     wait_until("the other topics are deleted", || stored(brokers.server(0)).is_empty());
+}
+
+#[test]
+fn inactive_topics_are_closed_instead_of_deleted_while_the_setting_is_on() {
+    let server = checking_often(Server::builder()).in_memory().unwrap();
+    let setting = format!("brokers/configuration/{CLOSES_TOPICS}");
+    assert_eq!(http(&server, "POST", &format!("{setting}/true"), "").0, 200);
+
+    let mut producer = Client::producer(&server, "connected");
+    Client::consumer(&server, "subscribed", "s");
+    let mut caught_up = inactive(true, 0);
+    caught_up["inactiveTopicDeleteMode"] = json!("delete_when_subscriptions_caught_up");
+    for (topic, policy) in [("exempt", caught_up), ("later", inactive(false, 3_600))] {
+        let _keeps_it_open = Client::producer(&server, topic);
+        set(&server, &format!("persistent/public/default/{topic}"), POLICY, &policy);
+    }
+
+    set(&server, NAMESPACE, POLICY, &inactive(true, 0));
+    Client::producer(&server, "empty");
+    Client::producer(&server, "retained").publish(0, b"message");
+    wait_until("the inactive topics are closed", || {
+        server.broker().open_topics() == ["connected", "exempt", "later", "subscribed"]
+    });
+
+    assert_eq!(stored(&server), ["connected", "empty", "exempt", "later", "retained", "subscribed"]);
+    assert_eq!(wait(server.broker().existing_topic("retained")).unwrap().ledger().statistics().entries, 1);
+    producer.publish(0, b"message");
+
+    assert_eq!(http(&server, "DELETE", &setting, "").0, 200);
+    wait_until("the policies delete again", || {
+        stored(&server) == ["connected", "later", "retained", "subscribed"]
+    });
+}
+
+#[test]
+fn settings_that_contradict_the_closing_of_topics_fail_the_start() {
+    for (name, value) in [
+        ("brokerDeleteInactiveTopicsEnabled", "true"),
+        ("brokerDeleteInactiveTopicsMode", "delete_when_subscriptions_caught_up"),
+    ] {
+        let builder = Server::builder().set(CLOSES_TOPICS, "true").unwrap().set(name, value).unwrap();
+        let error = builder.in_memory().unwrap_err().to_string();
+        assert!(error.contains(CLOSES_TOPICS) && error.contains(name), "{error}");
+    }
 }

@@ -365,3 +365,32 @@ async fn a_shorter_retention_reaches_a_closed_topic() {
     fixture.set(Key::namespace(NAMESPACE), "retention", retention).await;
     assert_eq!(fixture.after(1).await, [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn closing_overrides_every_deletion_of_topics_but_not_of_subscriptions() {
+    const CLOSES_TOPICS: &str = "brokerCloseInactiveTopicsEnabled";
+
+    let mut fixture = Fixture::new(&[
+        ("brokerDeleteInactiveTopicsEnabled", "true"),
+        ("brokerDeleteInactivePartitionedTopicMetadataEnabled", "true"),
+        ("subscriptionExpirationTimeMinutes", "1"),
+    ]);
+    fixture.create("own", &["s"], false).await;
+    fixture.create("plain", &[], false).await;
+    fixture.service().ensure_partitions(&name("wide"), 2).await.unwrap();
+    let policy = inactive("subscriptions_caught_up", 1);
+    fixture.set(Key::topic(&name("own")), "inactiveTopicPolicies", policy).await;
+    fixture.after(0).await;
+
+    let settings = crate::config::dynamic::record();
+    fixture.service().catalog.set(&settings, CLOSES_TOPICS, "true").await.unwrap();
+    for _ in 0..3 {
+        assert_eq!(fixture.after(1_000).await, ["own", "plain"]);
+    }
+    assert_eq!(fixture.service().topics.partitions(&name("wide")), 2);
+
+    // The time during which deletion was off does not count.
+    fixture.service().catalog.set(&settings, CLOSES_TOPICS, "false").await.unwrap();
+    assert_eq!(fixture.after(1_000).await, ["own", "plain"]);
+    assert_eq!(fixture.after(1).await, [""; 0]);
+}
