@@ -104,6 +104,10 @@ async fn create(
     } else {
         (parse_body(&body, "a number")?, None)
     };
+    if let Some(properties) = &properties {
+        properties::refuse_shadow(properties)?;
+    }
+
     let (service, partitions) = (&admin.service, validate(&name, count)?);
     service
         .check_partition_limit(partitions.into())

@@ -2,6 +2,7 @@
 
 mod costs;
 mod full_disk;
+mod shadow;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -176,6 +176,7 @@ async fn list_partitioned(
 async fn create(State(admin): State<Admin>, name: TopicName, body: Bytes) -> Result<StatusCode, Failure> {
     let service = &admin.service;
     let properties = properties::parse(&body)?;
+    properties::refuse_shadow(&properties)?;
     let _creating = service.creations.begin(&name).await;
 
     // Without a record to change or a limit to check, the topic is created as a client would create it.

@@ -101,3 +101,14 @@ fn a_topic_with_copies_gets_no_second_replicator() {
     remove_replicator(&fixture);
     assert_refused(&fixture, &[], 1, "copies from an earlier replicator");
 }
+
+#[test]
+fn a_shadow_topic_is_refused_before_it_is_created() {
+    let fixture = Fixture::new("");
+    fixture.pulsar.state().at(&format!("{TOPIC}/internalStats"))["properties"] =
+        json!({ "PULSAR.SHADOW_SOURCE": "persistent://shop/eu/source" });
+
+    fixture.run(&[], 1, &["Folio has no shadow topics"]);
+    assert_refused(&fixture, &[], 1, "Folio has no shadow topics");
+    assert_eq!(get(&fixture.folio, "persistent/shop/eu"), json!([]));
+}

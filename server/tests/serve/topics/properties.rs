@@ -1,4 +1,4 @@
-//! The properties of namespaces and subscriptions, and the data of the local cluster.
+//! The properties of namespaces, topics and subscriptions, and the data of the local cluster.
 
 use folio::Server;
 use folio_test_support::TempDir;
@@ -104,4 +104,30 @@ fn the_local_cluster_keeps_its_updated_data_after_a_restart() {
     let expected = json!({ "serviceUrl": "http://example.com:1", "brokerClientTlsEnabled": false });
     assert_eq!(get(&server, "clusters/standalone"), expected);
     assert_eq!(get(&server, "clusters"), json!(["standalone"]));
+}
+
+#[test]
+fn no_route_makes_a_shadow_topic() {
+    let server = server();
+    let shadow = json!({ "PULSAR.SHADOW_SOURCE": "persistent://public/default/source", "a": "1" });
+    let assert_refused = |path: &str, body: &serde_json::Value| {
+        let (status, reason) = http(&server, "PUT", path, &body.to_string());
+        assert!(status == 405 && reason.contains("PULSAR.SHADOW_SOURCE"), "{path}: {status} {reason}");
+    };
+
+    for list in ["persistent/public/default", "non-persistent/public/default"] {
+        assert_refused(&format!("{list}/plain"), &shadow);
+        assert_refused(&format!("{list}/wide/partitions"), &json!({ "partitions": 2, "properties": shadow }));
+
+        // These would fail if a refused request had created its topic.
+        change(&server, "PUT", &format!("{list}/plain"), "");
+        change(&server, "PUT", &format!("{list}/wide/partitions"), "2");
+    }
+
+    for topic in ["plain", "wide"] {
+        let path = format!("persistent/public/default/{topic}/properties");
+        change(&server, "PUT", &path, r#"{"b": "2"}"#);
+        assert_refused(&path, &shadow);
+        assert_eq!(get(&server, &path), json!({ "b": "2" }));
+    }
 }

@@ -19,13 +19,13 @@ use hyper_util::service::TowerToHyperService;
 use crate::admin::{Admin, routes};
 
 #[derive(Clone)]
-struct Fixture {
+pub(super) struct Fixture {
     store: Arc<TestStore>,
-    service: Arc<Service>,
+    pub(super) service: Arc<Service>,
 }
 
 impl Fixture {
-    fn with_topics(topics: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+    pub(super) fn with_topics(topics: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         let (settings, store) = (Settings::default(), Arc::new(TestStore::default()));
         let security = Security::new(&settings.security, false).unwrap();
         let service = Service::start(settings, security, None, |broker| {
@@ -39,7 +39,7 @@ impl Fixture {
     }
 
     /// Sends a request of the form `METHOD PATH [BODY]`, and returns the status.
-    async fn status(self, line: &str) -> u16 {
+    pub(super) async fn status(self, line: &str) -> u16 {
         let (words, address): (Vec<_>, _) = (line.split(' ').collect(), (Ipv4Addr::LOCALHOST, 1).into());
         let request = Request::builder()
             .method(words[0])

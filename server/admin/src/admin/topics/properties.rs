@@ -15,6 +15,9 @@ use crate::admin::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, 
 /// The field of a topic's record that holds its properties.
 pub(in crate::admin) const PROPERTIES: &str = "properties";
 
+/// The property with which Pulsar makes a topic a read-only view of another one.
+pub(crate) const SHADOW_SOURCE: &str = "PULSAR.SHADOW_SOURCE";
+
 pub(in crate::admin) type Properties = BTreeMap<String, String>;
 
 #[derive(serde::Deserialize)]
@@ -37,6 +40,18 @@ pub(in crate::admin) fn parse(body: &[u8]) -> Result<Properties, Failure> {
         return Ok(Properties::new());
     }
     Ok(parse_body::<Option<_>>(body, "an object of strings")?.unwrap_or_default())
+}
+
+/// Fails if `properties` ask for a shadow topic, which would accept writes and deliver nothing from its source.
+pub(in crate::admin) fn refuse_shadow(properties: &Properties) -> Result<(), Failure> {
+    if properties.contains_key(SHADOW_SOURCE) {
+        let reason =
+            format!("Folio does not support the property `{SHADOW_SOURCE}`; subscribe to the source topic");
+        return Err(
+            Failure::new(StatusCode::METHOD_NOT_ALLOWED, reason).with_phrase("Shadow topics are disabled")
+        );
+    }
+    Ok(())
 }
 
 pub(in crate::admin) fn of(admin: &Admin, name: &TopicName) -> Properties {
@@ -63,7 +78,13 @@ async fn change(
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
     }
     let mut properties = of(admin, &name);
+    let stored_source = properties.get(SHADOW_SOURCE).cloned();
     change(&mut properties);
+
+    // Release 0.1.0 stored the property as a label, which must not block changes of the other properties.
+    if properties.get(SHADOW_SOURCE) != stored_source.as_ref() {
+        refuse_shadow(&properties)?;
+    }
     store(admin, &name, properties).await?;
     Ok(StatusCode::NO_CONTENT)
 }

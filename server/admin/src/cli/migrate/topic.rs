@@ -12,6 +12,7 @@ use super::compacted::{GUARD, MARK};
 use super::namespace::{Namespace, Stage, refuse_finished};
 use super::policies::Setting;
 use super::source::{Observed, Topic};
+use crate::admin::SHADOW_SOURCE;
 
 #[derive(Default)]
 pub(super) struct Prepared {
@@ -54,6 +55,14 @@ impl Migration<'_> {
             self.extended(&self.read_topic_policy(name, "replication").await?)?;
         }
 
+        let properties = self.topic_properties(topic, &prepared.parts).await?;
+        if let Some(source) = properties.get(SHADOW_SOURCE) {
+            return Err(Error::new(format!(
+                "it is a shadow of {source}, and Folio has no shadow topics; move its consumers to the source, \
+                 and leave it out with --exclude"
+            )));
+        }
+
         self.create_topic(topic).await?;
         if let Some(part) = prepared.parts.first().filter(|_| prepared.lacks_replicator) {
             self.check_folio_release(&part.name).await?;
@@ -61,7 +70,6 @@ impl Migration<'_> {
         self.prepare_compacted(name, namespace.stage, &mut prepared).await?;
 
         if name.is_persistent {
-            let properties = self.topic_properties(topic, &prepared.parts).await?;
             self.copy_properties(topic, &topic_path(name), properties).await?;
         }
         self.copy_schemas(name).await?;
@@ -105,7 +113,7 @@ impl Migration<'_> {
 
     /// Returns the properties of `topic`. That takes a request only if no earlier response has them.
     async fn topic_properties(&self, topic: &Topic, parts: &[Observed]) -> Result<Map<String, Value>> {
-        if topic.partitions > 0 {
+        if topic.partitions > 0 || !topic.name.is_persistent {
             return Ok(topic.properties.clone());
         }
         match parts.first().and_then(|part| part.ledger.as_ref()?.properties.clone()) {
