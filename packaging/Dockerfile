@@ -4,10 +4,11 @@
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends busybox ca-certificates curl netcat-openbsd openssl python3
+RUN rustup component add llvm-tools
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --package folio
-RUN packaging/image/lay-out target/release/folio /image
+RUN packaging/build-binary
+RUN packaging/image/lay-out target/dist/folio /image
 
 # packaging/build-image reads this stage, and understands only these instructions, each on one line.
 FROM scratch

@@ -23,7 +23,7 @@ jobs:
           - { platform: macos-x86_64, runner: macos-15-intel, container: "" }
     runs-on: ${{ matrix.runner }}
     container: ${{ matrix.container }}
-    timeout-minutes: 60
+    timeout-minutes: 150
     defaults:
       run:
         shell: bash
@@ -40,13 +40,14 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - if: runner.os == 'macOS'
         run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - run: cargo build --release --locked --package folio
+      - run: rustup component add llvm-tools
+      - run: packaging/build-binary
       - name: Pack the binary
         env:
           NAME: folio-${{ matrix.platform }}
         run: |
           mkdir dist "$NAME"
-          cp target/release/folio LICENSE-APACHE LICENSE-MIT "$NAME"
+          cp target/dist/folio LICENSE-APACHE LICENSE-MIT "$NAME"
           python3 packaging/notices.py >"$NAME/THIRD-PARTY-NOTICES"
           tar -czf "dist/$NAME.tar.gz" "$NAME"
       - name: Build and test the wheel
@@ -54,7 +55,7 @@ jobs:
           python3 -m venv target/venv
           export PATH=$PWD/target/venv/bin:$PATH
           pip install --requirement packaging/requirements.txt --requirement packaging/tests/requirements.txt
-          packaging/build-wheel target/release/folio dist
+          packaging/build-wheel target/dist/folio dist
           pip install dist/*.whl
           pytest packaging/tests/test_wheel.py
       - uses: actions/upload-artifact@v4
@@ -72,7 +73,7 @@ jobs:
           - { platform: amd64, runner: ubuntu-24.04 }
           - { platform: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v5
         with:

@@ -1,4 +1,4 @@
-"""Adds the `folio` binary to the wheel: the one that FOLIO_BIN names, or else a new release build."""
+"""Adds the `folio` binary to the wheel: the one that FOLIO_BIN names, or else a new build with the profile `dist`."""
 
 import json
 import os
@@ -15,7 +15,7 @@ PACKAGING = Path(__file__).resolve().parent.parent
 
 
 def build_binary() -> str:
-    command = "cargo build --release --locked --package folio --message-format json-render-diagnostics"
+    command = "cargo build --profile dist --locked --package folio --message-format json-render-diagnostics"
     messages = map(json.loads, subprocess.check_output(command.split(), cwd=PACKAGING).splitlines())
     return next(str(message["executable"]) for message in messages if message.get("executable"))
 
