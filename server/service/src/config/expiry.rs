@@ -45,21 +45,27 @@ impl ExpirySettings {
             && SETTINGS.iter().any(|setting| previous.json(setting.name) != current.json(setting.name))
     }
 
-    /// Fails if the configured settings contradict each other.
+    /// Logs a warning if the settings delete topics, or contradict each other.
     ///
-    /// Dynamic values are not checked, so that a server can change from deleting to closing in either order.
-    pub(super) fn check(&self) -> Result<(), &'static str> {
+    /// Pulsar does not start with such a contradiction. Here it is safe, because no topic is then deleted.
+    pub(crate) fn warn(&self) {
         if self.closes_topics && self.deletes_topics {
-            return Err(
-                "`brokerCloseInactiveTopicsEnabled` and `brokerDeleteInactiveTopicsEnabled` are mutually \
-                        exclusive; set one of them to false",
+            tracing::warn!(
+                "`brokerDeleteInactiveTopicsEnabled` has no effect, because `brokerCloseInactiveTopicsEnabled` is set"
+            );
+        } else if self.deletes_topics {
+            tracing::warn!(
+                "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
+                 policies and permissions, unless that would lose messages"
             );
         }
+
         if self.closes_topics && self.mode != DeleteMode::NoSubscriptions {
-            return Err("`brokerCloseInactiveTopicsEnabled` needs \
-                        `brokerDeleteInactiveTopicsMode=delete_when_no_subscriptions`");
+            tracing::warn!(
+                "`brokerCloseInactiveTopicsEnabled` closes persistent topics only if their policy or \
+                 `brokerDeleteInactiveTopicsMode` has the mode `delete_when_no_subscriptions`"
+            );
         }
-        Ok(())
     }
 
     /// Returns the policy of the topics that neither have nor inherit one.

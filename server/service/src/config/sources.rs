@@ -234,7 +234,6 @@ impl Config {
         let Self { mut settings, ignored, unprefixed, has_buffer_limit, has_key_memory, has_cache_size } =
             self;
         check_cluster_settings(&settings, store)?;
-        settings.expiry.check()?;
         let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
         settings.is_cluster = is_cluster;
         settings.apply_memory_budget(has_buffer_limit, is_cluster);

@@ -127,12 +127,7 @@ pub fn expire(service: Arc<Service>) -> BoxFuture<'static, ()> {
 async fn sweep_until_settings_change(service: &Arc<Service>) {
     let mut new_settings = service.catalog.changes_where(ExpirySettings::is_changed_by);
     let settings = service.live.current().expiry;
-    if settings.deletes_topics && !settings.closes_topics {
-        tracing::warn!(
-            "`brokerDeleteInactiveTopicsEnabled` is set, so inactive topics are deleted with their schemas, \
-             policies and permissions, unless that would lose messages"
-        );
-    }
+    settings.warn();
 
     let intervals = [settings.topic_interval, settings.subscription_interval];
     let mut due = intervals.map(|interval| interval.map(|_| Instant::now()));

@@ -5,9 +5,10 @@ use serde_json::json;
 use super::world::World;
 
 const ROUTE: &str = "brokers/configuration";
+const CLOSES_TOPICS: &str = "brokerCloseInactiveTopicsEnabled";
 const MAX_PARTITIONS: &str = "maxNumPartitionsPerPartitionedTopic";
 
-const SETTINGS: [(&str, [&str; 2]); 10] = [
+const SETTINGS: [(&str, [&str; 2]); 11] = [
     ("brokerPublisherThrottlingMaxMessageRate", ["0", "100000"]),
     ("maxPublishRatePerTopicInMessages", ["0", "100000"]),
     ("dispatchThrottlingRatePerTopicInMsg", ["0", "100000"]),
@@ -18,6 +19,7 @@ const SETTINGS: [(&str, [&str; 2]); 10] = [
     ("maxMessagePublishBufferSizeInMB", ["6", "6"]),
     ("loadBalancerSheddingEnabled", ["false", "true"]),
     ("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds", ["-1", "3600"]),
+    (CLOSES_TOPICS, ["false", "true"]),
     (MAX_PARTITIONS, ["100", "200"]),
 ];
 
@@ -34,6 +36,13 @@ pub(super) fn change(world: &mut World) -> Option<()> {
 
     check(world);
     Some(())
+}
+
+/// Removes the setting under which inactive topics are closed instead of deleted, if it is stored.
+pub(super) fn allow_deleting_topics(world: &mut World) {
+    if world.model.settings.remove(&(String::new(), CLOSES_TOPICS)).is_some() {
+        world.expect(200, "DELETE", &format!("{ROUTE}/{CLOSES_TOPICS}"), "");
+    }
 }
 
 /// Checks that the stored values are in effect, including those from before a restart or a failover.

@@ -79,6 +79,7 @@ pub(super) fn delete_inactive(world: &mut World) -> Option<()> {
     if world.random.one_in(2) {
         lifecycle::crash(world);
     }
+    super::dynamic::allow_deleting_topics(world);
     wait_until("the inactive topic is deleted", || !world.get(&list).to_string().contains("/idle"));
     catalog::check(world)
 }

@@ -134,13 +134,11 @@ fn inactive_topics_are_closed_instead_of_deleted_while_the_setting_is_on() {
 }
 
 #[test]
-fn settings_that_contradict_the_closing_of_topics_fail_the_start() {
-    for (name, value) in [
-        ("brokerDeleteInactiveTopicsEnabled", "true"),
-        ("brokerDeleteInactiveTopicsMode", "delete_when_subscriptions_caught_up"),
-    ] {
-        let builder = Server::builder().set(CLOSES_TOPICS, "true").unwrap().set(name, value).unwrap();
-        let error = builder.in_memory().unwrap_err().to_string();
-        assert!(error.contains(CLOSES_TOPICS) && error.contains(name), "{error}");
-    }
+fn closing_overrides_the_setting_that_deletes_topics() {
+    let builder = checking_often(Server::builder()).set(CLOSES_TOPICS, "true").unwrap();
+    let server = builder.set("brokerDeleteInactiveTopicsEnabled", "true").unwrap().in_memory().unwrap();
+
+    Client::producer(&server, "empty");
+    wait_until("the topic is closed", || server.broker().open_topics().is_empty());
+    assert_eq!(stored(&server), ["empty"]);
 }
