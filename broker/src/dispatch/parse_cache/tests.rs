@@ -16,8 +16,11 @@ fn message(topic: usize, ledger: i64, entry: i64) -> Message {
     let key = format!("{topic}/{ledger}/{entry}");
     let mut metadata = Metadata::new("shop", 0, 0);
     metadata.partition_key = Some(key.as_bytes());
-    metadata.deliver_at_ms = Some((entry * 10 + ledger) * 10 + i64::try_from(topic).unwrap());
-    Message::new(Position { ledger, entry }, Entry::new(metadata, b"").encode().unwrap().into())
+    metadata.deliver_at_ms =
+        Some((entry * 10 + ledger) * 10 + i64::try_from(topic).expect("there are few topics"));
+
+    let payload = Entry::new(metadata, b"").encode().expect("the entry should encode");
+    Message::new(Position { ledger, entry }, payload.into())
 }
 
 fn shared_parser() -> RoutingParser {
@@ -60,7 +63,7 @@ fn page_in_use_is_not_waited_for() {
 
     let mut nested = Vec::new();
     first.for_each(&mut shared_parser(), &messages, |_, _| {
-        nested = read(&second, &mut shared_parser(), &messages)
+        nested = read(&second, &mut shared_parser(), &messages);
     });
     assert_eq!(nested[0].deliver_at_ms, Some(10));
 }
@@ -74,9 +77,12 @@ fn check_reads(
     step: usize,
 ) {
     let Position { ledger, entry: offset } = start;
-    let hashing = parser.hashing().unwrap();
+    let hashing = parser.hashing().expect("the payloads are entries");
     let key = |entry| PageKey { topic_id: handle.0.topic_id, hashing, first: Position { ledger, entry } };
-    let first_slot = (0..i64::MAX).step_by(PAGE_ENTRIES).find(|entry| key(*entry).slot() == 0).unwrap();
+    let first_slot = (0..i64::MAX)
+        .step_by(PAGE_ENTRIES)
+        .find(|entry| key(*entry).slot() == 0)
+        .expect("pages use every slot");
 
     // At the first place, all topics have the same positions. At the second, all pages evict each other.
     for first in [offset, first_slot + offset] {
