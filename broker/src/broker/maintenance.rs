@@ -82,7 +82,7 @@ impl Broker {
         for IdleTopic { topic, since, has_unretained_messages } in self.mark_idle_topics() {
             let Some(idle_limit) = idle_limit(&topic) else { continue };
             if !has_unretained_messages && since.is_some_and(|since| now.since(since) >= idle_limit) {
-                self.unload_idle(&topic);
+                self.unload_idle(&topic, since);
             }
         }
     }

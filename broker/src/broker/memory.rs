@@ -121,9 +121,9 @@ impl Broker {
 
         // Going below the threshold leaves room for the next topics, so that not each of them causes a pass.
         let mut bytes = memory.excess() + memory.standing_limit() / 8;
-        for IdleTopic { topic, .. } in &idle {
+        for IdleTopic { topic, since, .. } in &idle {
             bytes = bytes.saturating_sub(topic.0.estimated_bytes());
-            self.unload_idle(topic);
+            self.unload_idle(topic, *since);
             if bytes == 0 {
                 break;
             }

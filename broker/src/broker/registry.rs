@@ -248,13 +248,17 @@ impl Broker {
         }
     }
 
-    /// Closes `topic` if it is still marked as idle, and the caller has the only handle to it.
-    pub(super) fn unload_idle(&self, topic: &Topic) {
+    /// Closes `topic` if it still has the idle mark `since`, and the caller has the only handle to it.
+    pub(super) fn unload_idle(&self, topic: &Topic, since: Option<Instant>) {
         let mut registry = self.0.registry.lock();
+        // A client may have used the topic since the caller examined it, and another pass may have marked it again.
+        let has_same_mark = registry.idle_since.get(topic.name()).is_some_and(|mark| Some(*mark) == since);
         // The registry has the other reference.
-        if StdArc::strong_count(&topic.0) > 2 || registry.idle_since.remove(topic.name()).is_none() {
+        if !has_same_mark || StdArc::strong_count(&topic.0) > 2 {
             return;
         }
+
+        registry.idle_since.remove(topic.name());
         let Some(slot) = registry.by_name.get_mut(topic.name()).filter(|slot| slot.holds(topic)) else {
             return;
         };

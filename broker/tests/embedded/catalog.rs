@@ -37,6 +37,32 @@ fn an_idle_topic_is_deleted_if_unloading_deletes() {
 }
 
 #[test]
+fn a_topic_that_is_used_during_a_pass_over_idle_topics_stays_open() {
+    use folio_broker::unstable::unload_idle_topics;
+
+    let broker = Broker::builder().threads(1).in_memory().unwrap();
+    wait(broker.create_topic("orders")).unwrap();
+
+    // A pass skips the topic while the worker that created it still has a handle, so one pass would prove little.
+    for _ in 0..1_000 {
+        unload_idle_topics(&broker, |topic| {
+            wait(broker.existing_topic(topic.name())).unwrap();
+            // This pass marks the topic as idle again, at a later time.
+            std::thread::sleep(Duration::from_micros(1));
+            unload_idle_topics(&broker, |_| None);
+            Some(Duration::ZERO)
+        });
+        assert_eq!(broker.open_topics(), ["orders"]);
+    }
+
+    wait_until("an undisturbed pass unloads the topic", || {
+        unload_idle_topics(&broker, |_| Some(Duration::ZERO));
+        broker.open_topics().is_empty()
+    });
+    wait(broker.close()).unwrap();
+}
+
+#[test]
 fn requests_for_a_missing_topic_or_subscription_create_nothing() {
     let node = broker();
     let broker = &node.broker;
