@@ -62,6 +62,12 @@ pub enum BatchAcks {
     /// It may never acknowledge such a batch. A durable compacted consumer therefore receives batches without the
     /// messages that compaction has removed, which changes the batch indexes of the others.
     AwaitOmitted,
+    /// Like [`IncludeOmitted`](Self::IncludeOmitted), for a client that ignores ack sets, as the `pulsar` crate does.
+    ///
+    /// The omitted messages of a snapshot's batch are replaced with empty placeholders. The application could
+    /// otherwise receive the old value of a deleted key, without its tombstone. The copy can be larger than the
+    /// stored entry, and can use LZ4 instead of the entry's codec.
+    IgnoreAckSets,
 }
 
 /// The decision of a [`Filter`] for one entry.

@@ -111,7 +111,10 @@ impl ConsumerState {
     /// Returns `true` if the consumer's client may acknowledge the messages that are omitted from its batches.
     #[inline]
     pub(crate) fn acks_omitted(&self) -> bool {
-        matches!(self.batch_acks(), Some(BatchAcks::IncludeOmitted | BatchAcks::SkipPlaceholders))
+        matches!(
+            self.batch_acks(),
+            Some(BatchAcks::IncludeOmitted | BatchAcks::SkipPlaceholders | BatchAcks::IgnoreAckSets)
+        )
     }
 
     pub(crate) fn set_batch_acks(&self, acks: BatchAcks) {

@@ -26,7 +26,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Returns `true` if this can be `earlier` after a seek by time.
+    /// Returns `true` if this can be `earlier` after a seek whose target the client does not repeat.
     ///
     /// The Java client then asks for the earliest message, and the others repeat their previous start.
     fn continues(&self, earlier: &Self) -> bool {

@@ -95,6 +95,16 @@ impl Client {
         client
     }
 
+    /// Connects with the version of the `pulsar` crate.
+    pub(crate) fn pulsar_rs(server: &Server) -> Self {
+        let Command::Connect(mut hello) = connect() else { unreachable!() };
+        hello.client_version = String::from("pulsar-rs-v6.9.1");
+
+        let mut client = Self::open(server.address());
+        assert!(matches!(client.request(&Command::Connect(hello)), Command::Connected(_)));
+        client
+    }
+
     /// Connects, and creates a producer.
     pub(crate) fn producer(server: &Server, topic: &str) -> Self {
         let mut client = Self::connect(server.address());

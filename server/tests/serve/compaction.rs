@@ -7,7 +7,7 @@ use folio::Server;
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, SubscriptionType};
-use folio_wire::{Entry, Metadata};
+use folio_wire::{Batch, BatchMessage, Entry, Metadata};
 use serde_json::{Value, json};
 
 use crate::client::{Client, ID, assert_not_allowed, change, http, send_entry, server, subscribe};
@@ -193,4 +193,44 @@ fn a_compacted_topic_is_not_deleted_as_inactive() {
         !get(&server, "persistent/public/default").to_string().contains("unused")
     });
     assert_eq!(read(&server), ["1"]);
+}
+
+#[test]
+fn the_pulsar_crate_receives_no_deleted_value_from_a_compressed_batch() {
+    assert_eq!(read_halved_batch_with_pulsar_crate(1_000), [0, 1_000]);
+    assert_eq!(read_halved_batch_with_pulsar_crate(2 << 20), [0, 2 << 20]);
+}
+
+/// Deletes the first of a batch's two keys, and returns the sizes of the values that a compacted reader receives.
+fn read_halved_batch_with_pulsar_crate(value_bytes: usize) -> Vec<usize> {
+    // The values compress so well that the snapshot keeps the original entry.
+    let value = vec![b'x'; value_bytes];
+    let mut plain = Vec::new();
+    for key in ["deleted", "live"] {
+        let mut message = BatchMessage::new(&value);
+        message.partition_key = Some(key.as_bytes());
+        message.encode_into(&mut plain).unwrap();
+    }
+    let compressed = lz4_flex::block::compress(&plain);
+    let mut metadata = Metadata::new("producer", 0, 1);
+    metadata.messages_in_batch = Some(2);
+    metadata.compression = 1;
+    metadata.uncompressed_bytes = plain.len().try_into().unwrap();
+
+    let server = server();
+    let mut producer = Client::producer(&server, "prices");
+    producer.write(&send_entry(0, &Entry::new(metadata, &compressed).encode().unwrap()));
+    producer.receipt(0);
+    put(&mut producer, "deleted= last=1");
+    compact(&server);
+
+    let mut reader = Client::pulsar_rs(&server);
+    reader.succeed(&compacted("prices", |_| ()));
+    reader.flow(10);
+    let (_, bytes) = reader.read().unwrap();
+    assert!(bytes.len() < 100_000, "a large batch should stay compressed");
+
+    let entry = Entry::parse(&bytes).unwrap();
+    let payload = folio_wire::decompress(&entry.metadata, entry.payload, u32::MAX).unwrap();
+    Batch::new(2, &payload).map(|message| message.unwrap().payload.len()).collect()
 }

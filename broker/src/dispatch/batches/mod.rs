@@ -41,6 +41,20 @@ pub(super) struct Outgoing<'a> {
     pub(super) needs_flush: bool,
 }
 
+impl Outgoing<'_> {
+    /// Empties the messages that the ack sets omit. A snapshot does that only where it makes an entry smaller.
+    #[cold]
+    fn replace_omitted_with_placeholders(&mut self) {
+        for (message, ack_set) in self.messages.iter_mut().zip(&self.ack_sets) {
+            if !ack_set.is_empty()
+                && let Some(copy) = rewrite::with_placeholders_at_any_size(&message.payload, ack_set)
+            {
+                message.payload = copy;
+            }
+        }
+    }
+}
+
 /// Returns the number of messages in an encoded entry. A malformed entry counts as one.
 pub(super) fn batch_size(entry: &[u8]) -> u32 {
     folio_wire::Entry::parse_trusted(entry).map_or(1, |entry| entry.metadata.messages())
@@ -88,6 +102,8 @@ impl DispatchState {
 
         if is_from_snapshot && self.renumbers_for(consumer) {
             self.renumber(consumer, outgoing);
+        } else if is_from_snapshot && consumer.batch_acks() == Some(BatchAcks::IgnoreAckSets) {
+            outgoing.replace_omitted_with_placeholders();
         } else if let Some(bound) = self.dense_bound(consumer) {
             self.distinguish_from_dense(bound, outgoing);
         }

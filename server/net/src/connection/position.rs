@@ -8,6 +8,7 @@ use folio_service::refusal::Refusal;
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, message};
 
+use super::consume::dialect::is_pulsar_rs;
 use super::{Connection, success};
 
 /// The size of the largest batch whose messages can be acknowledged separately.
@@ -41,9 +42,11 @@ pub(super) fn check_ack_set(ack_set: &[u64]) -> Result<(), Refusal> {
 impl Connection {
     pub(super) fn on_seek(&mut self, request: command::Seek) {
         let request_id = request.request_id;
+        // After a seek by ID, most clients subscribe at that ID. After one by time, none knows where to.
+        let forgets_seek_target = request.message_id.is_none() || is_pulsar_rs(&self.client);
         let subscription = match self.consumer(request.consumer_id) {
             Ok(consumer) if consumer.source.is_persistent => {
-                consumer.source.has_sought_time = request.message_id.is_none();
+                consumer.source.forgets_seek_target = forgets_seek_target;
                 consumer.handle.keep_batch_indexes(request.message_id.as_ref().map(position));
                 consumer.handle.subscription().clone()
             }

@@ -24,6 +24,7 @@ use folio_wire::protocol::command::{self, ErrorCode};
 
 use self::inbound::{Inbound, Source};
 use self::rules::MessageRules;
+use super::consume::dialect::is_pulsar_rs;
 use super::mailbox::{Event, Key, ProducerEvent};
 use super::publish::{Listener, Numbering, Parked, Receipts, SharedListener};
 use super::{Client, Connection, NO_REQUEST, Phase};
@@ -74,7 +75,7 @@ impl Drop for ProducerSlot {
 }
 
 impl Connection {
-    pub(super) fn on_producer(&mut self, request: command::Producer) {
+    pub(super) fn on_producer(&mut self, mut request: command::Producer) {
         let request_id = request.request_id;
         if let Some(slot) = self.producers.get(&request.producer_id) {
             return match &slot.state {
@@ -106,9 +107,15 @@ impl Connection {
         };
         self.producers.insert(key.id, Box::new(slot));
         if request.access_mode() == command::AccessMode::WaitForExclusive {
+            // The `pulsar` crate takes its name from this first response, so it cannot wait for the topic's choice.
+            if request.producer_name().is_empty() && is_pulsar_rs(&self.client) {
+                request.producer_name = Some(self.service.member.producer_name(self.service.unique_id()));
+            }
+
             // This stops the client's request timeout, however long the wait turns out to be.
             self.output.push(&Command::ProducerSuccess(message!(command::ProducerSuccess {
                 request_id,
+                producer_name: request.producer_name().to_owned(),
                 schema_version: Some(Vec::new()),
                 producer_ready: Some(false),
             })));

@@ -45,8 +45,8 @@ pub(super) struct Source {
     transient: Option<Arc<Transient>>,
     /// Set if the consumer is of a non-durable subscription.
     reader: Option<Reader>,
-    /// Whether the consumer has requested a seek by time.
-    pub(super) has_sought_time: bool,
+    /// Whether the consumer has requested a seek, and will not state its target when it subscribes again.
+    pub(super) forgets_seek_target: bool,
     _seat: Seat,
 }
 
@@ -54,8 +54,7 @@ impl Source {
     /// Returns the transient subscription that a seek has removed the consumer from, and marks it as vacant.
     fn vacate(&self) -> Option<Arc<Transient>> {
         let transient = self.transient.clone()?;
-        // After a seek by ID, a client subscribes at that ID. After one by time, it does not know where to.
-        transient.vacate(self.reader.clone().filter(|_| self.has_sought_time));
+        transient.vacate(self.reader.clone().filter(|_| self.forgets_seek_target));
         Some(transient)
     }
 }
@@ -251,6 +250,13 @@ impl Connection {
     }
 
     pub(super) fn on_close_consumer(&mut self, request: &command::ConsumerRequest) {
+        // The `pulsar` crate closes its consumer before it subscribes again, which must not undo a seek.
+        let slot = self.consumers.get(&request.consumer_id);
+        let is_seeked = slot.is_some_and(|slot| matches!(slot.state, ConsumerState::Seeked { .. }));
+        if is_seeked && dialect::is_pulsar_rs(&self.client) {
+            return self.succeed(request.request_id);
+        }
+
         let state = self.consumers.remove(&request.consumer_id).map(|slot| slot.state);
         if let Some(ConsumerState::Open(consumer)) = &state {
             consumer.handle.keep_batch_indexes(None);
@@ -499,7 +505,8 @@ async fn open(
     }
     let reader = (!request.durable()).then(|| Reader {
         address: client.address.ip(),
-        consumer_id: request.consumer_id,
+        // After a seek, the `pulsar` crate can return with a new ID.
+        consumer_id: if dialect::is_pulsar_rs(client) { 0 } else { request.consumer_id },
         name: consumer.name.clone(),
         start: request.start_message_id.as_ref().map(position),
     });
@@ -544,7 +551,7 @@ async fn open(
         name: request.subscription,
         transient,
         reader,
-        has_sought_time: false,
+        forgets_seek_target: false,
         _seat: seat,
     };
     let batch_acks = dialect::batch_acks(client);

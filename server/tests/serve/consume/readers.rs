@@ -8,7 +8,7 @@ use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, MessageId, SubscriptionType};
 
 use super::{acknowledge, consumer_with, publish, subscribe_with};
-use crate::client::{Client, ID, server};
+use crate::client::{Client, ID, frame, server};
 
 fn earliest() -> MessageId {
     message!(MessageId { ledger: -1, entry: -1 })
@@ -122,5 +122,25 @@ fn a_rollback_starts_that_long_ago_unless_it_is_negative() {
         });
         publish(&server, now_ms + 1..now_ms + 2);
         assert_eq!(first_message(&mut client), expected, "{seconds}");
+    }
+}
+
+#[test]
+fn a_seek_of_the_pulsar_crate_outlasts_the_close_of_its_consumer() {
+    // The crate's `Reader` returns with its old ID, and its `Consumer` with a new one.
+    for (is_by_time, consumer_id) in [(false, ID), (true, ID), (false, ID + 1), (true, ID + 1)] {
+        let server = server();
+        let ids = publish(&server, 0..10);
+        let mut client = Client::pulsar_rs(&server);
+        client.succeed(&subscribe_with(reader("r", &ids[1])));
+        seek(&mut client, ids.get(5).filter(|_| !is_by_time));
+
+        client.succeed(&Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id: ID })));
+        let Command::Subscribe(mut request) = subscribe_with(reader("r", &ids[1])) else { unreachable!() };
+        request.consumer_id = consumer_id;
+        client.succeed(&Command::Subscribe(request));
+
+        client.write(&frame(&Command::Flow(message!(command::Flow { consumer_id, permits: 1 })), &[]));
+        assert_eq!(client.message().1, 5, "{is_by_time}, {consumer_id}");
     }
 }

@@ -112,3 +112,22 @@ fn fencing_fails_the_producers_that_wait_for_exclusive_access() {
         matches!(later.response_after_pings(), Command::ProducerSuccess(success) if success.producer_ready())
     );
 }
+
+#[test]
+fn a_waiting_producer_of_the_pulsar_crate_gets_its_name_in_the_first_response() {
+    for name in [Some("till"), None] {
+        let server = server();
+        let mut client = Client::pulsar_rs(&server);
+        let request = producer_with(|request| {
+            request.set_access_mode(AccessMode::WaitForExclusive);
+            request.producer_name = name.map(str::to_owned);
+        });
+
+        let responses = [client.request(&request), client.response_after_pings()];
+        let [Command::ProducerSuccess(waiting), Command::ProducerSuccess(ready)] = &responses else {
+            panic!("{responses:?}")
+        };
+        assert_eq!(waiting.producer_name, ready.producer_name);
+        assert!(name.is_none_or(|name| name == ready.producer_name));
+    }
+}

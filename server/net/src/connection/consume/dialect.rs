@@ -22,6 +22,11 @@ pub(in crate::connection) fn is_go(client: &Client) -> bool {
     is_native(client) && !is_cpp(client)
 }
 
+/// Returns `true` for the `pulsar` crate.
+pub(in crate::connection) fn is_pulsar_rs(client: &Client) -> bool {
+    client.version.starts_with("pulsar-rs")
+}
+
 /// Returns `true` for Folio's own clients, which rely on the broker to combine the ack sets of a batch.
 pub(super) fn needs_ack_sets(client: &Client) -> bool {
     client.version.get(..5).is_some_and(|name| name.eq_ignore_ascii_case("Folio"))
@@ -35,6 +40,8 @@ fn java_version(client: &Client) -> Option<(u32, u32)> {
 pub(in crate::connection) fn batch_acks(client: &Client) -> BatchAcks {
     if is_native(client) {
         BatchAcks::AwaitOmitted
+    } else if is_pulsar_rs(client) {
+        BatchAcks::IgnoreAckSets
     } else if java_version(client) >= Some(JAVA_WITH_ACK_SETS) {
         BatchAcks::SkipPlaceholders
     } else {
