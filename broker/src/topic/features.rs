@@ -2,7 +2,7 @@
 
 use folio_sync::{Mutex, OnceLock};
 
-use super::replication::InboundStreams;
+use super::replication::{InboundStreams, Remotes};
 use super::transactions::Transactions;
 use crate::compact::Compactor;
 use crate::memory::Charge;
@@ -14,6 +14,8 @@ pub(super) struct Features(OnceLock<Box<Slots>>);
 pub(super) struct Slots {
     /// The streams that are replicated to the topic.
     pub(super) inbound: OnceLock<Box<InboundStreams>>,
+    /// The remotes that the topic is copied to.
+    pub(super) remotes: OnceLock<StdArc<Remotes>>,
     pub(super) compactor: OnceLock<StdArc<Compactor>>,
     pub(super) transactions: OnceLock<Transactions>,
     /// The memory of a long list of ledgers.
@@ -34,6 +36,7 @@ impl Features {
         self.0.get_or_init(|| {
             Box::new(Slots {
                 inbound: OnceLock::new(),
+                remotes: OnceLock::new(),
                 compactor: OnceLock::new(),
                 transactions: OnceLock::new(),
                 ledger_charge: OnceLock::new(),
@@ -43,6 +46,10 @@ impl Features {
 
     pub(super) fn inbound(&self) -> Option<&InboundStreams> {
         self.0.get()?.inbound.get().map(|inbound| &**inbound)
+    }
+
+    pub(super) fn remotes(&self) -> Option<&StdArc<Remotes>> {
+        self.0.get()?.remotes.get()
     }
 
     pub(super) fn compactor(&self) -> Option<&StdArc<Compactor>> {

@@ -126,7 +126,7 @@ impl TopicState {
 
     /// Returns `true` if nothing uses the topic.
     pub(crate) fn is_idle(&self) -> bool {
-        let has_remotes = self.remotes.get().is_some_and(|remotes| !remotes.statuses().is_empty());
+        let has_remotes = self.features.remotes().is_some_and(|remotes| !remotes.statuses().is_empty());
         let withholds_entries = self.publisher.delivery_limits.reads().max_position != Position::LATEST;
         let is_in_use = has_remotes
             || withholds_entries

@@ -18,7 +18,6 @@ use folio_ledger::{Done, LedgerError, ManagedLedger, Position, detach};
 use folio_sync::{Arc, Executor, Mutex, OnceLock};
 
 use self::features::Features;
-use self::replication::Remotes;
 use self::subscriptions::SubscriptionRegistry;
 use self::transactions::Transactions;
 use crate::dispatch::ParsedEntries;
@@ -50,11 +49,10 @@ pub(crate) struct TopicState {
     pub(crate) publisher: Arc<Publisher>,
     /// The open subscriptions. The lock is held only briefly.
     subscriptions: Mutex<SubscriptionRegistry>,
-    parsed_entries: ParsedEntries,
+    /// Created with the first subscription.
+    parsed_entries: OnceLock<ParsedEntries>,
     /// Runs the dispatchers.
     executor: Arc<dyn Executor>,
-    /// The remotes that the topic is copied to. Created on first use.
-    remotes: OnceLock<StdArc<Remotes>>,
     features: Features,
 }
 
@@ -157,9 +155,8 @@ impl Topic {
         let topic = Self(StdArc::new(TopicState {
             publisher: Arc::new(publisher),
             subscriptions: Mutex::default(),
-            parsed_entries: ParsedEntries::new(&context.parse_cache),
+            parsed_entries: OnceLock::new(),
             executor: context.dispatchers.executor_for(ledger.name()),
-            remotes: OnceLock::new(),
             features: Features::new(),
             context,
             ledger,
@@ -223,7 +220,7 @@ impl Topic {
     /// under a briefly held lock. The backlog of [remotes](Self::remotes) does not count.
     #[inline]
     pub fn unread(&self) -> u64 {
-        let has_own_cursors = self.0.remotes.get().is_some()
+        let has_own_cursors = self.0.features.remotes().is_some()
             || self.0.features.compactor().is_some()
             || self.0.features.transactions().is_some();
         if has_own_cursors || self.0.has_sources() || self.0.publisher.dedup.get().is_some() {
@@ -379,7 +376,7 @@ impl TopicState {
     /// Closes the subscriptions, and stops replication and compaction.
     fn close_readers(&self, reason: CloseReason) {
         self.close_subscriptions(reason);
-        if let Some(remotes) = self.remotes.get() {
+        if let Some(remotes) = self.features.remotes() {
             remotes.close(reason);
         }
         if let Some(compactor) = self.features.compactor() {

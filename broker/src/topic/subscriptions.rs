@@ -11,7 +11,9 @@ use folio_ledger::{
 use folio_sync::Arc;
 
 use crate::backlog;
-use crate::dispatch::{DispatchContext, ENTRIES, Notifier, SubscriptionReplication, start_property};
+use crate::dispatch::{
+    DispatchContext, ENTRIES, Notifier, ParsedEntries, SubscriptionReplication, start_property,
+};
 use crate::error::{CloseReason, SubscribeError};
 use crate::memory::{Charge, Purpose, SUBSCRIPTION_BYTES};
 use crate::options::{PayloadFormat, SubscriptionOptions, SubscriptionType};
@@ -427,6 +429,8 @@ impl TopicState {
 
     fn dispatch_context(&self, subscription: &str) -> DispatchContext {
         let memory = self.context.memory.as_ref();
+        let parsed_entries =
+            self.parsed_entries.get_or_init(|| ParsedEntries::new(&self.context.parse_cache));
         DispatchContext {
             charge: memory.map(|memory| Charge::new(memory, Purpose::Topics, SUBSCRIPTION_BYTES)),
             topic: self.ledger.name().to_owned(),
@@ -438,7 +442,7 @@ impl TopicState {
             clock: Arc::clone(&self.context.clock),
             unacked_limiter: self.context.unacked_limiter.clone(),
             settings: Arc::clone(&self.context.dispatch),
-            parsed_entries: self.parsed_entries.clone(),
+            parsed_entries: parsed_entries.clone(),
         }
     }
 
@@ -467,7 +471,7 @@ impl TopicState {
     pub(super) fn wake_readers(&self) {
         let open = self.subscriptions.lock().all_open();
         open.iter().for_each(Subscription::wake);
-        if let Some(remotes) = self.remotes.get() {
+        if let Some(remotes) = self.features.remotes() {
             remotes.wake();
         }
     }

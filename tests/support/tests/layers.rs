@@ -7,7 +7,7 @@ use std::path::Path;
 /// Layers from the bottom up. Modules joined by `+` form one unit and may import each other.
 const BROKER: &str = "error util < consumer memory < options < stall < snapshot transaction \
                       < backlog delivery_limits publish_time < publish dispatch replicate \
-                      < compact subscription < topic < broker < client < compat lib";
+                      < compact subscription < topic < broker < client < compat unstable lib";
 const LEDGER: &str = "entry encoding tail < storage < error storage_reader < append < future < managed+cursor \
                       < catalog < inspect < repair < directory < compat unstable lib";
 const LOG: &str = "position done encoding task wait < future < storage < log < unstable lib";

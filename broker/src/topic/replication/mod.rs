@@ -96,7 +96,7 @@ impl Topic {
 
     /// Returns the status of every remote, sorted by name.
     pub fn remotes(&self) -> Vec<RemoteStatus> {
-        self.0.remotes.get().map(|remotes| remotes.statuses()).unwrap_or_default()
+        self.0.features.remotes().map(|remotes| remotes.statuses()).unwrap_or_default()
     }
 
     /// Returns the last entry that the topic had at its first open since the remote `name` was connected.
@@ -126,7 +126,7 @@ impl Topic {
 
 impl TopicState {
     fn remotes(&self) -> &StdArc<Remotes> {
-        self.remotes.get_or_init(|| {
+        self.features.slots().remotes.get_or_init(|| {
             let publisher = Arc::clone(&self.publisher);
             let context = ReplicatorContext {
                 topic: self.ledger.name().to_owned(),
@@ -150,7 +150,7 @@ impl TopicState {
 
     /// Reconnects the remotes in `cluster`, whose connector has changed.
     pub(crate) fn reconnect_cluster(&self, cluster: &str) {
-        if let Some(remotes) = self.remotes.get() {
+        if let Some(remotes) = self.features.remotes() {
             Remotes::restart_all(remotes, Some(cluster));
         }
     }
