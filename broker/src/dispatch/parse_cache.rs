@@ -58,11 +58,14 @@ impl Default for Page {
     }
 }
 
+/// A place in the table. Its page is allocated on first use.
+type Slot = Mutex<Option<Box<Page>>>;
+
 /// The recently parsed entries of all topics of a broker.
 #[derive(Default)]
 pub(crate) struct ParseCache {
     /// Allocated on first use. No thread waits for these locks, so they have no place in the lock order.
-    pages: OnceLock<Box<[Mutex<Page>]>>,
+    pages: OnceLock<Box<[Slot]>>,
     next_topic_id: AtomicU64,
 }
 
@@ -99,10 +102,11 @@ impl ParsedEntries {
         let pages = self.0.cache.pages.get_or_init(|| (0..PAGES).map(|_| Mutex::default()).collect());
         for run in messages.chunk_by(|left, right| locate(left).0 == locate(right).0) {
             let key = PageKey { topic_id: self.0.topic_id, hashing, first: locate(&run[0]).0 };
-            let Some(mut page) = pages[key.slot()].try_lock() else {
+            let Some(mut slot) = pages[key.slot()].try_lock() else {
                 parse_each(parser, run, &mut visit);
                 continue;
             };
+            let page = slot.get_or_insert_default();
             if page.key.replace(key) != Some(key) {
                 page.parsed = 0;
             }
