@@ -3,8 +3,12 @@
 
 use std::time::Duration;
 
+use crate::broker::Broker;
+use crate::dispatch::Acknowledgement;
 pub use crate::dispatch::HeldPrefix;
-use crate::{Acknowledgement, Broker, ConsumerHandle, Error, Topic};
+use crate::error::Error;
+use crate::subscription::ConsumerHandle;
+use crate::topic::Topic;
 
 /// Returns the messages of the subscription of `consumer` that the transaction `id` holds cumulatively.
 pub fn held_prefix(consumer: &ConsumerHandle, id: u64) -> HeldPrefix {

@@ -6,6 +6,9 @@ use folio_wire::protocol::command::ErrorCode;
 
 use crate::refusal::Refusal;
 
+/// The property with which Pulsar makes a topic a read-only view of another one.
+pub const SHADOW_SOURCE: &str = "PULSAR.SHADOW_SOURCE";
+
 /// The maximum length of a topic's full name, in bytes.
 const MAX_NAME_BYTES: usize = 450;
 

@@ -53,7 +53,6 @@ use self::placement::Placement;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
 use self::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS};
-pub(crate) use self::topics::properties::SHADOW_SOURCE;
 
 /// The state of the routes. Each request also has an `Extension<Arc<Client>>` and an `Extension<Principal>`.
 #[derive(Clone)]

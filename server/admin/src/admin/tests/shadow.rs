@@ -1,11 +1,11 @@
 //! Checks the topics that were stored with the shadow source property, which no route can set.
 
 use folio_service::catalog::Key;
+use folio_service::names::SHADOW_SOURCE;
 use folio_service::names::TopicName;
 use serde_json::json;
 
 use super::costs::Fixture;
-use crate::admin::SHADOW_SOURCE;
 
 #[tokio::test]
 async fn a_stored_shadow_source_can_be_kept_or_removed_but_not_changed() {

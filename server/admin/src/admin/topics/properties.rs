@@ -7,16 +7,13 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use folio_service::catalog::Key;
-use folio_service::names::TopicName;
+use folio_service::names::{SHADOW_SOURCE, TopicName};
 
 use super::existing;
 use crate::admin::{Access, Admin, Failure, Placement, Routes, TOPIC, TopicPath, parse_body};
 
 /// The field of a topic's record that holds its properties.
 pub(in crate::admin) const PROPERTIES: &str = "properties";
-
-/// The property with which Pulsar makes a topic a read-only view of another one.
-pub(crate) const SHADOW_SOURCE: &str = "PULSAR.SHADOW_SOURCE";
 
 pub(in crate::admin) type Properties = BTreeMap<String, String>;
 

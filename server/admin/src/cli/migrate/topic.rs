@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use folio_service::names::TopicName;
+use folio_service::names::{SHADOW_SOURCE, TopicName};
 use serde_json::{Map, Value};
 
 use super::Migration;
@@ -12,7 +12,6 @@ use super::compacted::{GUARD, MARK};
 use super::namespace::{Namespace, Stage, refuse_finished};
 use super::policies::Setting;
 use super::source::{Observed, Topic};
-use crate::admin::SHADOW_SOURCE;
 
 #[derive(Default)]
 pub(super) struct Prepared {
