@@ -1,4 +1,4 @@
-"""Draws headline.svg from the tables of the performance page."""
+"""Draws headline.svg from the tables of the performance pages."""
 
 import argparse
 import re
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
-PAGE = Path(__file__).with_name("README.md")
+PAGES = [Path(__file__).with_name(name) for name in ("README.md", "libraries.md")]
 CHART = Path(__file__).with_name("headline.svg")
 
 # The layout, in pixels. A bar of `BASELINE_WIDTH` costs as much as its baseline.
@@ -55,7 +55,7 @@ def find_row(page: str, case: str, figure: str) -> list[str]:
             matches.append(cells[2:])
 
     if len(matches) != 1:
-        sys.exit(f"{PAGE} must have one row for {case!r} and {figure!r}, but has {len(matches)}")
+        sys.exit(f"the pages must have one row for {case!r} and {figure!r}, but have {len(matches)}")
     return matches[0]
 
 
@@ -156,7 +156,7 @@ def main() -> None:
     parser.add_argument("--check", action="store_true", help="fail if the chart is out of date, and write nothing")
     arguments = parser.parse_args()
 
-    chart = draw(read_groups(PAGE.read_text(encoding="utf-8")))
+    chart = draw(read_groups("\n".join(page.read_text(encoding="utf-8") for page in PAGES)))
     if not arguments.check:
         CHART.write_text(chart, encoding="utf-8")
     elif CHART.read_text(encoding="utf-8") != chart:
