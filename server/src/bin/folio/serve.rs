@@ -78,9 +78,17 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
 #[cfg(unix)]
 fn raise_file_limit() -> Option<usize> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    // macOS rejects an unlimited value.
-    let _raised = setrlimit(Resource::Nofile, Rlimit { current: maximum.or(Some(10_240)), maximum });
+
+    /// `OPEN_MAX` of macOS, which can reject a higher limit even if the hard limit allows it.
+    const FALLBACK_LIMIT: u64 = 10_240;
+
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let set_limit = |limit| setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }).is_ok();
+
+    let is_at_maximum = maximum.is_some_and(set_limit);
+    if !is_at_maximum && current.is_some_and(|limit| limit < FALLBACK_LIMIT) {
+        let _raised = set_limit(FALLBACK_LIMIT);
+    }
     getrlimit(Resource::Nofile).current?.try_into().ok()
 }
 
