@@ -53,6 +53,8 @@ mod count {
     const ROUND: u64 = 1_000;
     /// Covers a cache page for 64 messages, a block of the queue for 32, and a few vectors for each batch.
     const MAX_ALLOCATIONS_PER_100_MESSAGES: u64 = 6;
+    /// The allowance for the mutexes of a topic or a subscription. On macOS, each one allocates 64 bytes.
+    const MUTEX_BYTES: i64 = if cfg!(target_vendor = "apple") { 2 << 10 } else { 0 };
 
     pub(super) fn the_counter_sees_an_allocation() {
         let before = Counts::now();
@@ -177,7 +179,7 @@ mod count {
         node.advance(Duration::from_secs(60));
         let written = (Counts::now() - before).live_bytes() / TOPICS;
         println!("{unused} bytes for a topic, {written} once it was written to");
-        assert!(unused <= 4 << 10 && written <= 8 << 10);
+        assert!(unused <= (4 << 10) + MUTEX_BYTES && written <= (8 << 10) + MUTEX_BYTES);
     }
 
     pub(super) fn an_idle_subscription_frees_the_buffers_of_a_burst(kind: SubscriptionType) {
@@ -204,7 +206,7 @@ mod count {
         let burst = deliver(1..700, Duration::from_secs(5));
         let idle = deliver(700..701, Duration::from_secs(60));
         println!("{first} bytes for a subscription, {burst} after a burst, {idle} a minute later");
-        assert!(first <= 14 << 10 && burst > first + (32 << 10) && idle <= first + (8 << 10));
+        assert!(first <= (14 << 10) + MUTEX_BYTES && burst > first + (32 << 10) && idle <= first + (8 << 10));
     }
 
     pub(super) fn an_idle_topic_frees_its_cache() {
@@ -231,7 +233,7 @@ mod count {
             (Counts::now() - before).live_bytes() / TOPICS
         });
         println!("{recent} bytes for a topic with a Shared consumer, {idle} two minutes later");
-        assert!(idle + (6 << 10) <= recent && idle <= 18 << 10);
+        assert!(idle + (6 << 10) <= recent && idle <= (18 << 10) + 2 * MUTEX_BYTES);
     }
 
     pub(super) fn a_new_store_does_not_load_its_empty_segment() {

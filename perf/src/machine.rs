@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: reads /proc")]
     fn local_machine_is_described() {
         assert!(Before::look(Duration::from_millis(1)).is_some() && most_memory().is_some());
         assert!(!cpu_by_thread().is_empty());

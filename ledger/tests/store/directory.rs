@@ -105,8 +105,9 @@ fn open_files_are_counted_and_limited() {
     let sim = SimDirectory::new();
     sim.set_open_files(Some(2));
     let files = ["a", "b"].map(|name| sim.open(name, Mode::Create).unwrap());
-    // EMFILE, which the standard library has no name for.
-    assert_eq!(sim.open("a", Mode::Read).err().unwrap().raw_os_error(), Some(24));
+    // `ERROR_TOO_MANY_OPEN_FILES` or `EMFILE`, which the standard library has no name for.
+    let too_many_files = if cfg!(windows) { 4 } else { 24 };
+    assert_eq!(sim.open("a", Mode::Read).err().unwrap().raw_os_error(), Some(too_many_files));
     assert_eq!((sim.open_files(), sim.most_open_files()), (2, 2));
     drop(files);
     assert_eq!((sim.open_files(), sim.most_open_files(), sim.most_open_files()), (0, 2, 0));

@@ -1,10 +1,6 @@
 //! Tests of offline store inspection.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::symlink;
-use std::os::unix::net::UnixListener;
-use std::path::Path;
-use std::process::Command;
 
 use crate::process::{Process, answer};
 use crate::support::try_open;
@@ -187,17 +183,24 @@ fn invalid_and_orphaned_values_are_reported_by_key() {
     assert!(report.to_json().contains("{\"key\":\"ledgers/newer\",\"file\""));
 }
 
-/// Functions that create something other than a regular file.
-const OTHERS: [fn(&Path); 4] = [
-    |path| std::fs::create_dir(path).unwrap(),
-    |path| assert!(Command::new("mkfifo").arg(path).status().unwrap().success()),
-    |path| drop(UnixListener::bind(path).unwrap()),
-    |path| symlink("/dev/zero", path).unwrap(),
-];
-
 /// Opening must not block on a FIFO or use a directory as the lock file.
 #[test]
+// Only Unix has FIFOs and devices among its files.
+#[cfg(unix)]
 fn non_regular_file_with_a_store_file_name_is_rejected() {
+    use std::os::unix::fs::symlink;
+    use std::os::unix::net::UnixListener;
+    use std::path::Path;
+    use std::process::Command;
+
+    /// Functions that create something other than a regular file.
+    const OTHERS: [fn(&Path); 4] = [
+        |path| std::fs::create_dir(path).unwrap(),
+        |path| assert!(Command::new("mkfifo").arg(path).status().unwrap().success()),
+        |path| drop(UnixListener::bind(path).unwrap()),
+        |path| symlink("/dev/zero", path).unwrap(),
+    ];
+
     let temp = TempDir::new("inspect-others");
     fill(RealDirectory::new(temp.path()));
     let options_of_redb = RedbOptions::default();

@@ -240,6 +240,7 @@ fn child() {
 // ThreadSanitizer reports races inside the libraries that child processes use.
 #[cfg(not(tsan))]
 #[test]
+#[cfg_attr(not(unix), ignore = "needs Unix: runs ulimit")]
 fn store_can_have_more_segments_than_the_descriptor_limit() {
     let temp = folio_test_support::TempDir::new("open-files");
     let me = std::env::current_exe().unwrap();

@@ -13,8 +13,9 @@ fn ten_entries_take_288_kibibytes() {
     let log = Log::open(directory.path()).unwrap();
     fill(&log, 1, 0..10);
 
-    let files = std::fs::read_dir(directory.path()).unwrap();
-    assert_eq!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>(), 288 << 10);
+    // On Windows, the directory entry of an open file can have an outdated size.
+    let paths = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+    assert_eq!(paths.map(|path| path.metadata().unwrap().len()).sum::<u64>(), 288 << 10);
 }
 
 #[test]
@@ -220,7 +221,9 @@ fn values_of_the_same_size_can_always_be_replaced_on_a_full_disk() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+// Only Unix reports the blocks of a file.
+#[cfg(unix)]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: fills holes with fallocate")]
 fn sparse_copy_of_a_store_gets_its_space_back() {
     use std::os::unix::fs::MetadataExt;
 

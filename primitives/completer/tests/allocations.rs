@@ -97,7 +97,9 @@ mod counted {
         // Under ThreadSanitizer, `Arc` keeps its reference count in a separate allocation, which is not
         // freed.
         let tsan_extra = u64::from(cfg!(tsan));
-        assert_eq!((counts.allocations, counts.frees), (2 + tsan_extra, 2));
+        // On macOS, a mutex allocates when it is first locked.
+        let mutex_extra = u64::from(cfg!(target_vendor = "apple"));
+        assert_eq!((counts.allocations, counts.frees), (2 + tsan_extra + mutex_extra, 2 + mutex_extra));
         println!("inline completions allocate nothing: ok");
     }
 }

@@ -112,7 +112,10 @@ mod count {
         fixture.executor.close();
         assert!(fixture.executor.submit([0; 3]).is_err());
         fixture.executor.shutdown_now();
-        assert_eq!((Counts::now() - before).allocations, 1);
+        // A shutdown locks mutexes for the first time, which allocates on macOS.
+        if cfg!(not(target_vendor = "apple")) {
+            assert_eq!((Counts::now() - before).allocations, 1);
+        }
         fixture.shut_down();
     }
 

@@ -37,7 +37,6 @@ fn sending_job<T: Send + 'static>(sender: &Sender<T>, value: T) -> Job {
     Job::new(move || sender.send(value).unwrap())
 }
 
-#[cfg(target_os = "linux")]
 fn threads_named(name: &str) -> usize {
     std::fs::read_dir("/proc/self/task")
         .unwrap()
@@ -46,8 +45,8 @@ fn threads_named(name: &str) -> usize {
         .count()
 }
 
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: reads /proc")]
 fn thread_starts_with_the_first_timer_and_exits_on_shutdown() {
     let timers = ThreadTimers::builder().thread_name("only-one").build();
     assert_eq!(threads_named("only-one"), 0);

@@ -333,7 +333,7 @@ fn closed_pipe_ends_the_command_quietly() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: writes to /dev/full")]
 fn write_error_is_reported_with_exit_code_2() {
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let output =

@@ -129,7 +129,7 @@ fn report_does_not_present_the_load_generator_as_the_broker() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: reads /proc")]
 fn server_pid_adds_the_servers_cpu_time_and_memory() {
     let server = server();
     let (code, out, err) =

@@ -118,6 +118,7 @@ fn a_backup_in_format_1_is_restored_and_repeated() {
 
 /// SMB refuses such a rename.
 #[test]
+// Only Linux has inotify.
 #[cfg(target_os = "linux")]
 fn no_file_of_the_last_backup_is_open_when_its_directory_is_renamed() {
     use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};

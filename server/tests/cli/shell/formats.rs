@@ -159,8 +159,8 @@ fn undecodable_message_is_reported_and_not_acknowledged() {
     }
 }
 
-#[cfg(target_os = "linux")]
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: reads /proc")]
 fn json_is_written_without_being_held_in_memory() {
     use std::io::Read;
 

@@ -89,8 +89,9 @@ fn queued_hashes_do_not_delay_tokens_or_known_passwords() {
     assert!(matches!(guessers[0].response(), Command::Error(_)));
     connect_as(&server, "root").succeed(&subscribe("orders", "s", ID));
     assert_eq!(status(&server, "app:secret", "GET", "clusters", ""), 200);
-    #[cfg(target_os = "linux")]
-    {
+
+    // macOS has no loopback address but 127.0.0.1, unless one is configured.
+    if cfg!(target_os = "linux") {
         // A first login from another address does not wait for the guessers.
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
         socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
