@@ -61,6 +61,7 @@
 #![forbid(unsafe_code)]
 
 mod append;
+mod backoff;
 #[cfg(not(any(loom, shuttle)))]
 mod catalog;
 mod compat;
@@ -81,7 +82,6 @@ mod repair;
 pub mod storage;
 mod storage_reader;
 mod tail;
-#[cfg(not(any(loom, shuttle)))]
 pub mod unstable;
 
 pub use append::{AppendSink, Appended, Callbacks};

@@ -1,9 +1,13 @@
-//! Hooks for Folio's server and tests. They are unstable: any release may change or remove them.
+//! Hooks for Folio's other crates and tests. They are unstable: any release may change or remove them.
 #![doc(hidden)]
 
+#[cfg(not(any(loom, shuttle)))]
 pub use folio_log::unstable::platform::sync_all;
 
+pub use crate::backoff::Backoff;
+#[cfg(not(any(loom, shuttle)))]
 pub use crate::inspect::CheckedStore;
+#[cfg(not(any(loom, shuttle)))]
 pub use crate::repair::{RestoreError, StoredBackup};
-#[cfg(feature = "test-util")]
+#[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use crate::storage::scripted::{Fault, FaultyStores, Op};

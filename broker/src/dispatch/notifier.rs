@@ -71,7 +71,7 @@ impl Notifier {
                 // The existing timer clears this flag before it checks the turn, so no wake-up is lost.
                 return;
             }
-            retry.backoff.next()
+            retry.backoff.next_delay()
         };
         let timer_notifier = Arc::clone(notifier);
         if schedule(timers, delay, move || timer_notifier.reschedule()).is_none() {

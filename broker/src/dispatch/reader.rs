@@ -391,7 +391,7 @@ impl Reader {
         self.has_noted_error = true;
         self.state.stall_notes().read_error = Some(error.clone());
         if self.retry_timer.is_none() {
-            let retry_in = self.backoff.next();
+            let retry_in = self.backoff.next_delay();
             // Once per backoff, because every publish can trigger another failing read.
             subscription_event!(warn, self.state, %error, ?retry_in, "read failed");
             // Closing the subscription detaches the notifier, so the timer does not keep the dispatcher

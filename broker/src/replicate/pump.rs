@@ -278,7 +278,7 @@ impl Pump {
     }
 
     fn reconnect_later(&mut self, error: ReplicationError) -> Fatal {
-        let delay = self.connect_backoff.next();
+        let delay = self.connect_backoff.next_delay();
         self.cancel_timer();
         self.retry_later(delay, error)
     }
@@ -385,7 +385,7 @@ impl Pump {
                 if self.timer.is_some() {
                     return Ok(());
                 }
-                let delay = self.read_backoff.next();
+                let delay = self.read_backoff.next_delay();
                 self.retry_later(delay, ReplicationError::Read(error))
             }
         }

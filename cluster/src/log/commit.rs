@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Log;
 use super::names::{decode_head, encode_head, span_of};
-use super::outage::Backoff;
+use super::outage::BACKOFF;
 use super::row::{Fence, decode};
 use super::upload::Upload;
 use super::writer::Writer;
@@ -86,7 +86,7 @@ impl Committer<'_> {
     /// Raises the head to `head`, and tells the writer about all fences that were set before that.
     async fn commit(&mut self, head: u64) -> Result<(), Lost> {
         let (revision, created_tag) = self.writer.last_creation();
-        let (txn, mut backoff) = (self.transaction(head, created_tag), Backoff::default());
+        let (txn, mut backoff) = (self.transaction(head, created_tag), BACKOFF);
         let reads = txn.otherwise.len() - READS;
         // A repeated or late copy of the transaction changes nothing.
         let mut reply = loop {
@@ -94,7 +94,7 @@ impl Committer<'_> {
                 Ok(reply) => break reply,
                 Err(error) => self.log.committing.failed(&error),
             }
-            backoff.wait().await;
+            sleep(backoff.next_delay()).await;
         };
         self.log.committing.succeeded();
         let found = reply.take_one(reads).and_then(|found| decode_head(&found.value));

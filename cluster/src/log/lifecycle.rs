@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::commit::{self, Lost};
 use super::names::{ALIVE, WriterId, encode_head};
-use super::outage::Backoff;
+use super::outage::BACKOFF;
 use super::writer::Writer;
 use super::{Log, registration, upload};
 use crate::census::MARK;
@@ -19,7 +19,7 @@ pub(super) const LEASE_TIME: Duration = Duration::from_secs(15);
 
 /// Runs writers, one after the other, until the log is closed.
 pub(super) async fn run(log: &Arc<Log>) {
-    let mut backoff = Backoff::default();
+    let mut backoff = BACKOFF;
     while !log.is_closing() {
         match register(log).await {
             Ok(Some((writer, lease))) => {
@@ -30,7 +30,7 @@ pub(super) async fn run(log: &Arc<Log>) {
             Err(error) => log.committing.failed(&error),
         }
         if !log.is_closing() {
-            backoff.wait().await;
+            sleep(backoff.next_delay()).await;
         }
     }
 }

@@ -3,25 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
+use folio_ledger::unstable::Backoff;
 use folio_sync::Mutex;
 use tokio::time::Instant;
 
-const MIN_DELAY: Duration = Duration::from_millis(20);
-const MAX_DELAY: Duration = Duration::from_secs(1);
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long an activity must fail before that counts as more than a sporadic error.
 const LASTING_TIME: Duration = Duration::from_secs(2);
-
-/// A delay that doubles with each retry.
-#[derive(Default)]
-pub(super) struct Backoff(Duration);
-
-impl Backoff {
-    pub(super) async fn wait(&mut self) {
-        self.0 = (self.0 * 2).clamp(MIN_DELAY, MAX_DELAY);
-        tokio::time::sleep(self.0).await;
-    }
-}
 
 /// Logs when an activity starts to fail and when it works again, instead of each failure.
 pub(super) struct Outage {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Log;
 use super::budget::PutBudget;
 use super::names::{ObjectName, SPAN_OBJECTS, carrier_of, first_object_of};
-use super::outage::Backoff;
+use super::outage::BACKOFF;
 use super::scratch::Scratch;
 use super::table::{ObjectBuilder, START_BYTES, Section, Table};
 use super::writer::{Pending, Writer};
@@ -178,7 +178,7 @@ async fn next_step(log: &Log, writer: &Writer, span: &Span, early_at: impl Fn() 
 
 /// Uploads an object until that succeeds. Skipping one would leave a gap in the ledgers.
 async fn put(log: Arc<Log>, writer: Arc<Writer>, name: ObjectName, contents: Bytes) -> bool {
-    let (name, mut backoff) = (writer.id.object(name), Backoff::default());
+    let (name, mut backoff) = (writer.id.object(name), BACKOFF);
     while !writer.is_stopped() {
         match log.window.run(contents.len(), log.objects.put(&name, contents.clone())).await {
             Ok(()) => {
@@ -187,7 +187,7 @@ async fn put(log: Arc<Log>, writer: Arc<Writer>, name: ObjectName, contents: Byt
             }
             Err(error) => log.uploading.failed(&error),
         }
-        backoff.wait().await;
+        sleep(backoff.next_delay()).await;
     }
     // The next writer may upload nothing for a long time.
     log.uploading.forget();

@@ -252,7 +252,7 @@ impl ConsumerInner {
         }
         let has_lasted = now.since(*queue.link.failing_since.get_or_insert(now)) >= SUBSCRIBE_FAILURE_GRACE;
         let is_awaited = this.config.is_built && queue.link.target.is_none();
-        let delay = queue.link.backoff.next();
+        let delay = queue.link.backoff.next_delay();
         drop(queue);
         let is_reported =
             if error.is_retryable() { has_lasted && this.config.is_built } else { has_lasted || is_awaited };

@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use folio_ledger::ask;
 use folio_ledger::storage::{Append, LogStorage, StoreError};
+use tokio::time::sleep;
 
 use super::notes;
 use crate::log::Log;
 use crate::log::collect::Failure;
-use crate::log::outage::Backoff;
+use crate::log::outage::BACKOFF;
 use crate::log::reader::{Fault, View};
 use crate::log::row::Row;
 use crate::log::uncommitted::if_intact;
@@ -94,11 +95,11 @@ impl<'a> Destination<'a> {
             return Ok(());
         }
 
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         let appended = loop {
             match ask(|done| self.store.append(self.batch.clone(), done)).await {
                 // The copies of other groups share the store's buffer.
-                Err(StoreError::Busy) => backoff.wait().await,
+                Err(StoreError::Busy) => sleep(backoff.next_delay()).await,
                 result => break result?,
             }
         };

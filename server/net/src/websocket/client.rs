@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use folio_broker::ledger::unstable::Backoff;
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::security::{Access, Resource};
@@ -22,7 +23,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
-use self::routing::{MAX_BACKOFF, Step};
+use self::routing::{MAX_BACKOFF, MIN_BACKOFF, Step};
 use super::closure::Closure;
 use super::link::{LargeFrames, Link, refusal_from_wire};
 use super::space::Space;
@@ -53,8 +54,8 @@ enum State {
 struct Channel {
     topic: TopicName,
     state: State,
-    /// The pause before the next attempt.
-    backoff: Duration,
+    /// The pauses after failed attempts.
+    backoff: Backoff,
     /// The time after which a failed attempt is not repeated.
     deadline: Instant,
     /// Whether to retry while another producer has the name, or another consumer the subscription.
@@ -166,7 +167,7 @@ impl Client {
         self.channels.push(Channel {
             topic,
             state: State::Idle,
-            backoff: Duration::ZERO,
+            backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
             deadline: Instant::now(),
             retries_if_busy,
         });

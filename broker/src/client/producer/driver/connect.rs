@@ -125,9 +125,8 @@ impl ProducerDriver {
         }
         let sender = self.event_sender(turn);
         self.is_connecting = true;
-        if schedule(self.broker.timers(), self.backoff.next(), move || sender.submit(ProducerEvent::Connect))
-            .is_none()
-        {
+        let delay = self.backoff.next_delay();
+        if schedule(self.broker.timers(), delay, move || sender.submit(ProducerEvent::Connect)).is_none() {
             self.close_with_error(error);
         }
     }

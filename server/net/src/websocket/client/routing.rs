@@ -15,7 +15,7 @@ use crate::websocket::{Caller, dial};
 
 /// How long a channel tries to reconnect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
-const MIN_BACKOFF: Duration = Duration::from_millis(50);
+pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(50);
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The result of an asynchronous step towards opening a channel.
@@ -30,9 +30,9 @@ impl Client {
     /// Starts to open a channel, and allows retries for `retry_time`.
     pub(super) fn start_attempts(&mut self, index: usize, retry_time: Duration) {
         let channel = &mut self.channels[index];
-        channel.backoff = Duration::ZERO;
+        channel.backoff.reset();
         channel.deadline = Instant::now() + retry_time;
-        self.resolve(index);
+        self.resolve(index, Duration::ZERO);
     }
 
     /// Reports that an open channel was lost, and starts to open it again.
@@ -54,8 +54,8 @@ impl Client {
 
         if is_temporary && Instant::now() < channel.deadline {
             // Each attempt starts with a lookup, because the topic may have moved.
-            channel.backoff = (channel.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
-            self.resolve(index);
+            let delay = channel.backoff.next_delay();
+            self.resolve(index, delay);
         } else {
             channel.state = State::Idle;
             self.events.push_back(Event::Failed(index, refusal));
@@ -89,17 +89,16 @@ impl Client {
         }
     }
 
-    /// Starts to look up the owner of a channel's topic, after the channel's backoff.
-    fn resolve(&mut self, index: usize) {
+    /// Starts to look up the owner of a channel's topic, after `delay`.
+    fn resolve(&mut self, index: usize, delay: Duration) {
         let channel = &mut self.channels[index];
         channel.state = State::Resolving;
 
         let caller = Arc::clone(&self.caller);
         let topic = channel.topic.clone();
-        let backoff = channel.backoff;
         self.steps.push(Box::pin(async move {
-            if !backoff.is_zero() {
-                sleep(backoff).await;
+            if !delay.is_zero() {
+                sleep(delay).await;
             }
             Step::Resolved { channel: index, url: owner_url(&caller, &topic).await }
         }));
