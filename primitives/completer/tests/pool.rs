@@ -9,7 +9,7 @@
 
 mod support;
 
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,7 @@ use std::time::Instant;
 use folio_completer::{Completed, InlineCompleter, Policy, current_depth};
 use folio_sync::test_util::ManualExecutor;
 use folio_sync::{Executor, Job};
-use support::{StackGauge, TIMEOUT, Worker, count};
+use support::{StackGauge, TIMEOUT, Worker, child_test, count};
 
 /// Starts the global pool with two workers, and returns a guard that gives one test exclusive use of it.
 fn pool() -> MutexGuard<'static, bool> {
@@ -223,11 +223,7 @@ fn global_pool_is_used_only_if_it_has_at_least_two_threads() {
 }
 
 fn run_child(variable: &str, value: &str) -> Output {
-    Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "in_a_child_process", "--ignored", "--nocapture", "--test-threads=1"])
-        .env(variable, value)
-        .output()
-        .unwrap()
+    child_test("in_a_child_process").env(variable, value).output().unwrap()
 }
 
 fn printed(output: &Output, line: &str) -> bool {

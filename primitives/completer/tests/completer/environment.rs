@@ -1,20 +1,19 @@
 //! The process-wide depth limit, tested in child processes.
 
 use std::ffi::OsStr;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use folio_completer::{DEPTH_LIMIT_VARIABLE, InlineCompleter, depth_limit, depth_limit_source};
 use folio_sync::test_util::ManualExecutor;
 
+use crate::support::child_test;
+
 /// Runs a child process with the variable set to `value`. Returns the limit and source that it prints, and
 /// the number of warnings about the variable on standard error.
 fn run_child(value: Option<&OsStr>) -> (String, usize) {
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(["--exact", "environment::in_a_child_process", "--ignored", "--nocapture", "--test-threads=1"])
-        .env_remove(DEPTH_LIMIT_VARIABLE);
+    let mut command = child_test("environment::in_a_child_process");
+    command.env_remove(DEPTH_LIMIT_VARIABLE);
     if let Some(value) = value {
         command.env(DEPTH_LIMIT_VARIABLE, value);
     }

@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 use std::collections::{HashMap, VecDeque};
+use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle, Thread, ThreadId};
 use std::time::{Duration, Instant};
@@ -14,6 +15,24 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Increments `counter`.
 pub(crate) fn count(counter: &AtomicUsize) {
     counter.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Returns a command that runs only the ignored test `name` of this binary, and shows its output.
+///
+/// An emulated process cannot start another by itself, so `FOLIO_EMULATOR` can name a program that does.
+pub(crate) fn child_test(name: &str) -> Command {
+    let binary = std::env::current_exe().expect("the test binary exists");
+    let mut command = match std::env::var_os("FOLIO_EMULATOR") {
+        Some(emulator) => {
+            let mut command = Command::new(emulator);
+            command.arg(binary);
+            command
+        }
+        None => Command::new(binary),
+    };
+
+    command.args(["--exact", name, "--ignored", "--nocapture", "--test-threads=1"]);
+    command
 }
 
 /// A FIFO queue between threads.
