@@ -51,7 +51,7 @@ type FlushCallback = Box<dyn FnOnce() + Send>;
 pub(crate) type WriterEvent = Box<dyn FnOnce(&mut LedgerWriter, &Turn<LedgerWriter>) + Send>;
 
 /// Payloads to store and their sink tokens, in matching order.
-pub(crate) struct WriteBatch<K = Box<dyn Tokens>> {
+pub(crate) struct QueuedBatch<K = Box<dyn Tokens>> {
     pub(crate) payloads: Vec<Bytes>,
     pub(crate) tokens: K,
     /// The total size, including [`ENTRY_OVERHEAD`] for each entry.
@@ -61,7 +61,7 @@ pub(crate) struct WriteBatch<K = Box<dyn Tokens>> {
 }
 
 /// A batch that is being filled. Its tokens keep their type until it is queued.
-pub(crate) type TypedBatch<T> = WriteBatch<Vec<T>>;
+pub(crate) type TypedBatch<T> = QueuedBatch<Vec<T>>;
 
 /// The batch and entry size limits for a store.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +86,7 @@ impl<T> Default for TypedBatch<T> {
     }
 }
 
-impl<K> WriteBatch<K> {
+impl<K> QueuedBatch<K> {
     fn empty(tokens: K) -> Self {
         Self { payloads: Vec::new(), tokens, bytes: 0, sent_at: Instant::ORIGIN }
     }
@@ -128,7 +128,7 @@ impl<T> TypedBatch<T> {
     }
 }
 
-impl WriteBatch {
+impl QueuedBatch {
     /// Exchanges the entries and the allocations of the two batches.
     fn swap<T: 'static>(&mut self, other: &mut TypedBatch<T>) {
         std::mem::swap(&mut self.bytes, &mut other.bytes);
@@ -215,7 +215,7 @@ pub(crate) enum BatchState {
 }
 
 pub(crate) enum QueueItem {
-    Batch(WriteBatch, BatchState),
+    Batch(QueuedBatch, BatchState),
     Flush(FlushCallback),
 }
 
@@ -232,7 +232,7 @@ pub(crate) struct WriteQueue {
     /// Incremented whenever batches are requeued, to identify stale results.
     generation: u64,
     /// Empty batches whose allocations are reused.
-    spare_batches: Vec<WriteBatch>,
+    spare_batches: Vec<QueuedBatch>,
     pub(crate) events: VecDeque<WriterEvent>,
 }
 
@@ -279,7 +279,7 @@ impl WriteQueue {
             }
             _ => {
                 let spare = self.spare_batches.pop();
-                let mut queued = spare.unwrap_or_else(|| WriteBatch::empty(<dyn Tokens>::empty(sink)));
+                let mut queued = spare.unwrap_or_else(|| QueuedBatch::empty(<dyn Tokens>::empty(sink)));
                 queued.swap(batch);
 
                 if self.items.capacity() == 0 {
@@ -292,7 +292,7 @@ impl WriteQueue {
     }
 
     /// Removes a finished batch's `entries` from the pending count, and recycles the emptied batch.
-    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: WriteBatch) {
+    pub(crate) fn release_batch(&mut self, entries: usize, mut empty: QueuedBatch) {
         self.pending_entries -= entries;
         empty.bytes = 0;
 
@@ -365,7 +365,7 @@ impl WriteQueue {
     }
 
     /// Puts a popped batch back at the front as in flight, so that `requeue_in_flight` includes it.
-    pub(crate) fn push_front(&mut self, batch: WriteBatch) {
+    pub(crate) fn push_front(&mut self, batch: QueuedBatch) {
         self.front_sequence -= 1;
         self.in_flight_batches += 1;
         self.items.push_front(QueueItem::Batch(batch, BatchState::InFlight(Instant::ORIGIN)));

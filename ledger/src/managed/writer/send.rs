@@ -12,7 +12,7 @@ use crate::cursor::CursorCore;
 use crate::error::AppendError;
 use crate::managed::sizes::{SPACING_BYTES, SizeIndex};
 use crate::managed::state::{LedgerState, StateEvent};
-use crate::managed::write_queue::{OutgoingBatch, WriteBatch, wake_writer};
+use crate::managed::write_queue::{OutgoingBatch, QueuedBatch, wake_writer};
 use crate::storage::{Append, Done, StoreError};
 
 /// A smaller batch is never hinted as uncached. A store may sort such records, for which it reads them.
@@ -84,7 +84,7 @@ impl LedgerWriter {
     }
 
     /// Inserts a batch into the cache if a cursor is expected to read it.
-    fn cache_batch(&mut self, batch: &mut WriteBatch, now: Instant) {
+    fn cache_batch(&mut self, batch: &mut QueuedBatch, now: Instant) {
         let active = &self.core.active_cursors;
         if !active.worth_caching(now) {
             return;
@@ -155,7 +155,7 @@ impl LedgerWriter {
     pub(super) fn complete_batch(
         &mut self,
         turn: &Turn<Self>,
-        mut batch: WriteBatch,
+        mut batch: QueuedBatch,
         result: Result<(), StoreError>,
     ) {
         match self.handle_append_result(result) {
@@ -218,12 +218,12 @@ impl LedgerWriter {
     }
 
     /// Fails a batch that was not sent.
-    pub(super) fn fail_unsent_batch(&mut self, batch: WriteBatch) {
+    pub(super) fn fail_unsent_batch(&mut self, batch: QueuedBatch) {
         let error = self.append_error();
         self.fail_batch(batch, &error);
     }
 
-    fn fail_batch(&mut self, mut batch: WriteBatch, error: &AppendError) {
+    fn fail_batch(&mut self, mut batch: QueuedBatch, error: &AppendError) {
         let now = self.now();
         let len = batch.len();
         self.stop.set(true);
