@@ -197,7 +197,8 @@ fn a_compacted_topic_is_not_deleted_as_inactive() {
 
 #[test]
 fn the_pulsar_crate_receives_no_deleted_value_from_a_compressed_batch() {
-    assert_eq!(read_halved_batch_with_pulsar_crate(1_000), [0, 1_000]);
+    assert_eq!(read_halved_batch_with_pulsar_crate(300), [0, 300]);
+    assert_eq!(read_halved_batch_with_pulsar_crate(400_000), [0, 400_000]);
     assert_eq!(read_halved_batch_with_pulsar_crate(2 << 20), [0, 2 << 20]);
 }
 

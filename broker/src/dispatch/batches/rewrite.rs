@@ -8,6 +8,8 @@ use crate::util::mask;
 
 /// The largest size to which a compressed batch is expanded. Most clients limit the size of a frame.
 const MAX_EXPANDED_BYTES: u32 = 1 << 20;
+/// The factor by which a copy may exceed a compressed batch. The memory budget counts only the stored size of a read.
+const MAX_EXPANSION: usize = 16;
 /// The codec's number in an entry's metadata.
 const LZ4: i32 = 1;
 
@@ -37,8 +39,8 @@ fn rewrite(
         message.encode_into(&mut copy).ok()?;
     }
 
-    // The memory budget has counted only the compressed size.
-    let stays_compressed = metadata.compression != 0 && metadata.uncompressed_bytes > MAX_EXPANDED_BYTES;
+    let is_too_large = copy.len() > MAX_EXPANDED_BYTES as usize || copy.len() > encoded.len() * MAX_EXPANSION;
+    let stays_compressed = metadata.compression != 0 && is_too_large;
     metadata.messages_in_batch = Some(messages.len().try_into().ok()?);
     metadata.compression = 0;
     metadata.uncompressed_bytes = copy.len().try_into().ok()?;
