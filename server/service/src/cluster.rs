@@ -203,10 +203,12 @@ impl Member {
     }
 
     /// Returns a producer name that neither another broker nor a later process generates.
+    ///
+    /// It has the form of a name that a topic generates, so that deduplication forgets it before any chosen name.
     pub fn producer_name(&self, unique_id: u64) -> String {
         match self.clustered() {
             Some(member) => format!("folio-{}-{unique_id}", member.instance),
-            None => format!("folio-{unique_id}"),
+            None => format!("folio-0-{unique_id}"),
         }
     }
 

@@ -128,6 +128,9 @@ fn a_waiting_producer_of_the_pulsar_crate_gets_its_name_in_the_first_response() 
             panic!("{responses:?}")
         };
         assert_eq!(waiting.producer_name, ready.producer_name);
-        assert!(name.is_none_or(|name| name == ready.producer_name));
+
+        // Deduplication recognises a generated name by its two numbers, and forgets such names first.
+        let is_generated = ready.producer_name.starts_with("folio-0-");
+        assert!(name.map_or(is_generated, |name| name == ready.producer_name));
     }
 }
