@@ -93,9 +93,10 @@ impl Transient {
         *self.occupancy.lock() = Occupancy::Vacant(reader);
     }
 
-    /// Records that a consumer has joined.
-    pub fn occupy(&self) {
-        *self.occupancy.lock() = Occupancy::Occupied;
+    /// Records that a consumer has joined. Returns `true` if it is the first since a seek.
+    pub fn occupy(&self) -> bool {
+        let previous = std::mem::replace(&mut *self.occupancy.lock(), Occupancy::Occupied);
+        matches!(previous, Occupancy::Vacant(_))
     }
 
     /// Returns `true` if the subscription is waiting for its only consumer, and `visitor` is another one.

@@ -203,7 +203,11 @@ impl Connection {
                 let callbacks = Callbacks { mailbox: Arc::clone(&self.mailbox), key };
                 match opened.and_then(|joinable| joinable.join(&self.service.stats, epoch, callbacks)) {
                     Ok(consumer) => {
+                        let transient = consumer.source.transient.clone();
                         (slot.state, slot.seeked) = (ConsumerState::Open(consumer), None);
+                        if let Some(transient) = transient {
+                            self.occupy(&transient);
+                        }
                         success(request_id)
                     }
                     Err(refusal) => {
@@ -238,6 +242,20 @@ impl Connection {
             _ => return,
         };
         self.output.push(&notice);
+    }
+
+    /// Records that a consumer of this connection has joined `transient`.
+    fn occupy(&mut self, transient: &Arc<Transient>) {
+        let was_vacant = transient.occupy();
+
+        // After a seek, the `pulsar` crate can return with a new ID. Its old slot would keep the subscription alive
+        // after the consumer has closed, and the next reader of that name would start at the seek's target.
+        if was_vacant && dialect::is_pulsar_rs(&self.client) {
+            self.consumers.retain(|_, slot| {
+                let is_same = slot.seeked.as_ref().is_some_and(|seeked| Arc::ptr_eq(seeked, transient));
+                !(is_same && matches!(slot.state, ConsumerState::Seeked { .. }))
+            });
+        }
     }
 
     /// Removes the consumers that have not come back for a whole timer period after a seek.
@@ -331,9 +349,6 @@ impl Joinable {
         handle.set_batch_acks(self.batch_acks);
         if self.source.kind == command::SubscriptionType::Exclusive && !hashes.is_empty() {
             handle.restrict_keys(&hashes)?;
-        }
-        if let Some(transient) = &self.source.transient {
-            transient.occupy();
         }
         let stats = stats.add_consumer(&self.source.topic, &self.source.name, &handle, self.details);
         if let Some(cause) = self.why_local

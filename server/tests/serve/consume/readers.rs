@@ -144,3 +144,23 @@ fn a_seek_of_the_pulsar_crate_outlasts_the_close_of_its_consumer() {
         assert_eq!(client.message().1, 5, "{is_by_time}, {consumer_id}");
     }
 }
+
+#[test]
+fn a_seek_of_the_pulsar_crate_ends_with_the_consumer_that_returned_under_a_new_id() {
+    let close = |consumer_id| Command::CloseConsumer(message!(command::ConsumerRequest { consumer_id }));
+    let server = server();
+    let ids = publish(&server, 0..10);
+    let mut client = Client::pulsar_rs(&server);
+    client.succeed(&subscribe_with(reader("r", &ids[1])));
+    seek(&mut client, ids.get(5));
+
+    client.succeed(&close(ID));
+    let Command::Subscribe(mut request) = subscribe_with(reader("r", &ids[1])) else { unreachable!() };
+    request.consumer_id = ID + 1;
+    client.succeed(&Command::Subscribe(request));
+    client.succeed(&close(ID + 1));
+
+    let mut next_reader = Client::connect(server.address());
+    next_reader.succeed(&subscribe_with(reader("r", &earliest())));
+    assert_eq!(first_message(&mut next_reader), 0);
+}
