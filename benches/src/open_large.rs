@@ -12,7 +12,7 @@
 //!
 //! This benchmark is separate from `ratios` because it needs minutes and gigabytes of disk space.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -24,7 +24,6 @@ use folio_ledger::storage::layer::RealDirectory;
 use folio_ledger::storage::{
     Append, Appended, Done, FileOptions, FileStorage, LogStorage, ReadLimits, StoreError,
 };
-use rustix::fs::{Advice, fadvise};
 use tempfile::TempDir;
 
 use crate::runner::{Table, to_f64};
@@ -145,7 +144,12 @@ fn open_in_child(folder: &Path, last: i64) -> io::Result<Opened> {
 }
 
 /// Asks the kernel to evict the files in `folder` from the page cache.
+#[cfg(target_os = "linux")]
 pub(crate) fn forget_files(folder: &Path) -> io::Result<()> {
+    use std::fs::File;
+
+    use rustix::fs::{Advice, fadvise};
+
     for entry in fs::read_dir(folder)? {
         let file = File::open(entry?.path())?;
         // Dirty pages cannot be evicted.
@@ -153,6 +157,12 @@ pub(crate) fn forget_files(folder: &Path) -> io::Result<()> {
         fadvise(&file, 0, None, Advice::DontNeed)?;
     }
     Ok(())
+}
+
+/// Fails, because a figure from cached files would pass for that of a cold start.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn forget_files(_: &Path) -> io::Result<()> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "evicting files from the page cache needs Linux"))
 }
 
 /// Appends to a new log until the process is killed. Returns only on an error.

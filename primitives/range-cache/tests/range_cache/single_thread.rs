@@ -385,7 +385,7 @@ fn built_in_weights_are_byte_lengths() {
     let shared: Arc<Vec<u8>> = Arc::new(vec![0; 7]);
     assert_eq!(shared.weight(), 7);
     #[cfg(feature = "bytes")]
-    assert_eq!(Box::new(bytes::Bytes::from_static(b"four")).weight(), 4);
+    assert_eq!(Weigh::weight(&Box::new(bytes::Bytes::from_static(b"four"))), 4);
     assert_eq!([1_u8, 2, 3].as_slice().weight(), 3);
     assert_eq!((vec![0_u8; 9].weight(), "five5".weight(), String::new().weight()), (9, 5, 0));
 }
