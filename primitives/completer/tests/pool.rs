@@ -214,8 +214,8 @@ fn overflow_from_a_single_thread_pool_uses_the_serial_executor() {
 fn global_pool_is_used_only_if_it_has_at_least_two_threads() {
     let one = run_child("RAYON_NUM_THREADS", "1");
     assert!(printed(&one, "built with overflow: Serial, 1 queued there"), "{one:?}");
-    // A stack of this size cannot be allocated, so the pool fails to start.
-    let none = run_child("RUST_MIN_STACK", "70368744177664");
+    // No address space can hold a stack of this size, so the pool fails to start.
+    let none = run_child("RUST_MIN_STACK", &(1_u64 << 60).to_string());
     assert!(printed(&none, "built with overflow: Serial, 1 queued there"), "{none:?}");
     assert!(String::from_utf8_lossy(&none.stderr).contains("has not been initialized"), "{none:?}");
     let two = run_child("RAYON_NUM_THREADS", "2");
