@@ -45,12 +45,17 @@ impl Message {
         (0..self.batch_size.unwrap_or(1)).map(slot)
     }
 
-    pub(super) fn payload(&self) -> Vec<u8> {
+    /// Returns the value that an application receives, which is the same for each message of a batch.
+    pub(super) fn text(&self) -> String {
         let mut text = format!("{self:?}");
         if self.sequence % 23 == 22 {
             text.push_str(&".".repeat(LARGE_BYTES));
         }
+        text
+    }
 
+    pub(super) fn payload(&self) -> Vec<u8> {
+        let text = self.text();
         if self.batch_size.is_none() {
             return text.into_bytes();
         }

@@ -38,7 +38,7 @@ fn locate(log: &Log, delivery: &Value) -> (usize, bool) {
             String::from_utf8(chunks.collect()).unwrap()
         }
         (_, Some(_)) if is_tombstone => String::new(),
-        _ => format!("{message:?}"),
+        _ => message.text(),
     };
     assert_eq!((payload(delivery), &delivery["key"]), (expected, &json!(format!("key-{key}"))));
     (index, id.batch_index + 1 == message.batch_size.unwrap_or(1))
