@@ -86,7 +86,8 @@ impl Committer<'_> {
     /// Raises the head to `head`, and tells the writer about all fences that were set before that.
     async fn commit(&mut self, head: u64) -> Result<(), Lost> {
         let (revision, created_tag) = self.writer.last_creation();
-        let (txn, mut backoff) = (self.transaction(head, created_tag), BACKOFF);
+        let txn = self.transaction(head, created_tag);
+        let mut backoff = BACKOFF;
         let reads = txn.otherwise.len() - READS;
         // A repeated or late copy of the transaction changes nothing.
         let mut reply = loop {

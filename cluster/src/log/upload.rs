@@ -178,7 +178,8 @@ async fn next_step(log: &Log, writer: &Writer, span: &Span, early_at: impl Fn() 
 
 /// Uploads an object until that succeeds. Skipping one would leave a gap in the ledgers.
 async fn put(log: Arc<Log>, writer: Arc<Writer>, name: ObjectName, contents: Bytes) -> bool {
-    let (name, mut backoff) = (writer.id.object(name), BACKOFF);
+    let name = writer.id.object(name);
+    let mut backoff = BACKOFF;
     while !writer.is_stopped() {
         match log.window.run(contents.len(), log.objects.put(&name, contents.clone())).await {
             Ok(()) => {
