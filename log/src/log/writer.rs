@@ -157,6 +157,9 @@ impl Writer {
         self.ensure_head_is_current()?;
 
         let record = self.active.append(header, &summary, edits)?;
+        if demand.purpose == Purpose::Move {
+            self.active.compacted_bytes += header.record_bytes();
+        }
         if let Err(error) = self.head.note(self.active.head()) {
             tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
         }

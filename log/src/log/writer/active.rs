@@ -32,6 +32,8 @@ pub(crate) struct ActiveSegment {
     sequence: u64,
     /// The offset after the last record. All records are synced.
     pub(crate) end: u64,
+    /// How much of `end` is the snapshot, or records of moved entries that this process has written.
+    pub(super) compacted_bytes: u64,
     /// The number of entries in the segment, each of which needs space for its row.
     pub(crate) entry_count: u64,
     /// Set if no record may follow, because the segment is damaged, or because its successor may exist.
@@ -50,11 +52,13 @@ pub(crate) struct ActiveSegment {
 impl ActiveSegment {
     /// Returns a segment that ends after its `snapshot`.
     pub(crate) fn new(segment: Segment, file: AnyFile, sequence: u64, snapshot: Header) -> Self {
+        let end = SNAPSHOT_OFFSET + snapshot.record_bytes();
         Self {
             used: UsedSegment::new(segment),
             file: Some(file),
             sequence,
-            end: SNAPSHOT_OFFSET + snapshot.record_bytes(),
+            end,
+            compacted_bytes: end,
             watermark_position: watermark::position(snapshot),
             is_retired: false,
             ..Self::none()
@@ -68,6 +72,7 @@ impl ActiveSegment {
             file: None,
             sequence: 0,
             end: 0,
+            compacted_bytes: 0,
             entry_count: 0,
             is_retired: true,
             written_end: 0,
@@ -85,6 +90,11 @@ impl ActiveSegment {
     /// Returns the space for further records and their rows.
     pub(super) fn remaining_bytes(&self) -> u64 {
         if self.is_retired { 0 } else { self.size().saturating_sub(self.end + self.entry_count * ROW_BYTES) }
+    }
+
+    /// Returns `true` if records other than moves take less than an eighth of the segment.
+    pub(super) fn has_mostly_moves(&self) -> bool {
+        self.end.saturating_sub(self.compacted_bytes) < self.size() / 8
     }
 
     /// Returns `true` if a record can follow that takes `bytes` with its rows.

@@ -125,7 +125,7 @@ impl Writer {
             self.try_commit(&edits.iter().collect::<Vec<_>>(), None)?;
         }
 
-        // A segment with only moved entries is as dense as compaction can make it.
+        // A segment that moves have filled is as dense as compaction can make it. `roll` resets this for others.
         let weight = edits.iter().map(|edit| stored_weight(&edit.operation.payloads)).sum();
         self.active.used.settled_bytes += weight;
         Ok(weight)

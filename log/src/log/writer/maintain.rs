@@ -193,7 +193,6 @@ impl Writer {
     }
 
     fn replace_active_segment(&mut self) -> Result<(), StoreError> {
-        self.active.used.settled_bytes = 0;
         self.roll(Demand::NOTHING, Losses::Retain)
     }
 

@@ -51,7 +51,12 @@ impl Writer {
         }
 
         let active = self.activate(file, header, &summary).inspect_err(|_| self.free.add(file))?;
-        let old = std::mem::replace(&mut self.active, active);
+        let mut old = std::mem::replace(&mut self.active, active);
+
+        // Unless compaction has filled the segment, moving its entries again can free the rest of it.
+        if demand.purpose != Purpose::Move || !old.has_mostly_moves() {
+            old.used.settled_bytes = 0;
+        }
         if old.size() > 0 {
             self.sealed.push(old.used);
         }
