@@ -136,9 +136,13 @@ impl Writer {
         }
 
         edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
+
+        // One step releases unused segments, and one compacts each segment, including the active one. More would only
+        // undo the failed attempts, each of which can start a segment on a copy-on-write file system.
+        let mut steps_left = self.sealed.len() + 2;
         loop {
             match self.try_commit(&edits, cache) {
-                Err(StoreError::Full) if self.reclaim_for_full_disk()? => {}
+                Err(StoreError::Full) if steps_left > 0 && self.reclaim_for_full_disk()? => steps_left -= 1,
                 result => return result,
             }
         }

@@ -1,7 +1,7 @@
-//! A simulated directory whose syncs a test can count, hold up or fail.
+//! A simulated directory whose syncs a test can count, hold up or fail, and whose large writes it can refuse.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
 use folio_log::storage::layer::{Directory, Hold, Mode, Op, SimDirectory, StoreFile};
@@ -17,6 +17,14 @@ pub(crate) struct Hooked<T> {
     pub(crate) inner: T,
     hook: Arc<Mutex<Option<Hook>>>,
     syncs: Arc<AtomicU64>,
+    max_write_bytes: Arc<AtomicUsize>,
+}
+
+impl<T> Hooked<T> {
+    fn new(inner: T) -> Self {
+        let max_write_bytes = Arc::new(AtomicUsize::new(usize::MAX));
+        Self { inner, hook: Arc::default(), syncs: Arc::default(), max_write_bytes }
+    }
 }
 
 pub(crate) struct Stall(Arc<AtomicBool>);
@@ -29,7 +37,7 @@ impl Drop for Stall {
 
 impl Hooked<SimDirectory> {
     pub(crate) fn open_store(options: LogStoreBuilder) -> (Self, LogStore) {
-        let directory = Self { inner: SimDirectory::new(), hook: Arc::default(), syncs: Arc::default() };
+        let directory = Self::new(SimDirectory::new());
         let store = options.open_in(directory.clone()).unwrap();
         (directory, store)
     }
@@ -70,6 +78,11 @@ impl Hooked<SimDirectory> {
         *self.hook.lock() = Some(arc_dyn!(fail => dyn Fn() + Send + Sync));
     }
 
+    /// Makes larger writes to segments fail as on a full disk.
+    pub(crate) fn refuse_writes_above(&self, bytes: usize) {
+        self.max_write_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Appends to `log` until an append syncs on this thread, and calls `hook` within that sync.
     ///
     /// Returns that append's result. An earlier one may find that the store's thread has not parked yet.
@@ -107,9 +120,14 @@ impl<D: Directory> Directory for Hooked<D> {
 
         // The head is synced by the clock, which must not change the result of a test.
         if name == "wal-head" {
-            return Ok(Hooked { inner, hook: Arc::default(), syncs: Arc::default() });
+            return Ok(Hooked::new(inner));
         }
-        Ok(Hooked { inner, hook: Arc::clone(&self.hook), syncs: Arc::clone(&self.syncs) })
+        Ok(Hooked {
+            inner,
+            hook: Arc::clone(&self.hook),
+            syncs: Arc::clone(&self.syncs),
+            max_write_bytes: Arc::clone(&self.max_write_bytes),
+        })
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -131,6 +149,9 @@ impl<D: Directory> Directory for Hooked<D> {
 
 impl<F: StoreFile> StoreFile for Hooked<F> {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.max_write_bytes.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.inner.write_at(offset, bytes)
     }
 

@@ -18,5 +18,7 @@ mod pipelining;
 #[cfg(not(any(asan, tsan)))]
 mod power_loss;
 #[cfg(not(any(asan, tsan)))]
+mod settling;
+#[cfg(not(any(asan, tsan)))]
 mod space;
 mod support;

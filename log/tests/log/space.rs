@@ -137,39 +137,6 @@ fn slow_log_does_not_retain_the_space_of_a_busy_one() {
     );
 }
 
-/// Writes one entry to each of many logs, and calls `write_busily` after each. Waits for the space to return.
-fn check_idle_logs_retain_no_files(write_busily: impl Fn(&Log)) {
-    let directory = SimDirectory::new();
-    let store = small().open_in(directory.clone()).unwrap();
-    let busy = wait(store.log("busy")).unwrap();
-
-    let idle: Vec<_> = (0..30).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
-    for (n, log) in (0..).zip(&idle) {
-        fill(log, n, 0..1);
-        write_busily(&busy);
-    }
-
-    wait_until("the space returns", || directory.used() < 1_000_000);
-    for (n, log) in (0..).zip(&idle) {
-        assert_eq!(contents(log), payloads(n, 0..1));
-    }
-}
-
-fn append_and_truncate(log: &Log, entry_bytes: usize) {
-    let index = log.blocking_append(vec![0; entry_bytes]).unwrap();
-    wait(log.truncate_front(index + 1)).unwrap();
-}
-
-#[test]
-fn entries_that_were_moved_among_appends_retain_no_files() {
-    check_idle_logs_retain_no_files(|busy| (0..50).for_each(|_| append_and_truncate(busy, 15_000)));
-}
-
-#[test]
-fn entries_that_were_moved_among_values_retain_no_files() {
-    check_idle_logs_retain_no_files(|busy| (0..150).for_each(|n| wait(busy.set_value([n; 2_000])).unwrap()));
-}
-
 /// Appends to the logs in turn until the disk has no space for one more entry.
 fn fill_disk(logs: &[Log]) {
     for count in [10, 1] {

@@ -23,6 +23,8 @@ use crate::storage::StoreError;
 const MAX_COMMIT_BYTES: u64 = 1 << 20;
 /// The weight up to which a moved span takes its neighbours along.
 const MAX_MERGED_BYTES: u64 = 32 << 10;
+/// The number of ticks after which entries that the disk has failed to read are tried again.
+const READ_RETRY_TICKS: u32 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
@@ -48,6 +50,8 @@ pub(super) struct Compaction {
     logs: Vec<Arc<SharedLog>>,
     /// Set if nothing can be freed on a full disk until more entries are removed.
     pub(super) is_stuck: bool,
+    /// The ticks until the segments are reconsidered, if a read has failed.
+    retry_ticks: Option<u32>,
 }
 
 impl Writer {
@@ -87,6 +91,25 @@ impl Writer {
         Ok(true)
     }
 
+    /// Makes the segments candidates again, after something that kept entries from moving may have passed.
+    pub(super) fn reconsider_segments(&mut self) {
+        for used in &mut self.sealed {
+            used.settled_bytes = 0;
+        }
+        self.compaction.is_stuck = false;
+    }
+
+    /// Counts a tick towards the retry of failed reads. Returns `true` if that needs more ticks.
+    pub(super) fn count_down_to_retry(&mut self) -> bool {
+        let Some(ticks) = self.compaction.retry_ticks.take() else { return false };
+        if ticks > 1 {
+            self.compaction.retry_ticks = Some(ticks - 1);
+        } else {
+            self.reconsider_segments();
+        }
+        ticks > 1
+    }
+
     /// Starts on the sparsest segment. Returns `false` if none is worth it.
     fn select_source(&mut self, urgency: Urgency) -> bool {
         let is_candidate = |UsedSegment { segment, settled_bytes, .. }: &&UsedSegment| {
@@ -109,7 +132,7 @@ impl Writer {
         let weight = moved.inspect_err(|_| self.compaction.logs.clear())?;
         self.release_unused_segments();
 
-        // Whatever remains is damaged, and cannot be moved.
+        // Whatever remains is damaged or unreadable, and must not hold up the other segments.
         if self.compaction.logs.is_empty()
             && let Some(source) =
                 self.sealed.iter_mut().find(|used| used.segment.salt == self.compaction.source)
@@ -125,7 +148,7 @@ impl Writer {
             self.try_commit(&edits.iter().collect::<Vec<_>>(), None)?;
         }
 
-        // A segment that moves have filled is as dense as compaction can make it. `roll` resets this for others.
+        // A segment of only moves is as dense as compaction can make it. `roll` resets this for the others.
         let weight = edits.iter().map(|edit| stored_weight(&edit.operation.payloads)).sum();
         self.active.used.settled_bytes += weight;
         Ok(weight)
@@ -147,6 +170,10 @@ impl Writer {
                 finished => {
                     if let Some(Err(error)) = finished {
                         tracing::warn!(target: TARGET, %error, "cannot move entries to free their file");
+                        if error.is_retryable() {
+                            self.compaction.retry_ticks.get_or_insert(READ_RETRY_TICKS);
+                            self.schedule.needs_tick = true;
+                        }
                     }
                     self.compaction.logs.pop();
                     next_index = 0;

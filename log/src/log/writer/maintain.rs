@@ -1,5 +1,6 @@
 //! The writer's work between commits: syncing the head, and giving back the space of removed entries.
 
+use std::io;
 use std::time::Duration;
 
 use folio_sync::Arc;
@@ -16,7 +17,7 @@ use crate::log::registry::SharedLog;
 use crate::log::spans::Locations;
 use crate::storage::StoreError;
 
-/// The time from a commit to the next tick. Ticks stop after one without commits.
+/// The time from a commit to the next tick. Ticks stop after one without commits, unless work remains.
 const TICK: Duration = Duration::from_secs(1);
 /// The number of spare files that a store retains while it starts a segment in each tick.
 const MAX_SPARE_FILES: usize = 8;
@@ -28,12 +29,14 @@ const STEP_BYTES: u64 = 1 << 20;
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Schedule {
     tick_at: Option<Instant>,
-    needs_tick: bool,
+    pub(super) needs_tick: bool,
     is_compacting: bool,
     /// The size of the largest commit since the last tick.
     pub(super) largest_commit: u64,
     /// Whether a segment was started since the last tick.
     has_rolled: bool,
+    /// Whether the active segment is retired because its successor could not be started, and not for damage.
+    pub(super) has_unfinished_roll: bool,
     /// The size of the commits since the last step of compaction.
     committed_bytes: u64,
     /// Whether entries were removed since a full disk last made the writer look for space.
@@ -48,6 +51,7 @@ impl Schedule {
             is_compacting: false,
             largest_commit: 0,
             has_rolled: false,
+            has_unfinished_roll: false,
             committed_bytes: 0,
             has_removals: true,
         }
@@ -78,7 +82,7 @@ impl Writer {
 
     pub(crate) fn maintain(&mut self, now: Instant) -> Result<(), StoreError> {
         // The files of a damaged store stay as they are until it is changed.
-        if self.active.is_retired {
+        if self.active.is_retired && !self.schedule.has_unfinished_roll {
             self.cancel_maintenance();
             return Ok(());
         }
@@ -91,12 +95,16 @@ impl Writer {
             let bytes = STEP_BYTES.max(2 * std::mem::take(&mut self.schedule.committed_bytes));
             let has_more = self.compact(bytes);
             self.schedule.is_compacting = has_more == Ok(true);
+            self.schedule.needs_tick |= has_more.is_err();
             has_more?;
         }
         Ok(())
     }
 
     fn tick(&mut self) -> Result<(), StoreError> {
+        if self.schedule.has_unfinished_roll {
+            self.replace_active_segment()?;
+        }
         self.persist_head(false)?;
         self.shrink_active_segment()?;
 
@@ -109,7 +117,9 @@ impl Writer {
         );
 
         // A read may still retain a segment without live entries.
-        self.schedule.needs_tick = is_busy || self.sealed.iter().any(|used| used.segment.live_bytes() == 0);
+        let is_retained = self.sealed.iter().any(|used| used.segment.live_bytes() == 0);
+        let has_failed_reads = self.count_down_to_retry() || !self.truncated.is_empty();
+        self.schedule.needs_tick = is_busy || is_retained || has_failed_reads;
         self.schedule.largest_commit = 0;
         self.schedule.is_compacting |= self.is_compaction_due();
         Ok(())
@@ -120,6 +130,7 @@ impl Writer {
         self.trim_spare_files(MAX_SPARE_FILES, demand);
 
         self.schedule.has_rolled = true;
+        self.schedule.has_unfinished_roll = false;
         self.schedule.needs_tick = true;
         self.schedule.is_compacting |= self.is_compaction_due();
     }
@@ -211,9 +222,9 @@ impl Writer {
         if self.active.is_retired {
             return;
         }
-        for log in std::mem::take(&mut self.truncated).into_values() {
-            self.measure_spans(&log);
-        }
+        let mut truncated = std::mem::take(&mut self.truncated);
+        truncated.retain(|_, log| !self.measure_spans(log));
+        self.truncated = truncated;
 
         for used in self.sealed.extract_if(.., |used| Arc::strong_count(&used.segment) == 1) {
             let Segment { number, size, .. } = *used.segment;
@@ -226,8 +237,8 @@ impl Writer {
         self.lower_compaction_reserve();
     }
 
-    /// Reads the sizes of the spans that truncations have shortened.
-    fn measure_spans(&self, log: &SharedLog) {
+    /// Reads the sizes of the spans that truncations have shortened. Returns `false` if it should be tried again.
+    fn measure_spans(&self, log: &SharedLog) -> bool {
         let mut rows = Vec::new();
         for span in log.state.lock().contents.spans.iter() {
             if let Locations::Table { offset, is_measured: false } = span.locations {
@@ -240,12 +251,16 @@ impl Writer {
             .into_iter()
             .map(|(segment, offset, count)| measure(&self.files, &segment, offset, count))
             .collect();
+
+        let mut is_finished = true;
         for (span, size) in
             log.state.lock().contents.spans.iter_mut().filter(|span| !span.is_measured()).zip(sizes)
         {
-            if let Ok(size) = size {
-                span.set_measured(size);
+            match size {
+                Ok(size) => span.set_measured(size),
+                Err(error) => is_finished &= error.kind() == io::ErrorKind::NotFound,
             }
         }
+        is_finished
     }
 }

@@ -38,6 +38,7 @@ impl Writer {
         // The file comes first, so that the old segment can still take smaller records if the disk is full.
         let mut file = self.next_file(self.snapshot_record_bytes(0), demand)?;
         let logs = self.registry.all();
+        self.schedule.has_unfinished_roll |= !self.active.is_retired;
         self.active.is_retired = true;
         self.seal(&logs).inspect_err(|_| self.free.add(file))?;
 
@@ -53,7 +54,7 @@ impl Writer {
         let active = self.activate(file, header, &summary).inspect_err(|_| self.free.add(file))?;
         let mut old = std::mem::replace(&mut self.active, active);
 
-        // Unless compaction has filled the segment, moving its entries again can free the rest of it.
+        // Unless compaction alone has written and ended the segment, moving its entries again can free space.
         if demand.purpose != Purpose::Move || !old.has_mostly_moves() {
             old.used.settled_bytes = 0;
         }

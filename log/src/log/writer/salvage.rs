@@ -71,6 +71,10 @@ impl Writer {
 
     /// Stores the logs without their marks.
     pub(crate) fn accept_losses(&mut self, report: &Salvage) -> Result<(), StoreError> {
+        // Compaction has skipped the damaged logs, including any whose missing file has been restored.
+        self.reconsider_segments();
+        self.schedule.needs_tick = true;
+
         if report.is_empty() {
             return Ok(());
         }

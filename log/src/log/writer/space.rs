@@ -73,7 +73,9 @@ impl Writer {
 
     /// Returns the size that the next segment should have, if it starts with `demand`.
     pub(super) fn desired_segment_bytes(&self, demand: Demand) -> u64 {
-        let commit_bytes = self.schedule.largest_commit.max(demand.bytes);
+        // A move is no sign of a burst. A file that was sized for one would be found too large, and emptied again.
+        let demanded_bytes = if demand.purpose == Purpose::Move { 0 } else { demand.bytes };
+        let commit_bytes = self.schedule.largest_commit.max(demanded_bytes);
         let snapshot_bytes = self.snapshot_record_bytes(0);
 
         let bytes = (self.live_bytes() / LIVE_SHARE)

@@ -1,0 +1,186 @@
+//! An idle store gives back the space of removed entries, and then stops writing.
+
+use std::io::ErrorKind;
+use std::thread;
+use std::time::Duration;
+
+use folio_log::storage::StoreError;
+use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::{Log, LogError, LogStore, LogStoreBuilder, WriteBatch, wait};
+use folio_test_support::{quick_or_long, wait_until};
+
+use crate::hooked::Hooked;
+use crate::support::{contents, copy_of, damage_of, fill, flip, open, payload, payloads, small};
+
+/// Waits until the store takes less than `max_bytes`, and has not written for longer than one of its ticks.
+fn wait_until_settled(directory: &SimDirectory, max_bytes: u64) {
+    wait_until("the store settles", || {
+        let written = directory.bytes_written();
+        thread::sleep(Duration::from_millis(1_500));
+        directory.used() < max_bytes && directory.bytes_written() == written
+    });
+}
+
+/// Writes one entry to each of many logs, and calls `write_busily` after each.
+fn check_idle_logs_retain_no_files(write_busily: impl Fn(&Log)) {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let busy = wait(store.log("busy")).unwrap();
+
+    let idle: Vec<_> = (0..30).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+    for (n, log) in (0..).zip(&idle) {
+        fill(log, n, 0..1);
+        write_busily(&busy);
+    }
+
+    wait_until_settled(&directory, 1_000_000);
+    for (n, log) in (0..).zip(&idle) {
+        assert_eq!(contents(log), payloads(n, 0..1));
+    }
+}
+
+#[test]
+fn entries_that_were_moved_among_appends_retain_no_files() {
+    check_idle_logs_retain_no_files(|busy| {
+        for _ in 0..50 {
+            let index = busy.blocking_append([0; 15_000]).unwrap();
+            wait(busy.truncate_front(index + 1)).unwrap();
+        }
+    });
+}
+
+#[test]
+fn entries_that_were_moved_among_values_retain_no_files() {
+    check_idle_logs_retain_no_files(|busy| {
+        for value in 0..150 {
+            wait(busy.set_value([value; 2_000])).unwrap();
+        }
+    });
+}
+
+#[test]
+fn entry_that_is_larger_than_a_new_segment_is_not_moved_for_ever() {
+    let directory = SimDirectory::new();
+    let log = open(LogStore::builder(), &directory);
+    let entry = "e".repeat(300_000);
+    log.blocking_append(&entry).unwrap();
+
+    wait_until_settled(&directory, 1_500_000);
+    assert!(contents(&log) == [entry]);
+}
+
+/// About the number of files in a sparse store.
+const FILES: u64 = 24;
+
+fn tiny() -> LogStoreBuilder {
+    LogStore::builder().segment_bytes(32 << 10)
+}
+
+fn large_entry(number: u64) -> String {
+    format!("{number:<4000}")
+}
+
+fn append_copies(log: &Log, entry: &str, count: usize) {
+    for _ in 0..count {
+        log.blocking_append(entry).unwrap();
+    }
+}
+
+/// Returns a store that was killed right after a truncation that left an eighth of each file live.
+fn sparse_store() -> SimDirectory {
+    loop {
+        let directory = SimDirectory::new();
+        let store = tiny().open_in(directory.clone()).unwrap();
+        let mut truncations = WriteBatch::new();
+        for n in 0..FILES {
+            let log = wait(store.log(&n.to_string())).unwrap();
+            append_copies(&log, &large_entry(n), 7);
+            truncations.truncate_front(&log, 6);
+        }
+        truncations.blocking_commit().unwrap();
+        directory.kill();
+
+        // On a slow machine, compaction can come first.
+        if directory.used() > 700_000 {
+            return directory;
+        }
+    }
+}
+
+#[test]
+fn compaction_continues_after_passing_errors() {
+    let original = sparse_store();
+    let faults = [
+        (Op::Write, ErrorKind::StorageFull, 1),
+        (Op::Preallocate, ErrorKind::StorageFull, 1),
+        (Op::Open, ErrorKind::StorageFull, 1),
+        (Op::Read, ErrorKind::Other, FILES),
+    ];
+
+    // The stores wait for their ticks side by side.
+    let mut cases = Vec::new();
+    for (op, kind, count) in faults {
+        let step = if op == Op::Write { 1 } else { quick_or_long(8, 1) };
+        for first in (0..64).step_by(step) {
+            let directory = copy_of(&original);
+            let store = tiny().open_in(directory.clone()).unwrap();
+            for after in first..first + count {
+                directory.fail(op, after, kind);
+            }
+            cases.push((format!("{op:?} {first}"), directory, store));
+        }
+    }
+
+    for (case, directory, store) in cases {
+        wait_until(&format!("the space returns after {case} has failed"), || directory.used() < 450_000);
+        for n in 0..FILES {
+            // The remaining faults can hit these reads.
+            let log = wait(store.log(&n.to_string())).unwrap();
+            let entries = (0..=FILES).find_map(|_| wait(log.read(..)).ok()).unwrap();
+            assert!(entries.len() == 1 && entries[0].payload == large_entry(n), "{case}");
+        }
+    }
+}
+
+#[test]
+fn files_of_a_salvaged_log_are_compacted() {
+    let directory = SimDirectory::new();
+    let store = tiny().open_in(directory.clone()).unwrap();
+    let [slow, bulk] = ["slow", "bulk"].map(|name| wait(store.log(name)).unwrap());
+    for index in 0..FILES {
+        fill(&slow, 1, index..index + 1);
+        append_copies(&bulk, &large_entry(index), 7);
+    }
+    drop((slow, bulk, store));
+    flip(&directory, &payload(1, FILES - 2));
+
+    let store = tiny().open_in(directory.clone()).unwrap();
+    assert_eq!(damage_of(wait(store.log("slow"))).index(), Some(FILES - 2));
+    wait(wait(store.log("bulk")).unwrap().truncate_front(7 * FILES)).unwrap();
+    wait_until_settled(&directory, u64::MAX);
+    assert!(directory.used() > 600_000);
+
+    assert_eq!(wait(store.salvage()).unwrap().logs.len(), 1);
+    wait_until_settled(&directory, 250_000);
+    assert_eq!(contents(&wait(store.log("slow")).unwrap()), payloads(1, 0..FILES - 2));
+}
+
+/// A copy-on-write file system can allocate a file, and then lack the space to write it.
+#[test]
+fn append_that_no_compaction_can_help_is_refused() {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+
+    // These leave an eighth of a file free, which is worth compacting, but too little for the append.
+    append_copies(&log, &large_entry(0), 26);
+    directory.refuse_writes_above(28_000);
+    let append = thread::spawn({
+        let log = log.clone();
+        move || log.blocking_append_all(vec![vec![0; 15_000]; 2])
+    });
+    wait_until("the append ends", || append.is_finished());
+
+    let result = append.join().unwrap();
+    assert!(matches!(result, Err(LogError::Store(StoreError::Full))), "{result:?}");
+    assert!(contents(&log) == vec![large_entry(0); 26]);
+}
