@@ -4,6 +4,7 @@
 //! [`compact`]). After an error of the kind [`Failed`](StoreError::Failed), it must not be used again.
 
 mod active;
+mod backoff;
 mod compact;
 mod free_files;
 mod maintain;
@@ -65,6 +66,8 @@ pub(crate) struct Writer {
     compaction_reserve: u64,
     /// The logs that may have spans that are not measured.
     truncated: BTreeMap<Box<str>, Arc<SharedLog>>,
+    /// The logs whose spans the disk has failed to measure. They return to `truncated` after a delay.
+    unmeasurable: BTreeMap<Box<str>, Arc<SharedLog>>,
     compaction: Compaction,
     schedule: Schedule,
 }
@@ -111,6 +114,7 @@ impl Writer {
             logs_snapshot_bytes,
             compaction_reserve: 0,
             truncated,
+            unmeasurable: BTreeMap::new(),
             compaction: Compaction::default(),
             schedule: Schedule::new(),
         });

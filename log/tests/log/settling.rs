@@ -4,19 +4,21 @@ use std::io::ErrorKind;
 use std::thread;
 use std::time::Duration;
 
-use folio_log::storage::StoreError;
 use folio_log::storage::layer::{Op, SimDirectory};
+use folio_log::storage::{Seed, StoreError};
 use folio_log::{Log, LogError, LogStore, LogStoreBuilder, WriteBatch, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
 use crate::hooked::Hooked;
 use crate::support::{contents, copy_of, damage_of, fill, flip, open, payload, payloads, small};
 
+const LONGER_THAN_A_TICK: Duration = Duration::from_millis(1_500);
+
 /// Waits until the store takes less than `max_bytes`, and has not written for longer than one of its ticks.
 fn wait_until_settled(directory: &SimDirectory, max_bytes: u64) {
     wait_until("the store settles", || {
         let written = directory.bytes_written();
-        thread::sleep(Duration::from_millis(1_500));
+        thread::sleep(LONGER_THAN_A_TICK);
         directory.used() < max_bytes && directory.bytes_written() == written
     });
 }
@@ -138,6 +140,44 @@ fn compaction_continues_after_passing_errors() {
             let log = wait(store.log(&n.to_string())).unwrap();
             let entries = (0..=FILES).find_map(|_| wait(log.read(..)).ok()).unwrap();
             assert!(entries.len() == 1 && entries[0].payload == large_entry(n), "{case}");
+        }
+    }
+}
+
+/// The failed write can be that of a move, of a table or of a snapshot.
+#[test]
+fn power_loss_during_the_retry_of_a_write_loses_nothing() {
+    let original = sparse_store();
+    let mut cases = Vec::new();
+    for skipped_writes in 0..16 {
+        for operations in (0..12).step_by(quick_or_long(3, 1)) {
+            let directory = copy_of(&original);
+            let store = tiny().open_in(directory.clone()).unwrap();
+            directory.fail(Op::Write, skipped_writes, ErrorKind::StorageFull);
+            let failed_write = directory.count(Op::Write) + skipped_writes;
+            cases.push((directory, store, failed_write, operations));
+        }
+    }
+
+    let mut waiting: Vec<_> = cases.iter().collect();
+    wait_until("a write has failed in each store", || {
+        let failed = waiting
+            .extract_if(.., |(directory, _, failed_write, _)| directory.count(Op::Write) > *failed_write);
+        for (directory, _, _, operations) in failed {
+            directory.power_off_after(*operations);
+        }
+        waiting.is_empty()
+    });
+    thread::sleep(LONGER_THAN_A_TICK);
+
+    for (number, (directory, store, ..)) in (0..).zip(cases) {
+        directory.crash(&mut Seed::new(number));
+        drop(store);
+
+        let store = tiny().open_in(directory).unwrap();
+        for n in 0..FILES {
+            let log = wait(store.log(&n.to_string())).unwrap();
+            assert!(contents(&log) == [large_entry(n)], "case {number}");
         }
     }
 }

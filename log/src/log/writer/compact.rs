@@ -23,8 +23,6 @@ use crate::storage::StoreError;
 const MAX_COMMIT_BYTES: u64 = 1 << 20;
 /// The weight up to which a moved span takes its neighbours along.
 const MAX_MERGED_BYTES: u64 = 32 << 10;
-/// The number of ticks after which entries that the disk has failed to read are tried again.
-const READ_RETRY_TICKS: u32 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
@@ -50,8 +48,8 @@ pub(super) struct Compaction {
     logs: Vec<Arc<SharedLog>>,
     /// Set if nothing can be freed on a full disk until more entries are removed.
     pub(super) is_stuck: bool,
-    /// The ticks until the segments are reconsidered, if a read has failed.
-    retry_ticks: Option<u32>,
+    /// Whether a read of the source has failed that may succeed later.
+    has_failed_read: bool,
 }
 
 impl Writer {
@@ -93,21 +91,11 @@ impl Writer {
 
     /// Makes the segments candidates again, after something that kept entries from moving may have passed.
     pub(super) fn reconsider_segments(&mut self) {
+        self.truncated.append(&mut self.unmeasurable);
         for used in &mut self.sealed {
             used.settled_bytes = 0;
         }
         self.compaction.is_stuck = false;
-    }
-
-    /// Counts a tick towards the retry of failed reads. Returns `true` if that needs more ticks.
-    pub(super) fn count_down_to_retry(&mut self) -> bool {
-        let Some(ticks) = self.compaction.retry_ticks.take() else { return false };
-        if ticks > 1 {
-            self.compaction.retry_ticks = Some(ticks - 1);
-        } else {
-            self.reconsider_segments();
-        }
-        ticks > 1
     }
 
     /// Starts on the sparsest segment. Returns `false` if none is worth it.
@@ -138,6 +126,9 @@ impl Writer {
                 self.sealed.iter_mut().find(|used| used.segment.salt == self.compaction.source)
         {
             source.settled_bytes = source.segment.live_bytes();
+            if std::mem::take(&mut self.compaction.has_failed_read) {
+                self.schedule.note_failed_read();
+            }
         }
         Ok(weight)
     }
@@ -170,10 +161,7 @@ impl Writer {
                 finished => {
                     if let Some(Err(error)) = finished {
                         tracing::warn!(target: TARGET, %error, "cannot move entries to free their file");
-                        if error.is_retryable() {
-                            self.compaction.retry_ticks.get_or_insert(READ_RETRY_TICKS);
-                            self.schedule.needs_tick = true;
-                        }
+                        self.compaction.has_failed_read |= error.is_retryable();
                     }
                     self.compaction.logs.pop();
                     next_index = 0;

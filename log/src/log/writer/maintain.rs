@@ -6,6 +6,7 @@ use std::time::Duration;
 use folio_sync::Arc;
 use folio_sync::time::{Clock, Instant};
 
+use super::backoff::Backoff;
 use super::compact::Urgency;
 use super::roll::Losses;
 use super::space::{Demand, Purpose};
@@ -41,6 +42,8 @@ pub(super) struct Schedule {
     committed_bytes: u64,
     /// Whether entries were removed since a full disk last made the writer look for space.
     pub(super) has_removals: bool,
+    /// Runs from a failed read of entries to move, or of sizes to measure, until those are read again.
+    read_backoff: Backoff,
 }
 
 impl Schedule {
@@ -54,7 +57,13 @@ impl Schedule {
             has_unfinished_roll: false,
             committed_bytes: 0,
             has_removals: true,
+            read_backoff: Backoff::default(),
         }
+    }
+
+    pub(super) fn note_failed_read(&mut self) {
+        self.read_backoff.start();
+        self.needs_tick = true;
     }
 
     pub(super) fn note_commit(&mut self, demand: Demand) {
@@ -105,6 +114,9 @@ impl Writer {
         if self.schedule.has_unfinished_roll {
             self.replace_active_segment()?;
         }
+        if self.schedule.read_backoff.tick() {
+            self.reconsider_segments();
+        }
         self.persist_head(false)?;
         self.shrink_active_segment()?;
 
@@ -118,8 +130,7 @@ impl Writer {
 
         // A read may still retain a segment without live entries.
         let is_retained = self.sealed.iter().any(|used| used.segment.live_bytes() == 0);
-        let has_failed_reads = self.count_down_to_retry() || !self.truncated.is_empty();
-        self.schedule.needs_tick = is_busy || is_retained || has_failed_reads;
+        self.schedule.needs_tick = is_busy || is_retained || self.schedule.read_backoff.is_running();
         self.schedule.largest_commit = 0;
         self.schedule.is_compacting |= self.is_compaction_due();
         Ok(())
@@ -222,9 +233,12 @@ impl Writer {
         if self.active.is_retired {
             return;
         }
-        let mut truncated = std::mem::take(&mut self.truncated);
-        truncated.retain(|_, log| !self.measure_spans(log));
-        self.truncated = truncated;
+        for (name, log) in std::mem::take(&mut self.truncated) {
+            if !self.measure_spans(&log) {
+                self.unmeasurable.insert(name, log);
+                self.schedule.note_failed_read();
+            }
+        }
 
         for used in self.sealed.extract_if(.., |used| Arc::strong_count(&used.segment) == 1) {
             let Segment { number, size, .. } = *used.segment;
