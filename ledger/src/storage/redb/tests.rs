@@ -281,6 +281,21 @@ fn a_full_disk_refuses_commits_until_there_is_room() {
     assert_eq!(RedbMetadata::check(&path).unwrap().values, next + 1);
 }
 
+/// A read would also reopen the file, so none comes between the commits.
+#[test]
+fn commits_resume_after_a_full_disk_without_a_read() {
+    let (_temp_dir, path) = temp_path();
+    let disk =
+        Disk { capacity: Arc::new(AtomicU64::new(2 << 20)), fails_sync: Arc::new(AtomicBool::new(false)) };
+    let store = open(&path, &disk);
+    let (refused, error) = (0..100).find_map(|n| Some((n, put(&store, n).err()?))).unwrap();
+    assert_eq!(error, StoreError::Full);
+
+    disk.capacity.store(u64::MAX, Ordering::Relaxed);
+    put(&store, refused).unwrap();
+    assert_eq!(count(&store), refused + 1);
+}
+
 #[test]
 fn failed_sync_permanently_fails_commits_but_not_reads() {
     let (_temp_dir, path) = temp_path();
