@@ -146,7 +146,11 @@ impl Writer {
         let mut steps_left = self.sealed.len() + 2;
         loop {
             match self.try_commit(&edits, cache) {
-                Err(StoreError::Full) if steps_left > 0 && self.reclaim_for_full_disk()? => steps_left -= 1,
+                Err(StoreError::Full) if steps_left == 0 => {
+                    self.compaction.is_stuck = true;
+                    return Err(StoreError::Full);
+                }
+                Err(StoreError::Full) if self.reclaim_for_full_disk()? => steps_left -= 1,
                 result => return result,
             }
         }

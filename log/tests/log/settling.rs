@@ -113,17 +113,17 @@ fn sparse_store() -> SimDirectory {
 fn compaction_continues_after_passing_errors() {
     let original = sparse_store();
     let faults = [
-        (Op::Write, ErrorKind::StorageFull, 1),
-        (Op::Preallocate, ErrorKind::StorageFull, 1),
-        (Op::Open, ErrorKind::StorageFull, 1),
-        (Op::Read, ErrorKind::Other, FILES),
+        (Op::Write, ErrorKind::StorageFull, 1, (0..64).step_by(1)),
+        // The store asks for less space after a single refusal.
+        (Op::Preallocate, ErrorKind::StorageFull, 3, (0..6).step_by(1)),
+        (Op::Open, ErrorKind::StorageFull, 1, (0..16).step_by(1)),
+        (Op::Read, ErrorKind::Other, FILES, (0..64).step_by(quick_or_long(8, 1))),
     ];
 
     // The stores wait for their ticks side by side.
     let mut cases = Vec::new();
-    for (op, kind, count) in faults {
-        let step = if op == Op::Write { 1 } else { quick_or_long(8, 1) };
-        for first in (0..64).step_by(step) {
+    for (op, kind, count, firsts) in faults {
+        for first in firsts {
             let directory = copy_of(&original);
             let store = tiny().open_in(directory.clone()).unwrap();
             for after in first..first + count {
@@ -144,42 +144,51 @@ fn compaction_continues_after_passing_errors() {
     }
 }
 
+#[test]
+fn store_stops_writing_while_its_reads_keep_failing() {
+    let directory = copy_of(&sparse_store());
+    let _store = tiny().open_in(directory.clone()).unwrap();
+    for after in 0..1_000 {
+        directory.fail(Op::Read, after, ErrorKind::Other);
+    }
+
+    wait_until_settled(&directory, u64::MAX);
+}
+
+/// Fails a write of compaction after `skipped` others, and cuts the power after `operations` more operations.
+fn lose_power_after_failed_write(directory: &SimDirectory, skipped: u64, operations: u64) {
+    let _store = tiny().open_in(directory.clone()).unwrap();
+    let failed_write = directory.count(Op::Write) + skipped;
+    directory.fail(Op::Write, skipped, ErrorKind::StorageFull);
+    wait_until("the write fails", || directory.count(Op::Write) > failed_write);
+
+    directory.power_off_after(operations);
+    thread::sleep(LONGER_THAN_A_TICK);
+    directory.crash(&mut Seed::new(100 * skipped + operations));
+}
+
 /// The failed write can be that of a move, of a table or of a snapshot.
 #[test]
 fn power_loss_during_the_retry_of_a_write_loses_nothing() {
-    let original = sparse_store();
-    let mut cases = Vec::new();
-    for skipped_writes in 0..16 {
-        for operations in (0..12).step_by(quick_or_long(3, 1)) {
-            let directory = copy_of(&original);
-            let store = tiny().open_in(directory.clone()).unwrap();
-            directory.fail(Op::Write, skipped_writes, ErrorKind::StorageFull);
-            let failed_write = directory.count(Op::Write) + skipped_writes;
-            cases.push((directory, store, failed_write, operations));
-        }
-    }
-
-    let mut waiting: Vec<_> = cases.iter().collect();
-    wait_until("a write has failed in each store", || {
-        let failed = waiting
-            .extract_if(.., |(directory, _, failed_write, _)| directory.count(Op::Write) > *failed_write);
-        for (directory, _, _, operations) in failed {
-            directory.power_off_after(*operations);
-        }
-        waiting.is_empty()
-    });
-    thread::sleep(LONGER_THAN_A_TICK);
-
-    for (number, (directory, store, ..)) in (0..).zip(cases) {
-        directory.crash(&mut Seed::new(number));
-        drop(store);
+    let original = &sparse_store();
+    let check = move |skipped, operations| {
+        let directory = copy_of(original);
+        lose_power_after_failed_write(&directory, skipped, operations);
 
         let store = tiny().open_in(directory).unwrap();
         for n in 0..FILES {
             let log = wait(store.log(&n.to_string())).unwrap();
-            assert!(contents(&log) == [large_entry(n)], "case {number}");
+            assert!(contents(&log) == [large_entry(n)], "write {skipped}, and {operations} operations");
         }
-    }
+    };
+
+    thread::scope(|scope| {
+        for skipped in 0..16 {
+            for operations in (0..12).step_by(quick_or_long(3, 1)) {
+                scope.spawn(move || check(skipped, operations));
+            }
+        }
+    });
 }
 
 #[test]
@@ -222,5 +231,10 @@ fn append_that_no_compaction_can_help_is_refused() {
 
     let result = append.join().unwrap();
     assert!(matches!(result, Err(LogError::Store(StoreError::Full))), "{result:?}");
+
+    // Without a removal, the next append does not compact again.
+    let bytes_read = directory.inner.bytes_read();
+    assert!(log.blocking_append_all(vec![vec![0; 15_000]; 2]).is_err());
+    assert_eq!(directory.inner.bytes_read(), bytes_read);
     assert!(contents(&log) == vec![large_entry(0); 26]);
 }

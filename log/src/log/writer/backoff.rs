@@ -5,7 +5,7 @@ const MIN_TICKS: u32 = 2;
 /// The delay, in ticks, at which the doubling ends.
 const MAX_TICKS: u32 = 300;
 
-/// A delay that doubles with each use, because a bad sector can block the writer for seconds at each attempt.
+/// A delay that doubles while reads keep failing, because a bad sector can block the writer for seconds each time.
 #[derive(Default)]
 pub(super) struct Backoff {
     delay_ticks: u32,
@@ -27,9 +27,14 @@ impl Backoff {
 
     /// Counts a tick. Returns `true` if that ends the delay.
     pub(super) fn tick(&mut self) -> bool {
-        let is_last = self.remaining_ticks == 1;
-        self.remaining_ticks = self.remaining_ticks.saturating_sub(1);
-        is_last
+        if !self.is_running() {
+            // Nothing has failed since the last delay.
+            self.delay_ticks = 0;
+            return false;
+        }
+
+        self.remaining_ticks -= 1;
+        !self.is_running()
     }
 }
 
@@ -54,8 +59,15 @@ mod tests {
         let mut backoff = Backoff::default();
         let delays: Vec<_> = (0..10).map(|_| next_delay(&mut backoff)).collect();
         assert_eq!(delays, [2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
+    }
 
-        assert!(!backoff.is_running());
+    #[test]
+    fn tick_without_a_failure_resets_the_delay() {
+        let mut backoff = Backoff::default();
+        assert_eq!(next_delay(&mut backoff), 2);
+        assert_eq!(next_delay(&mut backoff), 4);
+
         assert!(!backoff.tick());
+        assert_eq!(next_delay(&mut backoff), 2);
     }
 }

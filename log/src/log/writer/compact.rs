@@ -91,7 +91,10 @@ impl Writer {
 
     /// Makes the segments candidates again, after something that kept entries from moving may have passed.
     pub(super) fn reconsider_segments(&mut self) {
-        self.truncated.append(&mut self.unmeasurable);
+        for (name, log) in std::mem::take(&mut self.unmeasurable) {
+            // The log may have been deleted since, and a new one may have its name.
+            self.truncated.entry(name).or_insert(log);
+        }
         for used in &mut self.sealed {
             used.settled_bytes = 0;
         }

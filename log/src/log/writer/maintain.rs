@@ -32,6 +32,8 @@ pub(super) struct Schedule {
     tick_at: Option<Instant>,
     pub(super) needs_tick: bool,
     is_compacting: bool,
+    /// Whether a commit may have followed the last tick that synced the head.
+    is_head_behind: bool,
     /// The size of the largest commit since the last tick.
     pub(super) largest_commit: u64,
     /// Whether a segment was started since the last tick.
@@ -52,6 +54,7 @@ impl Schedule {
             tick_at: None,
             needs_tick: true,
             is_compacting: false,
+            is_head_behind: true,
             largest_commit: 0,
             has_rolled: false,
             has_unfinished_roll: false,
@@ -68,6 +71,7 @@ impl Schedule {
 
     pub(super) fn note_commit(&mut self, demand: Demand) {
         self.needs_tick = true;
+        self.is_head_behind = true;
         if demand.purpose != Purpose::Move {
             self.largest_commit = self.largest_commit.max(demand.bytes);
             self.committed_bytes = if self.is_compacting { self.committed_bytes + demand.bytes } else { 0 };
@@ -117,7 +121,11 @@ impl Writer {
         if self.schedule.read_backoff.tick() {
             self.reconsider_segments();
         }
-        self.persist_head(false)?;
+        self.active.ensure_end_marks()?;
+        if self.schedule.is_head_behind || !self.is_head_current {
+            self.persist_head(false)?;
+            self.schedule.is_head_behind = false;
+        }
         self.shrink_active_segment()?;
 
         let is_busy = self.schedule.largest_commit > 0;
