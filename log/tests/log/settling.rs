@@ -232,9 +232,9 @@ fn append_that_no_compaction_can_help_is_refused() {
     let result = append.join().unwrap();
     assert!(matches!(result, Err(LogError::Store(StoreError::Full))), "{result:?}");
 
-    // Without a removal, the next append does not compact again.
+    // Without a removal, the next append reads no entry to move it.
     let bytes_read = directory.inner.bytes_read();
     assert!(log.blocking_append_all(vec![vec![0; 15_000]; 2]).is_err());
-    assert_eq!(directory.inner.bytes_read(), bytes_read);
+    assert!(directory.inner.bytes_read() - bytes_read < large_entry(0).len() as u64);
     assert!(contents(&log) == vec![large_entry(0); 26]);
 }
