@@ -39,6 +39,7 @@ from support.server import Server
 
 pytestmark = pytest.mark.timeout(300)
 
+IS_PULSAR_4 = os.environ.get("PULSAR_VERSION", "").startswith("4.")
 MAX_MESSAGE_SIZE = (5 << 20) + (4 << 10)
 RETAIN_ALL = {"retentionTimeInMinutes": -1, "retentionSizeInMB": -1}
 
@@ -474,6 +475,11 @@ def test_a_compacted_deletion_without_a_copy_is_reported(move: Move, is_trimmed:
         producer = batching_producer(client, move.topic, 3, compression_type=pulsar.CompressionType.LZ4)
         send(producer, [bytes(1000)] * 3, ["a", "b", "c"])
     Admin(move.old.http_url).compact(move.topic)
+    if IS_PULSAR_4:
+        # This version fails a reader if the topic ends with a compacted, compressed batch.
+        assert "refCnt: 0" in move.apply(code=1)
+        with connect(move.old.url) as client:
+            client.create_producer(move.topic, batching_enabled=False).send(b"last", partition_key="d")
     move.apply()
 
     delete_key("b", is_local=True)

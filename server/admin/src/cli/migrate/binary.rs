@@ -214,6 +214,7 @@ impl Session {
         }
         match self.read().await? {
             (Command::Message(message), entry) => Ok((message, entry)),
+            (Command::Error(error), _) => Err(self.error(error.message)),
             (other, _) => Err(unexpected(&other)),
         }
     }
