@@ -488,11 +488,20 @@ def test_a_compacted_deletion_without_a_copy_is_reported(move: Move, is_trimmed:
         compact_and_trim(move, move.topic)
     else:
         Admin(move.old.http_url).compact(move.topic)
-    assert 'values for 1 keys that are deleted on Pulsar, such as "b"' in move.apply(code=1)
+
+    difference = 'values for 1 keys that are deleted on Pulsar, such as "b"'
+    if IS_PULSAR_4:
+        # This version retains the Python client's tombstones, so the command finds that one has no copy.
+        view = compacted_view(move.old, move.topic)
+        assert view[view.index(b"last") :].count(b"") == 2
+        difference = "Folio lacks 1 entries"
+    assert difference in move.apply(code=1)
     Admin(move.new.http_url).compact(move.topic)
-    assert 'values for 1 keys that are deleted on Pulsar, such as "b"' in move.apply("--final", code=1)
+    assert difference in move.apply("--final", code=1)
 
     delete_key("b")
+    if IS_PULSAR_4:
+        Admin(move.old.http_url).compact(move.topic)
     assert "Pulsar and Folio agree." in move.apply("--final")
 
 
