@@ -145,9 +145,10 @@ pub struct SubscriptionOptions {
     ///
     /// The value is multiplied by the number of consumers and compared with the total of queued entries.
     pub max_held_per_consumer: usize,
-    /// Number of queued payload bytes at which reading pauses. Defaults to 64 MiB.
+    /// Number of payload bytes that queued entries may retain. Defaults to 64 MiB.
     ///
-    /// The limit can be exceeded by one read.
+    /// Further entries are queued by position, and are read again when their consumer can receive them. Such a read
+    /// can exceed the limit until it is delivered.
     pub max_held_bytes: usize,
     /// Number of unacknowledged messages at which delivery to a consumer pauses. Defaults to 50,000.
     ///

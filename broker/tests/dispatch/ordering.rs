@@ -308,18 +308,24 @@ fn held_entries_do_not_count_against_the_read_budget() {
 }
 
 #[test]
-fn reading_pauses_at_max_held_bytes() {
-    let fixture = TopicFixture::new();
+fn entries_beyond_max_held_bytes_wait_without_their_payloads() {
+    let fixture = TopicFixture::uncached();
     let mut options = key_shared_options(10, 1_000_000);
     options.max_held_bytes = 1_000;
     let (inboxes, subscription) = fixture.subscribe(options, 2);
     subscription.flow(0, 1_000);
     fixture.publish(0..1_000, 40);
+    assert_eq!(subscription.unread(), 0, "the stalled consumer does not keep the other from its keys");
     let held = subscription.held();
-    // Each payload has three to six bytes, and one read of ten may exceed the limit.
-    assert!((1_000 / 6..1_000 / 3 + 10).contains(&held), "{held} are held");
-    assert!(subscription.unread() > 500, "nothing more is read");
+    assert_eq!(held + inboxes[0].count() as u64, 1_000);
+
+    let take_entries_read = || fixture.storage.reads().iter().map(|(_, count)| *count as u64).sum::<u64>();
+    assert_eq!(take_entries_read(), 1_000);
     subscription.flow(1, 1_000);
     fixture.run();
     assert_key_order(&inboxes, 1_000);
+
+    // Each payload has three to six bytes, so at most a third as many as the limit can have been retained.
+    let replayed = take_entries_read();
+    assert!(held > 1_000 / 3 && replayed >= held - 1_000 / 3, "{replayed} of {held} were read again");
 }

@@ -134,7 +134,7 @@ impl SharedDispatcher {
             }
             // Drops the entry's in-flight read permit, so that queued entries do not block other reads.
             let Message { position, payload, .. } = message;
-            let max_bytes = *max_payload_bytes.get_or_insert_with(|| self.max_payload_bytes());
+            let max_bytes = *max_payload_bytes.get_or_insert_with(|| self.max_payload_bytes(reader));
             let payload = self.payload_to_queue(payload, max_bytes);
             self.enqueue(QueuedEntry { position, info, payload, was_delivered: false, was_read: true });
         }

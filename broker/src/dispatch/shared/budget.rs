@@ -64,22 +64,22 @@ impl SharedDispatcher {
     }
 
     /// Returns the payload bytes that this queue may hold. Reads shared counters, so call it once for each read.
-    pub(super) fn max_payload_bytes(&self) -> usize {
-        let Some(Charges { payloads, .. }) = &self.charges else { return usize::MAX };
-        (payloads.bytes() + queue_room(payloads.memory())).try_into().unwrap_or(usize::MAX)
+    pub(super) fn max_payload_bytes(&self, reader: &Reader) -> usize {
+        let max_bytes = reader.options.max_held_bytes;
+        let Some(Charges { payloads, .. }) = &self.charges else { return max_bytes };
+
+        let share = payloads.bytes() + queue_room(payloads.memory());
+        max_bytes.min(share.try_into().unwrap_or(usize::MAX))
     }
 
     /// Returns the payload to queue, or `None` if it would exceed `max_bytes` and must be read again.
     #[inline]
     pub(super) fn payload_to_queue(&self, payload: Bytes, max_bytes: usize) -> Option<Bytes> {
-        if self.charges.is_none() {
-            return Some(payload);
-        }
-
         let queued = self.queue.size();
+        let is_copying = self.charges.is_some() && queued.entries >= MIN_COPYING_ENTRIES;
         let replacement = if queued.payload_bytes + payload.len() > max_bytes {
             None
-        } else if queued.entries >= MIN_COPYING_ENTRIES && payload.len() < MAX_COPIED_BYTES {
+        } else if is_copying && payload.len() < MAX_COPIED_BYTES {
             Some(Bytes::copy_from_slice(&payload))
         } else {
             return Some(payload);

@@ -96,10 +96,7 @@ impl SharedDispatcher {
         let max_queued =
             options.max_held_per_consumer.max(1).saturating_mul(totals.attached).min(options.max_held.max(1));
         // A new entry must not overtake an overdue one with the same key.
-        self.is_full = self.has_overdue
-            || self.has_max_delayed(options)
-            || queued.payload_bytes >= options.max_held_bytes.max(1)
-            || queued.entries >= max_queued;
+        self.is_full = self.has_overdue || self.has_max_delayed(options) || queued.entries >= max_queued;
         if self.limits.is_blocked() || self.is_full {
             return 0;
         }

@@ -11,8 +11,8 @@ use super::routing::{ConsumerIndex, DispatchQueue, EntryInfo, KeyRouter, QueuedE
 
 /// Entries that wait for a consumer, each queue in topic order.
 ///
-/// An entry that no consumer was ready for keeps its payload, if the memory budget allows. An entry that is
-/// redelivered, or whose delay has passed, is queued without one and replayed from the ledger when it can be delivered.
+/// An entry that no consumer was ready for keeps its payload, if `max_held_bytes` and the memory budget allow. An entry
+/// that is redelivered, or whose delay has passed, is queued without one and replayed when it can be delivered.
 #[derive(Default)]
 pub(super) struct RedeliveryQueue {
     /// Entries that must go to one consumer, by consumer index.
