@@ -5,10 +5,15 @@ use std::time::Duration;
 
 use crate::broker::Broker;
 use crate::dispatch::Acknowledgement;
-pub use crate::dispatch::HeldPrefix;
+pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
 use crate::error::Error;
 use crate::subscription::ConsumerHandle;
 use crate::topic::Topic;
+
+/// Describes the client of `consumer`. Only the first call has an effect, and it must precede the first permits.
+pub fn set_client_traits(consumer: &ConsumerHandle, traits: ClientTraits) {
+    consumer.set_client_traits(traits);
+}
 
 /// Returns the messages of the subscription of `consumer` that the transaction `id` holds cumulatively.
 pub fn held_prefix(consumer: &ConsumerHandle, id: u64) -> HeldPrefix {

@@ -3,9 +3,7 @@
 use folio_wire::{Batch, BatchMessage, Entry, Metadata, decompress};
 
 use crate::snapshot::MAX_BATCH_BYTES;
-
-/// The size of an encrypted empty payload: the tag of AES-GCM.
-const ENCRYPTION_TAG_BYTES: usize = 16;
+use crate::util::ENCRYPTION_TAG_BYTES;
 
 /// The properties of a message that decide whether compaction retains it.
 #[derive(Clone, Copy)]

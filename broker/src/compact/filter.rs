@@ -130,7 +130,7 @@ impl<'a> Filter<'a> {
                 Verdict::Hidden => unchanged(Contents::Hidden),
                 Verdict::Removed => None,
             },
-            Decoded::Batch(messages, metadata) => reduce_batch(metadata, messages, record.entry.len(), judge),
+            Decoded::Batch(messages, metadata) => reduce_batch(metadata, messages, &record.entry, judge),
         })?;
 
         self.follows_opaque |= contents == Contents::Opaque;
@@ -142,7 +142,7 @@ impl<'a> Filter<'a> {
 fn reduce_batch(
     metadata: &Metadata<'_>,
     messages: &[BatchMessage<'_>],
-    entry_bytes: usize,
+    entry: &[u8],
     judge: impl Fn(u32, Message<'_>) -> Verdict,
 ) -> Option<Remainder> {
     let mut values = Vec::new();
@@ -162,19 +162,19 @@ fn reduce_batch(
 
     Some(Remainder {
         contents: Contents::Batch { size: metadata.messages(), values, hidden },
-        shrunk_entry: shrink_batch(metadata, messages, &retained, entry_bytes),
+        shrunk_entry: shrink_batch(metadata, messages, &retained, entry),
     })
 }
 
 /// Encodes a batch with an empty placeholder for each message that is not `retained`, so no index changes.
 ///
-/// Returns `None` unless the result is smaller than `max_bytes`. It is not compressed, so it can be larger
-/// than the original entry.
+/// The result is not compressed, so it can be larger than the `original` entry. Returns `None` unless both the entry
+/// and its payload shrink, because clients limit each of them.
 fn shrink_batch(
     metadata: &Metadata<'_>,
     messages: &[BatchMessage<'_>],
     retained: &[u64],
-    max_bytes: usize,
+    original: &[u8],
 ) -> Option<Bytes> {
     let slots = || (0..).zip(messages).map(|(index, message)| (mask::contains(retained, index), message));
     if slots().all(|(is_retained, message)| is_retained || message.compacted_out) {
@@ -186,6 +186,7 @@ fn shrink_batch(
     let mut placeholder = Vec::new();
     removed.encode_into(&mut placeholder).ok()?;
 
+    let original_payload = Entry::parse_trusted(original).ok()?.payload;
     let mut payload = Vec::new();
     for (is_retained, message) in slots() {
         if is_retained {
@@ -193,7 +194,7 @@ fn shrink_batch(
         } else {
             payload.extend_from_slice(&placeholder);
         }
-        if payload.len() >= max_bytes {
+        if payload.len() >= original_payload.len() {
             return None;
         }
     }
@@ -203,5 +204,5 @@ fn shrink_batch(
     metadata.uncompressed_bytes = payload.len().try_into().ok()?;
 
     let entry = Entry::new(metadata, &payload).encode().ok()?;
-    if entry.len() < max_bytes { Some(Bytes::from(entry)) } else { None }
+    if entry.len() < original.len() { Some(Bytes::from(entry)) } else { None }
 }

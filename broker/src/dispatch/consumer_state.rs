@@ -8,6 +8,7 @@ use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Counter, OnceLock, arc_dyn, step};
 
 use super::ack_gate::AckGate;
+use super::batches::{ClientTraits, EntryLimits};
 use super::key_filter::KeyFilter;
 use super::shared::ConsumerIndex;
 use crate::consumer::{Batch, BatchAcks, Consumer, WriteStatus};
@@ -57,6 +58,8 @@ pub(crate) struct ConsumerState {
     pub(crate) key_filter: OnceLock<Arc<KeyFilter>>,
     /// Set if the consumer stands for a remote client.
     batch_acks: OnceLock<BatchAcks>,
+    /// Set if the server knows more about that client's library.
+    client_traits: OnceLock<ClientTraits>,
     pub(crate) ack_gate: AckGate,
     /// In a Failover subscription, how far the consumer is from its topic on the hash ring.
     pub(super) ring_distance: OnceLock<u32>,
@@ -97,6 +100,7 @@ impl ConsumerState {
             is_compacted,
             key_filter: OnceLock::new(),
             batch_acks: OnceLock::new(),
+            client_traits: OnceLock::new(),
             ack_gate: AckGate::default(),
             ring_distance: OnceLock::new(),
             index: AtomicU32::new(0),
@@ -119,6 +123,22 @@ impl ConsumerState {
 
     pub(crate) fn set_batch_acks(&self, acks: BatchAcks) {
         self.batch_acks.get_or_init(|| acks);
+    }
+
+    pub(crate) fn set_client_traits(&self, traits: ClientTraits) {
+        self.client_traits.get_or_init(|| traits);
+    }
+
+    /// Returns the limits that each rewritten batch for this consumer must meet.
+    pub(super) fn limits(&self) -> &EntryLimits {
+        self.client_traits.get().map_or(&EntryLimits::NONE, |traits| &traits.limits)
+    }
+
+    /// Returns `true` if the consumer's client may never acknowledge a batch from which a message is omitted.
+    #[inline]
+    pub(super) fn awaits_omitted(&self) -> bool {
+        self.batch_acks() == Some(BatchAcks::AwaitOmitted)
+            || self.client_traits.get().is_some_and(|traits| traits.awaits_omitted)
     }
 
     /// Adds `permits` for the dispatcher to collect. Returns `true` if there were no uncollected permits.

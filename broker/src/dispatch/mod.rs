@@ -81,6 +81,7 @@ use crate::options::SubscriptionOptions;
 
 pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::batches::{ClientId, Coverage, Selection};
+pub use self::batches::{ClientTraits, EntryLimits};
 pub(crate) use self::consumer_state::ConsumerState;
 pub(crate) use self::expiry::EntryAge;
 #[cfg(not(any(loom, shuttle)))]

@@ -6,7 +6,8 @@ use folio_sync::Arc;
 use super::{ConsumerHandle, Inner};
 use crate::consumer::BatchAcks;
 use crate::dispatch::{
-    Acknowledgement, ClientId, ConsumerState, Coverage, HoldEvents, Indexes, Returned, Selection,
+    Acknowledgement, ClientId, ClientTraits, ConsumerState, Coverage, HoldEvents, Indexes, Returned,
+    Selection,
 };
 use crate::error::AckError;
 use crate::util::mask;
@@ -19,6 +20,10 @@ impl ConsumerHandle {
     /// consumer's name.
     pub fn set_batch_acks(&self, acks: BatchAcks) {
         self.consumer.set_batch_acks(acks);
+    }
+
+    pub(crate) fn set_client_traits(&self, traits: ClientTraits) {
+        self.consumer.set_client_traits(traits);
     }
 
     /// Exempts the batch at `position` from [renumbering](BatchAcks::AwaitOmitted) for this consumer's client.

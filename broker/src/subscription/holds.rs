@@ -59,6 +59,8 @@ impl Holder {
         if inner.state.renumbers_for(&self.consumer) {
             let restored: Result<_, _> = acks.into_iter().map(|ack| ack.restored(&inner.state)).collect();
             acks = restored.inspect_err(|_| inner.demand(REDELIVER))?;
+        } else if inner.state.dense_bound(&self.consumer).is_some() {
+            acks = acks.into_iter().map(|ack| ack.untagged(&inner.state)).collect::<Result<_, _>>()?;
         }
 
         let events = inner.state.hold(id, &self.consumer, &acks, prefix)?;

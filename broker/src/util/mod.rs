@@ -11,6 +11,9 @@ pub(crate) mod stamp;
 pub(crate) mod task;
 pub(crate) mod time;
 
+/// The size of the tag of AES-GCM, which encryption adds to a payload.
+pub(crate) const ENCRYPTION_TAG_BYTES: usize = 16;
+
 // The `Arc` for values that need weak references, which loom's `Arc` does not support.
 #[cfg(loom)]
 pub(crate) use std::sync::Arc as StdArc;

@@ -97,8 +97,13 @@ impl Client {
 
     /// Connects with the version of the `pulsar` crate.
     pub(crate) fn pulsar_rs(server: &Server) -> Self {
+        Self::with_version(server, "pulsar-rs-v6.9.1")
+    }
+
+    /// Connects as the client library that `version` names.
+    pub(crate) fn with_version(server: &Server, version: &str) -> Self {
         let Command::Connect(mut hello) = connect() else { unreachable!() };
-        hello.client_version = String::from("pulsar-rs-v6.9.1");
+        hello.client_version = version.to_owned();
 
         let mut client = Self::open(server.address());
         assert!(matches!(client.request(&Command::Connect(hello)), Command::Connected(_)));

@@ -1,5 +1,6 @@
 //! Compaction through the admin API and the binary protocol.
 
+mod copies;
 mod repair;
 mod reports;
 

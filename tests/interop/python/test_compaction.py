@@ -2,8 +2,10 @@
 
 import os
 import random
+import shlex
 import signal
 import time
+from pathlib import Path
 
 import pulsar
 import pytest
@@ -94,6 +96,39 @@ def test_removed_batch_indexes_do_not_flood_a_consumer(client: pulsar.Client, ad
     stats = admin.get(topic_path(topic, "stats"))
     assert isinstance(stats, dict) and stats["subscriptions"]["s"]["msgOutCounter"] <= 30
     assert payloads(receive(consumer, 501)) == [*values[::10], values[-1]]
+
+
+@only_folio
+def test_rewritten_batch_fits_a_small_message_limit(session_server: Server | None, tmp_path: Path, topic: str) -> None:
+    if session_server is None:
+        pytest.skip("an external server cannot be configured")
+
+    # The values repeat at a distance that only Zstandard reaches, so no other codec fits the batch into the limit.
+    values = [random.Random(index % 30).randbytes(1_500).hex().encode() for index in range(300)]
+    keys = [f"key-{index}" for index in range(len(values))]
+
+    server = Server([*shlex.split(os.environ["SERVER_COMMAND"]), "--set", "maxMessageSize=65536"], tmp_path)
+    try:
+        server.ensure_running()
+        admin = Admin(server.http_url)
+        with connect(server.url) as client:
+            options = {"compression_type": pulsar.CompressionType.ZSTD, "batching_max_allowed_size_in_bytes": 1 << 20}
+            send(batching_producer(client, topic, len(values), **options), values, keys)
+            send(client.create_producer(topic), [b""] * 4, keys[:4])
+            admin.compact(topic)
+
+            consumer = client.subscribe(topic, "s", initial_position=EARLIEST, is_read_compacted=True)
+            messages = receive(consumer, 296)
+            intact = payloads(messages) == values[4:]
+            assert intact
+            for message in messages:
+                consumer.acknowledge(message)
+            consumer.close()
+
+        stats = admin.get(topic_path(topic, "stats"))
+        assert isinstance(stats, dict) and stats["subscriptions"]["s"]["msgBacklog"] == 0
+    finally:
+        server.kill()
 
 
 @only_folio

@@ -16,6 +16,7 @@
 //! clients acknowledge relative to their copy, in one of the [ways](crate::BatchAcks) that [`copies`] and
 //! [`renumber`] translate back to messages.
 
+mod client;
 mod copies;
 pub(super) mod renumber;
 pub(super) mod rewrite;
@@ -28,6 +29,7 @@ use super::{ConsumerState, DispatchState};
 use crate::consumer::{BatchAcks, Message};
 use crate::options::PayloadFormat;
 
+pub use self::client::{ClientTraits, EntryLimits};
 pub(crate) use self::copies::{ClientId, Copies, Coverage};
 pub(crate) use self::selection::Selection;
 
@@ -47,7 +49,7 @@ impl Outgoing<'_> {
     fn replace_omitted_with_placeholders(&mut self) {
         for (message, ack_set) in self.messages.iter_mut().zip(&self.ack_sets) {
             if !ack_set.is_empty()
-                && let Some(copy) = rewrite::with_placeholders_at_any_size(&message.payload, ack_set)
+                && let Ok(copy) = rewrite::with_placeholders_at_any_size(&message.payload, ack_set)
             {
                 message.payload = copy;
             }
@@ -105,7 +107,7 @@ impl DispatchState {
         } else if is_from_snapshot && consumer.batch_acks() == Some(BatchAcks::IgnoreAckSets) {
             outgoing.replace_omitted_with_placeholders();
         } else if let Some(bound) = self.dense_bound(consumer) {
-            self.distinguish_from_dense(bound, outgoing);
+            self.distinguish_from_dense(bound, consumer.limits(), outgoing);
         }
     }
 
@@ -148,7 +150,7 @@ impl DispatchState {
                 outgoing.needs_flush = true;
                 if consumer.batch_acks() == Some(BatchAcks::SkipPlaceholders)
                     && let Selection::Only(indexes) = &given
-                    && let Some(copy) = rewrite::with_placeholders(payload, indexes)
+                    && let Ok(copy) = rewrite::with_placeholders(payload, indexes, consumer.limits())
                 {
                     holds.copies.mark_placeholders(*position, &given);
                     *payload = copy;

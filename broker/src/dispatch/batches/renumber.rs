@@ -8,8 +8,12 @@
 //! and an ack set does not say which copy it is for. An ack set that could be misread is therefore not applied. After
 //! any ack set, the subscription sends *tagged* copies: each has the original indexes, and one more that is
 //! omitted. The bit of that index is set in each of the copy's ack sets, and in those of no other copy.
+//!
+//! If no copy meets the client's limits, it receives the stored batch. The ack sets of that batch are applied only if
+//! no dense copy of it can exist.
 
-use super::{ClientId, Outgoing, Selection, batch_size, rewrite};
+use super::rewrite::{self, NoCopy};
+use super::{ClientId, Outgoing, Selection, batch_size};
 use crate::dispatch::{ConsumerState, DispatchState};
 use crate::util::mask;
 
@@ -19,7 +23,7 @@ pub(crate) enum Numbering {
     /// No copy of the batch is rewritten.
     #[default]
     Original,
-    /// The batch has lost messages, and no copy of it is known yet.
+    /// The batch has lost messages, and the numbering of the client's copy is not known.
     Undecided,
     Dense {
         given: Vec<u64>,
@@ -68,16 +72,24 @@ impl DispatchState {
         let client = ClientId::of(consumer);
         for (message, ack_set) in outgoing.messages.iter_mut().zip(&mut outgoing.ack_sets) {
             let given = Selection::from_delivery(ack_set.clone());
-            let numbering = self.choose_numbering(message.position, client, &given);
+            let is_first_copy = self.note_copy(message.position);
+            let numbering = self.choose_numbering(message.position, client, &given, is_first_copy);
             let copy = match &numbering {
                 Numbering::Original | Numbering::Undecided => continue,
-                Numbering::Dense { given, .. } => rewrite::dense(&message.payload, given),
-                Numbering::Tagged => rewrite::tagged(&message.payload),
+                Numbering::Dense { given, .. } => rewrite::dense(&message.payload, given, consumer.limits()),
+                Numbering::Tagged => rewrite::tagged(&message.payload, consumer.limits()),
             };
 
-            let Some(copy) = copy else {
-                self.keep_original_numbering(message.position);
-                continue;
+            let copy = match copy {
+                Ok(copy) => copy,
+                Err(cause) => {
+                    let is_ambiguous = cause == NoCopy::TooLarge
+                        && !is_first_copy
+                        && self.is_before_dense_bound(message.position);
+                    let numbering = if is_ambiguous { Numbering::Undecided } else { Numbering::Original };
+                    self.set_numbering(message.position, numbering);
+                    continue;
+                }
             };
             if numbering == Numbering::Tagged {
                 *ack_set = given.to_mask(batch_size(&message.payload));

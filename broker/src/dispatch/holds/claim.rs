@@ -57,6 +57,23 @@ impl Acknowledgement {
         let (ack_set, size) = restored.ok_or(TransactionError::UnknownCopy(self.position))?;
         Ok(self.batch_indexes(&ack_set, size.unwrap_or(copy_size)))
     }
+
+    /// Removes the tag from the indexes of a consumer of the log, whose client states the size of its copy.
+    ///
+    /// Fails if that size shows the copy to be dense.
+    pub(crate) fn untagged(self, state: &DispatchState) -> Result<Self, TransactionError> {
+        let Some((Indexes { batch_size, mask }, size)) =
+            self.indexes.as_ref().zip(state.log_size(self.position))
+        else {
+            return Ok(self);
+        };
+        if *batch_size < size {
+            return Err(TransactionError::UnknownCopy(self.position));
+        }
+
+        let ack_set = mask::complement(mask, size);
+        Ok(self.batch_indexes(&ack_set, size))
+    }
 }
 
 /// The messages that a transaction held cumulatively when a request arrived. The default has none.

@@ -12,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use folio_ledger::{Position, Properties};
 
-use crate::consumer::{BatchAcks, Message};
-use crate::dispatch::batches::{Outgoing, Selection, batch_size, rewrite};
+use crate::consumer::Message;
+use crate::dispatch::batches::rewrite::{self, NoCopy};
+use crate::dispatch::batches::{EntryLimits, Outgoing, Selection, batch_size};
 use crate::dispatch::{ConsumerState, DispatchState, subscription_event};
 use crate::util::mask;
 
@@ -66,11 +67,16 @@ impl DispatchState {
         is_stored
     }
 
+    /// Returns `true` if a dense copy of the batch at `position` may have been delivered.
+    pub(in crate::dispatch) fn is_before_dense_bound(&self, position: Position) -> bool {
+        Some(position) < self.tracking().dense.before
+    }
+
     /// Returns the position before which the ack sets of `consumer` must be told from those of dense copies.
     #[inline]
-    pub(in crate::dispatch) fn dense_bound(&self, consumer: &ConsumerState) -> Option<Position> {
+    pub(crate) fn dense_bound(&self, consumer: &ConsumerState) -> Option<Position> {
         let tracking = self.compacted.get()?;
-        if consumer.is_compacted || consumer.batch_acks() != Some(BatchAcks::AwaitOmitted) {
+        if consumer.is_compacted || !consumer.awaits_omitted() {
             return None;
         }
         tracking.lock().dense.before
@@ -78,7 +84,12 @@ impl DispatchState {
 
     /// Notes the sizes of the batches before `bound`, and tags the copies that need it.
     #[cold]
-    pub(in crate::dispatch) fn distinguish_from_dense(&self, bound: Position, outgoing: &mut Outgoing<'_>) {
+    pub(in crate::dispatch) fn distinguish_from_dense(
+        &self,
+        bound: Position,
+        limits: &EntryLimits,
+        outgoing: &mut Outgoing<'_>,
+    ) {
         outgoing.ack_sets.resize(outgoing.messages.len(), Vec::new());
         let mut sizes = Vec::new();
         for (Message { position, payload, .. }, ack_set) in
@@ -91,12 +102,14 @@ impl DispatchState {
             let mut size = Some(batch_size(payload));
             let was_refused = self.tracking().dense.refused.remove(position);
             if was_refused || !ack_set.is_empty() {
-                match rewrite::tagged(payload) {
-                    Some(copy) => {
+                match rewrite::tagged(payload, limits) {
+                    Ok(copy) => {
                         *ack_set = Selection::from_delivery(ack_set.clone()).to_mask(batch_size(payload));
                         *payload = copy;
                     }
-                    None => size = None,
+                    Err(NoCopy::Opaque) => size = None,
+                    // A dense copy is smaller and may have fitted, so short ack sets are still refused.
+                    Err(NoCopy::TooLarge) => {}
                 }
             }
             sizes.push((*position, size));
@@ -127,5 +140,10 @@ impl DispatchState {
             return None;
         }
         Some(Selection::Only(ack_set.to_vec()).to_mask(size))
+    }
+
+    /// Returns the size of the batch at `position`, if a consumer of the log has received it and it can be rewritten.
+    pub(in crate::dispatch) fn log_size(&self, position: Position) -> Option<u32> {
+        *self.tracking().dense.log_sizes.get(&position)?
     }
 }

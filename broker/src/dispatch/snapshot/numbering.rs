@@ -3,7 +3,6 @@
 use folio_ledger::Position;
 
 use super::state::Tracking;
-use crate::consumer::BatchAcks;
 use crate::dispatch::batches::renumber::Numbering;
 use crate::dispatch::batches::{ClientId, Selection};
 use crate::dispatch::holds::Indexes;
@@ -32,9 +31,15 @@ impl DispatchState {
     /// A reader does not: it needs no acknowledgements, and resumes at the batch index that it has last seen.
     #[inline]
     pub(crate) fn renumbers_for(&self, consumer: &ConsumerState) -> bool {
-        consumer.is_compacted
-            && consumer.batch_acks() == Some(BatchAcks::AwaitOmitted)
-            && !self.tracking().is_transient
+        consumer.is_compacted && consumer.awaits_omitted() && !self.tracking().is_transient
+    }
+
+    /// Records that the entry at `position` is delivered. Returns `true` if no client can have an earlier copy.
+    pub(in crate::dispatch) fn note_copy(&self, position: Position) -> bool {
+        let mut tracking = self.tracking();
+        let is_first_copy = Some(position) >= tracking.copied_before;
+        tracking.copied_before = tracking.copied_before.max(Some(position.next()));
+        is_first_copy
     }
 
     /// Chooses and records the numbering of a copy that has the `given` messages of the entry at `position`.
@@ -43,10 +48,9 @@ impl DispatchState {
         position: Position,
         client: ClientId,
         given: &Selection,
+        is_first_copy: bool,
     ) -> Numbering {
         let mut tracking = self.tracking();
-        let is_first_copy = Some(position) >= tracking.copied_before;
-        tracking.copied_before = tracking.copied_before.max(Some(position.next()));
         let keeps_indexes = tracking.keeps_indexes(position, client);
 
         let batch = tracking.progress.as_mut().and_then(|progress| progress.batches.get_mut(&position));
@@ -66,11 +70,11 @@ impl DispatchState {
         batch.numbering.clone()
     }
 
-    /// Records that the batch at `position` cannot be rewritten.
-    pub(in crate::dispatch) fn keep_original_numbering(&self, position: Position) {
+    /// Replaces the chosen numbering of the batch at `position`, which could not be rewritten.
+    pub(in crate::dispatch) fn set_numbering(&self, position: Position, numbering: Numbering) {
         self.update_progress(|progress| {
             if let Some(batch) = progress.batches.get_mut(&position) {
-                batch.numbering = Numbering::Original;
+                batch.numbering = numbering;
             }
         });
     }

@@ -92,12 +92,23 @@ impl Consumer for Callbacks {
 }
 
 impl Delivery {
-    /// Returns the number of messages that use no permits, because they are acknowledged, held or removed.
-    pub(super) fn skipped_messages(&self) -> u64 {
+    /// Returns the number of messages in all entries.
+    fn total_messages(&self) -> u64 {
         let count = |message: &Message| {
             Entry::parse_trusted(&message.payload).map_or(1, |entry| u64::from(entry.metadata.messages()))
         };
-        self.messages.iter().map(count).sum::<u64>().saturating_sub(self.permits.into())
+        self.messages.iter().map(count).sum()
+    }
+
+    /// Returns the number of messages that use no permits, because they are acknowledged, held or removed.
+    pub(super) fn skipped_messages(&self) -> u64 {
+        self.total_messages().saturating_sub(self.permits.into())
+    }
+
+    /// Keeps only the first `len` entries.
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.messages.truncate(len);
+        self.permits = self.permits.min(self.total_messages().try_into().unwrap_or(u32::MAX));
     }
 }
 
@@ -164,6 +175,7 @@ impl Connection {
         } else {
             consumer.handle.redeliver_only(request.message_ids.iter().map(position).collect::<Vec<_>>());
         }
+        self.close_if_withholding(request.consumer_id);
     }
 
     /// Lets the dispatchers that wait for this connection's output deliver again.

@@ -239,6 +239,7 @@ impl Connection {
     /// Handles the expiry of the timer. `is_paused` is whether the driver has paused reading by itself.
     pub(crate) fn on_timer(&mut self, is_paused: bool) -> Result<(), Violation> {
         self.expire_seeked_consumers();
+        self.release_withholding_consumers();
         let is_paused = is_paused || self.is_waiting_for_broker();
         match self.keep_alive.on_timer(is_paused) {
             // The relay would otherwise take backpressure for a dead connection.

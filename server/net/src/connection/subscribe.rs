@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use folio_broker::ledger::{Properties, ask, detach};
+use folio_broker::unstable::{self, ClientTraits, EntryLimits};
 use folio_broker::{
     BatchAcks, ConsumerHandle, ConsumerOptions, KeyShared, Position, SubscribeError, Subscription,
     SubscriptionOptions, SubscriptionType, Topic,
@@ -69,6 +70,7 @@ pub(super) struct Joinable {
     why_local: Option<String>,
     is_compacted: bool,
     batch_acks: BatchAcks,
+    traits: ClientTraits,
 }
 
 pub(super) struct OpenConsumer {
@@ -83,6 +85,8 @@ pub(super) struct OpenConsumer {
     ///
     /// They were never charged. Accepting them would push a whole snapshot to a consumer that receives nothing.
     pub(super) unearned_permits: u64,
+    /// What the client can receive.
+    pub(super) limits: EntryLimits,
     pub(super) has_logged_refusal: bool,
     pub(super) has_logged_oversized: bool,
     /// Created by the first acknowledgement in a transaction.
@@ -103,7 +107,7 @@ enum ConsumerState {
 }
 
 pub(super) struct ConsumerSlot {
-    key: Key,
+    pub(super) key: Key,
     state: ConsumerState,
     /// The transient subscription that a seek has moved, until the consumer has joined it again.
     seeked: Option<Arc<Transient>>,
@@ -180,7 +184,7 @@ impl Connection {
         let Some(slot) = self.consumers.get_mut(&key.id).filter(|slot| slot.key == key) else { return };
         let consumer_id = key.id;
         let notice = match (event, &mut slot.state) {
-            (ConsumerEvent::Delivered(delivery), ConsumerState::Open(consumer)) => {
+            (ConsumerEvent::Delivered(mut delivery), ConsumerState::Open(consumer)) => {
                 if delivery.needs_flush {
                     return consumer.deliver_after_flush(
                         delivery,
@@ -191,7 +195,7 @@ impl Connection {
                 if !delivery.ack_sets.is_empty() && is_native(&self.client) {
                     consumer.unearned_permits += delivery.skipped_messages();
                 }
-                consumer.log_oversized(&delivery, &self.service.limits);
+                consumer.withhold_oversized(&mut delivery, &self.service.limits);
                 consumer.write(consumer_id, &delivery, &mut self.output);
                 if delivery.is_paused {
                     self.output.hold(delivery.messages);
@@ -347,6 +351,7 @@ impl Joinable {
         let attached = attach(&self.subscription, self.options, callbacks);
         let handle = Arc::new(attached.map_err(|error| refusal_to_join(error, self.source.kind, &hashes))?);
         handle.set_batch_acks(self.batch_acks);
+        unstable::set_client_traits(&handle, self.traits);
         if self.source.kind == command::SubscriptionType::Exclusive && !hashes.is_empty() {
             handle.restrict_keys(&hashes)?;
         }
@@ -367,6 +372,7 @@ impl Joinable {
             source: self.source,
             epoch,
             unearned_permits: 0,
+            limits: self.traits.limits,
             has_logged_refusal: false,
             has_logged_oversized: false,
             deliveries: None,
@@ -570,5 +576,15 @@ async fn open(
         _seat: seat,
     };
     let batch_acks = dialect::batch_acks(client);
-    Ok(Joinable { source, subscription, options: consumer, details, why_local, is_compacted, batch_acks })
+    let traits = dialect::traits(client, &service.limits);
+    Ok(Joinable {
+        source,
+        subscription,
+        options: consumer,
+        details,
+        why_local,
+        is_compacted,
+        batch_acks,
+        traits,
+    })
 }

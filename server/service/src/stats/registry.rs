@@ -83,6 +83,8 @@ pub(super) struct SubscriptionEntry {
 
 pub(super) struct ConsumerEntry {
     pub(super) handle: Arc<ConsumerHandle>,
+    /// The entry above `maxMessageSize` at which delivery to this consumer has stopped.
+    pub(super) withheld: Option<Box<Oversized>>,
     follows_pattern: bool,
     peer: Arc<Peer>,
     meter: Arc<Meter>,
@@ -226,6 +228,7 @@ impl Stats {
         (subscription.kind, subscription.is_durable) = (Some(kind), is_durable);
         let consumer = ConsumerEntry {
             handle: Arc::clone(handle),
+            withheld: None,
             follows_pattern,
             peer: Arc::clone(&peer),
             meter: Arc::clone(&meter),
@@ -241,6 +244,7 @@ impl Stats {
             peer,
             meter,
             oversized: None,
+            is_withholding: false,
         }
     }
 
@@ -386,8 +390,9 @@ pub struct ConsumerStats {
     handle: Arc<ConsumerHandle>,
     peer: Arc<Peer>,
     meter: Arc<Meter>,
-    /// The first entry above `maxMessageSize` that the consumer was sent.
+    /// The first entry above `maxMessageSize` that the consumer was sent, or the one that is withheld from it.
     oversized: Option<Box<Oversized>>,
+    is_withholding: bool,
 }
 
 impl ConsumerStats {
@@ -412,6 +417,31 @@ impl ConsumerStats {
 
         let topic = self.topic.lock();
         topic.subscriptions.get(&self.subscription).is_none_or(|entry| entry.oversized != self.oversized)
+    }
+
+    /// Like [`note_oversized`](Self::note_oversized), for an entry at which delivery to the consumer stops.
+    pub fn note_withheld(&mut self, position: Position, bytes: usize) -> bool {
+        let is_new = self.note_oversized(position, bytes);
+        self.is_withholding = true;
+
+        let mut topic = self.topic.lock();
+        let subscription = topic.subscriptions.get_mut(&self.subscription);
+        if let Some(consumer) = subscription.and_then(|entry| entry.consumers.get_mut(&self.id)) {
+            consumer.withheld.clone_from(&self.oversized);
+        }
+        is_new
+    }
+
+    /// Returns `true` if delivery to the consumer has stopped at an entry above `maxMessageSize`.
+    #[inline]
+    pub fn is_withholding(&self) -> bool {
+        self.is_withholding
+    }
+
+    /// Returns `true` if an entry is withheld from the consumer, and has been acknowledged, skipped or expired since.
+    pub fn is_withheld_entry_gone(&self) -> bool {
+        self.is_withholding
+            && self.oversized.as_ref().is_some_and(|entry| entry.is_acknowledged(&self.handle))
     }
 
     /// Records that the consumer has granted permits.

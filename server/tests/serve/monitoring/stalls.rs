@@ -3,6 +3,7 @@
 mod consumers;
 mod entries;
 mod keys;
+mod oversized;
 mod producers;
 mod replication;
 

@@ -1,14 +1,27 @@
 //! Recognizes the client libraries whose consumers need different treatment.
 
+use std::ops::Range;
+
 use folio_broker::BatchAcks;
+use folio_broker::unstable::{ClientTraits, EntryLimits};
+use folio_service::limits::{self, Limits};
 use folio_service::transport::Client;
 
 /// The version prefixes of the clients for C++ and Go. The Python and Node.js clients are built on the former.
 ///
 /// They close their connection on `REACHED_END_OF_TOPIC`, and grant a permit for each batch index that they skip.
 const NATIVE_CLIENTS: [&str; 3] = ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go"];
-/// The first major and minor version of the Java client that sends ack sets by default.
-const JAVA_WITH_ACK_SETS: (u32, u32) = (4, 1);
+/// The first version of the Java client that sends ack sets by default.
+const JAVA_WITH_ACK_SETS: Version = [4, 1, 0];
+/// The first version of the Java client that acknowledges a batch from which messages are omitted, by default.
+const JAVA_WITH_OMISSIONS: Version = [4, 0, 13];
+/// The versions of the Java client that send only their number, and apply the announced `maxMessageSize`.
+const UNNAMED_JAVA: Range<Version> = [2, 4, 0]..[3, 0, 0];
+/// An estimate of the bytes that a `MESSAGE` frame adds to its entry, on the high side.
+const COMMAND_BYTES: usize = 64;
+
+/// A major, a minor and a patch version.
+type Version = [u32; 3];
 
 pub(in crate::connection) fn is_native(client: &Client) -> bool {
     NATIVE_CLIENTS.iter().any(|name| client.version.starts_with(name))
@@ -32,9 +45,47 @@ pub(super) fn needs_ack_sets(client: &Client) -> bool {
     client.version.get(..5).is_some_and(|name| name.eq_ignore_ascii_case("Folio"))
 }
 
-fn java_version(client: &Client) -> Option<(u32, u32)> {
-    let mut numbers = client.version.strip_prefix("Pulsar-Java-v")?.split('.');
-    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+fn parse_version(text: &str) -> Option<Version> {
+    let mut numbers = text.split(['.', '-']).map(|number| number.parse().ok());
+    Some([numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)])
+}
+
+/// Returns the version of a Java client.
+///
+/// Early C++ clients also send only a number. They too await omitted messages, and their limits are no stricter.
+fn java_version(client: &Client) -> Option<Version> {
+    match client.version.strip_prefix("Pulsar-Java-v") {
+        Some(version) => parse_version(version),
+        None => parse_version(&client.version).filter(|version| UNNAMED_JAVA.contains(version)),
+    }
+}
+
+/// Returns the size of the largest entry whose frame meets the announced limit.
+pub(in crate::connection) fn max_entry_bytes(limits: &Limits) -> usize {
+    limits::max_frame_bytes(limits) - COMMAND_BYTES
+}
+
+/// Returns how `client` applies the announced `maxMessageSize` to what it receives.
+///
+/// A frame above its limit closes the client's connection. A payload above its limit is acknowledged as corrupt.
+fn entry_limits(client: &Client, limits: &Limits) -> EntryLimits {
+    let max_entry_bytes = max_entry_bytes(limits);
+    let max_payload_bytes = limits.max_message_bytes;
+
+    if java_version(client).is_some() {
+        EntryLimits { max_entry_bytes, ..EntryLimits::of_payload(max_payload_bytes) }
+    } else if is_cpp(client) {
+        EntryLimits { max_compressed_bytes: max_payload_bytes, ..EntryLimits::NONE }
+    } else if is_go(client) {
+        EntryLimits { max_entry_bytes, ..EntryLimits::NONE }
+    } else {
+        EntryLimits::NONE
+    }
+}
+
+pub(in crate::connection) fn traits(client: &Client, limits: &Limits) -> ClientTraits {
+    let is_early_java = java_version(client).is_some_and(|version| version < JAVA_WITH_OMISSIONS);
+    ClientTraits { limits: entry_limits(client, limits), awaits_omitted: is_native(client) || is_early_java }
 }
 
 pub(in crate::connection) fn batch_acks(client: &Client) -> BatchAcks {

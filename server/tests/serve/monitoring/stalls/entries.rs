@@ -1,13 +1,12 @@
-//! Subscriptions whose entries wait for a time, a rate or a transaction, or are too large.
+//! Subscriptions whose entries wait for a time, a rate or a transaction.
 
-use folio::Server;
 use folio_wire::protocol::command::SubscriptionType::{Exclusive, Shared};
 use folio_wire::{Entry, Metadata};
 use serde_json::json;
 
 use super::{SUBSCRIPTION, TOPIC, assert_advancing, assert_reasons, concurrently, consumer, position};
-use crate::client::{Client, change, entry, send_entry, server};
-use crate::monitoring::{acknowledge, leave, publish, receive};
+use crate::client::{Client, change, send_entry, server};
+use crate::monitoring::{publish, receive};
 
 #[test]
 fn reasons_appear_and_end_with_their_cause() {
@@ -78,45 +77,4 @@ fn a_dispatch_rate_is_reported_although_delivery_advances() {
         (6..299).for_each(|_| drop(worker.message()));
         assert_advancing(&server);
     }
-}
-
-#[test]
-fn a_message_above_a_lowered_limit_is_reported_from_a_disconnect_until_it_is_acknowledged() {
-    let store = tempfile::tempdir().unwrap();
-    let payload = vec![7; 20_000];
-    let server = Server::builder().open(store.path()).unwrap();
-    leave(consumer(&server, Shared, "worker"));
-    let mut producer = Client::producer(&server, "t");
-    let small = producer.publish(0, b"small");
-    let large = [1, 2].map(|sequence_id| producer.publish(sequence_id, &payload));
-    drop(producer);
-    server.shutdown().unwrap();
-
-    let server = Server::builder().set("maxMessageSize", "1000").unwrap().open(store.path()).unwrap();
-    let connect_and_receive = |count| {
-        let mut worker = consumer(&server, Shared, "worker");
-        worker.flow(10);
-        (0..count).for_each(|_| drop(worker.message()));
-        worker
-    };
-    let overhead = entry(1, &payload).len() - payload.len();
-    let texts = large.each_ref().map(|id| format!("Message {} has 20,{overhead:03} bytes", position(id)));
-
-    // A client that accepts the message stays connected.
-    let worker = connect_and_receive(3);
-    assert_advancing(&server);
-    drop(worker);
-    assert_reasons(&server, SUBSCRIPTION, &[("messageTooLarge", &texts[0]), ("noConsumer", "")]);
-
-    // The reason ends although an earlier message is still unacknowledged.
-    let mut worker = connect_and_receive(3);
-    acknowledge(&mut worker, &large[..1]);
-    assert_advancing(&server);
-    acknowledge(&mut worker, &[small]);
-    leave(worker);
-
-    drop(connect_and_receive(1));
-    assert_reasons(&server, SUBSCRIPTION, &[("messageTooLarge", &texts[1]), ("noConsumer", "")]);
-    change(&server, "POST", &format!("{TOPIC}/subscription/s/skip/1"), "");
-    assert_advancing(&server);
 }
