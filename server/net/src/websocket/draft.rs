@@ -92,8 +92,12 @@ impl Draft {
     /// Returns `true` if a dead-letter producer can send the message, whole or in chunks.
     pub(super) fn fits_dead_letter(&self, max_bytes: usize) -> bool {
         // The message has yet to gain the properties of a dead letter, which must not prevent splitting it.
-        self.chunk_bytes(max_bytes.saturating_sub(2 * ADDED_METADATA_BYTES)).is_some()
-            || self.memory_bytes() + ADDED_METADATA_BYTES <= max_bytes + DEAD_LETTER_PADDING
+        let can_split = self.chunk_bytes(max_bytes.saturating_sub(2 * ADDED_METADATA_BYTES)).is_some();
+
+        // Only metadata may use the padding, because clients discard a larger payload.
+        let fits_whole = self.payload.len() <= max_bytes
+            && self.memory_bytes() + ADDED_METADATA_BYTES <= max_bytes + DEAD_LETTER_PADDING;
+        can_split || fits_whole
     }
 
     /// Encodes the message as one entry, or as several if its payload exceeds `chunk_bytes`.

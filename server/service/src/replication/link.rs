@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use folio_sync::Mutex;
 use folio_wire::message;
-use folio_wire::protocol::{Command, FRAME_PADDING, FrameError, MAX_MESSAGE_BYTES, command};
+use folio_wire::protocol::{Command, FrameError, MAX_MESSAGE_BYTES, command};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -70,7 +70,8 @@ pub(super) struct Link {
     pub(super) settings: Arc<Settings>,
     output: mpsc::Sender<Vec<u8>>,
     routes: Mutex<Routes>,
-    pub(super) max_frame_bytes: usize,
+    /// The `maxMessageSize` that the destination has announced.
+    pub(super) max_message_bytes: usize,
     /// The bytes that streams have accepted, and that the destination has not acknowledged.
     pub(super) in_flight: Total,
 }
@@ -158,7 +159,7 @@ impl Link {
             settings: Arc::clone(settings),
             output,
             routes: Mutex::default(),
-            max_frame_bytes: max_message_bytes.unwrap_or(MAX_MESSAGE_BYTES) + FRAME_PADDING,
+            max_message_bytes: max_message_bytes.unwrap_or(MAX_MESSAGE_BYTES),
             in_flight: Total::default(),
         });
         tokio::spawn(drive(Arc::downgrade(&link), socket, buffer, queued, settings.limits.keep_alive));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use folio_broker::{Position, ReplicationStream, Topic};
-use folio_wire::protocol::{Command, SchemaRequest, command};
+use folio_wire::protocol::{Command, FRAME_PADDING, SchemaRequest, command};
 use folio_wire::{Entry, message, with_schema_version};
 
 use super::link::{Link, Report, Reports, frame};
@@ -145,7 +145,7 @@ impl Sender<'_> {
 
         // The destination would close the connection, and with it the streams of other topics.
         let bytes = self.frames.len() - start + entry.len();
-        let max = self.link.max_frame_bytes;
+        let max = self.link.max_message_bytes + FRAME_PADDING;
         if bytes > max {
             self.frames.truncate(start);
             return Err(format!(

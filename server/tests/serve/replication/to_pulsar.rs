@@ -94,6 +94,22 @@ fn copies_follow_the_conventions_of_pulsars_replicator() {
 }
 
 #[test]
+fn a_payload_that_pulsars_consumers_would_discard_stalls_its_topic() {
+    const MAX_BYTES: usize = 5 << 20;
+
+    let pulsar = Pulsar::start();
+    let server = super::builder("new").set("maxMessageSize", "5246976").unwrap().in_memory().unwrap();
+    replicate(&server, "new", &[("old", pulsar.address)]);
+    publish_entries(&server, &[encode(&vec![b'a'; MAX_BYTES], |_| ())]);
+    wait_until_replicated(&server, "orders");
+
+    // Pulsar itself would accept the frame.
+    publish_entries(&server, &[encode(&vec![b'b'; MAX_BYTES + 1], |_| ())]);
+    wait_for_error(&server, "orders", "consumers would discard it");
+    assert_eq!(pulsar.state().stored.len(), 1);
+}
+
+#[test]
 fn a_replaced_source_and_a_recreated_topic_lose_nothing_whatever_pulsars_last_position() {
     for ledger in [0, 5 << 60] {
         let pulsar = Pulsar::start();

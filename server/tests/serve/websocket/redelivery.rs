@@ -132,6 +132,26 @@ fn a_full_encrypted_batch_becomes_a_dead_letter_with_its_binary_properties() {
 }
 
 #[test]
+fn a_message_that_consumers_would_discard_as_a_dead_letter_is_delivered_again() {
+    let server = server_with(|limits| limits.max_message_bytes = 100_000);
+    let mut consumer =
+        open(&server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1&cryptoFailureAction=CONSUME"));
+
+    // An encrypted batch cannot be split. This one fits into a frame, but exceeds the limit on its payload.
+    let mut metadata = Metadata::new("p", 0, 1);
+    metadata.messages_in_batch = Some(2);
+    let entry = Entry::new(metadata, &vec![7; 101_000]).encode().unwrap();
+    let mut producer = Client::producer(&server, "orders");
+    producer.write(&send_entry(0, &with_metadata_fields(&entry, ENCRYPTION_KEY)));
+
+    for count in 0..4 {
+        let message = consumer.receive();
+        assert_eq!(message["redeliveryCount"], count);
+        reject(&mut consumer, &message);
+    }
+}
+
+#[test]
 fn a_non_durable_pull_consumer_gets_its_unacknowledged_messages_after_an_unload() {
     // With a queue of 1, the session remembers only the first delivery. Without permits for "b", it is still queued.
     for (kind, queue, delivered) in [("Exclusive", 1_000, 3), ("Failover", 1, 3), ("Exclusive", 1_000, 1)] {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use folio_broker::unstable::EntryLimits;
 use folio_wire::protocol::command;
 use folio_wire::{Entry, ReplicaBuffer, message, without_property};
 
@@ -33,7 +34,7 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// Registers the schema of `entry`. Fails if the entry is damaged, or is not what the producer has declared.
+    /// Registers the schema of `entry`. Fails if the entry is damaged or too large, or is not as declared.
     pub(super) async fn new(sender: &mut Sender<'_>, entry: &'a [u8]) -> Result<Self, String> {
         let mut entry = sender.with_remote_schema(entry).await?;
         // The copy gets a new checksum, which would hide any corruption.
@@ -46,6 +47,16 @@ impl<'a> Draft<'a> {
         }
         if !is_marker && sender.is_encrypted && !metadata.is_encrypted() {
             return Err("it is not encrypted, and the destination requires encryption".to_owned());
+        }
+
+        // Pulsar would store the copy, and its Java consumers would then acknowledge it as corrupt.
+        let max_bytes = sender.link.max_message_bytes;
+        if !EntryLimits::of_payload(max_bytes).allow(&entry) {
+            return Err(format!(
+                "its payload has {} bytes, and the destination's `maxMessageSize` is {max_bytes}, so its consumers \
+                 would discard it",
+                parsed.payload.len()
+            ));
         }
 
         let chunk = Chunk::of(&parsed);
