@@ -85,6 +85,9 @@ impl StoredBackup {
         let refuse =
             |reason: &str| RestoreError::Refused(format!("cannot read {}: {reason}", path.display()));
         let path = path.canonicalize().map_err(|error| refuse(&error.to_string()))?;
+        if path.is_file() {
+            return Err(refuse("it is a file; if it is an archive, unpack it, and name the directory"));
+        }
 
         let root = path.ancestors().take(2).find(|root| root.join(MARKER_FILE).is_file());
         let mut root_lock = None;

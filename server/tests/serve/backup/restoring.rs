@@ -183,6 +183,9 @@ fn a_restore_replaces_only_what_an_interrupted_one_has_left() {
     site.expect("restore backup --data backup/inner", 2, "within a backup");
     site.expect("restore backup --data new --verify-only", 2, "cannot be used with");
     site.expect("restore missing --data new", 2, "cannot read missing");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serve/stores/backup-format-1.tar.gz");
+    fs::copy(archive, site.path("store.tar.gz")).unwrap();
+    site.expect("restore store.tar.gz --data new", 2, "if it is an archive, unpack it");
 
     let server = site.serve("data");
     site.expect("restore data --data new", 2, "is open elsewhere");
