@@ -5,6 +5,7 @@ mod downtime;
 mod mock;
 mod refusals;
 mod routes;
+mod rules;
 mod surplus;
 
 use std::process;
@@ -208,6 +209,8 @@ fn a_repetition_restores_the_setting_that_a_failed_run_has_left() {
     let fixture = Fixture::new("abcdefgh");
     let own_list = format!("{TOPIC}/replication");
     *fixture.pulsar.state().at(&own_list) = json!(["old", "third"]);
+    *fixture.pulsar.state().at("clusters/third") = json!({});
+    fixture.pulsar.state().at("tenants/shop")["allowedClusters"] = json!(["old", "third"]);
     fixture.pulsar.state().refused = Some(own_list.clone());
     fixture.apply(1, &["stays `earliest`"]);
     assert_eq!(fixture.pulsar.state().at(SETTINGS)["replicationStartAt"], "earliest");
@@ -294,7 +297,8 @@ fn pulsar_is_not_made_to_replicate_to_itself() {
 #[test]
 fn a_registration_with_another_url_needs_confirmation() {
     let fixture = Fixture::new("abcdefgh");
-    fixture.pulsar.state().at("clusters/new")["brokerServiceUrl"] = json!("pulsar://a.invalid:1");
+    *fixture.pulsar.state().at("clusters/new") =
+        json!({ "brokerServiceUrl": "pulsar://a.invalid:1", "serviceUrl": "http://a.invalid:2" });
     let url = format!("pulsar://{}", fixture.folio.address());
     let moved = &format!("--replicator-url={url}");
     fixture.apply(2, &["already has a cluster new"]);

@@ -12,10 +12,22 @@ from typing import Any
 
 import pulsar
 import pytest
+from pulsar.schema import StringSchema
 
 from support.admin import Admin, Response, topic_path
 from support.certificates import Authority, TlsServer
-from support.messages import EARLIEST, batching_producer, connect, numbered, payloads, read, receive, send, wait_until
+from support.messages import (
+    EARLIEST,
+    batching_producer,
+    connect,
+    numbered,
+    payloads,
+    read,
+    read_available,
+    receive,
+    send,
+    wait_until,
+)
 from support.replicated import FREQUENCY, PULSAR, Site, consume
 from support.server import Server, is_listening
 
@@ -88,7 +100,9 @@ class Move:
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    server = Server(["bash", PULSAR_SCRIPT, "serve", "--no-sync", *FREQUENCY], tmp_path_factory.mktemp("pulsar"))
+    # This retains nothing, because the default size is 0.
+    settings = ["--set", "defaultRetentionTimeInMinutes=60", *FREQUENCY]
+    server = Server(["bash", PULSAR_SCRIPT, "serve", "--no-sync", *settings], tmp_path_factory.mktemp("pulsar"))
     try:
         server.ensure_running()
         yield server
@@ -175,6 +189,7 @@ def test_a_late_preparation_protects_what_folio_has_passed_or_not_copied(move: M
     move.migrate()
     change(move.new, "POST", move.route("subscription/s/skip/1"))
     move.publish(move.new, [b"early"])
+    assert "it may be held" in move.failback("prepare", code=1)
     assert "it is held" in move.failback("prepare --apply", code=1)
 
     move.consume(move.old, [b"skipped"])
@@ -336,6 +351,146 @@ def test_a_terminated_topic_is_compared_and_not_retried(move: Move) -> None:
 
     wait_until(lambda: "replication stopped" in move.new.log_text(), "the replicator has stopped")
     assert "replication failed" not in move.new.log_text()
+
+
+def test_a_default_size_of_0_is_no_retention(move: Move) -> None:
+    move.move_in()
+    added = replace(move, name="added")
+    values = numbered(20)
+    with connect(move.new.url) as client:
+        site = Site(move.new, client, added.topic)
+        for half in (values[:10], values[10:]):
+            site.publish(half)
+            change(move.old, "PUT", added.route("unload"))
+    change(move.old, "POST", added.route("trim"))
+
+    with connect(move.old.url) as client:
+        assert read_available(client.create_reader(added.topic, pulsar.MessageId.earliest)) == values
+
+
+def test_a_retention_that_pulsar_would_refuse_fails_the_plan(move: Move) -> None:
+    move.migrate()
+    path = f"namespaces/{move.namespace}"
+    quota = {"limitSize": 1 << 30, "limitTime": 2 * 86_400, "policy": "producer_exception"}
+    change(move.old, "POST", f"{path}/backlogQuota", quota)
+
+    for flags in ("", "--retention-minutes 2880", "--retention-minutes 35791395", "--apply"):
+        assert "--retention-minutes with 2881 to 35791394" in move.failback(f"prepare {flags}", code=1)
+    assert PULSAR not in str(Admin(move.new.http_url).get("clusters"))
+
+    move.failback("prepare --retention-minutes 2881 --apply")
+    retention = Admin(move.old.http_url).get(f"{path}/retention")
+    assert retention == {"retentionTimeInMinutes": 2881, "retentionSizeInMB": -1}
+
+
+def test_too_many_partitions_for_pulsar_fail_the_plan(move: Move) -> None:
+    move.migrate()
+    change(move.new, "PUT", move.route("partitions"), 3)
+
+    def set_limit(limit: int) -> None:
+        name = "maxNumPartitionsPerPartitionedTopic"
+        change(move.old, "POST", f"brokers/configuration/{name}/{limit}")
+
+        def is_applied() -> bool:
+            settings: Any = Admin(move.old.http_url).get("brokers/configuration/runtime")
+            return int(settings[name]) == limit
+
+        wait_until(is_applied, "Pulsar has the limit")
+
+    try:
+        set_limit(2)
+        assert "`maxNumPartitionsPerPartitionedTopic` is 2" in move.failback("prepare", code=1)
+        assert Admin(move.old.http_url).request("PUT", move.route("partitions"), "3").status == 406
+
+        set_limit(3)
+        move.failback("prepare --apply")
+    finally:
+        set_limit(0)
+
+
+@pytest.mark.parametrize(
+    ("route", "value", "text"),
+    [
+        ("{namespace}/maxTopicsPerNamespace", 1, "`maxTopicsPerNamespace` is 1"),
+        ("{namespace}/maxSubscriptionsPerTopic", 1, "`maxSubscriptionsPerTopic` is 1"),
+        ("{namespace}/encryptionRequired", True, "it requires encryption"),
+        ("{namespace}/backlogQuota", {"limitSize": 1, "policy": "producer_exception"}, "backlog quota of 1 bytes"),
+        ("{topic}/replication", [PULSAR], "own list of clusters there lacks"),
+        ("{topic}/terminate", None, "it is terminated only on Pulsar"),
+    ],
+    ids=["topics", "subscriptions", "encryption", "quota", "clusters", "terminated"],
+)
+def test_a_policy_that_blocks_the_way_back_fails_the_plan(move: Move, route: str, value: object, text: str) -> None:
+    move.publish(move.old, [b"backlog"])
+    move.migrate()
+    replace(move, name="added").publish(move.new, [])
+    with connect(move.new.url) as client:
+        client.subscribe(move.topic, "added").close()
+    move.failback("prepare")
+
+    path = route.format(namespace=f"namespaces/{move.namespace}", topic=move.route("").rstrip("/"))
+    change(move.old, "POST", path, value)
+    assert text in move.failback("prepare", code=1)
+    assert text in move.failback("prepare --apply --wait 3", code=1)
+
+    # The refusal is justified, because Pulsar does not catch up.
+    move.publish(move.new, [b"later"])
+    move.failback("check --wait 3", code=1)
+
+
+def test_policies_that_can_cost_copies_later_are_warnings(move: Move) -> None:
+    move.publish(move.old, [])
+    move.migrate()
+    change(move.old, "POST", move.route("retention"), {"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})
+    change(move.old, "POST", move.route("maxMessageSize"), 1000)
+    change(move.old, "POST", f"namespaces/{move.namespace}/subscriptionExpirationTime", 30)
+
+    output = move.failback("prepare --apply")
+    assert "its own retention on Pulsar is 0" in output
+    assert "`maxMessageSize` of 1000" in output
+    assert "has not moved for 30 minutes" in output
+
+
+def test_policies_that_spare_a_replicator_do_not_block_the_way_back(move: Move) -> None:
+    with connect(move.old.url) as client:
+        client.subscribe(move.topic, "s", schema=StringSchema()).close()
+    policies: dict[str, object] = {
+        "autoSubscriptionCreation": {"allowAutoSubscriptionCreation": False},
+        "autoTopicCreation": {"allowAutoTopicCreation": False},
+        "deduplication": True,
+        "isAllowAutoUpdateSchema": False,
+        "maxProducersPerTopic": 1,
+        "schemaValidationEnforced": True,
+    }
+    move.migrate()
+    for route, value in policies.items():
+        change(move.old, "POST", f"namespaces/{move.namespace}/{route}", value)
+    replace(move, name="added").publish(move.new, [])
+
+    move.failback("prepare")
+    move.failback("prepare --apply")
+    with connect(move.new.url) as client:
+        client.create_producer(move.topic, schema=StringSchema()).send("typed")
+    move.failback("check")
+
+
+@pytest.mark.parametrize("is_chunked", [True, False], ids=["compressed-chunks", "large-properties"])
+def test_an_entry_that_the_admin_api_cannot_return_is_compared(move: Move, is_chunked: bool) -> None:
+    value = os.urandom(6 << 20 if is_chunked else 10)
+    properties = {} if is_chunked else {"trace": "x" * 100_000}
+    move.move_in()
+    with connect(move.new.url) as client:
+        producer = client.create_producer(
+            move.topic, chunking_enabled=is_chunked, batching_enabled=False, compression_type=pulsar.CompressionType.LZ4
+        )
+        producer.send(value, properties)
+    move.failback("check --timeout 10")
+
+    unreachable = f"--pulsar-service-url {move.old.url.replace('pulsar:', 'pulsar+ssl:')}"
+    assert "see --pulsar-service-url" in move.failback(f"check --timeout 3 {unreachable}", code=1)
+
+    move.consume(move.old, [value])
+    assert LOST in move.failback("check --timeout 10", code=1)
 
 
 class SecurePulsar(TlsServer):

@@ -684,6 +684,58 @@ def test_a_copy_that_would_exceed_pulsars_quota_is_refused(move: Move) -> None:
     assert get(move.old, f"{move.path}/replication") == ["standalone"]
 
 
+def test_a_quota_that_folio_would_refuse_fails_the_plan(move: Move) -> None:
+    age_quota = {"limitTime": 7200, "policy": "producer_exception"}
+    change(move.old, "POST", f"{move.path}/backlogQuota?backlogQuotaType=message_age", age_quota)
+    change(move.old, "POST", f"{move.path}/retention", {"retentionTimeInMinutes": 60, "retentionSizeInMB": -1})
+    assert "must be less than the retention time" in run(move.command(), code=1)
+
+    change(move.old, "POST", f"{move.path}/retention", {"retentionTimeInMinutes": 121, "retentionSizeInMB": -1})
+    run(move.command())
+    move.apply("--final")
+
+
+def test_a_policy_without_effect_on_a_non_persistent_topic_is_left_out(move: Move) -> None:
+    topic = f"non-persistent/{move.namespace}/ticks"
+    change(move.old, "PUT", f"{topic}/partitions", 1)
+    change(move.old, "POST", f"{topic}/maxUnackedMessagesOnConsumer", 10)
+
+    assert "it can be enabled only on persistent topics" in run(move.command())
+    move.apply("--final")
+
+
+def test_a_list_of_clusters_that_pulsar_would_refuse_fails_the_plan(move: Move, name: str) -> None:
+    change(move.old, "PUT", f"clusters/{name}", {"serviceUrl": move.new.http_url, "brokerServiceUrl": move.new.url})
+    change(move.old, "POST", f"tenants/{name}", {"allowedClusters": ["standalone", name]})
+    change(move.old, "DELETE", f"clusters/{name}")
+    assert f"Pulsar has no cluster {name}" in run(move.command(), code=1)
+
+    tenant = json.dumps({"allowedClusters": ["standalone", name]})
+    assert Admin(move.old.http_url).request("POST", f"tenants/{name}", tenant).status == 412
+
+
+def test_copying_compacted_values_needs_two_more_subscriptions(move: Move) -> None:
+    with connect(move.old.url) as client:
+        client.create_producer(move.topic).send(b"first", partition_key="first")
+    compact_and_trim(move, move.topic)
+    change(move.old, "POST", f"{move.path}/maxSubscriptionsPerTopic", 2)
+    assert "from 2 to 3" in run(move.command(), code=1)
+
+    change(move.old, "POST", f"{move.path}/maxSubscriptionsPerTopic", 3)
+    run(move.command())
+    move.apply("--final")
+    assert compacted_view(move.new, move.topic) == [b"first", b"last"]
+
+
+def test_compressed_chunks_without_a_copy_are_explained(move: Move) -> None:
+    move.publish([])
+    with connect(move.old.url) as client:
+        options = {"chunking_enabled": True, "batching_enabled": False, "compression_type": pulsar.CompressionType.LZ4}
+        client.create_producer(move.topic, **options).send(os.urandom(6 << 20), disable_replication=True)
+
+    assert "the producer has disabled" in move.apply("--timeout=10", code=1)
+
+
 def test_folio_with_tls_and_authorization(move: Move, name: str, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     authority.issue("localhost")

@@ -7,10 +7,12 @@ mod backlog;
 mod check;
 mod entries;
 mod findings;
+mod limits;
 mod options;
 mod prepare;
 mod registration;
 mod report;
+mod retention;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -24,6 +26,7 @@ pub use self::options::Failback;
 use self::options::{Action, Scope, rename_flags};
 use self::report::Report;
 use super::migrate::api::{Api, Error, Result};
+use super::migrate::lookup::EntryLookup;
 use super::migrate::parallel;
 
 /// The shortest pause before topics that are still catching up are examined again.
@@ -34,6 +37,7 @@ struct Run<'a> {
     scope: &'a Scope,
     pulsar: Api<'a>,
     folio: Api<'a>,
+    entries: EntryLookup,
     report: Report,
 }
 
@@ -50,10 +54,13 @@ impl Failback {
         let folio = scope.connection.folio_client().map_err(|cause| rename_flags(&cause))?;
 
         let command = async {
+            let pulsar = Api::connect("Pulsar", &pulsar).await?;
+            let service_url = scope.connection.pulsar_service_url(&pulsar);
             let run = Run {
                 scope,
-                pulsar: Api::connect("Pulsar", &pulsar).await?,
+                pulsar,
                 folio: Api::connect("Folio", &folio).await?,
+                entries: EntryLookup::new(service_url, "--pulsar-service-url"),
                 report: Report::default(),
             };
             tokio::select! {

@@ -13,11 +13,13 @@ mod binary;
 mod catalog;
 mod change;
 mod checks;
+mod clusters;
 mod compacted;
 pub(super) mod connection;
 mod cutover;
 mod exclusion;
-pub(super) mod gaps;
+mod gaps;
+pub(super) mod lookup;
 mod markers;
 mod namespace;
 pub(super) mod options;
@@ -27,11 +29,13 @@ mod permissions;
 mod policies;
 mod policy_cache;
 pub(super) mod probe;
+mod reader;
 mod registration;
 mod replication;
 pub(super) mod replicator_options;
 mod report;
 mod rounds;
+pub(super) mod rules;
 pub(super) mod source;
 pub(super) mod subscriptions;
 mod surplus;
@@ -45,6 +49,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use self::api::{Api, Error, Result, encode};
+use self::lookup::EntryLookup;
 use self::options::Loss;
 pub use self::options::{EXIT_CODES, Migrate};
 use self::policy_cache::PolicyCache;
@@ -58,6 +63,7 @@ struct Migration<'a> {
     options: &'a Migrate,
     pulsar: Api<'a>,
     folio: Api<'a>,
+    entries: EntryLookup,
     report: Report,
     registration: RefCell<Registration>,
     policies: RefCell<PolicyCache>,
@@ -72,10 +78,13 @@ impl Migrate {
         let folio = self.connection.folio_client()?;
 
         let run = async {
+            let pulsar = Api::connect("Pulsar", &pulsar).await?;
+            let service_url = self.connection.pulsar_service_url(&pulsar);
             let migration = Migration {
                 options: self,
-                pulsar: Api::connect("Pulsar", &pulsar).await?,
+                pulsar,
                 folio: Api::connect("Folio", &folio).await?,
+                entries: EntryLookup::new(service_url, "--from-service-url"),
                 report: Report::default(),
                 registration: RefCell::default(),
                 policies: RefCell::default(),

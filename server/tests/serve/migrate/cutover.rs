@@ -142,7 +142,8 @@ fn a_missing_entry_without_a_subscription_differs_if_it_is_retained() {
     fixture.pulsar.state().at(&format!("{TOPIC}/stats"))["subscriptions"] = json!({});
     fixture.apply(0, &["readers on Folio would miss"]);
 
-    fixture.pulsar.state().at(&format!("{NAMESPACE}/retention"))["retentionTimeInMinutes"] = json!(60);
+    *fixture.pulsar.state().at(&format!("{NAMESPACE}/retention")) =
+        json!({ "retentionTimeInMinutes": 60, "retentionSizeInMB": -1 });
     fixture.apply(1, &["--accept retained"]);
     fixture.run(&["--apply", "--accept=retained"], 0, &["readers on Folio would miss"]);
 }

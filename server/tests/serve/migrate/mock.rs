@@ -28,6 +28,8 @@ pub(super) struct State {
     pub(super) reads: Vec<String>,
     /// A path whose changes are refused, with a reason that quotes the body.
     pub(super) refused: Option<String>,
+    /// A path whose changes are accepted, but have no effect.
+    pub(super) ignored: Option<String>,
     /// A path whose request changes the topic's `internalStats`.
     pub(super) trigger: Option<(String, Edit)>,
     /// The address of Folio's admin API.
@@ -47,8 +49,10 @@ impl State {
         };
         let stats = format!("{TOPIC}/stats");
 
-        self.values[SETTINGS]["replicationStartAt"] == "earliest"
-            && get(&format!("{NAMESPACE}/retention"))["retentionTimeInMinutes"] == -1
+        matches!(
+            self.values[SETTINGS]["replicationStartAt"].as_str(),
+            Some("earliest" | "Earliest" | "-1:-1:-1")
+        ) && get(&format!("{NAMESPACE}/retention"))["retentionTimeInMinutes"] == -1
             && get(&stats)["subscriptions"]["s"].is_object()
                 == self.values[&stats]["subscriptions"]["s"].is_object()
     }
@@ -65,6 +69,9 @@ impl State {
         }
         if self.refused.as_deref() == Some(path) {
             return (412, json!({ "reason": format!("refused {body}") }));
+        }
+        if self.ignored.as_deref() == Some(path) {
+            return (200, Value::Null);
         }
         if path.ends_with("/replication") && !self.is_ready_to_replicate() {
             return (412, json!({ "reason": "the replicator was started too early" }));
@@ -106,6 +113,7 @@ impl Pulsar {
         });
         *state.at("brokers/version") = json!("5.0.1");
         *state.at("brokers/old") = json!(["broker:8080"]);
+        *state.at("clusters/old") = json!({});
         *state.at("tenants") = json!(["pulsar", "shop"]);
         *state.at("tenants/shop") = json!({ "adminRoles": ["ops"], "allowedClusters": ["old"] });
         *state.at("namespaces/shop") = json!(["shop/eu"]);

@@ -6,13 +6,11 @@ use std::time::UNIX_EPOCH;
 use folio_broker::Position;
 use folio_service::names::TopicName;
 use folio_service::service::failback::MessageIdentity;
-use hyper::HeaderMap;
 use rangemap::RangeSet;
-use serde_json::Value;
 
 use super::Run;
-use crate::cli::migrate::api::{Error, Result, topic_path};
-use crate::cli::migrate::gaps::parse_time;
+use crate::cli::migrate::api::{Error, Result};
+use crate::cli::migrate::lookup::EntryInfo;
 use crate::cli::migrate::source;
 
 /// The number of entries after which a search gives up, because each takes a request.
@@ -88,10 +86,9 @@ impl<'a> Entries<'a> {
             return Ok(entry.clone());
         }
 
-        let path = format!("{}/ledger/{}/entry/{}", topic_path(self.part), position.ledger, position.entry);
-        let entry = match self.run.pulsar.send("GET", &path, &Value::Null).await {
-            Err(error) if error.status == Some(404) => Entry::Undeliverable,
-            response => classify(&response?.headers, &self.run.folio.cluster).ok_or_else(|| {
+        let entry = match self.run.entries.find(&self.run.pulsar, self.part, position).await? {
+            None => Entry::Undeliverable,
+            Some(info) => classify(info, &self.run.folio.cluster).ok_or_else(|| {
                 Error::new(format!("Pulsar's entry {position} lacks a sequence ID or a publish time"))
             })?,
         };
@@ -100,38 +97,19 @@ impl<'a> Entries<'a> {
     }
 }
 
-fn classify(headers: &HeaderMap, folio: &str) -> Option<Entry> {
-    let get = |name: &str| headers.get(name)?.to_str().ok();
-    if get("x-pulsar-marker-type").is_some() || get("x-pulsar-txn-aborted") == Some("true") {
+fn classify(info: EntryInfo, folio: &str) -> Option<Entry> {
+    if info.is_hidden {
         return Some(Entry::Undeliverable);
     }
-    if get("x-pulsar-replicated-from") != Some(folio) {
+    if info.replicated_from.as_deref() != Some(folio) {
         return Some(Entry::Other);
     }
 
+    let publish_time = info.publish_time?.duration_since(UNIX_EPOCH).ok()?;
     Some(Entry::FromFolio(MessageIdentity {
-        producer: get("x-pulsar-producer-name").unwrap_or_default().to_owned(),
-        sequence_id: get("x-pulsar-sequence-id")?.parse::<i64>().ok()?.cast_unsigned(),
-        publish_time_ms: parse_time_ms(get("x-pulsar-publish-time")?)?,
-        chunk: get("x-pulsar-chunk-id").and_then(|id| id.parse().ok()).unwrap_or(0),
+        producer: info.producer,
+        sequence_id: info.sequence_id?,
+        publish_time_ms: publish_time.as_millis().try_into().ok()?,
+        chunk: info.chunk,
     }))
-}
-
-/// Parses a time such as `2026-01-02T03:04:05.678+01:00`. Pulsar uses the time zone of its machine.
-fn parse_time_ms(text: &str) -> Option<u64> {
-    parse_time(text)?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_time_ms;
-
-    #[test]
-    fn a_publish_time_is_the_same_in_each_time_zone() {
-        for text in
-            ["1970-01-02T00:00:00.25Z", "1970-01-02T05:30:00.25+05:30", "1970-01-01T20:30:00.250-03:30"]
-        {
-            assert_eq!(parse_time_ms(text), Some(86_400_250), "{text}");
-        }
-    }
 }

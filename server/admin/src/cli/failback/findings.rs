@@ -42,10 +42,16 @@ pub(super) struct Findings {
 }
 
 pub(super) fn describe_hold(cause: &str) -> String {
-    format!(
-        "it is held, because {cause}. Consume the messages that you need on Pulsar, and then run {PREPARE} with \
-         --release-holds"
-    )
+    format!("it is held, because {cause}. {}", hold_remedy())
+}
+
+/// Describes a subscription that is not held yet. Folio decides that only when it starts to replicate the position.
+pub(super) fn describe_likely_hold() -> String {
+    format!("it may be held, because Pulsar's backlog differs from Folio's. {}", hold_remedy())
+}
+
+fn hold_remedy() -> String {
+    format!("Consume the messages that you need on Pulsar, and then run {PREPARE} with --release-holds")
 }
 
 impl Findings {

@@ -20,7 +20,8 @@ Exit codes:
 const REPLICATOR: &str = "How Folio reaches Pulsar";
 
 /// The names of the options of [`Connection`] here, where `--from` and `--to` would suggest the wrong direction.
-const RENAMED: [(&str, &str); 8] = [
+const RENAMED: [(&str, &str); 9] = [
+    ("from-service-url", "pulsar-service-url"),
     ("from-token-file", "pulsar-token-file"),
     ("from-trust-file", "pulsar-trust-file"),
     ("from-config", "pulsar-config"),
@@ -69,9 +70,9 @@ pub(super) struct Prepare {
     /// End all holds, which lets Pulsar acknowledge messages that no consumer may have received.
     #[arg(long)]
     pub(super) release_holds: bool,
-    /// The retention to set on Pulsar if the namespace has none there, or 0 to set none.
-    #[arg(long, value_name = "MINUTES", default_value_t = 24 * 60)]
-    pub(super) retention_minutes: u32,
+    /// The retention to set on Pulsar if the namespace retains nothing there, or 0 to set none.
+    #[arg(long, value_name = "MINUTES", default_value_t = 24 * 60, value_parser = clap::value_parser!(i32).range(0..))]
+    pub(super) retention_minutes: i32,
 
     /// Pulsar's service URL. Defaults to that of its own cluster, with TLS if --pulsar has TLS.
     #[arg(long, value_name = "URL", help_heading = REPLICATOR)]

@@ -12,9 +12,8 @@ use serde_json::{Value, json};
 use super::Run;
 use super::backlog::Comparison;
 use super::entries::{Entries, Positions, Search};
-use super::findings::{Findings, describe_hold};
+use super::findings::{Findings, describe_hold, describe_likely_hold};
 use super::options::Prepare;
-use super::registration::number;
 use super::topics::{clusters_of, subject, whole_topic};
 use crate::cli::migrate::api::{Api, Error, Result, encode, subscription_path, topic_path};
 
@@ -30,6 +29,8 @@ pub(super) struct Change<'a> {
     pub(super) method: &'static str,
     pub(super) path: String,
     pub(super) body: Value,
+    /// Whether GET on `path` must return `body` afterwards. The replicators show the effect of the other changes.
+    pub(super) is_read_back: bool,
 }
 
 impl<'a> Change<'a> {
@@ -40,7 +41,15 @@ impl<'a> Change<'a> {
         path: String,
         body: Value,
     ) -> Self {
-        Self { side, subject: subject.to_string(), text, method: "POST", path, body }
+        Self { side, subject: subject.to_string(), text, method: "POST", path, body, is_read_back: false }
+    }
+
+    async fn apply(&self) -> Result<()> {
+        self.side.send(self.method, &self.path, &self.body).await?;
+        if self.is_read_back && !self.side.read_back(&self.path, &|found| *found == self.body).await? {
+            return Err(Error::new(format!("{} differs after the request to {}", self.side.name, self.text)));
+        }
+        Ok(())
     }
 }
 
@@ -77,6 +86,14 @@ impl Run<'_> {
 
         if let Err(error) = self.execute(&plan, options).await {
             self.report.fail(self.scope.namespaces.join(", "), error);
+        }
+
+        // The limits come last, because the clients wait for the changes, and because a limit on one topic must not
+        // keep the others from being prepared.
+        for namespace in self.namespaces() {
+            if let Err(error) = Box::pin(self.report_limits(namespace)).await {
+                self.report.fail(namespace, error);
+            }
         }
         Ok(match (options.apply, self.report.is_good()) {
             (false, true) => "Nothing was changed. Repeat the command with --apply to make these changes.",
@@ -168,27 +185,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Plans a retention, without which Pulsar deletes the copies of a new topic until that has a subscription there.
-    async fn plan_retention(&self, namespace: &str, minutes: u32) -> Result<Option<Change<'_>>> {
-        let path = format!("namespaces/{namespace}/retention");
-        let policy: Value = self.pulsar.find(&path).await?;
-        let default_minutes = number(&self.pulsar, "defaultRetentionTimeInMinutes");
-        if policy["retentionTimeInMinutes"].as_i64().unwrap_or(default_minutes) != 0 {
-            return Ok(None);
-        }
-        if minutes == 0 {
-            self.report
-                .warn(namespace, "Pulsar has no retention, so it can delete what a new subscription needs");
-            return Ok(None);
-        }
-
-        let text = format!(
-            "set a retention of {minutes} minutes, for the topics and subscriptions that Folio gains"
-        );
-        let body = json!({ "retentionTimeInMinutes": minutes, "retentionSizeInMB": -1 });
-        Ok(Some(Change::post(&self.pulsar, namespace, text, path, body)))
-    }
-
     async fn plan_subscriptions(
         &self,
         part: &TopicName,
@@ -275,9 +271,7 @@ impl Run<'_> {
                 match position {
                     _ if options.apply => {}
                     PositionState::Held(cause) => self.report.hazard(&subject, describe_hold(cause)),
-                    _ => self
-                        .report
-                        .warn(&subject, "it may be held, because Pulsar's backlog differs from Folio's"),
+                    _ => self.report.hazard(&subject, describe_likely_hold()),
                 }
                 if subscription.is_replicated {
                     return None;
@@ -302,7 +296,7 @@ impl Run<'_> {
             for change in changes {
                 self.report.change(change.side.name, &change.subject, &change.text);
                 if options.apply {
-                    change.side.send(change.method, &change.path, &change.body).await?;
+                    change.apply().await?;
                 }
             }
             Ok(())

@@ -6,16 +6,12 @@ use super::Run;
 use super::options::Prepare;
 use super::prepare::Change;
 use crate::cli::migrate::address::{URL_FIELDS, addresses, is_loopback, used_url};
-use crate::cli::migrate::api::{Api, Error, Result, encode};
+use crate::cli::migrate::api::{Error, Result, encode};
 use crate::cli::migrate::probe::test_urls;
 use crate::cli::migrate::replicator_options::{ReplicatorOptions, set_admin_url};
 
 /// How far Folio's `maxMessageSize` may exceed Pulsar's.
 const MAX_EXCESS_BYTES: i64 = 8 << 10;
-
-pub(super) fn number(side: &Api<'_>, setting: &str) -> i64 {
-    side.setting(setting).and_then(|text| text.parse().ok()).unwrap_or_default()
-}
 
 fn apply_options(cluster: &mut Value, options: &Prepare) -> Result<()> {
     let given = ReplicatorOptions {
@@ -39,8 +35,8 @@ impl Run<'_> {
             causes.push("Pulsar's `replicatorPrefix` must be pulsar.repl".to_owned());
         }
 
-        let max_bytes = number(&self.pulsar, "maxMessageSize").saturating_add(MAX_EXCESS_BYTES);
-        if number(&self.folio, "maxMessageSize") > max_bytes {
+        let max_bytes = self.pulsar.number("maxMessageSize").saturating_add(MAX_EXCESS_BYTES);
+        if self.folio.number("maxMessageSize") > max_bytes {
             causes.push(format!(
                 "Folio's `maxMessageSize` must be at most {max_bytes}, or a full-size message would stall its topic"
             ));

@@ -17,7 +17,7 @@ struct Partitioning {
     partitions: u32,
 }
 
-async fn list(side: &Api<'_>, path: &str) -> Result<BTreeSet<TopicName>> {
+pub(super) async fn list(side: &Api<'_>, path: &str) -> Result<BTreeSet<TopicName>> {
     let mut names = BTreeSet::new();
     for text in side.get::<Vec<String>>(path).await? {
         let name = TopicName::parse(&text).map_err(|refusal| Error::new(refusal.message))?;
@@ -59,6 +59,7 @@ impl Run<'_> {
         let mut topics = list(&self.folio, &path).await?;
         topics.extend(&list(&self.pulsar, &path).await? & &self.list_parts(namespace).await?);
 
+        let max = self.pulsar.number("maxNumPartitionsPerPartitionedTopic");
         let compare = async |topic: &TopicName| {
             let path = format!("{}/partitions", topic_path(topic));
             let here = self.folio.get::<Partitioning>(&path).await?.partitions;
@@ -69,6 +70,10 @@ impl Run<'_> {
             match there {
                 Some(there) if there == here => {}
                 Some(there) if there == 0 || there > here => findings.add(Severity::Unsafe, topic, text),
+                _ if (1..i64::from(here)).contains(&max) => {
+                    let text = format!("{text}, whose `maxNumPartitionsPerPartitionedTopic` is {max}");
+                    findings.add(Severity::Unsafe, topic, text);
+                }
                 _ if may_grow => {}
                 _ => findings.add(Severity::Transient, topic, text),
             }

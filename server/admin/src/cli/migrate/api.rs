@@ -9,6 +9,7 @@ use percent_encoding::utf8_percent_encode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::POLL_INTERVAL;
 use crate::cli::call::{Failure, RESERVED};
 use crate::cli::http::{Client, Response};
 use crate::cli::print::plain;
@@ -18,6 +19,8 @@ pub(in crate::cli) const RUNTIME_SETTINGS: &str = "brokers/configuration/runtime
 /// The pauses between attempts double, and together outlast the failover of a broker.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
+/// How often a changed value is read back. Another broker of a cluster may not have it at once.
+const MAX_READS: usize = 12;
 /// The most characters to show of a server's reason. Pulsar's can include a stack trace.
 const MAX_REASON_CHARS: usize = 400;
 
@@ -86,6 +89,11 @@ impl<'a> Api<'a> {
         self.setting(setting).is_some_and(|value| value == "true")
     }
 
+    /// Returns 0 if the server lacks `setting`.
+    pub(in crate::cli) fn number(&self, setting: &str) -> i64 {
+        self.setting(setting).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
     /// Returns the port in `setting`, which Pulsar may print as `Optional[6650]`.
     pub(super) fn port(&self, setting: &str) -> Option<u16> {
         self.setting(setting)?.trim_matches(|character: char| !character.is_ascii_digit()).parse().ok()
@@ -96,7 +104,7 @@ impl<'a> Api<'a> {
         self.parse(path, &Box::pin(self.send_once("GET", path, &Value::Null)).await?)
     }
 
-    async fn send_once(&self, method: &str, path: &str, body: &Value) -> Result<Response> {
+    pub(super) async fn send_once(&self, method: &str, path: &str, body: &Value) -> Result<Response> {
         let text = if body.is_null() { String::new() } else { body.to_string() };
         let result =
             self.client.request(method, &format!("/admin/v2/{path}"), "application/json", text).await;
@@ -161,6 +169,21 @@ impl<'a> Api<'a> {
             Err(Error { status: Some(404), .. }) => Ok(T::default()),
             result => result.map(Option::unwrap_or_default),
         }
+    }
+
+    /// Reads `path` after a change. Returns `false` if its value does not become right within a few seconds.
+    pub(in crate::cli) async fn read_back(
+        &self,
+        path: &str,
+        is_right: &dyn Fn(&Value) -> bool,
+    ) -> Result<bool> {
+        for _ in 0..MAX_READS {
+            if is_right(&self.find(path).await?) {
+                return Ok(true);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(false)
     }
 
     pub(in crate::cli) async fn post<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T> {

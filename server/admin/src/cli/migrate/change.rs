@@ -6,13 +6,11 @@ use std::fmt::Display;
 use folio_service::names::TopicName;
 use serde_json::{Value, json};
 
+use super::Migration;
 use super::api::{Api, Error, Result, topic_path};
-use super::{Migration, POLL_INTERVAL};
 
 /// The prefix of the properties in which the command stores its state on Folio.
 pub(super) const SAVED_PREFIX: &str = "folio.migrate.";
-/// How often a changed value is read back. Another broker of a cluster may not have it at once.
-const MAX_READS: usize = 12;
 
 /// A request that changes one side.
 pub(super) struct Change {
@@ -73,11 +71,8 @@ impl Migration<'_> {
             Err(error) => return Err(error),
         };
 
-        for _ in 0..MAX_READS {
-            if is_right(&self.folio.find(path).await?) {
-                return Ok(());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        if self.folio.read_back(path, is_right).await? {
+            return Ok(());
         }
         Err(conflict
             .unwrap_or_else(|| Error::new(format!("Folio differs after the request to {}", change.text))))

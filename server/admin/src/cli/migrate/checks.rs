@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::Migration;
 use super::api::{Api, Error, Result};
-use super::binary::first_address;
 use super::replication::{REPLICATOR_PREFIX, START_AT};
+use super::rules::{AGE_QUOTA, QUOTAS, Quota, Retention, SIZE_QUOTA};
 use super::source::Ledger;
 
 /// An upper bound on what Pulsar's replicator adds to a message.
@@ -40,25 +40,28 @@ fn is_same_setting(first: &str, second: &str) -> bool {
     }
 }
 
-pub(super) fn number(side: &Api<'_>, setting: &str) -> i64 {
-    side.setting(setting).and_then(|text| text.parse().ok()).unwrap_or_default()
+/// Returns the major, minor and patch numbers of `version`, or `None` if its form is unknown.
+pub(super) fn parse_version(version: &str) -> Option<[u32; 3]> {
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse().ok());
+    Some([numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
-/// Returns whether the copies of a Pulsar `version` state their positions, or `None` if its form is unknown.
-fn has_positions(version: &str) -> Option<bool> {
-    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().ok());
-    let version = (numbers.next()??, numbers.next()??, numbers.next()??);
-    Some(matches!(version, (3, 0, 11..) | (3, 3, 6..)) || version >= (4, 0, 4))
+/// Returns `true` if the copies of a Pulsar `version` state their positions.
+fn has_positions(version: [u32; 3]) -> bool {
+    matches!(version, [3, 0, (11..)] | [3, 3, (6..)]) || version >= [4, 0, 4]
 }
 
 impl Migration<'_> {
-    async fn check_version(&self) -> Result<()> {
+    pub(super) async fn pulsar_version(&self) -> Result<String> {
         let response = self.pulsar.send("GET", "brokers/version", &Value::Null).await?;
-        let version = String::from_utf8_lossy(&response.body);
-        let version = version.trim().trim_matches('"');
+        Ok(String::from_utf8_lossy(&response.body).trim().trim_matches('"').to_owned())
+    }
+
+    async fn check_version(&self) -> Result<()> {
+        let version = self.pulsar_version().await?;
 
         let needed = "3.0.11, 3.3.6 or a later patch of either, or 4.0.4 or later";
-        match has_positions(version) {
+        match parse_version(&version).map(has_positions) {
             Some(true) => {}
             Some(false) => {
                 return Err(Error::new(format!(
@@ -73,12 +76,6 @@ impl Migration<'_> {
     }
 
     pub(super) async fn check_servers(&self) -> Result<()> {
-        if self.options.from_service_url.as_deref().is_some_and(|url| first_address(url).is_none()) {
-            return Err(Error::new(
-                "--from-service-url must be pulsar://HOST:PORT or pulsar+ssl://HOST:PORT",
-            ));
-        }
-
         let is_folio = |side: &Api<'_>| side.setting("etcdQuotaBytes").is_some();
         if is_folio(&self.pulsar) {
             return Err(Error::new("--from must name Apache Pulsar, but names a Folio server"));
@@ -103,8 +100,8 @@ impl Migration<'_> {
         if self.pulsar.setting("replicatorPrefix").is_some_and(|prefix| prefix != REPLICATOR_PREFIX) {
             causes.push(format!("Pulsar's `replicatorPrefix` must be {REPLICATOR_PREFIX}"));
         }
-        let min_bytes = number(&self.pulsar, "maxMessageSize").unsigned_abs() + REPLICATION_METADATA_BYTES;
-        if number(&self.folio, "maxMessageSize").unsigned_abs() < min_bytes {
+        let min_bytes = self.pulsar.number("maxMessageSize").unsigned_abs() + REPLICATION_METADATA_BYTES;
+        if self.folio.number("maxMessageSize").unsigned_abs() < min_bytes {
             causes.push(format!(
                 "Folio needs a `maxMessageSize` of at least {min_bytes}, because Pulsar's replicator adds metadata to \
                  each message or chunk, and skips one that is then too large"
@@ -119,8 +116,8 @@ impl Migration<'_> {
     }
 
     fn compare_settings(&self) {
-        let max_bytes = number(&self.pulsar, "maxMessageSize").saturating_add(MAX_EXCESS_BYTES);
-        if number(&self.folio, "maxMessageSize") > max_bytes {
+        let max_bytes = self.pulsar.number("maxMessageSize").saturating_add(MAX_EXCESS_BYTES);
+        if self.folio.number("maxMessageSize") > max_bytes {
             let text = "a full-size message or chunk would stall replication back to Pulsar";
             self.report.warn("maxMessageSize", format!("Folio's exceeds {max_bytes}, so {text}"));
         }
@@ -142,14 +139,13 @@ impl Migration<'_> {
 
     /// Returns Pulsar's default retention as a policy, if it retains messages that Folio's default would not.
     pub(super) fn longer_default_retention(&self) -> Option<Value> {
-        let settings = ["defaultRetentionTimeInMinutes", "defaultRetentionSizeInMB"];
-        // As an unsigned number, the -1 that means no limit is the highest.
-        let is_longer =
-            |name| number(&self.pulsar, name).cast_unsigned() > number(&self.folio, name).cast_unsigned();
+        let old = Retention::default_of(&self.pulsar);
+        let new = Retention::default_of(&self.folio);
 
-        let [minutes, megabytes] = settings.map(|name| number(&self.pulsar, name));
-        (minutes != 0 && megabytes != 0 && settings.into_iter().any(is_longer))
-            .then(|| serde_json::json!({ "retentionTimeInMinutes": minutes, "retentionSizeInMB": megabytes }))
+        // As an unsigned number, the -1 that means no limit is the highest.
+        let is_longer = old.minutes.cast_unsigned() > new.minutes.cast_unsigned()
+            || old.megabytes.cast_unsigned() > new.megabytes.cast_unsigned();
+        (is_longer && !old.retains_nothing()).then(|| serde_json::json!(old))
     }
 
     /// Fails if starting a replicator on `part` of `topic` could exceed a backlog quota on Pulsar.
@@ -163,32 +159,15 @@ impl Migration<'_> {
     ) -> Result<()> {
         let Some(first) = ledger.entries().first().map(|range| range.start) else { return Ok(()) };
 
-        // With `applied=true`, Pulsar would add its defaults to the namespace's own policies.
-        let of_topic = self.topic_policy(topic, "backlogQuotaMap").await?;
-        let of_namespace: Value =
-            self.pulsar.find(&format!("namespaces/{}/backlogQuotaMap", topic.namespace)).await?;
-        let limit =
-            |pointer| of_topic.pointer(pointer).or(of_namespace.pointer(pointer)).and_then(Value::as_i64);
-
-        let default_gigabytes =
-            self.pulsar.setting("backlogQuotaDefaultLimitGB").and_then(|text| text.parse::<f64>().ok());
-        #[expect(clippy::cast_possible_truncation, reason = "Pulsar truncates it too")]
-        let default_bytes = match default_gigabytes {
-            Some(gigabytes) if gigabytes > 0.0 => (gigabytes * f64::from(1 << 30)) as i64,
-            _ => self
-                .pulsar
-                .setting("backlogQuotaDefaultLimitBytes")
-                .and_then(|text| text.parse().ok())
-                .unwrap_or(-1),
-        };
-        let max_bytes = limit("/destination_storage/limitSize").unwrap_or(default_bytes);
-        let max_seconds = limit("/message_age/limitTime");
-        let max_seconds =
-            max_seconds.unwrap_or_else(|| number(&self.pulsar, "backlogQuotaDefaultLimitSecond"));
+        let of_topic = self.topic_policy(topic, QUOTAS).await?;
+        let of_namespace = self.pulsar.find(&format!("namespaces/{}/{QUOTAS}", topic.namespace)).await?;
+        let quota = |kind| Quota::effective(&self.pulsar, kind, &[&of_topic, &of_namespace]);
+        let max_bytes = quota(SIZE_QUOTA).max_bytes;
+        let max_seconds = quota(AGE_QUOTA).max_seconds.max(0).unsigned_abs();
 
         let excess = if (0..=ledger.total_size).contains(&max_bytes) {
             format!("{} bytes, and its backlog quota is {max_bytes}", ledger.total_size)
-        } else if max_seconds > 0 && self.entry_headers(part, first).await?.is_older_than(max_seconds) {
+        } else if max_seconds > 0 && self.entry_info(part, first).await?.is_older_than(max_seconds) {
             format!("messages that are older than its backlog quota of {max_seconds} seconds")
         } else {
             return Ok(());

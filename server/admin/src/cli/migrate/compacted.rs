@@ -17,13 +17,15 @@ use folio_service::names::TopicName;
 use folio_wire::Entry;
 use serde_json::json;
 
-use self::transfer::{Reader, Writer};
+use self::transfer::Writer;
 use super::Migration;
 use super::api::{Error, Result, subscription_path};
 use super::binary::{Session, has_tls};
 use super::change::Change;
 use super::options::Loss;
-use super::source::{Ledger, Observed};
+use super::reader::Reader;
+use super::rules::effective_limit;
+use super::source::{Ledger, Observed, whole_topic};
 use super::subscriptions::subject;
 
 /// The name of the temporary subscription.
@@ -33,19 +35,10 @@ pub(super) const MARK: &str = "compacted";
 
 impl Migration<'_> {
     async fn open_reader(&self, part: &TopicName, start: Position) -> Result<Reader> {
-        let url = self.options.from_service_url.clone().unwrap_or_else(|| {
-            let (scheme, setting) = if self.pulsar.client.uses_tls() {
-                ("pulsar+ssl", "brokerServicePortTls")
-            } else {
-                ("pulsar", "brokerServicePort")
-            };
-            let number = self.pulsar.port(setting).unwrap_or_default();
-            format!("{scheme}://{}:{number}", self.pulsar.client.host())
-        });
-
+        let url = self.options.connection.pulsar_service_url(&self.pulsar);
         let session = Session::to_owner(&self.pulsar, &url, part).await;
         let session = session.map_err(|error| Error::new(format!("{error}; see --from-service-url")))?;
-        Reader::open(session, part, start).await
+        Reader::open_compacted(session, part, start).await
     }
 
     async fn connect_to_folio(&self, part: &TopicName) -> Result<Session> {
@@ -63,8 +56,10 @@ impl Migration<'_> {
     }
 
     /// Returns whether the compacted values of `part` can be copied. Fails instead unless their loss is accepted.
-    pub(super) async fn can_copy_compacted(&self, part: &TopicName) -> Result<bool> {
+    pub(super) async fn can_copy_compacted(&self, observed: &Observed) -> Result<bool> {
+        let part = &observed.name;
         let check = async {
+            self.check_subscription_limit(observed).await?;
             self.open_reader(part, Position::EARLIEST).await?.close().await?;
             if self.options.apply {
                 self.connect_to_folio(part).await?;
@@ -81,12 +76,27 @@ impl Migration<'_> {
         Ok(false)
     }
 
+    /// Fails unless Pulsar allows the temporary subscription and a reader, which counts as another.
+    async fn check_subscription_limit(&self, part: &Observed) -> Result<()> {
+        const LIMIT: &str = "maxSubscriptionsPerTopic";
+
+        let of_topic = self.topic_policy(&whole_topic(&part.name), LIMIT).await?;
+        let of_namespace = self.pulsar.find(&format!("namespaces/{}/{LIMIT}", part.name.namespace)).await?;
+        let needed = part.stats.subscription_names().filter(|name| *name != GUARD).count() as u64 + 2;
+        match effective_limit(&self.pulsar, &[&of_topic, &of_namespace], LIMIT) {
+            Some(max) if needed > max => Err(Error::new(format!(
+                "that takes two more subscriptions on Pulsar, so raise its `{LIMIT}` from {max} to {needed}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if Folio has values of `part` from an earlier run, and Pulsar may never send their tombstones.
     ///
     /// The compacted view omits tombstones. The temporary subscription retains them in the log, but not past a TTL.
     pub(super) async fn check_resumable(&self, part: &Observed) -> Result<()> {
         let has_guard = part.ledger.as_ref().is_some_and(|ledger| ledger.cursors.contains_key(GUARD));
-        let retains_tombstones = has_guard && self.ttl_seconds(&part.name).await? <= 0;
+        let retains_tombstones = has_guard && self.ttl_seconds(&part.name).await?.is_none();
         if retains_tombstones || self.stored_copies(&part.name).await?.is_empty() {
             return Ok(());
         }
@@ -114,7 +124,7 @@ impl Migration<'_> {
         let log_start = ledger.entries().first().map_or(ledger.last.next(), |range| range.start);
         let resume_at = self.stored_copies(part).await?.last().map_or(Position::EARLIEST, |range| range.end);
         // The replicator also skips expired entries, whose values a compacted reader still receives.
-        let ttl = u64::try_from(self.ttl_seconds(part).await?).ok().filter(|seconds| *seconds > 0);
+        let ttl = self.ttl_seconds(part).await?;
         let expiry = ttl.and_then(|seconds| SystemTime::now().checked_sub(Duration::from_secs(seconds)));
         let expiry = expiry.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
 

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use super::api::Api;
+use super::binary::first_address;
 use crate::cli::call::Arguments;
 use crate::cli::http::Client;
 use crate::cli::profile::Profile;
@@ -18,6 +20,9 @@ pub(in crate::cli) struct Connection {
     /// The URL of Folio's admin API.
     #[arg(long, value_name = "URL")]
     pub(in crate::cli) to: String,
+    /// Pulsar's service URL, for what its admin API cannot read. Defaults to that API's host, with its brokers' port.
+    #[arg(long, value_name = "URL")]
+    from_service_url: Option<String>,
     /// How long to wait for a response, or for a replicator that makes no progress.
     #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u32).range(1..))]
     pub(in crate::cli) timeout: u32,
@@ -44,6 +49,10 @@ pub(in crate::cli) struct Connection {
 
 impl Connection {
     pub(in crate::cli) fn pulsar_client(&self) -> Result<Client, String> {
+        if self.from_service_url.as_deref().is_some_and(|url| first_address(url).is_none()) {
+            return Err("--from-service-url must be pulsar://HOST:PORT or pulsar+ssl://HOST:PORT".to_owned());
+        }
+
         let token_file = self.from_token_file.as_deref();
         self.client(
             "--from",
@@ -52,6 +61,18 @@ impl Connection {
             self.from_trust_file.as_deref(),
             self.from_config.as_deref(),
         )
+    }
+
+    /// Returns the URL of Pulsar's binary port.
+    pub(in crate::cli) fn pulsar_service_url(&self, pulsar: &Api<'_>) -> String {
+        self.from_service_url.clone().unwrap_or_else(|| {
+            let (scheme, setting) = if pulsar.client.uses_tls() {
+                ("pulsar+ssl", "brokerServicePortTls")
+            } else {
+                ("pulsar", "brokerServicePort")
+            };
+            format!("{scheme}://{}:{}", pulsar.client.host(), pulsar.port(setting).unwrap_or_default())
+        })
     }
 
     pub(in crate::cli) fn folio_client(&self) -> Result<Client, String> {

@@ -10,6 +10,7 @@ use super::Migration;
 use super::api::{Error, Result, topic_path};
 use super::catalog::strings;
 use super::change::Change;
+use super::rules::{has_topic_policies, read_topic_policy};
 use super::source::{Ledger, Topic, list_names};
 
 impl Migration<'_> {
@@ -69,12 +70,12 @@ impl Migration<'_> {
     ) -> Result<Vec<&'t TopicName>> {
         let mut followers = Vec::new();
         for topic in topics.iter().filter(|topic| topic.is_persistent) {
-            if !self.has_topic_policies() || topic.parent().is_some() {
+            if !has_topic_policies(&self.pulsar) || topic.parent().is_some() {
                 return Err(Error::new(format!(
                     "no replicator is started, because {topic} cannot be left out without topic policies on Pulsar"
                 )));
             }
-            if self.read_topic_policy(topic, "replication").await?.is_null() {
+            if read_topic_policy(&self.pulsar, topic, "replication").await?.is_null() {
                 followers.push(topic);
             }
         }

@@ -50,9 +50,6 @@ pub struct Migrate {
     /// A topic to leave out, with all its partitions. Can be repeated. Pass it in every run.
     #[arg(long = "exclude", value_name = "TENANT/NAMESPACE/TOPIC", value_parser = parse_name)]
     pub(super) excluded: Vec<TopicName>,
-    /// Pulsar's service URL, for reading compacted topics. Defaults to the host in --from, with its brokers' port.
-    #[arg(long, value_name = "URL")]
-    pub(super) from_service_url: Option<String>,
     /// Make the changes, instead of only printing them. Repeat it to carry over the latest positions.
     #[arg(long)]
     pub(super) apply: bool,

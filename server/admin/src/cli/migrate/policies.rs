@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use folio_broker::TopicPolicies;
 use folio_service::names::TopicName;
-use folio_service::policy::{AnyPolicy, Rejection, Route, Shape, UNDEFINED, Unset, table};
+use folio_service::policy::{
+    AnyPolicy, Rejection, Route, Shape, UNDEFINED, Unset, effect_on_non_persistent, table,
+};
 use folio_service::util::unknown::is_unset;
 use serde_json::Value;
 
@@ -82,12 +85,40 @@ impl Setting {
         self.quota_type.map_or(response, |key| &response[key])
     }
 
+    /// Returns the reason for which Folio would refuse the value, whatever the other policies are.
+    fn check_alone(&self) -> std::result::Result<(), String> {
+        let stored = self.policy.parse(&self.value).map_err(describe)?;
+
+        let mut own = TopicPolicies::new();
+        self.policy.write(&mut own, stored.as_ref());
+        let has_effect = self.policy.read(own) == self.policy.read(effect_on_non_persistent(own));
+        if self.path.starts_with("non-persistent/") && stored.is_some() && !has_effect {
+            return Err("it can be enabled only on persistent topics".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Adds the value to the `others` of its namespace or topic. Fails if Folio would refuse that combination.
+    ///
+    /// Pulsar accepts more: it ignores its default retention, and ignores an age quota when a retention is set.
+    fn add_to(&self, others: &mut TopicPolicies) -> std::result::Result<(), String> {
+        self.policy.write(others, self.policy.parse(&self.value).map_err(describe)?.as_ref());
+        self.policy.row().check.map_or(Ok(()), |check| check(others)).map_err(describe)
+    }
+
     fn is_set(&self, value: &Value) -> bool {
         let is_placeholder = matches!(self.route.unset, Unset::Value(placeholder) if placeholder() == *value);
         !(value.is_null()
             || is_placeholder
             || value == UNDEFINED
             || value.as_i64().is_some_and(i64::is_negative))
+    }
+}
+
+fn describe(rejection: Rejection) -> String {
+    match rejection {
+        Rejection::Malformed(cause) | Rejection::Invalid(cause) => cause,
+        Rejection::NotEnforced(feature) => format!("Folio does not enforce {feature}"),
     }
 }
 
@@ -184,6 +215,7 @@ impl Migration<'_> {
 
     async fn copy_settings(&self, settings: Vec<Setting>, is_held: bool) -> Result<Vec<Setting>> {
         let mut postponed = Vec::new();
+        let mut combined = TopicPolicies::new();
         for setting in settings {
             let name = setting.name();
             let subject = &setting.subject;
@@ -201,12 +233,13 @@ impl Migration<'_> {
             } else if setting.policy.row().is_inert {
                 // The value can contain the credentials of a bucket.
                 self.report.warn(subject, format!("{name} is left out, because it has no effect in Folio"));
-            } else if let Err(rejection) = setting.policy.parse(&setting.value) {
-                let cause = match rejection {
-                    Rejection::Malformed(cause) | Rejection::Invalid(cause) => cause,
-                    Rejection::NotEnforced(feature) => format!("Folio does not enforce {feature}"),
-                };
+            } else if let Err(cause) = setting.check_alone() {
                 self.report.warn(subject, format!("{name} is left out: {cause}"));
+            } else if let Err(cause) = setting.add_to(&mut combined) {
+                self.report.differ(
+                    subject,
+                    format!("Folio refuses its {name}, because {cause}; change one of them on Pulsar"),
+                );
             } else if is_postponed {
                 postponed.push(setting);
             } else if let Err(error) = self.set_policy(&setting).await {

@@ -16,6 +16,7 @@ use super::Migration;
 use super::api::Result;
 use super::compacted::compare::COMPARED;
 use super::markers::MARKERS;
+use super::rules::{has_topic_policies, read_topic_policy, stores_policies_in_topic};
 use super::source::{CHANGE_EVENTS, Ledger, Topic, count, positions, whole_topic, without};
 
 /// The name under which a topic's policies, and a namespace's checkpoint, are saved.
@@ -102,13 +103,13 @@ impl PolicyCache {
 }
 
 impl Migration<'_> {
-    /// Like [`read_topic_policy`](Self::read_topic_policy), but asks Pulsar only if the policies are not known.
+    /// Like [`read_topic_policy`], but asks Pulsar only if the policies are not known.
     pub(super) async fn topic_policy(&self, topic: &TopicName, route: &str) -> Result<Value> {
         if self.policies.borrow().complete.contains(topic) {
             return Ok(self.policies.borrow().values[topic].get(route).cloned().unwrap_or_default());
         }
 
-        let value = self.read_topic_policy(topic, route).await?;
+        let value = read_topic_policy(&self.pulsar, topic, route).await?;
         if !value.is_null() {
             // That policy is only reported, and can contain the credentials of a bucket.
             let recorded = if route == "offloadPolicies" { json!(true) } else { value.clone() };
@@ -190,9 +191,7 @@ impl Migration<'_> {
     }
 
     fn has_change_events(&self) -> bool {
-        let service = self.pulsar.setting("topicPoliciesServiceClassName");
-        self.has_topic_policies()
-            && service.is_none_or(|class| class.ends_with(".SystemTopicBasedTopicPoliciesService"))
+        has_topic_policies(&self.pulsar) && stores_policies_in_topic(&self.pulsar)
     }
 
     /// Returns the topics whose policies have changed since the previous call or the checkpoint, if there is one.
@@ -238,8 +237,8 @@ impl Migration<'_> {
 
         for position in positions(&events) {
             self.report.count_examined();
-            let headers = self.entry_headers(part, position).await?;
-            let Some((_, name)) = headers.key().and_then(|key| key.split_once("://")) else {
+            let entry = self.entry_info(part, position).await?;
+            let Some((_, name)) = entry.key.as_deref().and_then(|key| key.split_once("://")) else {
                 return Ok(false);
             };
             names.insert(name.to_owned());

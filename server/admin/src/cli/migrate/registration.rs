@@ -9,6 +9,7 @@ use super::address::{URL_FIELDS, is_loopback, used_url};
 use super::api::{Error, Result, encode};
 use super::binary::first_address;
 use super::change::Change;
+use super::checks::parse_version;
 use super::probe::{reaches_binary_port, test_urls};
 use super::replicator_options::ReplicatorOptions;
 
@@ -51,6 +52,7 @@ impl Migration<'_> {
         };
         self.check_registration(&registered, &expected)?;
         self.check_addresses(&wanted, is_new).await?;
+        self.check_required_urls(&wanted).await?;
         self.warn_about_address(url);
 
         let has_credentials = wanted["authenticationParameters"].is_string();
@@ -73,6 +75,34 @@ impl Migration<'_> {
         let service_urls = [&wanted, &preferred].into_iter().filter_map(|urls| used_url(urls, SERVICE_URL));
         let service_urls = service_urls.map(str::to_owned).collect();
         self.registration.replace(Registration { pending, service_urls });
+        Ok(())
+    }
+
+    /// Fails if `cluster` lacks a URL that Pulsar's replicator needs. Pulsar notices that only when it starts one.
+    async fn check_required_urls(&self, cluster: &Value) -> Result<()> {
+        // The brokers' setting applies even if the cluster does not ask for TLS.
+        let mut effective = cluster.clone();
+        let mut reason = "Either both replicator URLs or neither must have TLS";
+        if self.pulsar.is_enabled("brokerClientTlsEnabled") {
+            effective["brokerClientTlsEnabled"] = true.into();
+            reason = "It must have TLS, because Pulsar has `brokerClientTlsEnabled`";
+        }
+
+        let advice =
+            |flag| format!("pass {flag} with the URL at which Pulsar's brokers reach Folio. {reason}");
+        if used_url(&effective, SERVICE_URL).is_none() {
+            return Err(Error::new(advice("--replicator-url")));
+        }
+        if used_url(&effective, "serviceUrl").is_some() {
+            return Ok(());
+        }
+
+        // Some earlier releases start a replicator without the admin API.
+        let advice = advice("--replicator-admin-url");
+        if parse_version(&self.pulsar_version().await?) >= Some([4, 2, 0]) {
+            return Err(Error::new(advice));
+        }
+        self.report.warn(&self.folio.cluster, format!("if no replicator starts, {advice}"));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::api::{Error, RUNTIME_SETTINGS, Result, encode, topic_path};
 use super::catalog::strings;
 use super::change::Change;
+use super::rules::read_topic_policy;
 use super::source::{Topic, list_topics};
 use super::{Migration, POLL_INTERVAL, tenant_of};
 
@@ -24,6 +25,11 @@ const EARLIEST: &str = "earliest";
 /// How long the other brokers get to apply a setting. Behind a proxy, they cannot be asked one by one.
 const SETTING_DELAY: Duration = Duration::from_secs(5);
 
+/// Returns `true` for each value of [`START_AT`] that Pulsar takes for the earliest entry.
+fn means_earliest(value: &str) -> bool {
+    value.eq_ignore_ascii_case(EARLIEST) || value == "-1:-1:-1"
+}
+
 impl Migration<'_> {
     /// Returns the name of the cursor of Pulsar's replicator.
     pub(super) fn replicator_cursor(&self) -> String {
@@ -32,13 +38,6 @@ impl Migration<'_> {
 
     pub(super) fn timeout(&self) -> Duration {
         Duration::from_secs(self.options.connection.timeout.into())
-    }
-
-    /// Fails if Folio cannot be added to the allowed clusters of `namespace`, whose `Policies` object is `document`.
-    pub(super) async fn check_allowed_clusters(&self, namespace: &str, document: &Value) -> Result<()> {
-        let tenant: Value = self.pulsar.get(&format!("tenants/{}", encode(tenant_of(namespace)))).await?;
-        self.extended(&tenant["allowedClusters"])?;
-        self.extended(&document["allowed_clusters"]).map(drop)
     }
 
     /// Gives the topics of `namespace` a replicator, except those that are `left_out` or `started`.
@@ -84,7 +83,8 @@ impl Migration<'_> {
 
         let text = format!("set the allowed clusters to {list}");
         info["allowedClusters"] = list;
-        self.change(&self.pulsar, &Change::new(tenant, text, "POST", &path).body(info)).await
+        self.change(&self.pulsar, &Change::new(tenant, text, "POST", &path).body(info)).await?;
+        self.confirm_listed(&path, |found| &found["allowedClusters"]).await
     }
 
     /// Returns `list` with Folio added, or `None` if it has Folio or is not set.
@@ -102,7 +102,19 @@ impl Migration<'_> {
     async fn extend_list(&self, subject: impl Display, kind: &str, path: &str, list: &Value) -> Result<()> {
         let Some(list) = self.extended(list)? else { return Ok(()) };
         let text = format!("set the {kind} clusters to {list}");
-        self.change(&self.pulsar, &Change::new(subject, text, "POST", path).body(list)).await
+        self.change(&self.pulsar, &Change::new(subject, text, "POST", path).body(list)).await?;
+        self.confirm_listed(path, |found| found).await
+    }
+
+    /// Fails unless Folio is in the list that `select` takes from the value at `path`, which has just been changed.
+    async fn confirm_listed(&self, path: &str, select: fn(&Value) -> &Value) -> Result<()> {
+        let has_folio = |found: &Value| strings(select(found)).contains(self.folio.cluster.as_str());
+        if self.options.apply && !self.pulsar.read_back(path, &has_folio).await? {
+            return Err(Error::new(format!(
+                "Pulsar has accepted the change of {path}, but does not list Folio there"
+            )));
+        }
+        Ok(())
     }
 
     async fn add_replicators(&self, namespace: &str, skipped: &BTreeSet<TopicName>) -> Result<()> {
@@ -123,7 +135,7 @@ impl Migration<'_> {
     async fn add_replicator(&self, topic: &Topic) -> Result<()> {
         if topic.name.is_persistent && topic.name.parent().is_none() {
             // A topic's own list replaces that of its namespace.
-            let list = self.read_topic_policy(&topic.name, "replication").await?;
+            let list = read_topic_policy(&self.pulsar, &topic.name, "replication").await?;
             let path = format!("{}/replication", topic_path(&topic.name));
             if self.extended(&list)?.is_some() && self.pulsar.find::<Vec<String>>(&path).await?.is_empty() {
                 let text = "it gets a local list of clusters on Pulsar, which hides its global list";
@@ -150,7 +162,7 @@ impl Migration<'_> {
         let mut earlier = self.saved(namespace, START_AT).await?;
         if earlier.is_none() {
             let value = &self.pulsar.get::<Value>(RUNTIME_SETTINGS).await?[START_AT];
-            if value == EARLIEST {
+            if value.as_str().is_some_and(means_earliest) {
                 return Ok(None);
             }
             let overrides: Value = self.pulsar.find("brokers/configuration/values").await?;

@@ -20,8 +20,6 @@ use super::parallel::CONCURRENCY;
 
 /// The system topic in which Pulsar stores the topic policies of a namespace.
 pub(super) const CHANGE_EVENTS: &str = "__change_events";
-/// The routes of the topic policies that return `false` if they are not set.
-const SWITCHES: [&str; 2] = ["dispatcherPauseOnAckStatePersistent", "schemaValidationEnforced"];
 /// The number of a topic's partitions that are read at a time.
 const CONCURRENT_PARTS: usize = 8;
 
@@ -139,6 +137,11 @@ impl Stats {
         self.subscriptions.iter().filter(|(name, each)| {
             each.is_durable && ![COMPACTION_SUBSCRIPTION, GUARD].contains(&name.as_str())
         })
+    }
+
+    /// Returns the names of all subscriptions, including those of readers and of the compaction.
+    pub(super) fn subscription_names(&self) -> impl Iterator<Item = &str> {
+        self.subscriptions.keys().map(String::as_str)
     }
 
     pub(super) fn has_clients(&self) -> bool {
@@ -340,29 +343,5 @@ impl Migration<'_> {
 
     pub(super) async fn stats(&self, part: &TopicName) -> Result<Stats> {
         self.pulsar.find(&format!("{}/stats?subscriptionBacklogSize=false", topic_path(part))).await
-    }
-
-    pub(super) fn has_topic_policies(&self) -> bool {
-        self.pulsar.is_enabled("topicLevelPoliciesEnabled") && self.pulsar.is_enabled("systemTopicEnabled")
-    }
-
-    /// Returns what GET on a topic's `route` returns for this cluster, or else for all clusters.
-    pub(super) async fn read_topic_policy(&self, topic: &TopicName, route: &str) -> Result<Value> {
-        if !self.has_topic_policies() {
-            return Ok(Value::Null);
-        }
-
-        for query in ["", "?isGlobal=true"] {
-            match self.pulsar.find(&format!("{}/{route}{query}", topic_path(topic))).await {
-                // This version of Pulsar, or this kind of topic, does not have the policy.
-                Err(error) if error.status == Some(405) => break,
-                Ok(Value::Bool(false)) if SWITCHES.contains(&route) => break,
-                Ok(Value::Null) => {}
-                Ok(Value::Object(fields)) if fields.is_empty() => {}
-                Ok(Value::Array(items)) if items.is_empty() => {}
-                result => return result,
-            }
-        }
-        Ok(Value::Null)
     }
 }

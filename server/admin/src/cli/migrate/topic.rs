@@ -11,6 +11,7 @@ use super::compacted::compare::CompactedTopic;
 use super::compacted::{GUARD, MARK};
 use super::namespace::{Namespace, Stage, refuse_finished};
 use super::policies::Setting;
+use super::rules::read_topic_policy;
 use super::source::{Observed, Topic};
 
 #[derive(Default)]
@@ -50,8 +51,9 @@ impl Migration<'_> {
             prepared.subscriptions.extend(part.stats.durable().map(|(name, _)| name.clone()));
             prepared.parts.push(part);
         }
-        if prepared.lacks_replicator && name.parent().is_none() {
-            self.extended(&self.read_topic_policy(name, "replication").await?)?;
+        if prepared.lacks_replicator {
+            let clusters = read_topic_policy(&self.pulsar, name, "replication").await?;
+            self.check_extension(&name.namespace, &clusters).await?;
         }
 
         let properties = self.topic_properties(topic, &prepared.parts).await?;
@@ -131,7 +133,7 @@ impl Migration<'_> {
         for part in prepared.parts.iter().filter(|part| part.is_compacted()) {
             let lacks_replicator = self.lacks_replicator(part);
             prepared.is_marked |= lacks_replicator || stage == Stage::Unprepared;
-            if lacks_replicator && self.can_copy_compacted(&part.name).await? {
+            if lacks_replicator && self.can_copy_compacted(part).await? {
                 self.check_resumable(part).await?;
                 prepared.compacted.push(part.name.clone());
             }

@@ -9,9 +9,9 @@ use folio_broker::Position;
 use folio_service::names::TopicName;
 use folio_wire::{Batch, Entry, decompress};
 
-use super::transfer::Reader;
 use crate::cli::migrate::Migration;
 use crate::cli::migrate::api::{Error, Result};
+use crate::cli::migrate::reader::Reader;
 
 const MAX_BATCH_BYTES: u32 = 256 << 20;
 
@@ -66,7 +66,8 @@ impl Migration<'_> {
         reader.close().await?;
 
         let mut deleted = BTreeSet::new();
-        let mut reader = Reader::open(self.connect_to_folio(part).await?, part, Position::EARLIEST).await?;
+        let mut reader =
+            Reader::open_compacted(self.connect_to_folio(part).await?, part, Position::EARLIEST).await?;
         while let Some((position, entry)) = reader.next().await? {
             self.report.count_examined();
             let entry = Entry::parse(&entry)?;

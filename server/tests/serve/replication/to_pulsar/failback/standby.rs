@@ -167,11 +167,9 @@ impl Standby {
             None => (String::new(), self.get(path).to_string()),
         };
         let length = body.len();
-        write!(
-            socket,
-            "HTTP/1.1 200 OK\r\n{headers}connection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-        )
-        .unwrap();
+        let head = format!("HTTP/1.1 200 OK\r\n{headers}connection: close\r\ncontent-length: {length}");
+        // The command abandons a slow request for an entry.
+        let _may_be_closed = write!(socket, "{head}\r\n\r\n{body}");
     }
 
     fn headers(&self, index: usize) -> String {
@@ -199,7 +197,9 @@ impl Standby {
             "clusters/old" => json!({ "brokerServiceUrl": format!("pulsar://{}", self.broker.address) }),
             "namespaces/public/default" => json!({}),
             "namespaces/public/default/replication" => json!(["old", "us"]),
-            "namespaces/public/default/retention" => json!({ "retentionTimeInMinutes": -1 }),
+            "namespaces/public/default/retention" => {
+                json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 })
+            }
             "persistent/public/default" => json!(["persistent://public/default/orders"]),
             "persistent/public/default/partitioned" => json!([]),
             "/stats" => json!({ "publishers": [], "subscriptions": {} }),
