@@ -378,6 +378,10 @@ def test_a_retention_that_pulsar_would_refuse_fails_the_plan(move: Move) -> None
         assert "--retention-minutes with 2881 to 35791394" in move.failback(f"prepare {flags}", code=1)
     assert PULSAR not in str(Admin(move.new.http_url).get("clusters"))
 
+    for minutes in (2880, 35_791_395):
+        body = json.dumps({"retentionTimeInMinutes": minutes, "retentionSizeInMB": -1})
+        assert Admin(move.old.http_url).request("POST", f"{path}/retention", body).status == 412
+
     move.failback("prepare --retention-minutes 2881 --apply")
     retention = Admin(move.old.http_url).get(f"{path}/retention")
     assert retention == {"retentionTimeInMinutes": 2881, "retentionSizeInMB": -1}
@@ -408,19 +412,32 @@ def test_too_many_partitions_for_pulsar_fail_the_plan(move: Move) -> None:
         set_limit(0)
 
 
-@pytest.mark.parametrize(
-    ("route", "value", "text"),
-    [
-        ("{namespace}/maxTopicsPerNamespace", 1, "`maxTopicsPerNamespace` is 1"),
-        ("{namespace}/maxSubscriptionsPerTopic", 1, "`maxSubscriptionsPerTopic` is 1"),
-        ("{namespace}/encryptionRequired", True, "it requires encryption"),
-        ("{namespace}/backlogQuota", {"limitSize": 1, "policy": "producer_exception"}, "backlog quota of 1 bytes"),
-        ("{topic}/replication", [PULSAR], "own list of clusters there lacks"),
-        ("{topic}/terminate", None, "it is terminated only on Pulsar"),
-    ],
-    ids=["topics", "subscriptions", "encryption", "quota", "clusters", "terminated"],
-)
-def test_a_policy_that_blocks_the_way_back_fails_the_plan(move: Move, route: str, value: object, text: str) -> None:
+@dataclass(frozen=True)
+class Obstacle:
+    """A POST to Pulsar, what the plan says about it, and what `check` says once Folio has run into it."""
+
+    route: str
+    value: object
+    finding: str
+    symptom: str
+
+
+UNANSWERED = "does not answer snapshot requests"
+FULL_QUOTA = {"limitSize": 1, "policy": "producer_exception"}
+OBSTACLES = {
+    "topics": Obstacle("{namespace}/maxTopicsPerNamespace", 1, "`maxTopicsPerNamespace` is 1", "number of topics"),
+    "subscriptions": Obstacle(
+        "{namespace}/maxSubscriptionsPerTopic", 1, "`maxSubscriptionsPerTopic` is 1", "does not have this subscription"
+    ),
+    "encryption": Obstacle("{namespace}/encryptionRequired", True, "it requires encryption", UNANSWERED),
+    "quota": Obstacle("{namespace}/backlogQuota", FULL_QUOTA, "backlog quota of 1 bytes", "backlog quota exceeded"),
+    "clusters": Obstacle("{topic}/replication", [PULSAR], "own list of clusters there lacks", UNANSWERED),
+    "terminated": Obstacle("{topic}/terminate", None, "it is terminated only on Pulsar", "already terminated"),
+}
+
+
+@pytest.mark.parametrize("obstacle", OBSTACLES.values(), ids=OBSTACLES.keys())
+def test_a_policy_that_blocks_the_way_back_fails_the_plan(move: Move, obstacle: Obstacle) -> None:
     move.publish(move.old, [b"backlog"])
     move.migrate()
     replace(move, name="added").publish(move.new, [])
@@ -428,14 +445,13 @@ def test_a_policy_that_blocks_the_way_back_fails_the_plan(move: Move, route: str
         client.subscribe(move.topic, "added").close()
     move.failback("prepare")
 
-    path = route.format(namespace=f"namespaces/{move.namespace}", topic=move.route("").rstrip("/"))
-    change(move.old, "POST", path, value)
-    assert text in move.failback("prepare", code=1)
-    assert text in move.failback("prepare --apply --wait 3", code=1)
+    path = obstacle.route.format(namespace=f"namespaces/{move.namespace}", topic=move.route("").rstrip("/"))
+    change(move.old, "POST", path, obstacle.value)
+    assert obstacle.finding in move.failback("prepare", code=1)
+    assert obstacle.finding in move.failback("prepare --apply --wait 1", code=1)
 
-    # The refusal is justified, because Pulsar does not catch up.
     move.publish(move.new, [b"later"])
-    move.failback("check --wait 3", code=1)
+    wait_until(lambda: obstacle.symptom in move.failback("check --wait 1", code=1), "the plan has proved right")
 
 
 def test_policies_that_can_cost_copies_later_are_warnings(move: Move) -> None:
