@@ -60,7 +60,8 @@ impl Client {
 
     /// Trusts the certificates in the PEM file `path` instead of the system's. Needs the feature `tls`.
     ///
-    /// A certificate that is not an authority's is trusted only for the hosts that it names.
+    /// A certificate that is not an authority's is pinned: it stands only for a server that presents exactly that
+    /// certificate, which must be current and name the host.
     ///
     /// # Errors
     /// Returns [`Error::TrustFile`] if the file cannot be read or contains no certificate.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
-use folio_trust::{Trusted, describe_missing_anchor};
+use folio_trust::{ServerVerifier, Trusted};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -14,18 +14,15 @@ use tokio_rustls::client::TlsStream;
 
 use crate::error::Error;
 
-static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> =
-    LazyLock::new(|| roots(rustls_native_certs::load_native_certs().certs));
-
-fn roots(certificates: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> {
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(roots)
-}
+});
 
-/// The certificates that a server's must be signed by. Defaults to those that the system trusts.
+/// The certificates that a server's must be among, or be signed by. Defaults to those that the system trusts.
 #[derive(Clone, Default)]
-pub(crate) struct Trust(Option<Arc<Trusted>>);
+pub(crate) struct Trust(Option<Arc<ServerVerifier>>);
 
 impl Trust {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
@@ -35,9 +32,10 @@ impl Trust {
             bytes.retain(|byte| byte.is_ascii() && *byte != 0);
             CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>()
         };
-        let problem = match text.map_err(pem::Error::Io).and_then(parse) {
-            Ok(certificates) if !roots(certificates.clone()).is_empty() => {
-                return Ok(Self(Some(Arc::new(Trusted::new(certificates, path)))));
+        let certificates = text.map_err(pem::Error::Io).and_then(parse);
+        let problem = match certificates.map(|certificates| Trusted::new(certificates, path)) {
+            Ok(trusted) if !trusted.is_empty() => {
+                return Ok(Self(Some(Arc::new(ServerVerifier::new(trusted)))));
             }
             Err(pem::Error::Io(error)) => error.to_string(),
             // The parser's text can quote a line, which may be part of a key.
@@ -46,22 +44,17 @@ impl Trust {
         Err(Error::TrustFile { path: path.to_owned(), problem })
     }
 
-    fn roots_for(&self, host: &str) -> io::Result<Arc<RootCertStore>> {
-        let Some(trusted) = &self.0 else { return Ok(Arc::clone(&SYSTEM_ROOTS)) };
-
-        let anchors = trusted.anchors_for(host);
-        if anchors.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, describe_missing_anchor(host)));
-        }
-        Ok(roots(anchors))
-    }
-
     pub(crate) async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let roots = self.roots_for(host)?;
         // Named, because the program may have enabled another provider too.
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth();
+        let builder = builder.map_err(io::Error::other)?;
+        let builder = match self.0.clone() {
+            Some(verifier) => builder.dangerous().with_custom_certificate_verifier(verifier),
+            None => builder.with_root_certificates(Arc::clone(&SYSTEM_ROOTS)),
+        };
+
+        let config = builder.with_no_client_auth();
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let handshake = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         handshake.map_err(|error| io::Error::new(error.kind(), format!("the TLS handshake failed: {error}")))

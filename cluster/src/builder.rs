@@ -75,7 +75,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Trusts the CA certificates in a PEM file for the S3 server, in addition to those of the system.
+    /// Trusts the CA and pinned certificates in a PEM file for the S3 server, in addition to those of the system.
     ///
     /// The default is `AWS_CA_BUNDLE`. The endpoint must not be an `http://` URL.
     pub fn s3_trusted_certificates(mut self, path: impl Into<PathBuf>) -> Self {
@@ -120,7 +120,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Trusts the CA certificates in a PEM file for etcd, instead of those of the system.
+    /// Trusts the CA and pinned certificates in a PEM file for etcd, instead of those of the system.
     ///
     /// All etcd endpoints must then be `https://` URLs.
     pub fn etcd_trusted_certificates(mut self, path: impl Into<PathBuf>) -> Self {

@@ -135,12 +135,30 @@ pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
     Ok(pem)
 }
 
-/// Reads a PEM file of trusted certificates.
-pub(crate) fn read_trusted(path: &Path) -> Result<Trusted, Error> {
-    let pem = read_pem(path, "CERTIFICATE")?;
-    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>();
+/// The contents of a PEM file of trusted certificates. Reading logs nothing, so the file can be polled for changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TrustFile {
+    path: PathBuf,
+    certificates: Vec<CertificateDer<'static>>,
+}
 
-    // The parser's text can quote a line, which may be part of a key.
-    let invalid = |_| Error::Config(format!("cannot use {}: it is not valid PEM", path.display()));
-    Ok(Trusted::new(certificates.map_err(invalid)?, path))
+impl TrustFile {
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let pem = read_pem(path, "CERTIFICATE")?;
+        let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>();
+
+        // The parser's text can quote a line, which may be part of a key.
+        let invalid = |_| Error::Config(format!("cannot use {}: it is not valid PEM", path.display()));
+        Ok(Self { path: path.to_owned(), certificates: certificates.map_err(invalid)? })
+    }
+
+    /// Parses the certificates. Fails if the file has some, but none of them is valid.
+    pub(crate) fn parse(&self) -> Result<Trusted, Error> {
+        let trusted = Trusted::new(self.certificates.clone(), &self.path);
+        if trusted.is_empty() && !self.certificates.is_empty() {
+            let path = self.path.display();
+            return Err(Error::Config(format!("cannot use {path}: none of its certificates is valid X.509")));
+        }
+        Ok(trusted)
+    }
 }

@@ -3,6 +3,7 @@
 mod config;
 mod credentials;
 mod http;
+mod pinning;
 #[cfg(test)]
 mod tests;
 mod transfer;

@@ -1,12 +1,12 @@
 //! The connection to one etcd member, with its TLS settings and authentication token.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use folio_sync::Mutex;
 use folio_sync::atomic::{AtomicBool, Ordering};
-use folio_trust::{Trusted, describe_missing_anchor};
+use folio_trust::ServerVerifier;
 use http::uri::PathAndQuery;
-use rustls::RootCertStore;
 use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::metadata::AsciiMetadataValue;
@@ -19,7 +19,7 @@ use super::proto::{AuthenticateRequest, Call};
 use super::status::{classify, is_authentication_disabled, is_connection_rejected, needs_new_token};
 use crate::error::{Error, root_cause};
 use crate::kv::KvError;
-use crate::options::{EtcdOptions, Url, read_pem, read_text, read_trusted};
+use crate::options::{EtcdOptions, TrustFile, Url, read_pem, read_text};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// By default, etcd drops a client that pings more often than every 5 seconds, or while it has no request.
@@ -198,14 +198,14 @@ impl Member {
 /// The contents of the PEM files.
 #[derive(Clone, PartialEq, Eq)]
 struct TlsFiles {
-    trusted: Option<Trusted>,
+    trusted: Option<TrustFile>,
     /// The client's certificate chain and private key.
     identity: Option<(String, String)>,
 }
 
 impl TlsFiles {
     fn read(options: &EtcdOptions) -> Result<Self, Error> {
-        let trusted = options.trusted_certificates.as_deref().map(read_trusted);
+        let trusted = options.trusted_certificates.as_deref().map(TrustFile::read);
         let identity = options.client_certificate.as_ref().map(|(chain, key)| {
             Ok::<_, Error>((read_pem(chain, "CERTIFICATE")?, read_pem(key, "PRIVATE KEY")?))
         });
@@ -219,22 +219,15 @@ fn connect(endpoint: Endpoint, files: Option<&TlsFiles>) -> Result<Channel, Erro
     // A certificate names an IPv6 address without its brackets.
     let host = endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
     let mut config = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT).domain_name(host);
-    config = match trusted {
-        Some(trusted) => {
-            let mut store = RootCertStore::empty();
-            store.add_parsable_certificates(trusted.anchors_for(host));
-            // This is not an error, because the other members may be enough.
-            if store.is_empty() {
-                tracing::warn!("cannot verify an etcd member: {}", describe_missing_anchor(host));
-            }
-            config.trust_anchors(store.roots)
-        }
-        None => config.with_native_roots(),
-    };
     if let Some((chain, key)) = identity {
         config = config.identity(Identity::from_pem(chain, key));
     }
+
+    let endpoint = match trusted {
+        Some(file) => endpoint.tls_config_with_verifier(config, Arc::new(ServerVerifier::new(file.parse()?))),
+        None => endpoint.tls_config(config.with_native_roots()),
+    };
     let invalid =
         |error| Error::Config(format!("cannot use the TLS certificates for etcd: {}", root_cause(&error)));
-    Ok(endpoint.tls_config(config).map_err(invalid)?.connect_lazy())
+    Ok(endpoint.map_err(invalid)?.connect_lazy())
 }

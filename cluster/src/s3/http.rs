@@ -5,21 +5,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use folio_sync::Mutex;
-use folio_trust::{Trusted, describe_missing_anchor};
 use futures_util::{TryStreamExt, stream};
-use http::uri::{Scheme, Uri};
 use http_body_util::BodyExt;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService, ReqwestConnector,
 };
 use object_store::{Certificate, ClientOptions};
-use rustls::pki_types::CertificateDer;
 
+use super::pinning;
 use super::transfer::Progress;
 use crate::error::Error;
 use crate::objects::LARGE_BYTES;
-use crate::options::read_trusted;
+use crate::options::TrustFile;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The amount of a payload that counts as progress.
@@ -42,8 +40,8 @@ struct Clients {
 }
 
 impl Connector {
-    pub(super) fn read_trust(&self) -> Result<Trusted, Error> {
-        self.trust.as_deref().map_or(Ok(Trusted::default()), read_trusted)
+    pub(super) fn read_trust(&self) -> Result<TrustFile, Error> {
+        self.trust.as_deref().map_or(Ok(TrustFile::default()), TrustFile::read)
     }
 
     /// Returns a connector for the service that issues credentials.
@@ -53,23 +51,23 @@ impl Connector {
         Self { trust: self.trust.clone(), trusts_system: true, is_customized: true }
     }
 
-    /// Builds clients before the host is known, so that invalid options and certificates fail early.
-    fn initial_state(&self, options: &ClientOptions, trusted: Trusted) -> object_store::Result<State> {
-        let anchors = trusted.all();
-        Ok(State { clients: self.clients(options, &anchors)?, trusted, host: None, anchors })
-    }
-
-    fn clients(
-        &self,
-        options: &ClientOptions,
-        anchors: &[CertificateDer<'_>],
-    ) -> object_store::Result<Clients> {
+    fn clients(&self, options: &ClientOptions, file: &TrustFile) -> object_store::Result<Clients> {
         let mut options = options.clone();
-        for anchor in anchors {
-            options = options.with_root_certificate(Certificate::from_der(anchor)?);
-        }
         if !self.trusts_system {
             options = options.with_no_system_certificates(true);
+        }
+
+        let trusted = file.parse().map_err(generic)?;
+        let anchors = match trusted.as_root_certificates() {
+            Some(anchors) => anchors,
+            None if pinning::verifies_certificates(&options) => {
+                let client = pinning::client(&options, trusted).map_err(generic)?;
+                return Ok(Clients { usual: HttpClient::new(client.clone()), uploading: Some(client) });
+            }
+            None => Vec::new(),
+        };
+        for anchor in &anchors {
+            options = options.with_root_certificate(Certificate::from_der(anchor)?);
         }
 
         let uploading = || {
@@ -90,7 +88,8 @@ fn generic(error: impl std::error::Error + Send + Sync + 'static) -> object_stor
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let state = Mutex::new(self.initial_state(options, self.read_trust().map_err(generic)?)?);
+        let file = self.read_trust().map_err(generic)?;
+        let state = Mutex::new(State { clients: self.clients(options, &file)?, file });
         Ok(HttpClient::new(Service { connector: self.clone(), options: options.clone(), state }))
     }
 }
@@ -104,48 +103,19 @@ struct Service {
 
 #[derive(Debug)]
 struct State {
-    /// The contents of the trust file.
-    trusted: Trusted,
-    /// The host of the last request over TLS. All requests of a service normally go to the same one.
-    host: Option<String>,
     /// The certificates that `clients` trusts.
-    anchors: Vec<CertificateDer<'static>>,
+    file: TrustFile,
     clients: Clients,
 }
 
 impl Service {
-    /// Returns clients that trust no pinned certificate of another host than that of `uri`.
-    ///
-    /// A request without TLS gets the current clients, because anyone on its path can already answer it.
-    fn clients_for(&self, uri: &Uri) -> object_store::Result<Clients> {
-        let host = uri.host().unwrap_or_default();
-        let mut state = self.state.lock();
-        if uri.scheme() == Some(&Scheme::HTTP) || state.host.as_deref() == Some(host) {
-            return Ok(state.clients.clone());
-        }
-
-        let anchors = state.trusted.anchors_for(host);
-        if anchors.is_empty() && !self.connector.trusts_system {
-            tracing::warn!("cannot verify the S3 server: {}", describe_missing_anchor(host));
-        }
-        if anchors != state.anchors {
-            // The same options have worked before, so this fails only if the system has no certificates either.
-            let explain = |_| generic(Error::Config(describe_missing_anchor(host)));
-            state.clients = self.connector.clients(&self.options, &anchors).map_err(explain)?;
-            state.anchors = anchors;
-        }
-
-        state.host = Some(host.to_owned());
-        Ok(state.clients.clone())
-    }
-
     /// Replaces the clients if the trust file has changed and is valid.
     fn reload(&self) {
-        if let Ok(trusted) = self.connector.read_trust()
-            && trusted != self.state.lock().trusted
-            && let Ok(state) = self.connector.initial_state(&self.options, trusted)
+        if let Ok(file) = self.connector.read_trust()
+            && file != self.state.lock().file
+            && let Ok(clients) = self.connector.clients(&self.options, &file)
         {
-            *self.state.lock() = state;
+            *self.state.lock() = State { file, clients };
         }
     }
 }
@@ -153,9 +123,7 @@ impl Service {
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let clients = self.clients_for(request.uri()).inspect_err(|_| self.reload());
-        let Clients { usual, uploading } =
-            clients.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?;
+        let Clients { usual, uploading } = self.state.lock().clients.clone();
 
         let progress = request.extensions().get::<Progress>().cloned();
         let response = match uploading.zip(progress).filter(|_| request.body().content_length() > LARGE_BYTES)

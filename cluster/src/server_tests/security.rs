@@ -75,9 +75,10 @@ fn pinned_certificate_verifies_etcd_but_cannot_sign_for_it() {
         (member, builder)
     };
 
-    let pinned = Pki::pinned();
-    let (_member, builder) = start(&pinned);
-    builder.connect().unwrap();
+    for pinned in [Pki::pinned(), Pki::pinned_issued()] {
+        let (_member, builder) = start(&pinned);
+        builder.connect().unwrap();
+    }
 
     let forged = Pki::without_authority();
     let (_member, builder) = start(&forged);
@@ -164,9 +165,10 @@ fn pinned_certificate_verifies_s3_but_cannot_sign_for_it() {
         builder().s3_endpoint(&minio.url).s3_trusted_certificates(pki.path("ca.pem"))
     };
 
-    let pinned = Pki::pinned();
-    let minio = start_minio(Some(&pinned));
-    wait_until("MinIO is ready", || trusting(&minio, &pinned).connect().is_ok());
+    for pinned in [Pki::pinned(), Pki::pinned_issued()] {
+        let minio = start_minio(Some(&pinned));
+        wait_until("MinIO is ready", || trusting(&minio, &pinned).connect().is_ok());
+    }
 
     let forged = Pki::without_authority();
     let minio = start_minio(Some(&forged));

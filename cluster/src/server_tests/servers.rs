@@ -148,6 +148,13 @@ impl Pki {
         pki
     }
 
+    /// Returns files in which `ca.pem` is the server's own certificate, which an authority has issued.
+    pub(super) fn pinned_issued() -> Self {
+        let pki = Self::new();
+        fs::copy(pki.path("server.pem"), pki.path("ca.pem")).unwrap();
+        pki
+    }
+
     fn with_signer(is_ca: IsCa) -> Self {
         let pki = Self(TempDir::new().unwrap());
         let mut params = CertificateParams::default();

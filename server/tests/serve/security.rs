@@ -1,5 +1,6 @@
 //! Tests authentication, permissions and TLS.
 
+mod anchors;
 mod bulk;
 mod certificates;
 mod commands;

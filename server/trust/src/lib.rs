@@ -1,97 +1,114 @@
-//! Decides which certificates of a trust file may sign others.
+//! Decides which peers a file of trusted certificates accepts.
 //!
-//! webpki and `pkix-path` let any trust anchor sign certificates, whatever its constraints say. A trust file can also
-//! have *pinned* certificates, which stand only for their holders. As anchors, these could impersonate any peer.
+//! An *issuer* may sign the certificates of others. Any other certificate in the file is *pinned*: it stands only for a
+//! peer that presents exactly its bytes. webpki and `pkix-path` let any trust anchor sign, whatever its constraints
+//! say, so a pinned certificate must never become an anchor.
 //!
 //! This crate is internal to Folio, and has no stable API.
 #![forbid(unsafe_code)]
 
+mod fields;
+mod servers;
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use rustls::client::verify_server_name;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
-use x509_cert::Version;
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::{self, Decode};
-use x509_cert::ext::pkix::{BasicConstraints, KeyUsage};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::{CertificateError, DistinguishedName, RootCertStore};
 
-/// Returns the certificates that may sign others. `file` names their source in warnings.
-#[must_use]
-pub fn issuers(certificates: &[CertificateDer<'static>], file: &Path) -> Vec<CertificateDer<'static>> {
-    let mut issuers = Vec::new();
-    for (number, certificate) in (1_u64..).zip(certificates) {
-        match may_issue(certificate) {
-            Ok(true) => issuers.push(certificate.clone()),
-            Ok(false) => {}
-            Err(error) => tracing::warn!(
-                file = %file.display(),
-                %error,
-                "certificate {number} is not trusted as an issuer, because its constraints cannot be read"
-            ),
-        }
-    }
-    issuers
+use self::fields::Fields;
+
+pub use self::fields::Purpose;
+pub use self::servers::ServerVerifier;
+
+#[derive(Debug)]
+struct Certificate {
+    der: CertificateDer<'static>,
+    fields: Fields,
+    /// `None` if the certificate is pinned.
+    anchor: Option<TrustAnchor<'static>>,
 }
 
-/// The certificates that a client trusts, from which it selects the anchors for each server.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trusted {
-    certificates: Vec<CertificateDer<'static>>,
-    file: PathBuf,
-}
+/// The certificates of a trust file.
+#[derive(Debug, Default)]
+pub struct Trusted(Vec<Certificate>);
 
 impl Trusted {
-    /// Wraps the certificates of `file`. It parses and logs nothing, so a caller can poll the file for changes.
+    /// Parses the `certificates` of `file`, and logs a warning for each that cannot be read.
     #[must_use]
     pub fn new(certificates: Vec<CertificateDer<'static>>, file: &Path) -> Self {
-        Self { certificates, file: file.to_owned() }
+        let file = file.display();
+        let mut readable = Vec::new();
+
+        for (number, der) in (1_u64..).zip(certificates) {
+            let Ok(fields) = Fields::parse(&der) else {
+                tracing::warn!(%file, "certificate {number} is not trusted, because it is not valid X.509");
+                continue;
+            };
+            let anchor = fields.anchor().unwrap_or_else(|_| {
+                tracing::warn!(%file, "certificate {number} is not trusted as an issuer, because its constraints cannot be read");
+                None
+            });
+            readable.push(Certificate { der, fields, anchor });
+        }
+        Self(readable)
     }
 
-    /// Returns all certificates, including those that must not sign others.
+    /// Returns `true` if no certificate could be read.
     #[must_use]
-    pub fn all(&self) -> Vec<CertificateDer<'static>> {
-        self.certificates.clone()
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    /// Returns the issuers and the pinned certificates that name `host`, for connections to that host only.
+    fn find(&self, presented: &CertificateDer<'_>) -> Option<&Certificate> {
+        self.0.iter().find(|certificate| certificate.der == *presented)
+    }
+
+    /// Returns `true` if the holder of `presented` may sign other certificates.
+    #[must_use]
+    pub fn is_issuer(&self, presented: &CertificateDer<'_>) -> bool {
+        self.find(presented).is_some_and(|certificate| certificate.anchor.is_some())
+    }
+
+    /// Returns the anchors of the issuers.
+    #[must_use]
+    pub fn roots(&self) -> RootCertStore {
+        self.0.iter().filter_map(|certificate| certificate.anchor.clone()).collect()
+    }
+
+    /// Returns the certificates for a library that would make each an anchor, with webpki's parser.
     ///
-    /// A pinned certificate can then sign only for a host that its holder already stands for. Unlike a custom verifier,
-    /// a list of anchors works with every HTTP client.
+    /// Returns `None` if one of them is pinned, or that parser refuses it. The file then needs a [`ServerVerifier`].
     #[must_use]
-    pub fn anchors_for(&self, host: &str) -> Vec<CertificateDer<'static>> {
-        let issuers = issuers(&self.certificates, &self.file);
-        let mut anchors = self.all();
-        anchors.retain(|certificate| issuers.contains(certificate) || names_host(certificate, host));
-        anchors
-    }
-}
-
-/// Returns the explanation for a `host` that has no [anchors](Trusted::anchors_for).
-#[must_use]
-pub fn describe_missing_anchor(host: &str) -> String {
-    format!("the trust file has no issuer (CA:TRUE), and its certificates are not valid for name {host:?}")
-}
-
-fn names_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    // A certificate names an IPv6 address without its brackets.
-    let Ok(name) = ServerName::try_from(host.trim_matches(['[', ']'])) else { return false };
-    ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, &name)).is_ok()
-}
-
-/// Returns `true` if a trusted certificate may sign others.
-fn may_issue(certificate: &[u8]) -> der::Result<bool> {
-    let fields = CertificateInner::<Raw>::from_der(certificate)?.tbs_certificate;
-
-    // Version 1 has no constraints. As in OpenSSL, it is an authority if it names itself as its issuer.
-    if fields.version == Version::V1 {
-        return Ok(fields.subject == fields.issuer);
+    pub fn as_root_certificates(&self) -> Option<Vec<CertificateDer<'static>>> {
+        let as_root = |Certificate { der, anchor, .. }: &Certificate| {
+            let is_root = anchor.is_some() && RootCertStore::empty().add(der.clone()).is_ok();
+            is_root.then(|| der.clone())
+        };
+        self.0.iter().map(as_root).collect()
     }
 
-    let is_authority = fields.get::<BasicConstraints>()?.is_some_and(|(_, constraints)| constraints.ca);
-    let may_sign = fields.get::<KeyUsage>()?.is_none_or(|(_, usage)| usage.key_cert_sign());
-    Ok(is_authority && may_sign)
+    /// Returns the names that a server announces. Many clients send only a certificate whose issuer is among them.
+    #[must_use]
+    pub fn accepted_issuers(&self) -> Vec<DistinguishedName> {
+        let name = |Certificate { fields, anchor, .. }: &Certificate| {
+            DistinguishedName::in_sequence(if anchor.is_some() { &fields.subject } else { &fields.issuer })
+        };
+        self.0.iter().map(name).collect()
+    }
+
+    /// Checks the dates and purposes of a peer's certificate that is itself in the file. Returns `None` for any other.
+    ///
+    /// Such a certificate needs no chain. The caller must still verify the signature of the handshake.
+    #[must_use]
+    pub fn verify_listed(
+        &self,
+        presented: &CertificateDer<'_>,
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Option<Result<(), CertificateError>> {
+        let fields = &self.find(presented)?.fields;
+        Some(fields.check_validity(now).and_then(|()| fields.check_purpose(purpose)))
+    }
 }

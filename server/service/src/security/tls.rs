@@ -3,8 +3,7 @@
 mod advice;
 mod clients;
 mod keys;
-mod servers;
-mod trust;
+mod unverified;
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,21 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use folio_sync::Mutex;
+use folio_trust::{ServerVerifier, Trusted};
 use futures_util::future::BoxFuture;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use simple_asn1::{ASN1Block, oid};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::clients::ClientVerifier;
-use self::servers::ServerVerifier;
-use self::trust::{TrustFile, root_store};
 use super::warnings::WarningLimit;
-use super::{SecuritySettings, validate_role};
+use super::{SecuritySettings, pem, validate_role};
 use crate::transport::Stream;
 
 pub use self::advice::explain_certificate_error;
@@ -172,13 +170,13 @@ impl ClientTls {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?;
-        let builder = match trust.map(TrustFile::read).transpose()? {
-            Some(file) => {
-                builder.dangerous().with_custom_certificate_verifier(ServerVerifier::trusting(file))
-            }
-            None => {
-                builder.with_root_certificates(root_store(&rustls_native_certs::load_native_certs().certs))
-            }
+        let builder = if let Some(path) = trust {
+            let verifier = ServerVerifier::new(read_trusted(path)?);
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+        } else {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            builder.with_root_certificates(roots)
         };
 
         let config = match identity {
@@ -202,6 +200,10 @@ impl ClientTls {
 /// Names the provider, because a program that embeds the server may have enabled another one too.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+fn read_trusted(path: &Path) -> Result<Trusted, String> {
+    Ok(Trusted::new(pem::certificates(path)?, path))
 }
 
 fn load_files(settings: &SecuritySettings) -> Result<LoadedFiles, String> {

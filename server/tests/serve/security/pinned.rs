@@ -1,7 +1,10 @@
 //! Tests trust files that have the certificates of clients and servers themselves.
 
 use folio_client::Client;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    date_time_ymd,
+};
 use x509_cert::Certificate;
 use x509_cert::der::pem::LineEnding;
 use x509_cert::der::{Decode, EncodePem};
@@ -16,13 +19,54 @@ fn pinned(mut parameters: CertificateParams, is_ca: IsCa) -> Issuer {
     Issuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
 }
 
+/// Returns a certificate from an authority that nobody trusts.
+fn issued(parameters: CertificateParams) -> Issuer {
+    Issuer::signed_by(parameters, KeyPair::generate().unwrap(), &self_signed(named("unknown"))).unwrap()
+}
+
+pub(super) fn for_host(host: &str) -> CertificateParams {
+    CertificateParams::new([host.to_owned()]).unwrap()
+}
+
+/// Returns the files of a server that has the certificate `presented`, and the trust file `trusted.pem`.
+fn server_files(presented: &Issuer, trusted: &str) -> Authority {
+    let files = Authority::new();
+    files.write("trusted.pem", trusted);
+    files.write("server.pem", &presented.pem());
+    files.write("server.key", &presented.key().serialize_pem());
+    files
+}
+
+/// Connects Folio's client, with the trust file `trusted`, to a server that has the certificate `presented`.
+pub(super) fn connect_to(presented: &Issuer, trusted: &str) -> Result<(), String> {
+    let files = server_files(presented, trusted);
+    let server = files.server(&[]).in_memory().unwrap();
+
+    let url = format!("pulsar+ssl://{}", server.tls_address().unwrap());
+    let client =
+        Client::new(&url).unwrap().token(token("root")).trust_file(files.path("trusted.pem")).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(client.producer("orders").create()).map(drop).map_err(|error| format!("{error:?}"))
+}
+
+/// Returns the status of a request for which the server must connect to a host that has the certificate `presented`.
+fn status_with_outbound_connection(presented: &Issuer, trusted: &str) -> u16 {
+    let files = server_files(presented, trusted);
+    let key = SigningKey::new("a");
+    let host = issuer::Issuer::start(&key, Some(&files));
+
+    let builder =
+        openid::trusting(&host.url, &[("openIDTokenIssuerTrustCertsFilePath", &files.path("trusted.pem"))]);
+    openid::status(&builder.in_memory().unwrap(), &key.sign(&host.claims()))
+}
+
 fn to_pem(certificate: &[u8]) -> String {
     Certificate::from_der(certificate).unwrap().to_pem(LineEnding::LF).unwrap()
 }
 
 /// Returns the statuses for a superuser's certificates that `signer` has issued: of version 1, of version 3, and
 /// through an intermediate authority.
-fn statuses_of_issued(server: &Trusting, signer: &rcgen::Issuer<'_, KeyPair>) -> [Option<u16>; 3] {
+pub(super) fn statuses_of_issued(server: &Trusting, signer: &rcgen::Issuer<'_, KeyPair>) -> [Option<u16>; 3] {
     let mut authority = named("intermediate");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let intermediate = Issuer::signed_by(authority, KeyPair::generate().unwrap(), signer).unwrap();
@@ -82,55 +126,84 @@ fn a_trusted_version_1_certificate_issues_only_if_it_is_self_signed() {
 
 #[test]
 fn a_pinned_server_cannot_issue_certificates_for_other_hosts() {
-    let for_host = |host: &str| CertificateParams::new([host.to_owned()]).unwrap();
     let this_host = pinned(for_host("127.0.0.1"), IsCa::ExplicitNoCa);
     let other_host = pinned(for_host("other.test"), IsCa::ExplicitNoCa);
     let forged = Issuer::signed_by(for_host("127.0.0.1"), KeyPair::generate().unwrap(), &other_host).unwrap();
 
-    let statuses = [&this_host, &other_host, &forged].map(|presented| {
-        let files = Authority::new();
-        files.write("ca.pem", &(this_host.pem() + &other_host.pem()));
-        files.write("server.pem", &presented.pem());
-        files.write("server.key", &presented.key().serialize_pem());
-
-        let key = SigningKey::new("a");
-        let host = issuer::Issuer::start(&key, Some(&files));
-        let builder =
-            openid::trusting(&host.url, &[("openIDTokenIssuerTrustCertsFilePath", &files.path("ca.pem"))]);
-        openid::status(&builder.in_memory().unwrap(), &key.sign(&host.claims()))
-    });
+    let both = this_host.pem() + &other_host.pem();
+    let statuses =
+        [&this_host, &other_host, &forged].map(|presented| status_with_outbound_connection(presented, &both));
     assert_eq!(statuses, [200, 503, 503]);
 }
 
 #[test]
 fn the_client_trusts_a_pinned_certificate_only_for_its_own_host() {
-    let for_host = |host: &str| CertificateParams::new([host.to_owned()]).unwrap();
     let this_host = pinned(for_host("127.0.0.1"), IsCa::ExplicitNoCa);
     let other_host = pinned(for_host("other.test"), IsCa::ExplicitNoCa);
     let forged = Issuer::signed_by(for_host("127.0.0.1"), KeyPair::generate().unwrap(), &other_host).unwrap();
 
-    let connect = |presented: &Issuer, trusted: &str| {
-        let files = Authority::new();
-        files.write("trusted.pem", trusted);
-        files.write("server.pem", &presented.pem());
-        files.write("server.key", &presented.key().serialize_pem());
-        let server = files.server(&[]).in_memory().unwrap();
-
-        let url = format!("pulsar+ssl://{}", server.tls_address().unwrap());
-        let client =
-            Client::new(&url).unwrap().token(token("root")).trust_file(files.path("trusted.pem")).unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(client.producer("orders").create()).map(drop).map_err(|error| format!("{error:?}"))
-    };
-
     let both = this_host.pem() + &other_host.pem();
-    assert_eq!(connect(&this_host, &both), Ok(()));
+    assert_eq!(connect_to(&this_host, &both), Ok(()));
 
-    let error = connect(&forged, &both).unwrap_err();
+    let error = connect_to(&forged, &both).unwrap_err();
     assert!(error.contains("invalid peer certificate"), "{error}");
 
-    let error = connect(&forged, &other_host.pem()).unwrap_err();
+    let error = connect_to(&forged, &other_host.pem()).unwrap_err();
     assert!(error.contains("has no issuer") && error.contains("127.0.0.1"), "{error}");
+}
+
+#[test]
+fn an_issued_server_certificate_is_pinned_by_its_exact_bytes() {
+    let server = issued(for_host("127.0.0.1"));
+    assert_eq!(connect_to(&server, &server.pem()), Ok(()));
+    assert_eq!(status_with_outbound_connection(&server, &server.pem()), 200);
+
+    let same_key = KeyPair::from_pem(&server.key().serialize_pem()).unwrap();
+    let renewed = Issuer::self_signed(for_host("127.0.0.1"), same_key).unwrap();
+    let signed = Issuer::signed_by(for_host("127.0.0.1"), KeyPair::generate().unwrap(), &server).unwrap();
+    for other in [&renewed, &signed] {
+        let error = connect_to(other, &server.pem()).unwrap_err();
+        assert!(error.contains("UnknownIssuer"), "{error}");
+        assert_eq!(status_with_outbound_connection(other, &server.pem()), 503);
+    }
+}
+
+#[test]
+fn a_pinned_server_needs_its_name_valid_dates_and_the_purpose_of_a_server() {
+    let changed = |change: fn(&mut CertificateParams)| {
+        let mut parameters = for_host("127.0.0.1");
+        change(&mut parameters);
+        issued(parameters)
+    };
+
+    for (server, cause) in [
+        (issued(for_host("other.test")), "not valid for name"),
+        (changed(|parameters| parameters.not_after = date_time_ymd(2001, 1, 1)), "expired"),
+        (changed(|parameters| parameters.not_before = date_time_ymd(3000, 1, 1)), "not valid yet"),
+        (
+            changed(|parameters| parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]),
+            "Purpose",
+        ),
+    ] {
+        let file = server.pem() + &self_signed(named("ca")).pem();
+        let error = connect_to(&server, &file).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn an_issued_client_certificate_is_pinned_without_its_issuer() {
+    let client = issued(named("app"));
+    let outdated = issued(expired("root"));
+    let old_key = KeyPair::generate().unwrap();
+    let old = version_1(&named("app"), &old_key, &self_signed(named("unknown")));
+    let server = Trusting::with_file(&(client.pem() + &outdated.pem() + &to_pem(&old)));
+
+    assert_eq!(server.status(&[client.der()], client.key()), Some(403));
+    assert_eq!(server.status(&[&old], &old_key), Some(403));
+    assert_eq!(server.status(&[client.der()], &old_key), None);
+    assert_eq!(server.status(&[outdated.der()], outdated.key()), None);
+    assert_eq!(statuses_of_issued(&server, &client), [None; 3]);
 }
 
 #[cfg(unix)]

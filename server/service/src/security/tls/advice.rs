@@ -25,9 +25,8 @@ pub(super) fn explain_client_error(error: &str) -> String {
         "an X.509 version 1 certificate must be signed directly by one in `tlsTrustCertsFilePath`, with SHA-256 or \
          stronger; add its issuer to that file, or {REISSUE_AS_VERSION_3}"
     );
-    let authority = "the certificate of an authority (CA:TRUE) must be self-signed, must itself be in \
-         `tlsTrustCertsFilePath`, and must allow client authentication; otherwise reissue it with \
-         `basicConstraints=critical,CA:FALSE`";
+    let authority = "the certificate of an authority (CA:TRUE) must itself be in `tlsTrustCertsFilePath`; otherwise \
+         reissue it with `basicConstraints=critical,CA:FALSE`";
 
     error.replace(VERSION_1, &version_1).replace(AUTHORITY, authority)
 }

@@ -1,7 +1,7 @@
 //! Verifies the certificates of clients.
 //!
-//! webpki verifies all but two kinds, which OpenSSL creates by default and Pulsar accepts: X.509 version 1, and an
-//! authority's certificate that is itself in the trust file. `pkix-path` verifies those.
+//! A certificate that is itself in the trust file needs no chain. webpki verifies the chains of all others, except for
+//! X.509 version 1, which OpenSSL creates by default and Pulsar accepts. `pkix-path` verifies those.
 //!
 //! `pkix-path` has had less review than webpki, so it gets no intermediate certificate and no extension that a client
 //! has chosen, and it checks signatures with the algorithms of rustls's provider.
@@ -9,26 +9,24 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use folio_trust::{Purpose, Trusted};
 use pkix_path::{SignatureVerifier, TrustAnchor, ValidationPolicy};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{self, CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use x509_cert::der::oid::db::rfc5280::ID_KP_CLIENT_AUTH;
-use x509_cert::der::{Any, Decode, Encode};
-use x509_cert::ext::pkix::ExtendedKeyUsage;
+use x509_cert::der::{self, Any, AnyRef, Decode, Encode, Tag};
 use x509_cert::spki::{AlgorithmIdentifierRef, SubjectPublicKeyInfoRef};
 use x509_cert::{Certificate, Version};
 
-use super::trust::{TrustFile, root_store};
-use super::{keys, provider};
+use super::{keys, provider, read_trusted};
 
 /// Bounds the parser's time, which is quadratic in the attributes of a name. RSA keys of 8,192 bits fit.
 const MAX_VERSION_1_BYTES: usize = 4 << 10;
 
-/// A set of trust anchors, in the form of each library.
+/// The issuers of a trust file, in the form of each library.
 #[derive(Debug)]
 struct Anchors {
     webpki: Arc<dyn ClientCertVerifier>,
@@ -36,40 +34,50 @@ struct Anchors {
 }
 
 impl Anchors {
-    /// Fails if none of `certificates` is usable.
-    fn new(certificates: &[CertificateDer<'static>]) -> Result<Self, VerifierBuilderError> {
-        let roots = Arc::new(root_store(certificates));
-        let webpki = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
-
-        let pkix = certificates
-            .iter()
-            .filter_map(|der| TrustAnchor::try_from(Certificate::from_der(der).ok()?).ok())
-            .collect();
-        Ok(Self { webpki, pkix })
+    /// Returns `None` if the file has no issuer.
+    fn new(trusted: &Trusted) -> Option<Self> {
+        let roots = trusted.roots();
+        let pkix = roots.roots.iter().filter_map(|anchor| to_pkix(anchor).ok()).collect();
+        let webpki = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
+        Some(Self { webpki, pkix })
     }
+}
+
+/// Converts an anchor without parsing its certificate, which `pkix-path` would do strictly.
+fn to_pkix(anchor: &pki_types::TrustAnchor<'_>) -> der::Result<TrustAnchor> {
+    let subject = AnyRef::new(Tag::Sequence, &anchor.subject)?.decode_as()?;
+    let key = AnyRef::new(Tag::Sequence, &anchor.subject_public_key_info)?.decode_as()?;
+
+    let mut converted = TrustAnchor::new(subject, key);
+    if let Some(constraints) = &anchor.name_constraints {
+        converted.name_constraints = Some(AnyRef::new(Tag::Sequence, constraints)?.decode_as()?);
+    }
+    Ok(converted)
 }
 
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    trust: TrustFile,
-    /// The anchors for a client whose own certificate is in the trust file.
-    for_pinned: Anchors,
-    /// The anchors for all other clients, or `None` if the file has no issuer.
-    for_issued: Option<Anchors>,
+    trusted: Trusted,
+    anchors: Option<Anchors>,
+    accepted_issuers: Vec<DistinguishedName>,
     requires_certificate: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
     pub(super) fn new(trust_file: &Path, requires_certificate: bool) -> Result<Self, String> {
-        let trust = TrustFile::read(trust_file)?;
-        let for_pinned = Anchors::new(&trust.all)
-            .map_err(|error| format!("cannot trust the certificates in {}: {error}", trust_file.display()))?;
+        let trusted = read_trusted(trust_file)?;
+        if trusted.is_empty() {
+            return Err(format!(
+                "cannot trust the certificates in {}: none is valid X.509",
+                trust_file.display()
+            ));
+        }
 
         Ok(Self {
-            for_pinned,
-            for_issued: Anchors::new(&trust.issuers).ok(),
-            trust,
+            anchors: Anchors::new(&trusted),
+            accepted_issuers: trusted.accepted_issuers(),
+            trusted,
             requires_certificate,
             algorithms: provider().signature_verification_algorithms,
         })
@@ -77,20 +85,13 @@ impl ClientVerifier {
 
     /// Returns `true` if the holder of `certificate` can sign the certificates of other clients.
     pub(super) fn is_issuer(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.trust.issuers.contains(certificate)
+        self.trusted.is_issuer(certificate)
     }
+}
 
-    /// Parses a certificate that webpki has refused with `refusal`, if it is of a kind that `pkix-path` verifies.
-    fn parse_exception(&self, der: &CertificateDer<'_>, refusal: &Error) -> Option<Certificate> {
-        let Error::InvalidCertificate(CertificateError::Other(cause)) = refusal else { return None };
-        match cause.0.downcast_ref()? {
-            webpki::Error::UnsupportedCertVersion => parse_version_1(der),
-            webpki::Error::CaUsedAsEndEntity if self.trust.all.contains(der) => {
-                Certificate::from_der(der).ok()
-            }
-            _ => None,
-        }
-    }
+fn is_unsupported_version(refusal: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(cause)) = refusal else { return false };
+    matches!(cause.0.downcast_ref(), Some(webpki::Error::UnsupportedCertVersion))
 }
 
 fn parse_version_1(der: &[u8]) -> Option<Certificate> {
@@ -113,26 +114,21 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let anchors = if self.trust.all.contains(end_entity) {
-            &self.for_pinned
-        } else {
-            self.for_issued.as_ref().ok_or(CertificateError::UnknownIssuer)?
-        };
-
-        let refusal = match anchors.webpki.verify_client_cert(end_entity, intermediates, now) {
-            Ok(verified) => return Ok(verified),
-            Err(refusal) => refusal,
-        };
-        let Some(certificate) = self.parse_exception(end_entity, &refusal) else { return Err(refusal) };
-
-        let fields = &certificate.tbs_certificate;
-        let mut policy = ValidationPolicy::new(now.as_secs());
-        // As in webpki, a certificate that lists no purposes has all of them.
-        if fields.filter::<ExtendedKeyUsage>().next().is_some() {
-            policy.required_leaf_eku = Some(vec![ID_KP_CLIENT_AUTH]);
+        if let Some(verdict) = self.trusted.verify_listed(end_entity, Purpose::Client, now) {
+            verdict?;
+            return Ok(ClientCertVerified::assertion());
         }
 
-        let is_early = now.as_secs() < fields.validity.not_before.to_unix_duration().as_secs();
+        let anchors = self.anchors.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        let refusal = match anchors.webpki.verify_client_cert(end_entity, intermediates, now) {
+            Err(refusal) if is_unsupported_version(&refusal) => refusal,
+            verdict => return verdict,
+        };
+        let Some(certificate) = parse_version_1(end_entity) else { return Err(refusal) };
+
+        let policy = ValidationPolicy::new(now.as_secs());
+        let is_early =
+            now.as_secs() < certificate.tbs_certificate.validity.not_before.to_unix_duration().as_secs();
         match pkix_path::validate_path(&[certificate], &anchors.pkix, &policy, self) {
             Ok(_) => Ok(ClientCertVerified::assertion()),
             Err(pkix_path::Error::ValidityPeriod { .. }) if is_early => {
@@ -166,7 +162,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.for_pinned.webpki.root_hint_subjects()
+        &self.accepted_issuers
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
