@@ -1,6 +1,7 @@
 //! The responses to `SEND` frames, and their order.
 
 mod batches;
+mod full_disk;
 mod numbering;
 
 use folio_wire::protocol::Command;

@@ -278,6 +278,26 @@ fn busy(topic: &Topic, request: &command::Producer) -> Refusal {
     }
 }
 
+/// Refuses a reconnecting producer for as long as the store refuses writes.
+///
+/// Its resent messages would fail and close it again at once. The C++ and Python clients restart their send timeout
+/// whenever a producer is accepted, so their sends would never fail. A request that may be a first attempt is accepted,
+/// so that an application that would free the disk can start.
+fn check_reconnection(
+    service: &Service,
+    name: &TopicName,
+    request: &command::Producer,
+) -> Result<(), Refusal> {
+    if request.epoch() == 0 || !name.is_persistent {
+        return Ok(());
+    }
+
+    match service.topics.describe_write_refusal() {
+        Some(cause) => Err(Refusal::temporary(format!("this server cannot store messages: {cause}"))),
+        None => Ok(()),
+    }
+}
+
 async fn create(
     service: &Service,
     client: &Arc<Client>,
@@ -289,6 +309,7 @@ async fn create(
     if request.txn_enabled() {
         service.coordinator()?;
     }
+    check_reconnection(service, &topic_name, &request)?;
     let topic = service.open_for_client(&topic_name, true).await?;
     listener.hold(service.seat_producer(&topic_name, &request, listener.closer())?);
     let schema_version = service.schemas.admit_producer(&topic_name, request.schema.as_ref()).await?;

@@ -468,10 +468,6 @@ impl ServerSnapshot {
 
         let cluster = source.settings.cluster.clone();
         let connections = stats.connections.get();
-        let write_refusal = match member.cluster() {
-            Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
-            None => source.write_refusal().map(|error| error.to_string()),
-        };
         Self {
             cluster,
             membership,
@@ -479,11 +475,12 @@ impl ServerSnapshot {
             topics,
             omitted,
             errors,
-            write_refusal,
+            write_refusal: source.describe_write_refusal(),
             memory,
             broker_id: broker_id(source),
             resources: stats.resources.usage(&source.broker),
             settings: source.live.current().metrics,
+            closes_inactive_topics: source.live.current().expiry.closes_topics,
         }
     }
 }

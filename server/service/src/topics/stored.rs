@@ -23,6 +23,14 @@ impl Topics {
         parts.log.write_refusal().or_else(|| parts.metadata.write_refusal())
     }
 
+    /// Returns why messages cannot be stored at present, on a single server or in a cluster.
+    pub fn describe_write_refusal(&self) -> Option<String> {
+        match self.member.cluster() {
+            Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
+            None => self.write_refusal().map(|error| error.to_string()),
+        }
+    }
+
     /// Returns `true` if the log or the metadata refuses all writes until it is opened again.
     pub fn has_store_failed(&self) -> bool {
         let parts = self.broker.ledger_factory().parts();
