@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use folio_broker::BrokerBuilder;
+use folio_broker::{BrokerBuilder, FileOptions};
 use folio_cluster::{Cluster, ClusterBuilder, ImportTarget};
 use folio_service::cluster;
 use folio_service::config::{Config, Settings, Store};
 use folio_service::error::Error;
-use folio_service::limits::Limits;
+use folio_service::limits::{Descriptors, Limits};
 
 use crate::server::Server;
 
@@ -55,6 +55,15 @@ impl ServerBuilder {
     pub fn limits(mut self, limits: Limits) -> Self {
         self.config.settings.limits = limits;
         self.config.has_buffer_limit = true;
+        self
+    }
+
+    /// Sets the number of file descriptors that the server may use. Defaults to no limit.
+    ///
+    /// The store, the probes and the admin API get 512 of them, or about half if there are fewer than 1,024.
+    /// [`Limits::max_connections`] is lowered to the rest.
+    pub fn max_open_files(mut self, max_open_files: usize) -> Self {
+        self.config.settings.descriptors = Descriptors::within(max_open_files);
         self
     }
 
@@ -121,9 +130,11 @@ impl ServerBuilder {
     /// Fails if a setting is invalid, a port is in use, or the store cannot be [opened](BrokerBuilder::open).
     pub fn open(self, path: impl AsRef<Path>) -> Result<Server, Error> {
         let path = path.as_ref();
+        let files =
+            FileOptions { max_open_files: self.config.settings.descriptors.store, ..FileOptions::default() };
         let open = |broker: BrokerBuilder| {
             let is_new = !path.exists();
-            broker.open(path).inspect(|_| {
+            broker.files(files).open(path).inspect(|_| {
                 if is_new {
                     make_private(path);
                 }

@@ -1,5 +1,7 @@
 //! The server's limits, and the counters that enforce them.
 
+mod descriptors;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::IpAddr;
@@ -9,6 +11,8 @@ use std::time::Duration;
 
 use folio_sync::Mutex;
 use folio_wire::protocol::{FRAME_PADDING, MAX_MESSAGE_BYTES};
+
+pub use self::descriptors::Descriptors;
 
 /// The maximum size of a frame before the handshake. Larger frames count as buffered while they arrive.
 pub const SMALL_FRAME_BYTES: usize = 64 << 10;

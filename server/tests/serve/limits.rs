@@ -1,5 +1,7 @@
 //! Each of the `Limits` is enforced, and affects only the clients that reach it.
 
+#[cfg(unix)]
+mod files;
 mod http;
 mod large;
 mod memory;

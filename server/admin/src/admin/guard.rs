@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::forward::Forwarded;
 use super::placement::Destination;
-use super::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS, Slot};
+use super::slots::{MAX_REQUESTS, Slot};
 use super::subscriptions::SubscriptionPath;
 use super::{Admin, Failure, Placement, TopicPath, forward, origin, placement, produce, unread, websocket};
 
@@ -219,9 +219,10 @@ fn deny(service: &Service, refusal: Refusal, request: &Parts) -> Response {
     response
 }
 
-/// Returns the response to a request beyond [`MAX_CLUSTER_REQUESTS`]. It closes the connection.
-fn overloaded() -> Response {
-    let reason = format!("this broker has {MAX_CLUSTER_REQUESTS} admin requests in progress; retry later");
+/// Returns the response to a request beyond the limit of a broker in a cluster. It closes the connection.
+fn overloaded(service: &Service) -> Response {
+    let max = service.settings.descriptors.max_cluster_requests();
+    let reason = format!("this broker has {max} admin requests in progress; retry later");
     ([(header::CONNECTION, "close")], Failure::new(StatusCode::SERVICE_UNAVAILABLE, reason)).into_response()
 }
 
@@ -363,7 +364,7 @@ async fn run(
         let permit = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose();
         Ok::<_, Failure>(permit.ok().map(|permit| (permit, turn)))
     };
-    let Some(mut permits) = admit().await? else { return Ok(overloaded()) };
+    let Some(mut permits) = admit().await? else { return Ok(overloaded(service)) };
 
     check_namespace(service, access, target, &head).await?;
     match placement::destination(service, placement, &head).await? {
@@ -376,7 +377,7 @@ async fn run(
             if let Some(response) = Box::pin(placement::forward(service, &name, &head, &body)).await? {
                 return Ok(response);
             }
-            let Some(renewed) = admit().await? else { return Ok(overloaded()) };
+            let Some(renewed) = admit().await? else { return Ok(overloaded(service)) };
             permits = renewed;
         }
     }

@@ -7,13 +7,12 @@ use folio_service::limits::{Share, Total};
 use folio_service::service::Service;
 use tokio::task::JoinHandle;
 
-/// The number of waiting connections that need no room in the server's limit on connections.
-const MAX_UNCOUNTED: usize = 64;
 const MAX_WAITING: usize = 4_096;
 
 pub(super) struct Lobby {
     service: Arc<Service>,
     waiting: Total,
+    /// The waiting connections that need no room in the server's limit on connections.
     uncounted: Total,
     /// Oldest first. Some may have finished.
     tasks: VecDeque<JoinHandle<()>>,
@@ -49,8 +48,9 @@ impl Lobby {
 
     fn try_enter(&self) -> Option<[Share; 2]> {
         let waiting = self.waiting.try_add_one(MAX_WAITING)?;
+        let max_uncounted = self.service.settings.descriptors.waiting_http;
         let descriptor =
-            self.uncounted.try_add_one(MAX_UNCOUNTED).or_else(|| self.service.count_http_connection())?;
+            self.uncounted.try_add_one(max_uncounted).or_else(|| self.service.count_http_connection())?;
         Some([waiting, descriptor])
     }
 }

@@ -52,7 +52,7 @@ use self::listener::Site;
 use self::placement::Placement;
 use self::request::{NAMESPACE, NamespacePath, TOPIC, TopicPath, parse_body};
 use self::routes::Routes;
-use self::slots::{MAX_CLUSTER_REQUESTS, MAX_REQUESTS};
+use self::slots::MAX_REQUESTS;
 
 /// The state of the routes. Each request also has an `Extension<Arc<Client>>` and an `Extension<Principal>`.
 #[derive(Clone)]
@@ -77,7 +77,7 @@ impl Admin {
             .max(produce::max_body_bytes(&service))
             .max(MAX_SCHEMA_BODY_BYTES);
         Self {
-            requests: Arc::new(Semaphore::new(MAX_CLUSTER_REQUESTS)),
+            requests: Arc::new(Semaphore::new(service.settings.descriptors.max_cluster_requests())),
             turns: Arc::new(Semaphore::new(MAX_REQUESTS)),
             published_bytes: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
             encoders: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),

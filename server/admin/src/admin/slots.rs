@@ -14,13 +14,8 @@ use folio_sync::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-const BASIC_SLOTS: usize = 128;
 /// The number of requests in progress at which further ones wait, except for publishes and health checks.
 pub(super) const MAX_REQUESTS: usize = 128;
-/// The number of client requests that a broker of a cluster serves at a time.
-///
-/// These may be waiting for calls between brokers, so they must leave connections free for those calls.
-pub(super) const MAX_CLUSTER_REQUESTS: usize = BASIC_SLOTS / 2;
 /// The time that a connection has to make an authenticated request, before a waiting one can replace it.
 const GRACE: Duration = Duration::from_millis(500);
 /// How long a new connection waits for a slot before another connection is asked to close.
@@ -120,8 +115,8 @@ pub(super) struct Slots {
 impl Slots {
     pub(super) fn new(service: Arc<Service>) -> Self {
         Self {
+            permits: Arc::new(Semaphore::new(service.settings.descriptors.http)),
             service,
-            permits: Arc::new(Semaphore::new(BASIC_SLOTS)),
             basic: Mutex::default(),
             extra: Mutex::default(),
             waiters: Mutex::default(),

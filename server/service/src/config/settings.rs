@@ -13,7 +13,7 @@ use folio_broker::{
 use super::ListenerUrl;
 use super::expiry::ExpirySettings;
 use super::storage::StorageSettings;
-use crate::limits::{BYTES_PER_UNANSWERED, Limits, MAX_UNANSWERED};
+use crate::limits::{BYTES_PER_UNANSWERED, Descriptors, Limits, MAX_UNANSWERED};
 use crate::policy::Defaults;
 use crate::policy::table::admission::TopicCreation;
 use crate::security::SecuritySettings;
@@ -111,6 +111,7 @@ pub struct Settings {
     /// Whether the server is a broker of a cluster.
     pub(crate) is_cluster: bool,
     pub limits: Limits,
+    pub descriptors: Descriptors,
     /// `brokerMaxConnectionsPerIp`
     pub max_connections_per_address: Option<usize>,
     /// `maxNumPartitionsPerPartitionedTopic`. 0 means no limit.
@@ -214,6 +215,7 @@ impl Default for Settings {
             cluster: "standalone".to_owned(),
             is_cluster: false,
             limits: Limits::default(),
+            descriptors: Descriptors::default(),
             max_connections_per_address: None,
             max_partitions: 0,
             memory_budget: None,

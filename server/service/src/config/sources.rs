@@ -236,6 +236,8 @@ impl Config {
         check_cluster_settings(&settings, store)?;
         let is_cluster = matches!(store, Store::ConfiguredCluster | Store::GivenCluster);
         settings.is_cluster = is_cluster;
+        settings.limits.max_connections =
+            settings.limits.max_connections.min(settings.descriptors.connections);
         settings.apply_memory_budget(has_buffer_limit, is_cluster);
         if !has_key_memory {
             settings.fit_compaction_to_budget();

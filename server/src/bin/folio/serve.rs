@@ -17,9 +17,6 @@ use crate::owner::check_owner;
 use crate::repair::is_url;
 use crate::sources::Sources;
 
-/// The file descriptors that are left for the store and the admin routes.
-const RESERVED_FILES: usize = 512;
-
 pub(crate) const HELP: &str = "\
 Settings have the names of Pulsar's broker.conf, and docs/server/settings.md lists them. Later sources override
 earlier ones:
@@ -116,14 +113,6 @@ fn stop_signal() -> std::io::Result<impl FnOnce()> {
     })
 }
 
-/// Lowers the limit on connections, so that clients cannot take the file descriptors that the store needs.
-fn limit_connections(builder: ServerBuilder) -> Result<ServerBuilder, Error> {
-    const KEY: &str = "brokerMaxConnections";
-    let configured = builder.get(KEY).and_then(|text| text.parse::<usize>().ok());
-    let Some((configured, files)) = configured.zip(raise_file_limit()) else { return Ok(builder) };
-    builder.set(KEY, &configured.min(files - RESERVED_FILES.min(files / 2)).to_string())
-}
-
 /// Describes a failure to start, with the flags or settings that resolve it.
 fn explain(error: &Error, builder: &ServerBuilder) -> String {
     match error {
@@ -172,7 +161,10 @@ impl Serve {
         if let Some(address) = self.http {
             builder = builder.http(address);
         }
-        limit_connections(builder.allow_unauthenticated(self.allow_unauthenticated || self.pulsar_image))
+        if let Some(max_files) = raise_file_limit() {
+            builder = builder.max_open_files(max_files);
+        }
+        Ok(builder.allow_unauthenticated(self.allow_unauthenticated || self.pulsar_image))
     }
 
     pub(crate) fn run(self) -> Result<(), Failure> {
