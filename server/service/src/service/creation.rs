@@ -99,7 +99,7 @@ impl Service {
     pub fn partitions_on_first_use<'a>(&'a self, name: &'a TopicName) -> BoxFuture<'a, Result<u32, Refusal>> {
         Box::pin(async move {
             self.check_namespace_of(name).await?;
-            // A client cannot create the partitions of a topic that is deleted after this response.
+            // The topic is about to be used, and its client may not be able to create it again.
             if self.topics.partitions(name) > 0 {
                 self.stats.activity.record(&name.stored(), None);
             }
@@ -160,8 +160,30 @@ impl Service {
             if !self.topic_creation(name).is_allowed {
                 return Err(not_allowed(name));
             }
+            if self.restore_partitioned_topic(name).await? {
+                // If the topic has expired once more, the client's next attempt restores it again.
+                return self.open(name, false).await.map_err(|refusal| match refusal.code {
+                    ErrorCode::TopicNotFound => Refusal::temporary(refusal.message),
+                    _ => refusal,
+                });
+            }
             self.create_within_limit(name, IfMissing::Create).await
         })
+    }
+
+    /// Creates the topic of the partition `name` as a lookup would, if it may have been deleted as inactive.
+    ///
+    /// A client asks for the number of partitions only once, and the topic can expire before it connects or
+    /// reconnects to them. Returns `true` if `name` is now a partition.
+    async fn restore_partitioned_topic(&self, name: &TopicName) -> Result<bool, Refusal> {
+        let Some((parent, index)) = name.parent() else { return Ok(false) };
+        let can_expire = self.live.current().expiry.deletes_partitioned;
+        if !can_expire || index >= self.topic_creation(&parent).partitions_of(&parent) {
+            return Ok(false);
+        }
+
+        self.catalog.refresh().await?;
+        Ok(index < self.partitions_on_first_use(&parent).await?)
     }
 
     /// Opens a topic or partition for a replicator, which creates a missing one as an administrator could.

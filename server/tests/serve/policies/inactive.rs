@@ -8,7 +8,7 @@ use folio_wire::protocol::{Command, PROTOCOL_VERSION, command};
 use serde_json::json;
 
 use super::{AGE_QUOTA, NAMESPACE, age_quota, get, quota, retention, set};
-use crate::client::{Client, ID, change, http};
+use crate::client::{Client, ID, assert_not_allowed, change, http, producer};
 use crate::cluster::Brokers;
 use crate::compaction::{compact, compacted, put, values};
 use crate::security::{http_as, secured};
@@ -204,4 +204,77 @@ fn an_empty_topic_stays_if_it_evicts_by_age_later_than_its_namespace() {
     change(&server, "POST", POLICY, AT_ONCE);
     await_sweep(&server);
     assert_eq!(stored(&server), ["later"]);
+}
+
+/// Makes clients create the topics of the default namespace with two partitions, if that `is_allowed`.
+fn create_with_partitions(server: &Server, is_allowed: bool) {
+    let policy = json!({ "allowAutoTopicCreation": is_allowed, "topicType": "partitioned", "defaultNumPartitions": 2 });
+    set(server, NAMESPACE, "autoTopicCreation", &policy);
+}
+
+/// Creates the partitioned topic `name` as a client's lookup would, and waits until it is deleted as inactive.
+fn create_and_expire(server: &Server, name: &str) {
+    change(server, "PUT", &format!("{TOPICS}/{name}/partitions"), "2");
+    change(server, "POST", POLICY, AT_ONCE);
+    wait_until("the topic is deleted", || get(server, &format!("{TOPICS}/partitioned")) == json!([]));
+
+    // This change waits until the deletion has finished.
+    change(server, "DELETE", POLICY, "");
+}
+
+#[test]
+fn a_client_that_knows_the_partitions_of_an_expired_topic_creates_it_again() {
+    let server = configure(Server::builder()).in_memory().unwrap();
+    create_with_partitions(&server, true);
+    create_and_expire(&server, "orders");
+
+    let mut consumer = Client::consumer(&server, "orders-partition-1", "s");
+    assert_eq!(get(&server, &format!("{TOPICS}/orders/partitions"))["partitions"], 2);
+    Client::producer(&server, "orders-partition-1").publish(0, b"message");
+    consumer.flow(1);
+    assert_eq!(consumer.message().2, b"message");
+
+    change(&server, "DELETE", &format!("{TOPICS}/orders/partitions?force=true"), "");
+    Client::producer(&server, "orders-partition-0").publish(0, b"message");
+    assert_eq!(get(&server, &format!("{TOPICS}/orders/partitions"))["partitions"], 2);
+}
+
+#[test]
+fn a_client_of_a_cluster_creates_an_expired_partitioned_topic_again() {
+    let brokers = Brokers::start_with(2, configure);
+    create_with_partitions(brokers.server(0), true);
+    create_and_expire(brokers.server(0), "orders");
+
+    for partition in ["orders-partition-0", "orders-partition-1"] {
+        brokers.producer(partition).publish(0, b"message");
+    }
+    assert_eq!(get(brokers.server(1), &format!("{TOPICS}/orders/partitions"))["partitions"], 2);
+}
+
+#[test]
+fn a_partition_brings_its_topic_back_only_if_that_can_expire_and_a_lookup_would_create_the_partition() {
+    let assert_refused = |server: &Server, partition: &str| {
+        let response = Client::connect(server.address()).request(&producer(partition, ID));
+        assert_not_allowed(&response, "its partitioned topic does not exist");
+    };
+    let assert_none_created =
+        |server: &Server| assert_eq!(get(server, &format!("{TOPICS}/partitioned")), json!([]));
+
+    let never_expiring = Server::builder().in_memory().unwrap();
+    create_with_partitions(&never_expiring, true);
+    assert_refused(&never_expiring, "orders-partition-0");
+    assert_none_created(&never_expiring);
+
+    let server = configure(Server::builder()).in_memory().unwrap();
+    assert_refused(&server, "orders-partition-0");
+
+    create_with_partitions(&server, true);
+    assert_refused(&server, "orders-partition-2");
+    change(&server, "PUT", &format!("{TOPICS}/plain"), "");
+    assert_refused(&server, "plain-partition-0");
+
+    create_with_partitions(&server, false);
+    let response = Client::connect(server.address()).request(&producer("orders-partition-0", ID));
+    assert!(matches!(&response, Command::Error(error) if error.error() == command::ErrorCode::TopicNotFound));
+    assert_none_created(&server);
 }
