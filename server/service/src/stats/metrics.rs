@@ -280,8 +280,11 @@ pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()
 
     let labels =
         |topic: &TopicSnapshot, extra: Option<(&str, &str)>| topic_labels(server, topic, extra.as_slice());
-    let topics =
-        |only_open: bool| server.topics.iter().filter(move |topic| !only_open || topic.ledger.is_some());
+    let topics = |only_open: bool| {
+        let is_listed =
+            move |topic: &&TopicSnapshot| topic.ledger.is_some() || !only_open && lists_closed(server, topic);
+        server.topics.iter().filter(is_listed)
+    };
     for (only_open, of_topics, of_subscriptions) in
         [(false, TOPIC, SUBSCRIPTION), (true, OPEN_TOPIC, OPEN_SUBSCRIPTION)]
     {
@@ -319,6 +322,13 @@ pub fn write_metrics(server: &ServerSnapshot, out: &mut impl Write) -> Result<()
         clients::write_consumers(server, out)?;
     }
     write_stalls(server, out)
+}
+
+/// Returns `true` if the closed `topic` has its own series.
+///
+/// Closing inactive topics is meant to shed their series. A topic that can have a backlog keeps them for alerts.
+fn lists_closed(server: &ServerSnapshot, topic: &TopicSnapshot) -> bool {
+    !server.closes_inactive_topics || !topic.subscriptions.is_empty() || !topic.remotes.is_empty()
 }
 
 /// Writes a sample for each current reason of a stall, so that healthy topics add nothing to the response.

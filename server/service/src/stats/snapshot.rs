@@ -427,6 +427,8 @@ pub struct ServerSnapshot {
     pub(super) broker_id: Option<String>,
     pub(super) resources: ResourceUsage,
     pub(super) settings: MetricsSettings,
+    /// `brokerCloseInactiveTopicsEnabled`
+    pub(super) closes_inactive_topics: bool,
 }
 
 impl ServerSnapshot {

@@ -142,3 +142,26 @@ fn closing_overrides_the_setting_that_deletes_topics() {
     wait_until("the topic is closed", || server.broker().open_topics().is_empty());
     assert_eq!(stored(&server), ["empty"]);
 }
+
+#[test]
+fn closed_topics_without_subscriptions_have_no_metrics_while_the_setting_is_on() {
+    let server = checking_often(Server::builder()).set(CLOSES_TOPICS, "true").unwrap().in_memory().unwrap();
+    let metrics = || crate::http::Request::get("/metrics").send(server.http_address()).text();
+    let has_series = |topic: &str| metrics().contains(&format!("persistent://public/default/{topic}\""));
+
+    let _producer = Client::producer(&server, "connected");
+    Client::producer(&server, "inactive").publish(0, b"message");
+    change(&server, "PUT", "persistent/public/default/subscribed/subscription/s", "");
+    change(&server, "PUT", "persistent/public/default/subscribed/unload", "");
+    set(&server, NAMESPACE, POLICY, &inactive(true, 0));
+    wait_until("the inactive topic is closed", || server.broker().open_topics() == ["connected"]);
+
+    assert_eq!(["connected", "subscribed", "inactive"].map(has_series), [true, true, false]);
+    let text = metrics();
+    let total = text.lines().find(|line| line.starts_with("pulsar_broker_storage_size{")).unwrap();
+    assert!(!total.ends_with(" 0"), "the sums must still cover the closed topic");
+
+    remove(&server, NAMESPACE, POLICY);
+    assert_eq!(http(&server, "POST", &format!("brokers/configuration/{CLOSES_TOPICS}/false"), "").0, 200);
+    wait_until("the topic has its series again", || has_series("inactive"));
+}
