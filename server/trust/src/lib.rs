@@ -47,7 +47,10 @@ impl Trusted {
                 continue;
             };
             let anchor = fields.anchor().unwrap_or_else(|_| {
-                tracing::warn!(%file, "certificate {number} is not trusted as an issuer, because its constraints cannot be read");
+                tracing::warn!(
+                    %file,
+                    "certificate {number} is not trusted as an issuer, because its constraints cannot be read"
+                );
                 None
             });
             readable.push(Certificate { der, fields, anchor });
