@@ -59,8 +59,8 @@ fn get(server: &Server, path: &str) -> Value {
 /// Returns the payloads in the backlog of the subscription `s`.
 fn backlog(server: &Server) -> String {
     let peek = |number| {
-        let response = Request::get(&format!("/admin/v2/{TOPIC}/subscription/s/position/{number}"))
-            .send(server.http_address());
+        let path = format!("/admin/v2/{TOPIC}/subscription/s/position/{number}?createIfMissing=false");
+        let response = Request::get(&path).send(server.http_address());
         (response.status == 200).then(|| response.text())
     };
     (1..100).map_while(peek).collect()

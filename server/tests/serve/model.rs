@@ -92,6 +92,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("unsubscribe", 1, consuming::unsubscribe),
     ("drain", 7, consuming::drain_one),
     ("create subscription", 3, subscriptions::create),
+    ("peek", 3, subscriptions::peek),
     ("delete subscription", 1, subscriptions::delete),
     ("skip", 6, subscriptions::skip),
     ("acknowledge entry", 6, migration::acknowledge_entry),

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod messages;
+mod peek;
 mod properties;
 mod subscriptions;
 mod truncate;
@@ -77,7 +78,7 @@ fn requests_for_the_wrong_kind_of_topic_are_refused_and_create_nothing() {
         ("POST", "persistent/a/b/plain/terminate/partitions", 405),
         ("POST", "persistent/a/b/plain/createMissedPartitions", 404),
         ("GET", "persistent/a/b/plain/examinemessage", 412),
-        ("GET", "persistent/a/b/plain/subscription/s/position/1", 404),
+        ("GET", "persistent/a/b/plain/subscription/s/position/1?createIfMissing=false", 404),
         ("GET", "persistent/a/b/plain/subscription/s/position/0", 400),
         ("POST", "persistent/a/b/plain/subscription/s/skip_all", 404),
         ("DELETE", "persistent/a/b/plain/subscription/s", 404),
@@ -89,6 +90,7 @@ fn requests_for_the_wrong_kind_of_topic_are_refused_and_create_nothing() {
         ("POST", "persistent/a/b/missing/terminate", 404),
         ("GET", "persistent/a/b/missing/subscriptions", 404),
         ("GET", "persistent/a/b/missing/lastMessageId", 404),
+        ("GET", "persistent/a/b/missing/subscription/s/position/1", 404),
     ] {
         assert_eq!(http(&server, method, path, "").0, status, "{method} {path}");
     }

@@ -75,7 +75,7 @@ enum Subscriptions {
 /// Returns `true` if the subscription `name` can stand for state that all clients of a topic depend on.
 ///
 /// The broker hides its own cursors, such as a replicator's, but lists a damaged one so that it can be deleted.
-fn is_shared_state(name: &str) -> bool {
+pub(super) fn is_shared_state(name: &str) -> bool {
     const CURSOR_KINDS: [&str; 5] = ["remote", "sources", "sequences", "compaction", "transactions"];
 
     let cursor = name.strip_prefix("folio.").and_then(|rest| rest.split_once('.'));

@@ -7,25 +7,36 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use folio_broker::ledger::ask;
 use folio_broker::{Position, SubscribeError, Topic};
 use folio_net::connection::position::{batch_size, read_entry};
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
+use folio_service::service::steps::Step;
 use serde_json::{Value, json};
 
 use self::budget::Budget;
 use self::response::respond;
-use super::subscriptions::{NumberPath, SubscriptionPath, find_single};
-use super::topics::require_single;
-use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath};
+use super::guard::is_shared_state;
+use super::subscriptions::{NumberPath, SubscriptionPath, check_name, find_single};
+use super::topics::{conflict_at_limit, require_single};
+use super::{Access, Admin, Failure, Routes, TOPIC, TopicPath, origin};
+
+/// In Pulsar, a name that starts with this refers to a replicator, and never to a subscription.
+const REPLICATOR_PREFIX: &str = "pulsar.repl";
 
 #[derive(serde::Deserialize)]
 struct EntryPath {
     ledger: i64,
     entry: i64,
+}
+
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Peek {
+    create_if_missing: Option<bool>,
 }
 
 #[derive(Default, serde::Deserialize)]
@@ -38,11 +49,12 @@ struct Examination {
 pub(super) fn add_routes(routes: &mut Routes) {
     let budget = Arc::new(Budget::default());
     let [for_peeks, for_ids] = [Arc::clone(&budget), Arc::clone(&budget)];
-    routes
-        .at(&format!("{TOPIC}/subscription/{{subscription}}/position/{{number}}"))
-        .get(Access::Consume, move |admin, path, subscription, number| {
-            peek(for_peeks, admin, path, subscription, number)
-        });
+    routes.at(&format!("{TOPIC}/subscription/{{subscription}}/position/{{number}}")).get(
+        Access::Consume,
+        move |admin, path, subscription, number, query, headers| {
+            peek(for_peeks, admin, path, subscription, number, query, headers)
+        },
+    );
     routes
         .at(&format!("{TOPIC}/ledger/{{ledger}}/entry/{{entry}}"))
         .get(Access::Consume, move |admin, path, id| get_by_id(for_ids, admin, path, id));
@@ -78,18 +90,61 @@ async fn open(admin: &Admin, name: &TopicName) -> Result<Option<Topic>, Failure>
     Ok(admin.service.topics.stored(name).await?)
 }
 
+/// Creates `subscription` at the earliest message, unless it exists or its name is reserved.
+///
+/// A refusal to create it does not have the status 404, which Pulsar's admin clients take for an empty backlog. A JMS
+/// queue browser would then skip the queue's messages without an error.
+async fn create_for_peek(admin: &Admin, name: &TopicName, subscription: &str) -> Result<(), Failure> {
+    let service = &admin.service;
+    if let Some(topic) = open(admin, name).await?
+        && service.subscription(&topic, subscription).await?.is_some()
+    {
+        return Ok(());
+    }
+    if subscription.starts_with(REPLICATOR_PREFIX) || is_shared_state(subscription) {
+        return Ok(());
+    }
+
+    check_name(subscription)?;
+    if !service.creates_subscriptions(name) {
+        let reason = format!(
+            "Subscription {} does not exist for topic {name} and automatic subscription creation is disabled",
+            subscription.escape_debug()
+        );
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    }
+
+    let step = Step::Subscribe {
+        subscription: subscription.to_owned(),
+        start: (Position::EARLIEST.ledger, Position::EARLIEST.entry),
+        // A peek creates no topic.
+        requested_topic: String::new(),
+    };
+    service.for_each_part::<bool>(name, step).await.map_err(conflict_at_limit)?;
+    Ok(())
+}
+
 async fn peek(
     budget: Arc<Budget>,
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
     Path(subscription): Path<SubscriptionPath>,
     Path(number): Path<NumberPath>,
+    Query(query): Query<Peek>,
+    headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let name = path.name()?;
+    let subscription = subscription.name();
     let Some(index) = number.value()?.checked_sub(1) else {
         return Err(Failure::new(StatusCode::BAD_REQUEST, "the position must be greater than 0"));
     };
-    let (topic, subscription) = find_single(&admin, &name, &subscription.name()).await?;
+
+    // Any web page can make a browser send a GET request, so a browser's peek must change nothing.
+    if query.create_if_missing.unwrap_or(true) && !origin::may_be_browser(&headers) {
+        create_for_peek(&admin, &name, &subscription).await?;
+    }
+
+    let (topic, subscription) = find_single(&admin, &name, &subscription).await?;
     let read =
         || async { ask(|done| subscription.peek(index, done)).await?.ok_or_else(|| no_message(&name)) };
     respond(&topic, budget.admit(&admin, read).await?).await

@@ -27,6 +27,11 @@ pub(super) fn is_console(request: &Parts) -> bool {
         || request.method == Method::GET && (path == "/" || path.starts_with("/console/"))
 }
 
+/// Returns `true` if the request has a header that browsers send with every request. A page cannot remove both.
+pub(super) fn may_be_browser(headers: &HeaderMap) -> bool {
+    text(headers, header::USER_AGENT).starts_with("Mozilla/") || headers.contains_key(header::ACCEPT_LANGUAGE)
+}
+
 /// Refuses a request that a page from another origin has caused, unless it only follows a link.
 pub(super) fn check(request: &Parts) -> Result<(), Failure> {
     let headers = &request.headers;
@@ -110,8 +115,7 @@ fn is_own_host(origin: &str, headers: &HeaderMap) -> bool {
 /// A page can point its own host name at the server's address, and then has the server's origin. With
 /// `allow_unauthenticated` any name may be used to read, but not to change.
 pub(super) fn may_be_rebound(service: &Service, headers: &HeaderMap) -> bool {
-    let is_browser = text(headers, header::USER_AGENT).starts_with("Mozilla/")
-        || headers.contains_key(header::ACCEPT_LANGUAGE);
+    let is_browser = may_be_browser(headers);
     let is_ours = |host: &str| {
         host.eq_ignore_ascii_case("localhost")
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()

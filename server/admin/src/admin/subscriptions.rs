@@ -182,6 +182,15 @@ async fn list(
     Ok(Json(states.flat_map(|(_, state)| state.listed().into_keys().chain(state.transient)).collect()))
 }
 
+/// Checks the name of a subscription that is about to be created.
+pub(super) fn check_name(subscription: &str) -> Result<(), Failure> {
+    if subscription.len() > MAX_CURSOR_NAME_BYTES {
+        let reason = format!("the subscription name must be 1 to {MAX_CURSOR_NAME_BYTES} bytes long");
+        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
+    }
+    Ok(())
+}
+
 async fn create(
     State(admin): State<Admin>,
     Path(path): Path<TopicPath>,
@@ -197,10 +206,7 @@ async fn create(
         let reason = "only a consumer can create a subscription of a non-persistent topic";
         return Err(Failure::new(StatusCode::BAD_REQUEST, reason));
     }
-    if subscription.len() > MAX_CURSOR_NAME_BYTES {
-        let reason = format!("the subscription name must be 1 to {MAX_CURSOR_NAME_BYTES} bytes long");
-        return Err(Failure::new(StatusCode::PRECONDITION_FAILED, reason));
-    }
+    check_name(&subscription)?;
     if creation.replicated {
         admin.service.check_replicated_subscriptions()?;
     }

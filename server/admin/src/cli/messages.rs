@@ -185,7 +185,7 @@ fn peek(call: &Call) -> Result<(), Failure> {
     let (mut printed, mut position) = (0, 0_u64);
     while printed < limit {
         position += 1;
-        match call.send(&format!("GET {{S}}/position/{position}"), &Value::Null) {
+        match call.send(&format!("GET {{S}}/position/{position}?createIfMissing=false"), &Value::Null) {
             // The end of the backlog has the same status as a missing topic or subscription.
             Err(Failure::Refused(StatusCode::NOT_FOUND, reason)) => {
                 if printed == 0 {

@@ -26,7 +26,7 @@ use crate::names::TopicName;
 use crate::policy::Policy;
 use crate::policy::table::admission::{
     ENCRYPTION_REQUIRED, MAX_CONSUMERS, MAX_PRODUCERS, MAX_SUBSCRIPTION_CONSUMERS, MAX_SUBSCRIPTIONS,
-    SUBSCRIBE_RATE, SUBSCRIPTION_CREATION, SUBSCRIPTION_TYPE_NAMES, SUBSCRIPTION_TYPES,
+    SUBSCRIBE_RATE, SUBSCRIPTION_TYPE_NAMES, SUBSCRIPTION_TYPES,
 };
 use crate::refusal::Refusal;
 
@@ -187,7 +187,7 @@ impl Service {
         (name, topic): (&TopicName, &Topic),
         subscription: &str,
     ) -> Result<(), Refusal> {
-        if self.policies.get(&SUBSCRIPTION_CREATION, name) != Some(false)
+        if self.creates_subscriptions(name)
             || topic.ledger().cursors().iter().any(|cursor| cursor.name == subscription)
         {
             return Ok(());

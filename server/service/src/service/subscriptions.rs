@@ -8,6 +8,7 @@ use folio_broker::{Position, SubscribeError, Subscription, SubscriptionOptions, 
 use super::Service;
 use super::steps::Step;
 use crate::names::TopicName;
+use crate::policy::table::admission::SUBSCRIPTION_CREATION;
 use crate::refusal::Refusal;
 
 /// The maximum size of a subscription's properties as JSON. They then fit in its cursor, and in one step.
@@ -35,6 +36,11 @@ impl Service {
             Err(SubscribeError::Cursor(CursorError::NotFound | CursorError::Deleted)) => Ok(None),
             opened => Ok(Some(opened?)),
         }
+    }
+
+    /// Returns `true` if the first use of a durable subscription of `name` may create it.
+    pub fn creates_subscriptions(&self, name: &TopicName) -> bool {
+        self.policies.get(&SUBSCRIPTION_CREATION, name) != Some(false)
     }
 
     /// Creates a durable subscription at `start`. Returns `false` if the name is taken.

@@ -90,6 +90,18 @@ fn a_backlog_can_be_peeked_at_skipped_and_reset() {
 }
 
 #[test]
+fn peek_messages_creates_no_subscription() {
+    let shell = Shell::new();
+    assert_eq!(shell.run("produce t", b"one\n").0, 0);
+    let subscriptions = succeed(&shell.server, "topics subscriptions t");
+
+    let (code, output, errors) = admin(&shell.server, "topics peek-messages t -s missing");
+    assert_eq!((code, output.as_str()), (0, ""));
+    assert!(errors.contains("has no subscription"), "{errors}");
+    assert_eq!(succeed(&shell.server, "topics subscriptions t"), subscriptions);
+}
+
+#[test]
 fn a_redirect_is_followed_with_the_body() {
     let server = Server::builder().in_memory().unwrap();
     let location = format!(

@@ -23,8 +23,8 @@ pub(super) fn publish(server: &Server, topic: &str, times_ms: &[u64]) -> i64 {
 
 /// Returns the joined payloads of the backlog of `subscription`, which is the path of one.
 fn backlog(server: &Server, subscription: &str) -> String {
-    let responses =
-        (1..).map(|position| http(server, "GET", &format!("{subscription}/position/{position}"), ""));
+    let path = |position| format!("{subscription}/position/{position}?createIfMissing=false");
+    let responses = (1..).map(|position| http(server, "GET", &path(position), ""));
     responses.take_while(|(status, _)| *status != 404).take(20).map(|(_, payload)| payload).collect()
 }
 
