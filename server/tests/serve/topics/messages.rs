@@ -61,6 +61,9 @@ fn metadata_that_is_too_large_for_headers_moves_to_the_body() {
     let (head, body) = round_trip(&metadata, b"payload");
     assert_headers(&head, &["x-pulsar-num-batch-message: 1", "x-pulsar-txn-consumable: true"]);
     assert!(head.len() < 1_000, "{head}");
+    let id = head.lines().find_map(|line| line.strip_prefix("x-pulsar-message-id: ")).unwrap();
+    assert!(id.ends_with(":0:-1"), "{id}");
+
     let message = Batch::new(1, &body).next().unwrap().unwrap();
     assert_eq!([message.properties.get("name"), message.partition_key], [Some(long.as_bytes()); 2]);
     assert_eq!(message.payload, b"payload");

@@ -28,6 +28,11 @@ const ENTRY_HEADER_BYTES: usize = 10;
 const MAX_TIME_MS: u64 = 253_402_300_799_999;
 /// The Java client recognizes this header only in this case.
 const PROPERTY: &str = "X-Pulsar-PROPERTY";
+/// The optional third field of a message ID, which keeps the Java client from adding a batch index to the ID.
+///
+/// With an index, the ID of a message that is not in a batch would be greater than its real one. A reader that starts
+/// there, such as a JMS queue browser, would not find the topic's last message.
+const NO_PARTITION: &str = ":-1";
 
 /// A body that holds its permits until it has been written, or its connection is closed.
 struct CountedBody {
@@ -110,7 +115,6 @@ fn build(
     };
     let mut headers = Headers::default();
     headers.0.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    headers.add("message-id", Some(format!("{}:{}", stored.position.ledger, stored.position.entry)));
     headers.add("txn-consumable", Some(is_consumable));
     headers.add("txnid-least-bits", metadata.txn_least_bits);
     headers.add("txnid-most-bits", metadata.txn_most_bits);
@@ -118,6 +122,8 @@ fn build(
     headers.add("txn-uncommitted", metadata.txn_least_bits.map(|_| state == TransactionState::Open));
     headers.add("batch-size", metadata.messages_in_batch.map(|_| ENTRY_HEADER_BYTES + payload.len()));
     headers.add_metadata(&metadata);
+
+    let mut id = format!("{}:{}", stored.position.ledger, stored.position.entry);
     // The messages of a batch carry their own keys and properties, so these can move to the body.
     if headers.bytes() > MAX_HEADER_BYTES && !metadata.is_encrypted() {
         for name in ["partition-key", "partition-key-b64-encoded", "base64-ordering-key"] {
@@ -127,8 +133,11 @@ fn build(
             body = batch_of_one(&metadata, &body)?;
             headers.0.remove(PROPERTY);
             headers.add("num-batch-message", Some(1));
+            id.push_str(NO_PARTITION);
         }
     }
+    headers.add("message-id", Some(id));
+
     Ok((headers.0, Bytes::from_owner(CountedBody { bytes: body, _permits: permits })).into_response())
 }
 
