@@ -97,8 +97,7 @@ impl Subscription {
     ///
     /// Does nothing to a durable one: use [`Topic::force_unsubscribe`](crate::Topic::force_unsubscribe).
     pub fn close_non_durable(&self) {
-        let is_durable = self.0.state.membership.lock().options.is_durable;
-        if !is_durable {
+        if !self.is_durable() {
             self.close(CloseReason::Deleted);
         }
     }

@@ -1,4 +1,7 @@
 //! Holds messages for transactions, and releases them when those end.
+//!
+//! A non-durable subscription has its holds only in memory, like its acknowledgements, so they end with it. Their
+//! transactions stay open, because a client may close its consumer before it commits.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +22,8 @@ pub(crate) struct Holder {
 
 /// How a change of a hold is stored.
 pub(crate) enum Storing {
+    /// It is not stored, because the subscription is not durable.
+    Nowhere,
     /// It is among the additions that the topic's next write of its transactions stores.
     WithTopic,
     /// The cursor is being flushed, which also stores the additions up to the number `last_addition`.
@@ -30,11 +35,8 @@ impl ConsumerHandle {
         self.state().held_prefix(id)
     }
 
-    pub(crate) fn holder(&self) -> Result<Holder, TransactionError> {
-        if !self.state().membership.lock().options.is_durable {
-            return Err(TransactionError::Unsupported("to a reader or a non-durable subscription"));
-        }
-        Ok(Holder { subscription: self.subscription.clone(), consumer: Arc::clone(&self.consumer) })
+    pub(crate) fn holder(&self) -> Holder {
+        Holder { subscription: self.subscription.clone(), consumer: Arc::clone(&self.consumer) }
     }
 }
 
@@ -47,6 +49,13 @@ impl Holder {
         prefix: &HeldPrefix,
         participants: &Participants,
     ) -> Result<Storing, TransactionError> {
+        // A non-durable subscription is not listed, because a durable one can have the same name.
+        let inner = &self.subscription.0;
+        let is_durable = self.subscription.is_durable();
+        if is_durable {
+            participants.add_holder(id, &inner.state.subscription);
+        }
+
         if self.consumer.is_shared && acks.iter().any(|ack| ack.is_cumulative) {
             return Err(AckError::Shared.into());
         }
@@ -55,7 +64,6 @@ impl Holder {
             self.consumer.ack_gate.begin().filter(|_| !self.consumer.is_closed()).ok_or(AckError::Closed)?;
         self.consumer.note_ack();
 
-        let inner = &self.subscription.0;
         if inner.state.renumbers_for(&self.consumer) {
             let restored: Result<_, _> = acks.into_iter().map(|ack| ack.restored(&inner.state)).collect();
             acks = restored.inspect_err(|_| inner.demand(REDELIVER))?;
@@ -69,6 +77,9 @@ impl Holder {
         }
         inner.return_doubtful(&self.consumer, acks.iter().map(|ack| ack.position));
 
+        if !is_durable {
+            return Ok(Storing::Nowhere);
+        }
         // An earlier release that took the topic over would ignore the additions.
         if participants.records.are_writes_costly()
             && !participants.records.has_earlier_release()
@@ -135,6 +146,17 @@ impl Subscription {
             // If this is lost, the hold is released again, which changes nothing.
             Ok(state.unstore_hold(id)?)
         })
+    }
+
+    /// Applies the `outcome` of `id` to its hold in this non-durable subscription, if it has one.
+    pub(crate) fn release_non_durable(&self, id: u64, outcome: TransactionState) -> Result<(), CursorError> {
+        // Releasing an absent hold would make each later delivery lock the holds.
+        if !self.holders().contains_key(&id) {
+            return Ok(());
+        }
+
+        self.0.release(id, outcome)?;
+        self.0.state.unstore_hold(id)
     }
 }
 

@@ -339,6 +339,10 @@ impl Subscription {
         id
     }
 
+    fn is_durable(&self) -> bool {
+        self.0.state.membership.lock().options.is_durable
+    }
+
     /// Returns `true` if the subscription has consumers.
     pub(crate) fn is_in_use(&self) -> bool {
         !self.0.state.membership.lock().consumers.is_empty()

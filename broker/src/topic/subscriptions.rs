@@ -52,7 +52,12 @@ impl SubscriptionRegistry {
             SubscriptionSlot::Open(subscription) => Some(subscription.clone()),
             SubscriptionSlot::Opening(_) => None,
         });
-        durable.chain(self.non_durable.iter().filter_map(|upgrade| upgrade())).collect()
+        durable.chain(self.non_durable()).collect()
+    }
+
+    /// Returns the non-durable subscriptions that have not ended.
+    pub(super) fn non_durable(&self) -> Vec<Subscription> {
+        self.non_durable.iter().filter_map(|upgrade| upgrade()).collect()
     }
 }
 

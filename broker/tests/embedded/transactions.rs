@@ -2,6 +2,7 @@
 
 mod holds;
 mod lifecycle;
+mod non_durable;
 mod simulation;
 
 use std::time::Duration;

@@ -120,6 +120,7 @@ const OPERATIONS: &[(&str, usize, Operation)] = &[
     ("read compacted", 7, compaction::read),
     ("consume compacted", 3, compaction::consume),
     ("transact", 6, transactions::transact),
+    ("transact on a reader", 3, transactions::transact_on_reader),
     ("process batches concurrently", 3, workers::process_batches),
     ("use non-persistent topic", 1, topics::use_non_persistent),
     ("consume over WebSocket", 4, websocket::consume),

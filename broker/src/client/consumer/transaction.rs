@@ -6,7 +6,7 @@ use super::message::ack_set_without;
 use super::{Consumer, Received};
 use crate::client::transaction::{Shared, Transaction};
 use crate::dispatch::Acknowledgement;
-use crate::error::Error;
+use crate::error::{Error, TransactionError};
 use crate::util::StdArc;
 
 impl Consumer {
@@ -34,13 +34,15 @@ impl Consumer {
 
     /// Starts making `transaction` hold `message`. The commit reports any failure after this call.
     fn hold(&self, transaction: &Transaction, message: &Received, is_cumulative: bool) -> Result<(), Error> {
+        // A reader acknowledges each message as it returns it.
+        if self.inner.config.is_reader {
+            return Err(self.error()(TransactionError::Unsupported("to a reader")));
+        }
+
         let handle = self.inner.handle_for_ack(message, |redeliveries| {
             if is_cumulative { redeliveries.remove_through(message) } else { redeliveries.remove(message) }
         });
         let handle = handle.map_err(self.error())?;
-
-        // Refuses a reader now, instead of only at the commit.
-        handle.holder().map_err(self.error())?;
 
         let acks = vec![acknowledgement(message, is_cumulative)];
         let shared = &transaction.shared;

@@ -105,13 +105,14 @@ impl Topic {
     /// A commit acknowledges the messages. Until then, they are not redelivered, and no other transaction can
     /// hold them. An abort redelivers the messages, unless they are held cumulatively.
     ///
+    /// The holds of a non-durable subscription are not stored. They end with it, and the transaction stays open.
+    ///
     /// A cumulative acknowledgement must go beyond the messages that `id` holds cumulatively when this is called.
     ///
     /// # Errors
     /// Fails with [`TransactionConflict`](crate::ErrorKind::TransactionConflict), and holds nothing, if a message is
     /// acknowledged or held, also by `id` itself. Also fails if the transaction is not open, the consumer is
-    /// closed or not durable, the subscription's holds would exceed 24 KiB, or the store fails or is far over its
-    /// budget for writes.
+    /// closed, the subscription's holds would exceed 24 KiB, or the store fails or is far over its budget for writes.
     ///
     /// # Cancel safety
     /// The operation starts at once, and continues if the future is dropped.
@@ -143,17 +144,16 @@ impl Topic {
             if !Arc::ptr_eq(&limits, &topic.publisher.delivery_limits) {
                 return Err(TransactionError::Ack(AckError::Closed));
             }
-            let holder = holder?;
             topic.context.records.admit().await?;
 
             // The guard delays the outcome until the hold exists, so that the outcome releases the hold.
             let guard = TopicState::enlist(&topic, id, Role::Holder).await?;
             let Transactions { participants, store, .. } = topic.transactions();
-            participants.add_holder(id, &subscription);
             let storing = holder.hold(id, acks, &prefix, participants)?;
             drop(guard);
 
             match storing {
+                Storing::Nowhere => {}
                 Storing::WithTopic => Store::write(store, None).await?,
                 Storing::WithCursor { flushed, last_addition } => {
                     if flushed.await? == PersistStatus::Persisted {

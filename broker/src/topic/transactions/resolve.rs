@@ -97,6 +97,12 @@ impl TopicState {
             this.wake_readers();
         }
 
+        // The lock is released first, because dropping the last handle closes a subscription.
+        let non_durable = this.subscriptions.lock().non_durable();
+        for subscription in non_durable {
+            subscription.release_non_durable(id, outcome)?;
+        }
+
         let subscriptions = Self::subscriptions_of(this, id).await?;
         let is_deferred = urgency == Urgency::Deferrable
             && participants.records.are_writes_costly()

@@ -112,13 +112,14 @@ impl Service {
         let status = topic.transactions();
 
         let mut holders = BTreeMap::new();
-        for info in topic.subscriptions() {
-            let subscription = self.subscription(&topic, &info.name).await?;
+        let durable = topic.subscriptions().into_iter().map(|info| info.name);
+        for name in durable.chain(self.transient.names(&topic)) {
+            let subscription = self.subscription(&topic, &name).await?;
             let holds = subscription.map(|subscription| subscription.holders()).unwrap_or_default();
 
             // The end of a cumulative hold is exclusive, but the route reports the last held position.
             let last_held = |end: Position| ledger.before(end).to_string();
-            holders.insert(info.name, holds.into_iter().map(|(id, end)| (id, end.map(last_held))).collect());
+            holders.insert(name, holds.into_iter().map(|(id, end)| (id, end.map(last_held))).collect());
         }
 
         let stable = status.open.values().copied().min();

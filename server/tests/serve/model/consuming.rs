@@ -82,12 +82,21 @@ pub(super) fn open_reader(world: &mut World) -> Option<()> {
     Some(())
 }
 
+/// Returns the number of the reader of `log`, which is opened if necessary, unless it is hung.
+pub(super) fn reader_of(world: &mut World, log: &str) -> Option<usize> {
+    if !world.model.logs[log].subscriptions.contains_key(READER) {
+        let start = world.model.logs[log].entries.len().checked_sub(1);
+        start_reader(world, Link::connect(world.owner(log)), log, start);
+    }
+    world.consumers.iter().position(|consumer| consumer.is_of(log, READER) && !consumer.is_hung)
+}
+
 pub(super) fn receive(world: &mut World) -> Option<()> {
     pick_consumer(world).map(|number| receive_on(world, number))
 }
 
 /// Grants a few permits, and waits briefly for a message. Only [`drain`] requires that one arrives.
-fn receive_on(world: &mut World, number: usize) {
+pub(super) fn receive_on(world: &mut World, number: usize) {
     let permits = world.random.pick([1, 4, 20]).unwrap();
     world.note_consumer(number, &format!("raises its permits to {permits}"));
     world.consumers[number].raise_permits(permits);
@@ -131,6 +140,16 @@ pub(super) fn acknowledge(world: &mut World) -> Option<()> {
 /// Requests the redelivery of one entry, or of all.
 pub(super) fn redeliver(world: &mut World) -> Option<()> {
     let (number, kind, index) = pick_held(world)?;
+    request_redelivery(world, number, kind, index)
+}
+
+/// Makes a consumer request the redelivery of the entry `index`, or of all if its `kind` is ordered.
+pub(super) fn request_redelivery(
+    world: &mut World,
+    number: usize,
+    kind: SubscriptionType,
+    index: usize,
+) -> Option<()> {
     let mut request = message!(command::Redeliver { consumer_id: ID });
     let consumer = &mut world.consumers[number];
     let log = world.model.log(&consumer.log);

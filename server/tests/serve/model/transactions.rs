@@ -4,9 +4,10 @@
 
 use folio_test_support::wait_until;
 use folio_wire::protocol::Command;
-use folio_wire::protocol::command::ErrorCode;
+use folio_wire::protocol::command::{ErrorCode, SubscriptionType};
 
 use super::consumer::is_ordered;
+use super::consuming::READER;
 use super::link::{self, Link, message_id};
 use super::state::{Delivery, Id, Message};
 use super::world::World;
@@ -17,21 +18,43 @@ use crate::transactions::{ack_in, end_frame};
 /// An entry that is withheld, with the index of its transaction.
 type Sent = (String, Id, Message, Option<usize>);
 
-/// An entry of a durable subscription that the first transaction holds.
+/// An entry that a consumer has received, and has not acknowledged.
+#[derive(Clone, Copy)]
+struct Input {
+    consumer: usize,
+    index: usize,
+}
+
+fn pick_input(world: &mut World) -> Option<Input> {
+    consuming::pick_held(world).map(|(consumer, _, index)| Input { consumer, index })
+}
+
+/// An entry of a subscription that the first transaction holds.
 struct Held {
     log: String,
     subscription: String,
     index: usize,
 }
 
-/// Makes the transaction `id` hold an entry that a consumer has received, and checks that `other` cannot.
-fn hold(world: &mut World, id: u64, other: u64) -> Option<Held> {
-    let (number, _, index) = consuming::pick_held(world)?;
+impl Held {
+    /// Returns `false` if the subscription was not durable, and has ended with its hold.
+    fn remains(&self, world: &World) -> bool {
+        world.model.logs[&self.log].subscriptions.contains_key(&self.subscription)
+    }
+}
+
+/// Makes the transaction `id` hold `input`, and checks that `other` cannot.
+fn hold(world: &mut World, input: Input, id: u64, other: u64) -> Option<Held> {
+    let Input { consumer: number, index } = input;
     let (log, subscription) =
         (world.consumers[number].log.clone(), world.consumers[number].subscription.clone());
     let found = &world.model.logs[&log].subscriptions[&subscription];
     // A policy could acknowledge it at any time.
-    if !found.is_durable || found.deliveries[index] != Delivery::Required || world.model.drops(&log) {
+    if found.deliveries[index] != Delivery::Required || world.model.drops(&log) {
+        return None;
+    }
+    // A reader retains nothing, so the entry could be trimmed at any time.
+    if !found.is_durable && !world.model.retains_all(&log) {
         return None;
     }
     // It conflicts, unless a crash has lost that acknowledgement.
@@ -89,13 +112,42 @@ fn end(world: &mut World, id: u64, commits: bool) {
 pub(super) fn transact(world: &mut World) -> Option<()> {
     let pick = |world: &mut World| world.pick_log(|model, log| !model.logs[log].is_terminated);
     let logs = [pick(world)?, pick(world)?];
-    run(world, &logs, |world, round| disrupt(world, &logs[round % 2]))
+    let input = pick_input(world);
+    run(world, &logs, input, |world, round| disrupt(world, &logs[round % 2]))
+}
+
+/// Acknowledges in a transaction on a non-durable subscription, which can end before the transaction does.
+pub(super) fn transact_on_reader(world: &mut World) -> Option<()> {
+    let log = world.pick_log(|model, log| {
+        !model.logs[log].is_terminated && model.retains_all(log) && !model.drops(log)
+    })?;
+    let consumer = consuming::reader_of(world, &log)?;
+    publishing::publish_to(world, &log);
+    consuming::receive_on(world, consumer);
+    let received = world.unacknowledged(consumer);
+    let index = world.random.pick(received)?;
+
+    // Most disruptions end the reader, so half of the runs have none.
+    let disrupted_round = world.random.below(8);
+    run(world, &[log.clone(), log.clone()], Some(Input { consumer, index }), |world, round| {
+        if round == disrupted_round {
+            disrupt(world, &log);
+        }
+    })?;
+
+    // The model fails if this delivers an entry that the transaction has acknowledged.
+    if let Some(number) = world.consumers.iter().position(|consumer| consumer.is_of(&log, READER)) {
+        consuming::request_redelivery(world, number, SubscriptionType::Exclusive, index)?;
+        consuming::drain(world, &log, READER);
+    }
+    Some(())
 }
 
 /// Runs transactions on `logs`, and calls `halfway` once after one of their first messages.
 pub(super) fn transact_around(world: &mut World, logs: &[String; 2], mut halfway: impl FnMut(&mut World)) {
     let chosen_round = world.random.below(3);
-    run(world, logs, |world, round| {
+    let input = pick_input(world);
+    run(world, logs, input, |world, round| {
         if round == chosen_round {
             halfway(world);
         }
@@ -103,9 +155,17 @@ pub(super) fn transact_around(world: &mut World, logs: &[String; 2], mut halfway
 }
 
 /// Runs two transactions on `logs`, and calls `after_round` each time after it has published.
-fn run(world: &mut World, logs: &[String; 2], mut after_round: impl FnMut(&mut World, usize)) -> Option<()> {
+///
+/// The first transaction also acknowledges `input`.
+fn run(
+    world: &mut World,
+    logs: &[String; 2],
+    input: Option<Input>,
+    mut after_round: impl FnMut(&mut World, usize),
+) -> Option<()> {
     let ids = [(); 2].map(|()| Client::connect(world.server.address()).begin());
-    let (outcomes, held) = ([(); 2].map(|()| !world.random.one_in(3)), hold(world, ids[0], ids[1]));
+    let outcomes = [(); 2].map(|()| !world.random.one_in(3));
+    let held = input.and_then(|input| hold(world, input, ids[0], ids[1]));
 
     let mut sent: Vec<Sent> = Vec::new();
     for round in 0..4 {
@@ -119,6 +179,7 @@ fn run(world: &mut World, logs: &[String; 2], mut after_round: impl FnMut(&mut W
         after_round(world, round);
     }
     end(world, ids[1], outcomes[1]);
+    let held = held.filter(|held| held.remains(world));
     for (log, id, ..) in &sent {
         assert!(last_message_id(world, log) < *id, "{log} has {id:?} before its transaction has ended");
     }
@@ -148,7 +209,7 @@ fn run(world: &mut World, logs: &[String; 2], mut after_round: impl FnMut(&mut W
     }
     end(world, ids[0], outcomes[0]);
 
-    if let Some(Held { log, subscription, index }) = held.filter(|_| outcomes[0]) {
+    if let Some(Held { log, subscription, index }) = held.filter(|held| outcomes[0] && held.remains(world)) {
         let step = world.step;
         world.model.subscription(&log, &subscription).acknowledge(index..index + 1, step, true);
     }

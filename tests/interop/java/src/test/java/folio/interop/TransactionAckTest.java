@@ -215,11 +215,16 @@ class TransactionAckTest extends TransactionCase {
     }
 
     @Test
-    void nonDurableConsumerIsRefused() throws Exception {
-        assumeTrue(Server.isFolio(), "Pulsar does not refuse it");
-        var consumer = consumer().subscriptionMode(SubscriptionMode.NonDurable).subscribe();
+    void nonDurableConsumerReceivesOnlyTheAbortedMessageAgain() throws Exception {
+        var consumer = consumer(SubscriptionType.Shared).subscriptionMode(SubscriptionMode.NonDurable).subscribe();
         var messages = deliver(consumer, false);
-        var transaction = begin();
-        assertThrows(ExecutionException.class, () -> ack(consumer, transaction, messages));
+        var committed = begin();
+        var aborted = begin();
+        ack(consumer, committed, messages.subList(0, 3));
+        ack(consumer, aborted, messages.subList(3, 4));
+
+        end(committed, true);
+        end(aborted, false);
+        expectOnly(consumer, List.of("m3"));
     }
 }
