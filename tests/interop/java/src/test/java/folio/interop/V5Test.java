@@ -10,6 +10,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import org.apache.pulsar.client.api.v5.*;
+import org.apache.pulsar.client.api.v5.config.TransactionPolicy;
 import org.apache.pulsar.client.api.v5.schema.Schema;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -122,5 +123,15 @@ class V5Test extends InteropCase {
             String message = assertThrows(PulsarClientException.class, call).getMessage();
             assertTrue(message.contains("Folio does not support") && message.contains("scalable topics"), message);
         }
+    }
+
+    @Test
+    void clientWithTransactionsCannotBeBuilt() {
+        assumeTrue(Server.isFolio(), "Pulsar has the coordinators of scalable topics");
+        var policy = TransactionPolicy.builder().timeout(DEADLINE).build();
+        var builder = PulsarClient.builder().serviceUrl(Server.serviceUrl()).transactionPolicy(policy);
+
+        String message = assertThrows(PulsarClientException.class, builder::build).getMessage();
+        assertTrue(message.contains("NotSupportedException"), message);
     }
 }
