@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use folio_ledger::Position;
+
 use crate::broker::Broker;
 use crate::dispatch::Acknowledgement;
 pub use crate::dispatch::{ClientTraits, EntryLimits, HeldPrefix};
@@ -13,6 +15,18 @@ use crate::topic::Topic;
 /// Describes the client of `consumer`. Only the first call has an effect, and it must precede the first permits.
 pub fn set_client_traits(consumer: &ConsumerHandle, traits: ClientTraits) {
     consumer.set_client_traits(traits);
+}
+
+/// Reads the size of the entry at `position` from the snapshot, if `consumer` is compacted and the entry is there.
+pub fn size_in_snapshot(
+    consumer: &ConsumerHandle,
+    position: Position,
+) -> impl Future<Output = Result<Option<u32>, Error>> + Send + use<> {
+    let state = consumer.state_if_compacted();
+    async move {
+        let Some(state) = state else { return Ok(None) };
+        state.size_in_snapshot(position).await.map_err(Error::of_topic(&state.topic))
+    }
 }
 
 /// Returns the messages of the subscription of `consumer` that the transaction `id` holds cumulatively.

@@ -1,4 +1,4 @@
-//! Rewrites the batches of a snapshot for clients that [wait for omitted messages](crate::BatchAcks::AwaitOmitted).
+//! Rewrites the batches of a snapshot for clients that [wait for omitted messages](ConsumerState::awaits_omitted).
 //!
 //! By default, such a client acknowledges a batch only when the application has acknowledged every index. That never
 //! happens if compaction has removed one. So a durable consumer receives a *dense* copy, which has only the remaining
@@ -12,9 +12,11 @@
 //! If no copy meets the client's limits, it receives the stored batch. The ack sets of that batch are applied only if
 //! no dense copy of it can exist.
 
+use folio_ledger::Position;
+
 use super::rewrite::{self, NoCopy};
 use super::{ClientId, Outgoing, Selection, batch_size};
-use crate::dispatch::{ConsumerState, DispatchState};
+use crate::dispatch::{ConsumerState, DispatchState, subscription_event};
 use crate::util::mask;
 
 /// How the last copy of a batch has numbered its messages.
@@ -25,6 +27,8 @@ pub(crate) enum Numbering {
     Original,
     /// The batch has lost messages, and the numbering of the client's copy is not known.
     Undecided,
+    /// The batch has lost messages, but no copy has met its client's limits, so none has been dense.
+    Stored,
     Dense {
         given: Vec<u64>,
         /// Whether no earlier copy can have had other indexes.
@@ -37,7 +41,7 @@ impl Numbering {
     /// Returns the size of the copy of a batch with `size` messages.
     pub(crate) fn copy_size(&self, size: u32) -> u32 {
         match self {
-            Self::Original | Self::Undecided => size,
+            Self::Original | Self::Undecided | Self::Stored => size,
             Self::Dense { given, .. } => mask::count(given),
             Self::Tagged => size + 1,
         }
@@ -46,7 +50,7 @@ impl Numbering {
     /// Converts a client's `ack_set` to the original indexes. Returns `None` if it may be for another copy.
     pub(crate) fn restore(&self, ack_set: &[u64], size: u32) -> Option<Vec<u64>> {
         match self {
-            Self::Original => Some(ack_set.to_vec()),
+            Self::Original | Self::Stored => Some(ack_set.to_vec()),
             Self::Dense { given, is_unambiguous: true } => {
                 let mut restored = mask::first(size);
                 let indexes = (0..size).filter(|index| mask::contains(given, *index));
@@ -72,10 +76,10 @@ impl DispatchState {
         let client = ClientId::of(consumer);
         for (message, ack_set) in outgoing.messages.iter_mut().zip(&mut outgoing.ack_sets) {
             let given = Selection::from_delivery(ack_set.clone());
-            let is_first_copy = self.note_copy(message.position);
-            let numbering = self.choose_numbering(message.position, client, &given, is_first_copy);
+            let may_have_been_dense = self.may_have_been_dense(message.position);
+            let numbering = self.choose_numbering(message.position, client, &given);
             let copy = match &numbering {
-                Numbering::Original | Numbering::Undecided => continue,
+                Numbering::Original | Numbering::Undecided | Numbering::Stored => continue,
                 Numbering::Dense { given, .. } => rewrite::dense(&message.payload, given, consumer.limits()),
                 Numbering::Tagged => rewrite::tagged(&message.payload, consumer.limits()),
             };
@@ -83,11 +87,7 @@ impl DispatchState {
             let copy = match copy {
                 Ok(copy) => copy,
                 Err(cause) => {
-                    let is_ambiguous = cause == NoCopy::TooLarge
-                        && !is_first_copy
-                        && self.is_before_dense_bound(message.position);
-                    let numbering = if is_ambiguous { Numbering::Undecided } else { Numbering::Original };
-                    self.set_numbering(message.position, numbering);
+                    self.record_stored_copy(message.position, cause, may_have_been_dense);
                     continue;
                 }
             };
@@ -99,5 +99,24 @@ impl DispatchState {
             }
             message.payload = copy;
         }
+    }
+
+    /// Records that the batch at `position` is delivered as it is stored, because of `cause`.
+    fn record_stored_copy(&self, position: Position, cause: NoCopy, may_have_been_dense: bool) {
+        let numbering = match cause {
+            NoCopy::Opaque => Numbering::Original,
+            NoCopy::TooLarge if may_have_been_dense => Numbering::Undecided,
+            NoCopy::TooLarge => Numbering::Stored,
+        };
+        if numbering == Numbering::Undecided {
+            subscription_event!(
+                warn,
+                self,
+                %position,
+                "no copy of a compacted batch fits its consumer, so its batch index acknowledgements are refused; \
+                 raise `maxMessageSize`, or acknowledge cumulatively"
+            );
+        }
+        self.set_numbering(position, numbering);
     }
 }

@@ -25,6 +25,8 @@ const PROPERTY: &str = "folio.dense";
 pub(super) struct DenseCopies {
     /// No dense copy has been delivered of this or a later entry.
     before: Option<Position>,
+    /// A closer bound, which is not stored.
+    pub(super) delivered_before: Option<Position>,
     /// The sizes of the earlier batches that consumers of the log have received.
     ///
     /// The size is `None` if the batch cannot be rewritten, and so has no dense copy.
@@ -46,13 +48,16 @@ impl DispatchState {
                 self.log_end_at_open()
             }
         };
-        self.tracking().dense.before = Some(before);
+        let dense = &mut self.tracking().dense;
+        dense.before = Some(before);
+        dense.delivered_before = Some(before);
     }
 
     /// Records that the batch at `position` gets a dense copy. Returns `true` if the cursor must be flushed first.
     pub(in crate::dispatch) fn record_dense_copy(&self, position: Position) -> bool {
         let horizon = self.delivery_limits.snapshots().map_or(position, |snapshots| snapshots.horizon());
         let mut tracking = self.tracking();
+        tracking.dense.delivered_before = tracking.dense.delivered_before.max(Some(position.next()));
         if Some(position) < tracking.dense.before {
             return false;
         }
@@ -65,11 +70,6 @@ impl DispatchState {
             tracking.dense.before = Some(before);
         }
         is_stored
-    }
-
-    /// Returns `true` if a dense copy of the batch at `position` may have been delivered.
-    pub(in crate::dispatch) fn is_before_dense_bound(&self, position: Position) -> bool {
-        Some(position) < self.tracking().dense.before
     }
 
     /// Returns the position before which the ack sets of `consumer` must be told from those of dense copies.

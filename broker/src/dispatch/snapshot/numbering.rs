@@ -4,7 +4,7 @@ use folio_ledger::Position;
 
 use super::state::Tracking;
 use crate::dispatch::batches::renumber::Numbering;
-use crate::dispatch::batches::{ClientId, Selection};
+use crate::dispatch::batches::{ClientId, Selection, batch_size};
 use crate::dispatch::holds::Indexes;
 use crate::dispatch::{ConsumerState, DispatchState};
 use crate::error::CompactionError;
@@ -34,12 +34,12 @@ impl DispatchState {
         consumer.is_compacted && consumer.awaits_omitted() && !self.tracking().is_transient
     }
 
-    /// Records that the entry at `position` is delivered. Returns `true` if no client can have an earlier copy.
-    pub(in crate::dispatch) fn note_copy(&self, position: Position) -> bool {
-        let mut tracking = self.tracking();
-        let is_first_copy = Some(position) >= tracking.copied_before;
-        tracking.copied_before = tracking.copied_before.max(Some(position.next()));
-        is_first_copy
+    /// Returns `true` if a dense copy of the batch at `position` may have been delivered.
+    pub(in crate::dispatch) fn may_have_been_dense(&self, position: Position) -> bool {
+        let tracking = self.tracking();
+        let batch = tracking.progress.as_ref().and_then(|progress| progress.batches.get(&position));
+        Some(position) < tracking.dense.delivered_before
+            && batch.is_none_or(|batch| batch.numbering != Numbering::Stored)
     }
 
     /// Chooses and records the numbering of a copy that has the `given` messages of the entry at `position`.
@@ -48,9 +48,10 @@ impl DispatchState {
         position: Position,
         client: ClientId,
         given: &Selection,
-        is_first_copy: bool,
     ) -> Numbering {
         let mut tracking = self.tracking();
+        let is_first_copy = Some(position) >= tracking.copied_before;
+        tracking.copied_before = tracking.copied_before.max(Some(position.next()));
         let keeps_indexes = tracking.keeps_indexes(position, client);
 
         let batch = tracking.progress.as_mut().and_then(|progress| progress.batches.get_mut(&position));
@@ -154,5 +155,16 @@ impl DispatchState {
         let skips_tombstones = self.can_skip_tombstones(&snapshot.summary, replacements);
         let visible = record.and_then(|record| record.visible(skips_tombstones)).unwrap_or_default();
         Ok(Some((position, mask::count(&visible).checked_sub(1).or(index))))
+    }
+
+    /// Reads the size of the batch at `position` from the snapshot. Returns `None` if it is not there.
+    pub(crate) async fn size_in_snapshot(&self, position: Position) -> Result<Option<u32>, CompactionError> {
+        let Some(snapshots) = self.delivery_limits.snapshots() else { return Ok(None) };
+        let (Some(snapshot), _) = Snapshots::current(&snapshots).await? else { return Ok(None) };
+
+        let mut reader = SnapshotReader::at(&snapshot, position).await?;
+        reader.fill(1).await?;
+        let record = reader.records.front().filter(|record| record.position == position);
+        Ok(record.map(|record| batch_size(&record.entry)))
     }
 }

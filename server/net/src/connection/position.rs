@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use folio_broker::ledger::{self, Done, ask};
-use folio_broker::{Position, SubscribeError, Topic};
+use folio_broker::{Position, SubscribeError, Topic, unstable};
 use folio_service::refusal::Refusal;
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, message};
 
-use super::consume::dialect::is_pulsar_rs;
+use super::consume::dialect::{is_java, is_pulsar_rs};
 use super::{Connection, success};
 
 /// The size of the largest batch whose messages can be acknowledged separately.
@@ -39,28 +39,56 @@ pub(super) fn check_ack_set(ack_set: &[u64]) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Sets the bits after the last one of `ack_set`, up to the `size` of its batch.
+///
+/// Java's seek selects the messages from an ID's index to the end of the copy that the ID came from. A renumbered copy
+/// is shorter than its batch, so the seek would acknowledge the batch's last messages.
+fn select_rest(ack_set: &mut Vec<u64>, size: u32) {
+    let Some(last_word) = ack_set.iter().rposition(|word| *word != 0) else { return };
+    let last = last_word * 64 + ack_set[last_word].ilog2() as usize;
+
+    let size = size.min(MAX_BATCH_MESSAGES) as usize;
+    ack_set.resize(ack_set.len().max(size.div_ceil(64)), 0);
+    for index in last..size {
+        ack_set[index / 64] |= 1 << (index % 64);
+    }
+}
+
 impl Connection {
     pub(super) fn on_seek(&mut self, request: command::Seek) {
         let request_id = request.request_id;
         // After a seek by ID, most clients subscribe at that ID. After one by time, none knows where to.
         let forgets_seek_target = request.message_id.is_none() || is_pulsar_rs(&self.client);
-        let subscription = match self.consumer(request.consumer_id) {
+        let selects_rest_of_copy = is_java(&self.client);
+        let (topic, handle) = match self.consumer(request.consumer_id) {
             Ok(consumer) if consumer.source.is_persistent => {
                 consumer.source.forgets_seek_target = forgets_seek_target;
                 consumer.handle.keep_batch_indexes(request.message_id.as_ref().map(position));
-                consumer.handle.subscription().clone()
+                (consumer.source.topic.clone(), Arc::clone(&consumer.handle))
             }
             Ok(_) => {
                 return self.refuse(request_id, Refusal::permanent("a non-persistent topic cannot seek"));
             }
             Err(refusal) => return self.refuse(request_id, refusal),
         };
+        let subscription = handle.subscription().clone();
+        let target = request.message_id.as_ref().map_or(Position::EARLIEST, position);
+        let size_in_snapshot = unstable::size_in_snapshot(&handle, target);
+
         self.respond_later(request_id, async move {
             match (request.message_id, request.publish_time_ms) {
                 (Some(id), _) if id.ack_set.is_empty() => ask(|done| subscription.seek(position(&id), done)),
-                (Some(id), _) => {
+                (Some(mut id), _) => {
                     check_ack_set(&id.ack_set)?;
-                    ask(|done| subscription.seek_into_batch(position(&id), id.ack_set, done))
+                    if selects_rest_of_copy {
+                        // The log goes first: whatever is trimmed from it in the meantime is then in the snapshot.
+                        let size = match read_entry(&topic, target).await? {
+                            Some(entry) => batch_size(&entry),
+                            None => size_in_snapshot.await?,
+                        };
+                        select_rest(&mut id.ack_set, size.unwrap_or(0));
+                    }
+                    ask(|done| subscription.seek_into_batch(target, id.ack_set, done))
                 }
                 (None, Some(time_ms)) => {
                     ask(|done| subscription.seek_to_time(zero_if_negative(time_ms), done))

@@ -12,11 +12,13 @@ use folio_wire::protocol::{Command, FRAME_PADDING};
 use folio_wire::{Batch, BatchMessage, Entry, Metadata, decompress, message};
 
 use super::{T, compact, compacted, get, put};
-use crate::client::{Client, ID, frame, send_entry, server, server_with, subscribe};
+use crate::client::{Client, ID, change, frame, send_entry, server, server_with, subscribe};
 
 const CPP: &str = "Pulsar-CPP-v4.0.0";
 const GO: &str = "Pulsar Go v0.18.0";
 const OLD_JAVA: &str = "Pulsar-Java-v4.0.7";
+
+const EARLIEST: &str = r#"{"ledgerId": -1, "entryId": -1}"#;
 
 const PLAIN: i32 = 0;
 const ZLIB: i32 = 2;
@@ -67,6 +69,14 @@ fn server_with_batch(batch: &[u8], spare_bytes: usize) -> Server {
     server
 }
 
+fn ack_set(unacknowledged: impl Iterator<Item = u32>) -> Vec<u64> {
+    let mut words = vec![0; (SIZE + 1).div_ceil(64) as usize];
+    for index in unacknowledged {
+        words[index as usize / 64] |= 1 << (index % 64);
+    }
+    words
+}
+
 /// A client's copy of the batch.
 struct Received {
     client: Client,
@@ -78,8 +88,11 @@ impl Received {
     fn by(server: &Server, version: &str, request: &Command) -> Self {
         let mut client = Client::with_version(server, version);
         client.succeed(request);
-        client.flow(1);
+        Self::next(client)
+    }
 
+    fn next(mut client: Client) -> Self {
+        client.flow(1);
         let Some((Command::Message(command), entry)) = client.read() else { panic!("expected a message") };
         Self { client, command, entry }
     }
@@ -124,10 +137,7 @@ impl Received {
     fn commit(&mut self, indexes: Range<u32>, size: u32) -> Result<(), ErrorCode> {
         let mut id = self.command.message_id.clone();
         id.batch_size = Some(size.cast_signed());
-        id.ack_set = vec![0; size.div_ceil(64) as usize];
-        for index in (0..size).filter(|index| !indexes.contains(index)) {
-            id.ack_set[index as usize / 64] |= 1 << (index % 64);
-        }
+        id.ack_set = ack_set((0..size).filter(|index| !indexes.contains(index)));
 
         let transaction = self.client.begin();
         self.client.hold(transaction, &id)?;
@@ -218,6 +228,64 @@ fn an_ack_set_of_a_dense_copy_is_not_applied_to_a_later_copy_that_could_not_be_r
             assert!(stored.acknowledge(&[0b10]).is_some());
             stored.close();
         }
+    }
+}
+
+#[test]
+fn ack_sets_apply_to_a_redelivered_batch_that_has_never_had_a_dense_copy() {
+    let large = batch(300);
+    let server = server_with(|limits| limits.max_message_bytes = payload_bytes(&large));
+    let mut small = Vec::new();
+    for key in ["k0", "other"] {
+        let mut message = BatchMessage::new(b"old");
+        message.partition_key = Some(key.as_bytes());
+        message.encode_into(&mut small).unwrap();
+    }
+    let mut metadata = Metadata::new("producer", 0, 1);
+    metadata.messages_in_batch = Some(2);
+    let mut producer = Client::producer(&server, "prices");
+    producer.write(&send_entry(0, &Entry::new(metadata, &small).encode().unwrap()));
+    producer.receipt(0);
+    drop(producer);
+    publish_and_compact(&server, &large);
+
+    let receive_large = || {
+        let dense = Received::by_compacted_consumer(&server, OLD_JAVA);
+        assert_eq!(dense.metadata().messages(), 1);
+
+        let stored = Received::next(dense.client);
+        assert!(stored.entry == large);
+        stored
+    };
+    receive_large().close();
+    assert_eq!(receive_large().acknowledge(&[0b111]), None);
+}
+
+#[test]
+fn a_seek_to_the_id_of_a_dense_copy_acknowledges_no_later_message() {
+    for is_trimmed in [false, true] {
+        let server = server();
+        publish_and_compact(&server, &batch(3));
+        let mut dense = Received::by_compacted_consumer(&server, OLD_JAVA);
+        if is_trimmed {
+            dense.close();
+            change(&server, "PUT", &format!("{T}/unload"), "");
+            change(&server, "DELETE", &format!("{T}/truncate"), "");
+            change(&server, "POST", &format!("{T}/subscription/table/resetcursor"), EARLIEST);
+            dense = Received::by_compacted_consumer(&server, OLD_JAVA);
+        }
+
+        // Java selects the messages from the ID's index to the end of its copy, which lacks the batch's last index.
+        let mut id = dense.command.message_id.clone();
+        id.ack_set = ack_set(290..SIZE - 1);
+        let seek = message!(command::Seek { consumer_id: ID, request_id: 1, message_id: Some(id) });
+        dense.client.write(&frame(&Command::Seek(seek), &[]));
+        let responses = [dense.client.response(), dense.client.response()];
+        assert!(responses.iter().any(|response| matches!(response, Command::Success(_))), "{responses:?}");
+
+        let request = compacted("prices", |request| request.durable = Some(true));
+        dense.client.succeed(&request);
+        assert_eq!(Received::next(dense.client).keys(), live_keys()[289..], "trimmed: {is_trimmed}");
     }
 }
 

@@ -60,6 +60,10 @@ fn java_version(client: &Client) -> Option<Version> {
     }
 }
 
+pub(in crate::connection) fn is_java(client: &Client) -> bool {
+    java_version(client).is_some()
+}
+
 /// Returns the size of the largest entry whose frame meets the announced limit.
 pub(in crate::connection) fn max_entry_bytes(limits: &Limits) -> usize {
     limits::max_frame_bytes(limits) - COMMAND_BYTES
@@ -72,7 +76,7 @@ fn entry_limits(client: &Client, limits: &Limits) -> EntryLimits {
     let max_entry_bytes = max_entry_bytes(limits);
     let max_payload_bytes = limits.max_message_bytes;
 
-    if java_version(client).is_some() {
+    if is_java(client) {
         EntryLimits { max_entry_bytes, ..EntryLimits::of_payload(max_payload_bytes) }
     } else if is_cpp(client) {
         EntryLimits { max_compressed_bytes: max_payload_bytes, ..EntryLimits::NONE }
