@@ -91,24 +91,36 @@ impl Consumer for Callbacks {
     }
 }
 
-impl Delivery {
-    /// Returns the number of messages in all entries.
-    fn total_messages(&self) -> u64 {
-        let count = |message: &Message| {
-            Entry::parse_trusted(&message.payload).map_or(1, |entry| u64::from(entry.metadata.messages()))
-        };
-        self.messages.iter().map(count).sum()
-    }
+fn message_count(entry: &Message) -> u32 {
+    Entry::parse_trusted(&entry.payload).map_or(1, |entry| entry.metadata.messages())
+}
 
+impl Delivery {
     /// Returns the number of messages that use no permits, because they are acknowledged, held or removed.
     pub(super) fn skipped_messages(&self) -> u64 {
-        self.total_messages().saturating_sub(self.permits.into())
+        let total: u64 = self.messages.iter().map(|entry| u64::from(message_count(entry))).sum();
+        total.saturating_sub(self.permits.into())
     }
 
-    /// Keeps only the first `len` entries.
-    pub(super) fn truncate(&mut self, len: usize) {
-        self.messages.truncate(len);
-        self.permits = self.permits.min(self.total_messages().try_into().unwrap_or(u32::MAX));
+    /// Removes the entry at `index`, and returns the permits that it has used.
+    pub(super) fn remove(&mut self, index: usize) -> u32 {
+        let mut permits = message_count(&self.messages.remove(index));
+        if index < self.redeliveries.len() {
+            self.redeliveries.remove(index);
+        }
+
+        if index < self.ack_sets.len() {
+            let mut ack_sets = std::mem::take(&mut self.ack_sets).into_vec();
+            let ack_set = ack_sets.remove(index);
+            self.ack_sets = ack_sets.into();
+            if !ack_set.is_empty() {
+                permits = ack_set.iter().map(|word| word.count_ones()).sum();
+            }
+        }
+
+        permits = permits.min(self.permits);
+        self.permits -= permits;
+        permits
     }
 }
 
@@ -175,7 +187,7 @@ impl Connection {
         } else {
             consumer.handle.redeliver_only(request.message_ids.iter().map(position).collect::<Vec<_>>());
         }
-        self.close_if_withholding(request.consumer_id);
+        consumer.return_withheld_permits();
     }
 
     /// Lets the dispatchers that wait for this connection's output deliver again.

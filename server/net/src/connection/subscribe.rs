@@ -27,6 +27,7 @@ use super::batch_acks::Deliveries;
 use super::consume::Callbacks;
 use super::consume::dialect::{self, is_native};
 use super::mailbox::{ConsumerEvent, Event, Key, Mailbox};
+use super::oversized::Stop;
 use super::position::{position, zero_if_negative};
 use super::{Client, Connection, NO_REQUEST, success};
 
@@ -87,6 +88,7 @@ pub(super) struct OpenConsumer {
     pub(super) unearned_permits: u64,
     /// What the client can receive.
     pub(super) limits: EntryLimits,
+    pub(super) stop: Option<Stop>,
     pub(super) has_logged_refusal: bool,
     pub(super) has_logged_oversized: bool,
     /// Created by the first acknowledgement in a transaction.
@@ -192,10 +194,10 @@ impl Connection {
                     );
                 }
                 self.paused_consumers.extend(delivery.is_paused.then_some(key));
+                consumer.withhold_oversized(&mut delivery, &self.service.limits);
                 if !delivery.ack_sets.is_empty() && is_native(&self.client) {
                     consumer.unearned_permits += delivery.skipped_messages();
                 }
-                consumer.withhold_oversized(&mut delivery, &self.service.limits);
                 consumer.write(consumer_id, &delivery, &mut self.output);
                 if delivery.is_paused {
                     self.output.hold(delivery.messages);
@@ -373,6 +375,7 @@ impl Joinable {
             epoch,
             unearned_permits: 0,
             limits: self.traits.limits,
+            stop: None,
             has_logged_refusal: false,
             has_logged_oversized: false,
             deliveries: None,

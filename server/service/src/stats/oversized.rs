@@ -49,8 +49,8 @@ impl SubscriptionEntry {
         });
         if let Some(entry) = withheld {
             return Some(entry.stall(
-                "so its consumer would discard or refuse it. That consumer receives nothing until the setting is \
-                 raised or the message is skipped.",
+                "so its consumer would discard or refuse it. It is withheld until the setting is raised or the \
+                 message is skipped.",
             ));
         }
 

@@ -83,7 +83,7 @@ pub(super) struct SubscriptionEntry {
 
 pub(super) struct ConsumerEntry {
     pub(super) handle: Arc<ConsumerHandle>,
-    /// The entry above `maxMessageSize` at which delivery to this consumer has stopped.
+    /// The entry above `maxMessageSize` that is withheld from this consumer.
     pub(super) withheld: Option<Box<Oversized>>,
     follows_pattern: bool,
     peer: Arc<Peer>,
@@ -419,7 +419,7 @@ impl ConsumerStats {
         topic.subscriptions.get(&self.subscription).is_none_or(|entry| entry.oversized != self.oversized)
     }
 
-    /// Like [`note_oversized`](Self::note_oversized), for an entry at which delivery to the consumer stops.
+    /// Like [`note_oversized`](Self::note_oversized), for an entry that is withheld from the consumer.
     pub fn note_withheld(&mut self, position: Position, bytes: usize) -> bool {
         let is_new = self.note_oversized(position, bytes);
         self.is_withholding = true;
@@ -432,7 +432,7 @@ impl ConsumerStats {
         is_new
     }
 
-    /// Returns `true` if delivery to the consumer has stopped at an entry above `maxMessageSize`.
+    /// Returns `true` if an entry above `maxMessageSize` is withheld from the consumer.
     #[inline]
     pub fn is_withholding(&self) -> bool {
         self.is_withholding

@@ -1,7 +1,7 @@
 //! Subscriptions whose entries exceed `maxMessageSize`.
 
 use folio::Server;
-use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, Shared};
+use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, KeyShared, Shared};
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, Metadata, message};
 
@@ -94,19 +94,23 @@ fn an_entry_is_withheld_only_from_the_clients_that_would_discard_or_refuse_it() 
 
 #[test]
 fn a_consumer_resumes_after_its_withheld_entry_is_skipped() {
-    for kind in [Exclusive, Shared] {
+    for kind in [Exclusive, KeyShared] {
         let store = tempfile::tempdir().unwrap();
         let (server, ids) = lower_limit(&store, &entry_with(MAX_BYTES + 1, |_| ()));
         let mut client = Client::with_version(&server, JAVA);
-        join(&mut client, kind);
+        client.succeed(&Command::Subscribe(subscription("t", "s", kind, "worker")));
+        client.flow(3);
         assert_eq!(client.message().2, b"before");
         assert_reasons(&server, SUBSCRIPTION, &[("messageTooLarge", "")]);
 
-        // The earlier messages can still be redelivered.
-        client.write(&frame(&Command::Redeliver(message!(command::Redeliver { consumer_id: ID })), &[]));
-        assert!(matches!(client.response_after_pings(), Command::CloseConsumer(_)));
-        join(&mut client, kind);
-        assert_eq!(client.message().2, b"before");
+        // The earlier messages can still be redelivered, although the withheld ones have taken the permits.
+        for count in 1..3 {
+            client.write(&frame(&Command::Redeliver(message!(command::Redeliver { consumer_id: ID })), &[]));
+            let (command, _, payload) = client.message();
+            assert_eq!(payload, b"before");
+            assert!(kind == Exclusive || command.redelivery_count == Some(count));
+            client.flow(1);
+        }
         acknowledge(&mut client, &ids[..1]);
 
         change(&server, "POST", &format!("{TOPIC}/subscription/s/skip/1"), "");
@@ -115,6 +119,22 @@ fn a_consumer_resumes_after_its_withheld_entry_is_skipped() {
         assert_eq!(client.message().2, b"after");
         assert!(!reasons(&server, "s").contains("messageTooLarge"));
     }
+}
+
+#[test]
+fn a_shared_consumer_receives_the_messages_after_its_withheld_entry() {
+    let store = tempfile::tempdir().unwrap();
+    let (server, ids) = lower_limit(&store, &entry_with(MAX_BYTES + 1, |_| ()));
+    let mut client = Client::with_version(&server, JAVA);
+    client.succeed(&Command::Subscribe(subscription("t", "s", Shared, "worker")));
+
+    assert_eq!(client.texts(2), "before after");
+    let text = format!("Message {} has", position(&ids[1]));
+    assert!(reasons(&server, "s").contains(&text));
+
+    acknowledge(&mut client, &[ids[0].clone(), ids[2].clone()]);
+    leave(client);
+    assert_eq!(consumer(&server, Shared, "other").texts(1).len(), MAX_BYTES + 1);
 }
 
 #[test]
