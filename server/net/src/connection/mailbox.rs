@@ -63,8 +63,10 @@ pub(super) enum ProducerEvent {
     Resumed,
     /// A transaction has joined the topic, or has failed to.
     Joined(Box<(u64, Result<(), Refusal>)>),
-    /// The broker has closed the producer, or failed to store one of its messages.
+    /// The broker has closed the producer.
     Closed,
+    /// The broker has closed the producer, because it failed to store a message of its topic.
+    NotStored,
     /// The producer is closed, and has no more messages in flight.
     Drained,
     /// An event of a replication stream.

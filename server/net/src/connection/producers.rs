@@ -209,8 +209,14 @@ impl Connection {
                     self.refuse(request_id, refusal);
                 }
             },
-            (ProducerEvent::Closed, ProducerPhase::Creating { .. }) => slot.is_closed_early = true,
-            (ProducerEvent::Closed, _) => self.close_producer(key.id, None),
+            (ProducerEvent::NotStored, ProducerPhase::Open(created)) if created.is_persistent => {
+                self.service.topics.note_failed_append(&created.topic);
+                self.close_producer(key.id, None);
+            }
+            (ProducerEvent::Closed | ProducerEvent::NotStored, ProducerPhase::Creating { .. }) => {
+                slot.is_closed_early = true;
+            }
+            (ProducerEvent::Closed | ProducerEvent::NotStored, _) => self.close_producer(key.id, None),
             (ProducerEvent::Drained, &ProducerPhase::Closing(request_id)) => {
                 // The client resends the remaining messages when it has reconnected.
                 self.unanswered -= slot.receipts.weight();
@@ -278,23 +284,26 @@ fn busy(topic: &Topic, request: &command::Producer) -> Refusal {
     }
 }
 
-/// Refuses a reconnecting producer for as long as the store refuses writes.
+/// Refuses a reconnecting producer for as long as the store refuses writes, if an append to its topic has failed.
 ///
 /// Its resent messages would fail and close it again at once. The C++ and Python clients restart their send timeout
 /// whenever a producer is accepted, so their sends would never fail. A request that may be a first attempt is accepted,
-/// so that an application that would free the disk can start.
+/// so that an application that would free the disk can start. The messages of other topics may be small enough to fit.
 fn check_reconnection(
     service: &Service,
     name: &TopicName,
     request: &command::Producer,
 ) -> Result<(), Refusal> {
-    if request.epoch() == 0 || !name.is_persistent {
+    if !name.is_persistent {
         return Ok(());
     }
 
-    match service.topics.describe_write_refusal() {
-        Some(cause) => Err(Refusal::temporary(format!("this server cannot store messages: {cause}"))),
-        None => Ok(()),
+    // A first attempt also asks, so that the failures of a refusal that has ended are forgotten.
+    match service.topics.describe_write_refusal_of(name) {
+        Some(cause) if request.epoch() > 0 => {
+            Err(Refusal::temporary(format!("this server cannot store messages: {cause}")))
+        }
+        _ => Ok(()),
     }
 }
 

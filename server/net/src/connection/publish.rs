@@ -411,9 +411,8 @@ impl ProducerListener for SharedListener {
     fn published(&self, sequence: u64, result: Result<Published, PublishError>, _: Instant) {
         let unstored = match result {
             Ok(Published::At(first)) => return self.0.post(ProducerEvent::Stored { first, count: 1 }),
-            Err(PublishError::Closed(_) | PublishError::NotStored(_)) => {
-                return self.0.post(ProducerEvent::Closed);
-            }
+            Err(PublishError::Closed(_)) => return self.0.post(ProducerEvent::Closed),
+            Err(PublishError::NotStored(_)) => return self.0.post(ProducerEvent::NotStored),
             // `Unknown` means that the original is in flight. Its receipt comes first, and if it fails,
             // neither message gets one.
             Ok(Published::Duplicate) | Err(PublishError::Unknown) => Unstored::Duplicate,
@@ -439,8 +438,11 @@ impl ProducerListener for SharedListener {
         self.0.post(ProducerEvent::Resumed);
     }
 
-    fn closed(&self, _: CloseReason) {
-        self.0.post(ProducerEvent::Closed);
+    fn closed(&self, reason: CloseReason) {
+        self.0.post(match reason {
+            CloseReason::NotStored => ProducerEvent::NotStored,
+            _ => ProducerEvent::Closed,
+        });
     }
 
     fn is_alive(&self) -> bool {

@@ -6,6 +6,7 @@ pub mod partitions;
 mod settings;
 pub mod stored;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use folio_broker::ledger::storage::{MemoryStorage, MetadataStore};
@@ -27,6 +28,8 @@ pub struct Topics {
     /// Started on first use.
     non_persistent: Mutex<Option<Broker>>,
     non_persistent_store: Arc<MemoryStorage>,
+    /// The stored names of the topics with a failed append since the store was last seen to accept writes.
+    failed_topics: Mutex<BTreeSet<String>>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) live: Arc<LiveSettings>,
     pub catalog: Arc<Catalog>,
@@ -98,6 +101,7 @@ impl Topics {
             broker: open(builder)?,
             non_persistent: Mutex::new(None),
             non_persistent_store: non_persistent::new_store(&settings),
+            failed_topics: Mutex::default(),
             settings,
             live,
             catalog,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use folio_broker::Topic;
 use folio_broker::ledger::storage::StoreError;
 use folio_broker::ledger::{HELD_PROPERTY, StoredLedger};
 
@@ -10,6 +11,9 @@ use crate::catalog::{Key, Kind};
 use crate::names::{Prefix, TopicName};
 use crate::refusal::Refusal;
 use crate::util::concurrently;
+
+/// The number of topics whose failed appends are remembered. Once it is reached, all topics count as failed.
+const MAX_FAILED_TOPICS: usize = 10_000;
 
 /// Returns the key of the record that changes when topics of a cluster have been released.
 pub fn release_record() -> Key {
@@ -29,6 +33,28 @@ impl Topics {
             Some(cluster) => cluster.check_writes().err().map(|error| error.to_string()),
             None => self.write_refusal().map(|error| error.to_string()),
         }
+    }
+
+    /// Records that the store has failed to append a message of the persistent `topic`.
+    pub fn note_failed_append(&self, topic: &Topic) {
+        let mut failed = self.failed_topics.lock();
+        if failed.len() < MAX_FAILED_TOPICS {
+            failed.insert(topic.name().to_owned());
+        }
+    }
+
+    /// Returns why messages cannot be stored at present, if an append to the topic `name` has failed meanwhile.
+    ///
+    /// Forgets all failed appends if the store accepts writes.
+    pub fn describe_write_refusal_of(&self, name: &TopicName) -> Option<String> {
+        let Some(cause) = self.describe_write_refusal() else {
+            self.failed_topics.lock().clear();
+            return None;
+        };
+
+        let failed = self.failed_topics.lock();
+        let has_failed = failed.len() == MAX_FAILED_TOPICS || failed.contains(&name.stored());
+        has_failed.then_some(cause)
     }
 
     /// Returns `true` if the log or the metadata refuses all writes until it is opened again.

@@ -54,6 +54,20 @@ fn is_accepted(client: &mut Client, request: &Command) -> bool {
     }
 }
 
+/// Stops `disk` from growing, and publishes until the server closes the producer of `client`.
+fn fill(disk: &SimDirectory, client: &mut Client) {
+    disk.set_room(Some(disk.used()));
+
+    for sequence_id in 0.. {
+        client.write(&send(sequence_id, &[0; 4_000]));
+        match client.response() {
+            Command::SendReceipt(_) => {}
+            Command::CloseProducer(_) => break,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_producer_cannot_reconnect_until_the_disk_has_space() {
     let disk = SimDirectory::new();
@@ -62,15 +76,7 @@ async fn a_producer_cannot_reconnect_until_the_disk_has_space() {
         let mut client = Client::connect(address);
         assert!(is_accepted(&mut client, &producer("orders", ID, Some(0))));
 
-        disk.set_room(Some(disk.used()));
-        for sequence_id in 0.. {
-            client.write(&send(sequence_id, &[0; 4_000]));
-            match client.response() {
-                Command::SendReceipt(_) => {}
-                Command::CloseProducer(_) => break,
-                other => panic!("{other:?}"),
-            }
-        }
+        fill(&disk, &mut client);
         assert!(!is_accepted(&mut client, &producer("orders", ID, Some(1))));
 
         // An application that would free the disk must be able to start.
@@ -82,6 +88,27 @@ async fn a_producer_cannot_reconnect_until_the_disk_has_space() {
         disk.set_room(None);
         wait_until("the producer is accepted", || is_accepted(&mut client, &producer("orders", ID, Some(2))));
         client.publish(0, b"message");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_producer_whose_messages_still_fit_can_reconnect() {
+    let disk = SimDirectory::new();
+
+    serve(&disk.clone(), move |address| {
+        let mut small = Client::connect(address);
+        assert!(is_accepted(&mut small, &producer("small", ID, Some(0))));
+        small.publish(0, b"a");
+
+        let mut large = Client::connect(address);
+        assert!(is_accepted(&mut large, &producer("large", ID, Some(0))));
+        fill(&disk, &mut large);
+
+        let mut reconnected = Client::connect(address);
+        assert!(is_accepted(&mut reconnected, &producer("small", ID, Some(1))));
+        reconnected.publish(1, b"a");
+        assert!(!is_accepted(&mut large, &producer("large", ID, Some(1))));
     })
     .await;
 }
