@@ -1,14 +1,22 @@
 //! Reads the fields of a trusted certificate, and applies their rules.
 //!
 //! Authorities in use break RFC 5280 in many ways that OpenSSL and Java tolerate. The parser therefore accepts BER,
-//! and decodes a field only when a rule needs it. It sees only the certificates of a trust file, and none from a peer.
+//! which the `der` crate does not, and decodes a field only when a rule needs it. It sees only the certificates of a
+//! trust file, and none from a peer.
 
 use std::time::Duration;
 
+use der::DateTime;
 use rustls::CertificateError;
 use rustls::pki_types::{TrustAnchor, UnixTime};
-use yasna::tags::TAG_UTCTIME;
-use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, BERReaderSeq, Tag, parse_ber};
+
+use crate::ber::{self, Malformed, Reader};
+
+// The tags of the optional signed fields.
+const VERSION: u8 = 0xa0;
+const ISSUER_UNIQUE_ID: u8 = 0x81;
+const SUBJECT_UNIQUE_ID: u8 = 0x82;
+const EXTENSIONS: u8 = 0xa3;
 
 // Object identifiers stay encoded, because those of other extensions can have arcs that no integer type holds.
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
@@ -48,58 +56,53 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    pub(crate) fn parse(certificate: &[u8]) -> ASN1Result<Self> {
-        parse_ber(certificate, |reader| {
-            reader.read_sequence(|parts| {
-                let fields = parts.next().read_sequence(Self::read)?;
-                let _signature_algorithm = parts.next().read_der()?;
-                let _signature = parts.next().read_der()?;
+    pub(crate) fn parse(certificate: &[u8]) -> ber::Result<Self> {
+        Reader::read_all(certificate, |reader| {
+            reader.sequence(|parts| {
+                let fields = parts.sequence(Self::read)?;
+                let _signature_algorithm = parts.any()?;
+                let _signature = parts.any()?;
                 Ok(fields)
             })
         })
     }
 
-    fn read(fields: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Self> {
-        let version = fields.read_optional(|field| field.read_tagged(Tag::context(0), read_version))?;
-        let _serial_number = fields.next().read_der()?;
-        let _signature_algorithm = fields.next().read_der()?;
-        let issuer = read_contents(fields.next())?;
-        let validity = fields.next().read_der()?;
-        let subject = read_contents(fields.next())?;
-        let public_key = read_contents(fields.next())?;
+    fn read(fields: &mut Reader<'_>) -> ber::Result<Self> {
+        let is_version_1 = match fields.optional(VERSION)? {
+            Some(version) => Reader::read_all(version, |version| version.required(ber::INTEGER))? == [0],
+            None => true,
+        };
+        let _serial_number = fields.any()?;
+        let _signature_algorithm = fields.any()?;
+        let issuer = fields.any()?.to_vec();
+        let validity = fields.any()?.to_vec();
+        let subject = fields.any()?.to_vec();
+        let public_key = fields.any()?.to_vec();
 
-        // The unique IDs of the issuer and the subject.
-        for tag in [Tag::context(1), Tag::context(2)] {
-            if fields.next().lookahead_tag() == Ok(tag) {
-                fields.next().read_der()?;
-            }
+        for tag in [ISSUER_UNIQUE_ID, SUBJECT_UNIQUE_ID] {
+            fields.optional(tag)?;
+            fields.optional(tag | ber::CONSTRUCTED)?;
         }
-        let extensions = fields.read_optional(|field| {
-            field.read_tagged(Tag::context(3), |list| list.collect_sequence_of(read_extension))
-        })?;
+        let extensions = match fields.optional(EXTENSIONS)? {
+            Some(list) => Reader::read_all(list, |list| list.sequence_of(read_extension))?,
+            None => Vec::new(),
+        };
 
-        Ok(Self {
-            is_version_1: version.unwrap_or(0) == 0,
-            issuer,
-            validity,
-            subject,
-            public_key,
-            extensions: extensions.unwrap_or_default(),
-        })
+        Ok(Self { is_version_1, issuer, validity, subject, public_key, extensions })
     }
 
     /// Decodes the extension `id` with `read`, if the certificate has it. Fails if it has it twice.
-    fn extension<T>(&self, id: &[u8], read: fn(BERReader<'_, '_>) -> ASN1Result<T>) -> ASN1Result<Option<T>> {
+    fn extension<T>(&self, id: &[u8], read: fn(&mut Reader<'_>) -> ber::Result<T>) -> ber::Result<Option<T>> {
         let mut matching = self.extensions.iter().filter(|extension| extension.id == id);
         match (matching.next(), matching.next()) {
             (None, _) => Ok(None),
-            (Some(extension), None) => parse_ber(&extension.value, read).map(Some),
-            (Some(_), Some(_)) => Err(ASN1Error::new(ASN1ErrorKind::Invalid)),
+            (Some(extension), None) => Reader::read_all(&extension.value, read).map(Some),
+            (Some(_), Some(_)) => Err(Malformed),
         }
     }
 
     /// Returns the certificate as a trust anchor, or `None` if it must not sign others.
-    pub(crate) fn anchor(&self) -> ASN1Result<Option<TrustAnchor<'static>>> {
+    pub(crate) fn anchor(&self) -> ber::Result<Option<TrustAnchor<'static>>> {
         // Version 1 has no constraints. As in OpenSSL, it is an authority if it names itself as its issuer.
         let is_version_1_root = self.is_version_1 && self.subject == self.issuer;
         let is_authority = self.extension(BASIC_CONSTRAINTS, read_is_authority)?.unwrap_or(is_version_1_root);
@@ -116,9 +119,7 @@ impl Fields {
     }
 
     pub(crate) fn check_validity(&self, now: UnixTime) -> Result<(), CertificateError> {
-        let period = parse_ber(&self.validity, |reader| {
-            reader.read_sequence(|times| Ok((read_time(times.next())?, read_time(times.next())?)))
-        });
+        let period = Reader::read_all(&self.validity, |times| Ok((read_time(times)?, read_time(times)?)));
         let (not_before, not_after) = period.map_err(|_| CertificateError::BadEncoding)?;
 
         if now < not_before {
@@ -137,7 +138,7 @@ impl Fields {
         };
 
         // As in webpki, a certificate that lists no purposes has all of them.
-        match self.extension(EXTENDED_KEY_USAGE, |list| list.collect_sequence_of(read_contents)) {
+        match self.extension(EXTENDED_KEY_USAGE, |list| list.sequence_of(read_contents)) {
             Ok(None) => Ok(()),
             Ok(Some(listed)) if listed.iter().any(|id| id == required) => Ok(()),
             Ok(Some(_)) => Err(CertificateError::InvalidPurpose),
@@ -147,48 +148,83 @@ impl Fields {
 }
 
 /// Reads a value of any type, and returns it without its tag and length.
-fn read_contents(reader: BERReader<'_, '_>) -> ASN1Result<Vec<u8>> {
-    Ok(reader.read_tagged_der()?.value().to_vec())
+fn read_contents(reader: &mut Reader<'_>) -> ber::Result<Vec<u8>> {
+    Ok(reader.any()?.to_vec())
 }
 
-fn read_version(reader: BERReader<'_, '_>) -> ASN1Result<u8> {
-    reader.read_u8()
-}
-
-fn read_boolean(reader: BERReader<'_, '_>) -> ASN1Result<bool> {
-    reader.read_bool()
-}
-
-fn read_extension(reader: BERReader<'_, '_>) -> ASN1Result<Extension> {
-    reader.read_sequence(|fields| {
-        let id = read_contents(fields.next())?;
-        let _is_critical = fields.read_optional(read_boolean)?;
-        Ok(Extension { id, value: fields.next().read_bytes()? })
+fn read_extension(reader: &mut Reader<'_>) -> ber::Result<Extension> {
+    reader.sequence(|fields| {
+        let id = read_contents(fields)?;
+        let _is_critical = fields.flag()?;
+        Ok(Extension { id, value: fields.required(ber::OCTET_STRING)?.to_vec() })
     })
 }
 
 /// Reads basic constraints, and returns `true` for `CA:TRUE`.
-fn read_is_authority(reader: BERReader<'_, '_>) -> ASN1Result<bool> {
-    reader.read_sequence(|fields| {
-        let is_authority = fields.read_optional(read_boolean)?;
+fn read_is_authority(reader: &mut Reader<'_>) -> ber::Result<bool> {
+    reader.sequence(|fields| {
+        let is_authority = fields.flag()?;
         // As in webpki, the path length of an anchor does not apply.
-        let _path_length = fields.read_optional(read_contents)?;
-        Ok(is_authority.unwrap_or(false))
+        let _path_length = fields.optional(ber::INTEGER)?;
+        Ok(is_authority)
     })
 }
 
 /// Reads a key usage, and returns `true` if it includes the signing of certificates.
-fn read_may_sign(reader: BERReader<'_, '_>) -> ASN1Result<bool> {
-    let (bytes, bits) = reader.read_bitvec_bytes()?;
+fn read_may_sign(reader: &mut Reader<'_>) -> ber::Result<bool> {
+    let [unused_bits @ 0..8, bytes @ ..] = reader.required(ber::BIT_STRING)? else { return Err(Malformed) };
+    let bits = bytes.len().saturating_mul(8).saturating_sub((*unused_bits).into());
     Ok(bits > KEY_CERT_SIGN && bytes.first().is_some_and(|first| first & (0x80 >> KEY_CERT_SIGN) != 0))
 }
 
-/// Reads a time of either type. A time before 1970 becomes the start of that year.
-fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<UnixTime> {
-    let seconds = if reader.lookahead_tag()? == TAG_UTCTIME {
-        reader.read_utctime()?.datetime().unix_timestamp()
+/// Reads a time of either type, with optional seconds and a zone. A time before 1970 becomes the start of that year.
+fn read_time(reader: &mut Reader<'_>) -> ber::Result<UnixTime> {
+    let (century, mut text) = if let Some(text) = reader.optional(ber::UTC_TIME)? {
+        (if text >= b"50".as_slice() { 19 } else { 20 }, text)
     } else {
-        reader.read_generalized_time()?.datetime().unix_timestamp()
+        let mut text = reader.required(ber::GENERALIZED_TIME)?;
+        (take_two_digits(&mut text)?, text)
     };
-    Ok(UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0))))
+
+    let year = u16::from(century) * 100 + u16::from(take_two_digits(&mut text)?);
+    let month = take_two_digits(&mut text)?;
+    let day = take_two_digits(&mut text)?;
+    let hour = take_two_digits(&mut text)?;
+    let minute = take_two_digits(&mut text)?;
+    let second = take_two_digits(&mut text).unwrap_or(0);
+
+    // A fraction is ignored.
+    if let [b'.' | b',', fraction @ ..] = text {
+        text = &fraction[fraction.iter().take_while(|byte| byte.is_ascii_digit()).count()..];
+    }
+    let offset = parse_zone(text)?;
+
+    if year < 1970 {
+        return Ok(UnixTime::since_unix_epoch(Duration::ZERO));
+    }
+    let local = DateTime::new(year, month, day, hour, minute, second).map_err(|_| Malformed)?;
+    let seconds = local.unix_duration().as_secs().saturating_add_signed(-offset);
+    Ok(UnixTime::since_unix_epoch(Duration::from_secs(seconds)))
+}
+
+/// Parses `Z`, `+hhmm` or `-hhmm`, and returns the seconds by which the zone is ahead of UTC.
+fn parse_zone(text: &[u8]) -> ber::Result<i64> {
+    let (sign, mut digits) = match text {
+        b"Z" => return Ok(0),
+        [b'+', digits @ ..] => (1, digits),
+        [b'-', digits @ ..] => (-1, digits),
+        _ => return Err(Malformed),
+    };
+
+    match (take_two_digits(&mut digits)?, take_two_digits(&mut digits)?, digits) {
+        (hours @ 0..24, minutes @ 0..60, []) => Ok(sign * (i64::from(hours) * 60 + i64::from(minutes)) * 60),
+        _ => Err(Malformed),
+    }
+}
+
+/// Removes two decimal digits from the start of `text`, and returns their value. On failure, `text` is unchanged.
+fn take_two_digits(text: &mut &[u8]) -> ber::Result<u8> {
+    let [tens @ b'0'..=b'9', ones @ b'0'..=b'9', rest @ ..] = *text else { return Err(Malformed) };
+    *text = rest;
+    Ok((tens - b'0') * 10 + (ones - b'0'))
 }

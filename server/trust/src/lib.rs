@@ -7,6 +7,7 @@
 //! This crate is internal to Folio, and has no stable API.
 #![forbid(unsafe_code)]
 
+mod ber;
 mod fields;
 mod servers;
 #[cfg(test)]

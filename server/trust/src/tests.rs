@@ -1,6 +1,9 @@
 use std::sync::Arc;
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
+use proptest::sample::Index;
+use proptest::test_runner::RngSeed;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -22,6 +25,27 @@ fn self_signed(is_ca: IsCa, key: &KeyPair) -> CertificateDer<'static> {
 
 fn trusting(certificates: &[&CertificateDer<'static>]) -> Trusted {
     Trusted::new(certificates.iter().copied().cloned().collect(), Path::new("ca.pem"))
+}
+
+/// Returns the verdict on a client whose certificate is the only one in the trust file, or `None` if that is skipped.
+fn verdict_on_listed(certificate: Vec<u8>) -> Option<Result<(), CertificateError>> {
+    let certificate = CertificateDer::from(certificate);
+    let trusted = trusting(&[&certificate]);
+
+    let verdict = trusted.verify_listed(&certificate, Purpose::Client, UnixTime::now());
+    assert_eq!(verdict.is_none(), trusted.is_empty());
+    verdict
+}
+
+/// Returns a certificate whose `notAfter` is the generalized time `time`.
+fn expiring_at(time: &[u8; 15]) -> Vec<u8> {
+    let mut parameters = CertificateParams::new([HOST.to_owned()]).unwrap();
+    parameters.not_after = date_time_ymd(9999, 1, 1);
+    let mut certificate = parameters.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec();
+
+    let start = certificate.windows(time.len()).position(|bytes| bytes == b"99990101000000Z").unwrap();
+    certificate[start..start + time.len()].copy_from_slice(time);
+    certificate
 }
 
 /// Runs a handshake in memory, with a server that presents the `pinned` certificate and signs with `key`.
@@ -92,11 +116,62 @@ fn damaged_certificate_causes_no_panic() {
         for byte in [0x00, 0x01, 0x07, 0x80, 0x88, 0xff] {
             let mut damaged = issuer.to_vec();
             damaged[index] = byte;
-            let damaged = CertificateDer::from(damaged);
-
-            let trusted = trusting(&[&damaged]);
-            let verdict = trusted.verify_listed(&damaged, Purpose::Server, UnixTime::now());
-            assert_eq!(verdict.is_none(), trusted.is_empty());
+            verdict_on_listed(damaged);
         }
+    }
+
+    // The first length overflows an offset, and the second wraps it around to the start of its own value.
+    assert_eq!(verdict_on_listed(b"\x30\x0c\x30\x0a\x02\x88\xff\xff\xff\xff\xff\xff\xff\xff".to_vec()), None);
+    let wrapping = b"\x30\x0e\x30\x0c\x30\x80\x04\x88\xff\xff\xff\xff\xff\xff\xff\xf6";
+    assert_eq!(verdict_on_listed(wrapping.to_vec()), None);
+    assert_eq!(verdict_on_listed(b"\x30\x80".repeat(100_000)), None);
+
+    // In UTC, this time is in the year 10000.
+    assert_eq!(verdict_on_listed(expiring_at(b"9999123123-0100")), Some(Err(CertificateError::BadEncoding)));
+}
+
+#[test]
+fn listed_certificate_needs_a_real_date() {
+    assert_eq!(verdict_on_listed(expiring_at(b"99991231235959Z")), Some(Ok(())));
+
+    for time in [b"99990230000000Z", b"99991231240000Z", b"9999+231000000Z"] {
+        assert_eq!(verdict_on_listed(expiring_at(time)), Some(Err(CertificateError::BadEncoding)));
+    }
+}
+
+/// Generates encoded lengths: short, indefinite, and long ones near both ends of their range.
+fn lengths() -> impl Strategy<Value = Vec<u8>> {
+    let long = |length: u64| [&[0x88][..], &length.to_be_bytes()].concat();
+    prop_oneof![
+        any::<u8>().prop_map(|byte| vec![byte]),
+        Just(vec![0x80]),
+        (0..512_u64).prop_map(long),
+        (u64::MAX - 512..=u64::MAX).prop_map(long),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 2_000,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn changed_lengths_cause_no_panic(changes in proptest::collection::vec((any::<Index>(), lengths()), 1..4)) {
+        // A fixed Ed25519 key makes the certificate the same in each run.
+        let header = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+        let key = KeyPair::try_from([&header[..], &[1; 32]].concat()).unwrap();
+        let mut damaged = self_signed(IsCa::Ca(BasicConstraints::Constrained(1)), &key).to_vec();
+
+        for (index, length) in changes {
+            // A length follows each byte that is a tag. Overwriting keeps the enclosing lengths valid.
+            let is_tag = |at: &usize| matches!(damaged[*at], 1..=6 | 0x17 | 0x18 | 0x30 | 0x31 | 0xa0 | 0xa3);
+            let tags: Vec<_> = (0..damaged.len() - length.len()).filter(is_tag).collect();
+            let start = index.get(&tags) + 1;
+            damaged[start..start + length.len()].copy_from_slice(&length);
+        }
+        verdict_on_listed(damaged);
     }
 }
