@@ -26,6 +26,23 @@ const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
+/// The extensions that may be critical: those that webpki or `pkix-path` accept as such.
+///
+/// The last four state policies, and restrict nothing because Folio requires none.
+const KNOWN_EXTENSIONS: &[&[u8]] = &[
+    KEY_USAGE,
+    BASIC_CONSTRAINTS,
+    NAME_CONSTRAINTS,
+    EXTENDED_KEY_USAGE,
+    &[0x55, 0x1d, 17],                        // subjectAltName
+    &[0x55, 0x1d, 31],                        // cRLDistributionPoints
+    &[0x2b, 6, 1, 4, 1, 0xd6, 0x79, 2, 4, 2], // Signed certificate timestamps
+    &[0x55, 0x1d, 32],                        // certificatePolicies
+    &[0x55, 0x1d, 33],                        // policyMappings
+    &[0x55, 0x1d, 36],                        // policyConstraints
+    &[0x55, 0x1d, 54],                        // inhibitAnyPolicy
+];
+
 /// The index of `keyCertSign` in a key usage, counted from the most significant bit.
 const KEY_CERT_SIGN: usize = 5;
 
@@ -41,6 +58,7 @@ pub enum Purpose {
 #[derive(Debug)]
 struct Extension {
     id: Vec<u8>,
+    is_critical: bool,
     value: Vec<u8>,
 }
 
@@ -131,6 +149,15 @@ impl Fields {
         }
     }
 
+    pub(crate) fn check_critical_extensions(&self) -> Result<(), CertificateError> {
+        let mut critical = self.extensions.iter().filter(|extension| extension.is_critical);
+        if critical.all(|extension| KNOWN_EXTENSIONS.contains(&extension.id.as_slice())) {
+            Ok(())
+        } else {
+            Err(CertificateError::UnhandledCriticalExtension)
+        }
+    }
+
     pub(crate) fn check_purpose(&self, purpose: Purpose) -> Result<(), CertificateError> {
         let required = match purpose {
             Purpose::Server => SERVER_AUTH,
@@ -155,8 +182,8 @@ fn read_contents(reader: &mut Reader<'_>) -> ber::Result<Vec<u8>> {
 fn read_extension(reader: &mut Reader<'_>) -> ber::Result<Extension> {
     reader.sequence(|fields| {
         let id = read_contents(fields)?;
-        let _is_critical = fields.flag()?;
-        Ok(Extension { id, value: fields.required(ber::OCTET_STRING)?.to_vec() })
+        let is_critical = fields.flag()?;
+        Ok(Extension { id, is_critical, value: fields.required(ber::OCTET_STRING)?.to_vec() })
     })
 }
 

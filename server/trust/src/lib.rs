@@ -102,9 +102,10 @@ impl Trusted {
         self.0.iter().map(name).collect()
     }
 
-    /// Checks the dates and purposes of a peer's certificate that is itself in the file. Returns `None` for any other.
+    /// Checks the dates, purposes and critical extensions of a peer's certificate that is itself in the file.
     ///
-    /// Such a certificate needs no chain. The caller must still verify the signature of the handshake.
+    /// Returns `None` for any other. A listed certificate needs no chain.
+    /// The caller must still verify the signature of the handshake.
     #[must_use]
     pub fn verify_listed(
         &self,
@@ -113,6 +114,7 @@ impl Trusted {
         now: UnixTime,
     ) -> Option<Result<(), CertificateError>> {
         let fields = &self.find(presented)?.fields;
-        Some(fields.check_validity(now).and_then(|()| fields.check_purpose(purpose)))
+        let verdict = fields.check_validity(now).and_then(|()| fields.check_purpose(purpose));
+        Some(verdict.and_then(|()| fields.check_critical_extensions()))
     }
 }

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+use rcgen::{BasicConstraints, CertificateParams, CustomExtension, IsCa, KeyPair, date_time_ymd};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -136,6 +136,29 @@ fn listed_certificate_needs_a_real_date() {
 
     for time in [b"99990230000000Z", b"99991231240000Z", b"9999+231000000Z"] {
         assert_eq!(verdict_on_listed(expiring_at(time)), Some(Err(CertificateError::BadEncoding)));
+    }
+}
+
+#[test]
+fn listed_certificate_must_have_no_unknown_critical_extension() {
+    let verdict = |is_ca, id: &[u64], is_critical| {
+        let mut extension = CustomExtension::from_oid_content(id, b"\x30\x00".to_vec());
+        extension.set_criticality(is_critical);
+
+        let mut parameters = CertificateParams::new([HOST.to_owned()]).unwrap();
+        parameters.is_ca = is_ca;
+        parameters.custom_extensions.push(extension);
+        verdict_on_listed(parameters.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec())
+    };
+    let certificate_policies = [2, 5, 29, 32];
+
+    for is_ca in [IsCa::ExplicitNoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
+        assert_eq!(
+            verdict(is_ca, &[1, 2, 3, 4], true),
+            Some(Err(CertificateError::UnhandledCriticalExtension))
+        );
+        assert_eq!(verdict(is_ca, &[1, 2, 3, 4], false), Some(Ok(())));
+        assert_eq!(verdict(is_ca, &certificate_policies, true), Some(Ok(())));
     }
 }
 
