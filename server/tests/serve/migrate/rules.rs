@@ -83,6 +83,19 @@ fn a_list_of_clusters_that_pulsar_would_refuse_fails_the_plan() {
 }
 
 #[test]
+fn a_tenant_may_allow_global_where_pulsar_accepts_that_name() {
+    let allowing_global = |version| {
+        let fixture = Fixture::new("abcdefgh");
+        *fixture.pulsar.state().at("brokers/version") = json!(version);
+        fixture.pulsar.state().at("tenants/shop")["allowedClusters"] = json!(["old", "global"]);
+        fixture
+    };
+
+    allowing_global("4.0.7").apply(0, &[]);
+    assert_plan_refused(&allowing_global("4.2.4"), 1, "Pulsar has no cluster global");
+}
+
+#[test]
 fn a_list_of_clusters_is_read_back() {
     let fixture = Fixture::new("abcdefgh");
     fixture.pulsar.state().ignored = Some("tenants/shop".to_owned());

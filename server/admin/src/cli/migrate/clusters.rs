@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::api::{Error, Result, encode};
 use super::catalog::strings;
+use super::checks::parse_version;
 use super::{Migration, tenant_of};
 
 impl Migration<'_> {
@@ -14,6 +15,10 @@ impl Migration<'_> {
         let tenant = self.read_tenant(namespace).await?;
         if let Some(list) = self.extended(&tenant["allowedClusters"])? {
             for name in strings(&list) {
+                // Before 4.2, a tenant may allow `global`, although no cluster has that name.
+                if name == "global" && parse_version(&self.pulsar_version().await?) < Some([4, 2, 0]) {
+                    continue;
+                }
                 self.read_cluster(name, "its tenant's allowed clusters").await?;
             }
             if let Some(role) = strings(&tenant["adminRoles"]).into_iter().find(|role| role.trim() != *role) {
