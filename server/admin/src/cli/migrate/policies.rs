@@ -102,8 +102,13 @@ impl Setting {
     ///
     /// Pulsar accepts more: it ignores its default retention, and ignores an age quota when a retention is set.
     fn add_to(&self, others: &mut TopicPolicies) -> std::result::Result<(), String> {
-        self.policy.write(others, self.policy.parse(&self.value).map_err(describe)?.as_ref());
-        self.policy.row().check.map_or(Ok(()), |check| check(others)).map_err(describe)
+        // A refused value must not count against the policies that follow.
+        let mut combined = *others;
+        self.policy.write(&mut combined, self.policy.parse(&self.value).map_err(describe)?.as_ref());
+        self.policy.row().check.map_or(Ok(()), |check| check(&combined)).map_err(describe)?;
+
+        *others = combined;
+        Ok(())
     }
 
     fn is_set(&self, value: &Value) -> bool {
