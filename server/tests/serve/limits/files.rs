@@ -43,6 +43,45 @@ fn connections_of_all_kinds_stay_within_a_small_limit_on_open_files() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_store_keeps_no_more_files_open_than_its_share() {
+    use std::fs;
+
+    use folio_broker::{Broker, wait};
+
+    const MAX_FILES: usize = 128;
+    /// The lock file, the metadata, the handle for direct writes, and files that are open only briefly.
+    const UNCOUNTED: usize = 6;
+
+    // Small segments make many files out of little data, and the server opens each of them to recover.
+    let directory = TempDir::new("serve-store-files");
+    let files = FileOptions { segment_bytes: 64 << 10, ..FileOptions::default() };
+    let broker = Broker::builder().files(files).open(directory.path()).unwrap();
+    wait(async {
+        let _consumer = broker.consumer("orders", "s").await.unwrap();
+        let producer = broker.producer("orders").await.unwrap();
+        for _ in 0..500 {
+            producer.message(vec![0; 7_000]).send().await.unwrap();
+        }
+    });
+    wait(broker.close()).unwrap();
+    drop(broker);
+
+    let allowed = Descriptors::within(MAX_FILES).store + UNCOUNTED;
+    assert!(fs::read_dir(directory.path()).unwrap().count() > allowed);
+
+    let loopback = ([127, 0, 0, 1], 0).into();
+    let builder = folio::Server::builder().listen(loopback).http(loopback).max_open_files(MAX_FILES);
+    let _server = builder.open(directory.path()).unwrap();
+
+    let store = directory.path().canonicalize().unwrap();
+    let descriptors = fs::read_dir("/proc/self/fd").unwrap();
+    let targets = descriptors.filter_map(|descriptor| fs::read_link(descriptor.ok()?.path()).ok());
+    let open = targets.filter(|target| target.starts_with(&store)).count();
+    assert!(open <= allowed, "{open} files are open");
+}
+
+#[test]
 fn the_shares_of_descriptors_fit_into_any_limit() {
     for max_files in 64..2_048 {
         let Descriptors { store, http, waiting_http, connections } = Descriptors::within(max_files);
