@@ -156,8 +156,8 @@ impl Run<'_> {
     }
 
     async fn check_part_limits(&self, part: &TopicName, limits: &Limits) -> Result<()> {
-        let status = self.status(part).await?;
-        if status.is_terminated {
+        let on_folio = self.status(part).await?;
+        if on_folio.is_terminated {
             return Ok(());
         }
 
@@ -172,8 +172,8 @@ impl Run<'_> {
             self.report.hazard(part, text);
         }
 
-        if !status.subscriptions.is_empty() {
-            self.check_subscription_limits(part, &status, &stats, limits);
+        if !on_folio.subscriptions.is_empty() {
+            self.check_subscription_limits(part, &on_folio, &stats, limits);
         }
         Ok(())
     }
@@ -181,7 +181,7 @@ impl Run<'_> {
     fn check_subscription_limits(
         &self,
         part: &TopicName,
-        status: &TopicStatus,
+        on_folio: &TopicStatus,
         stats: &Stats,
         limits: &Limits,
     ) {
@@ -190,7 +190,7 @@ impl Run<'_> {
         }
 
         let missing =
-            status.subscriptions.keys().filter(|name| !stats.subscriptions.contains_key(*name)).count();
+            on_folio.subscriptions.keys().filter(|name| !stats.subscriptions.contains_key(*name)).count();
         let needed = stats.subscriptions.len() + missing;
         if let Some(max) = limits.max_subscriptions.filter(|max| missing > 0 && needed as u64 > *max) {
             let text = format!(
@@ -202,7 +202,7 @@ impl Run<'_> {
         // An existing subscription follows Folio without becoming replicated, and only a replicated one never expires.
         let Some(minutes) = limits.subscription_expiry_minutes else { return };
         for (name, subscription) in &stats.subscriptions {
-            if !subscription.is_replicated && status.subscriptions.contains_key(name) {
+            if !subscription.is_replicated && on_folio.subscriptions.contains_key(name) {
                 let text = format!(
                     "Pulsar deletes it with its backlog once it has not moved for {minutes} minutes; remove the \
                      subscription expiry there"
