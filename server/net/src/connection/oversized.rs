@@ -1,7 +1,7 @@
 //! Handles entries that exceed the announced message size, for example because that limit has been lowered since.
 //!
-//! A client that is known to discard or refuse such an entry does not receive it. The entry stays pending in the broker,
-//! and is redelivered when the consumer closes. Any other client receives the entry, and may well accept it.
+//! A client that is known to discard or refuse such an entry does not receive it. The entry stays pending in the
+//! broker, and is redelivered when the consumer closes. Any other client receives the entry, and may well accept it.
 
 use folio_broker::{Message, Position};
 use folio_service::limits::Limits;

@@ -62,7 +62,8 @@ impl SubscriptionEntry {
             return None;
         }
         Some(entry.stall(
-            "and its consumer left without acknowledging it. Some clients cannot receive it until the setting is raised.",
+            "and its consumer left without acknowledging it. Some clients cannot receive it until the setting is \
+             raised.",
         ))
     }
 }
