@@ -103,7 +103,7 @@ impl Client {
     /// Connects as the client library that `version` names.
     pub(crate) fn with_version(server: &Server, version: &str) -> Self {
         let Command::Connect(mut hello) = connect() else { unreachable!() };
-        hello.client_version = version.to_owned();
+        version.clone_into(&mut hello.client_version);
 
         let mut client = Self::open(server.address());
         assert!(matches!(client.request(&Command::Connect(hello)), Command::Connected(_)));

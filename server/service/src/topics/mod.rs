@@ -29,7 +29,7 @@ pub struct Topics {
     non_persistent: Mutex<Option<Broker>>,
     non_persistent_store: Arc<MemoryStorage>,
     /// The stored names of the topics with a failed append since the store was last seen to accept writes.
-    failed_topics: Mutex<BTreeSet<String>>,
+    failed_appends: Mutex<BTreeSet<String>>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) live: Arc<LiveSettings>,
     pub catalog: Arc<Catalog>,
@@ -101,7 +101,7 @@ impl Topics {
             broker: open(builder)?,
             non_persistent: Mutex::new(None),
             non_persistent_store: non_persistent::new_store(&settings),
-            failed_topics: Mutex::default(),
+            failed_appends: Mutex::default(),
             settings,
             live,
             catalog,

@@ -37,7 +37,7 @@ impl Topics {
 
     /// Records that the store has failed to append a message of the persistent `topic`.
     pub fn note_failed_append(&self, topic: &Topic) {
-        let mut failed = self.failed_topics.lock();
+        let mut failed = self.failed_appends.lock();
         if failed.len() < MAX_FAILED_TOPICS {
             failed.insert(topic.name().to_owned());
         }
@@ -48,11 +48,11 @@ impl Topics {
     /// Forgets all failed appends if the store accepts writes.
     pub fn describe_write_refusal_of(&self, name: &TopicName) -> Option<String> {
         let Some(cause) = self.describe_write_refusal() else {
-            self.failed_topics.lock().clear();
+            self.failed_appends.lock().clear();
             return None;
         };
 
-        let failed = self.failed_topics.lock();
+        let failed = self.failed_appends.lock();
         let has_failed = failed.len() == MAX_FAILED_TOPICS || failed.contains(&name.stored());
         has_failed.then_some(cause)
     }

@@ -127,7 +127,7 @@ fn an_authority_issues_whatever_its_other_fields_are() {
         (
             "a unique ID",
             Anchor::with_fields(|fields| {
-                fields.insert(EXTENSIONS, Any::from_der(b"\x81\x02\x00\x01").unwrap())
+                fields.insert(EXTENSIONS, Any::from_der(b"\x81\x02\x00\x01").unwrap());
             }),
         ),
         (
