@@ -14,8 +14,8 @@ use super::{T, TOPIC, backlog, java, publish, unload};
 use crate::client::{Client, ID, change, server};
 use crate::compaction::compact;
 
-const DIALECTS: [Dialect; 4] =
-    [Dialect::Java, Dialect::RecentJava, Dialect::Native, Dialect::NativeWithAckSets];
+const DIALECTS: [Dialect; 5] =
+    [Dialect::Java, Dialect::RecentJava, Dialect::EarlyJava, Dialect::Native, Dialect::NativeWithAckSets];
 
 fn consumer(server: &Server, dialect: Dialect) -> Peer {
     Peer::connect(server.address(), dialect, TOPIC, |request| request.read_compacted = Some(true))
@@ -233,7 +233,7 @@ fn acknowledgements_of_outdated_copies_lose_no_value() {
     for number in 0..count("FOLIO_SEEDS", 30, 300) {
         let mut seed = Seed::new(number);
         let mut below = |bound: usize| usize::try_from(seed.below(bound as u64)).unwrap();
-        let dialect = DIALECTS[below(6).min(3)];
+        let dialect = DIALECTS[below(7).min(4)];
         let server = server();
         let mut peer = consumer(&server, dialect);
         publish(&server, &[&KEYS.join(" "), "end"]);

@@ -21,6 +21,8 @@ pub(crate) enum Dialect {
     Java,
     /// Like `Java`, with a version that receives placeholders for held messages.
     RecentJava,
+    /// Like `Java`, with a version that takes omitted messages for unacknowledged.
+    EarlyJava,
     /// Takes omitted messages for unacknowledged, and sends nothing until it has acknowledged a whole batch.
     Native,
     /// Like `Native`, but sends its copy's ack set with each acknowledgement.
@@ -29,7 +31,7 @@ pub(crate) enum Dialect {
 
 impl Dialect {
     fn is_java(self) -> bool {
-        matches!(self, Self::Java | Self::RecentJava)
+        matches!(self, Self::Java | Self::RecentJava | Self::EarlyJava)
     }
 }
 
@@ -65,7 +67,8 @@ impl Peer {
     ) -> Self {
         let Command::Connect(mut hello) = connect() else { unreachable!() };
         hello.client_version = String::from(match dialect {
-            Dialect::Java => "Pulsar-Java-v4.0.7",
+            Dialect::EarlyJava => "Pulsar-Java-v4.0.7",
+            Dialect::Java => "Pulsar-Java-v4.0.13",
             Dialect::RecentJava => "Pulsar-Java-v5.0.1",
             Dialect::Native | Dialect::NativeWithAckSets => "Pulsar Go 0.20.0",
         });
@@ -90,7 +93,8 @@ impl Peer {
         let given = delivery.ack_set.first().copied().unwrap_or(every_index);
         assert_ne!(given, 0, "{delivery:?} has no message");
 
-        let unacked = Arc::new(AtomicU64::new(if self.dialect.is_java() { given } else { every_index }));
+        let skips_omitted = matches!(self.dialect, Dialect::Java | Dialect::RecentJava);
+        let unacked = Arc::new(AtomicU64::new(if skips_omitted { given } else { every_index }));
         for (index, message) in (0..).zip(Batch::new(size, payload)) {
             let message = message.unwrap();
             let is_selected = given >> index & 1 == 1;
