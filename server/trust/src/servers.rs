@@ -1,7 +1,7 @@
 //! Verifies the certificate of a server against a trust file.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -12,6 +12,10 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCer
 
 use crate::{Purpose, Trusted};
 
+/// As a field, these would make the public types that hold a verifier lose `UnwindSafe`.
+static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| crypto::aws_lc_rs::default_provider().signature_verification_algorithms);
+
 /// Accepts a server whose certificate is pinned, or has a chain to an issuer.
 ///
 /// In both cases the certificate must be current and name the server, which must have its key.
@@ -19,15 +23,13 @@ use crate::{Purpose, Trusted};
 pub struct ServerVerifier {
     trusted: Trusted,
     roots: RootCertStore,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerVerifier {
     /// Creates a verifier that trusts only the certificates of a file.
     #[must_use]
     pub fn new(trusted: Trusted) -> Self {
-        let algorithms = crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
-        Self { roots: trusted.roots(), trusted, algorithms }
+        Self { roots: trusted.roots(), trusted }
     }
 
     /// Also trusts each of `certificates` as an issuer, whatever its constraints are. This is for the system's store.
@@ -68,7 +70,7 @@ impl ServerCertVerifier for ServerVerifier {
                 &self.roots,
                 intermediates,
                 now,
-                self.algorithms.all,
+                ALGORITHMS.all,
             )
             .map_err(|error| self.explain(error, name))?,
         }
@@ -83,7 +85,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        crypto::verify_tls12_signature(message, certificate, signature, &ALGORITHMS)
     }
 
     fn verify_tls13_signature(
@@ -92,10 +94,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        crypto::verify_tls13_signature(message, certificate, signature, &ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        ALGORITHMS.supported_schemes()
     }
 }
