@@ -88,6 +88,7 @@ pub(super) struct OpenConsumer {
     pub(super) unearned_permits: u64,
     /// What the client can receive.
     pub(super) limits: EntryLimits,
+    /// Set if delivery has stopped at an entry that exceeds `limits`.
     pub(super) stop: Option<Stop>,
     pub(super) has_logged_refusal: bool,
     pub(super) has_logged_oversized: bool,

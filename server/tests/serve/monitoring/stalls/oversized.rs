@@ -1,9 +1,10 @@
 //! Subscriptions whose entries exceed `maxMessageSize`.
 
 use folio::Server;
-use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, KeyShared, Shared};
+use folio_wire::protocol::command::SubscriptionType::{self, Exclusive, Failover, KeyShared, Shared};
 use folio_wire::protocol::{Command, command};
 use folio_wire::{Entry, Metadata, message};
+use serde_json::json;
 
 use super::{SUBSCRIPTION, TOPIC, assert_advancing, assert_reasons, consumer, position};
 use crate::client::{Client, ENCRYPTION_KEY, ID, change, entry, frame, send_entry, with_metadata_fields};
@@ -118,6 +119,55 @@ fn a_consumer_resumes_after_its_withheld_entry_is_skipped() {
         join(&mut client, kind);
         assert_eq!(client.message().2, b"after");
         assert!(!reasons(&server, "s").contains("messageTooLarge"));
+    }
+}
+
+#[test]
+fn an_entry_stays_withheld_after_an_unload_until_a_seek_or_an_expiry_passes_it() {
+    for route in ["resetcursor", "expireMessages"] {
+        let store = tempfile::tempdir().unwrap();
+        let (server, ids) = lower_limit(&store, &entry_with(MAX_BYTES + 1, |_| ()));
+        let mut client = Client::with_version(&server, JAVA);
+        join(&mut client, Exclusive);
+        assert_eq!(client.message().2, b"before");
+
+        change(&server, "PUT", &format!("{TOPIC}/unload"), "");
+        assert!(matches!(client.response_after_pings(), Command::CloseConsumer(_)));
+        join(&mut client, Exclusive);
+        assert_eq!(client.message().2, b"before");
+        assert_reasons(&server, SUBSCRIPTION, &[("messageTooLarge", "")]);
+
+        // A seek starts at its ID, and an expiry ends with it.
+        let id = if route == "resetcursor" { &ids[2] } else { &ids[1] };
+        let body = json!({ "ledgerId": id.ledger, "entryId": id.entry }).to_string();
+        change(&server, "POST", &format!("{TOPIC}/subscription/s/{route}"), &body);
+        assert!(matches!(client.response_after_pings(), Command::CloseConsumer(_)));
+        join(&mut client, Exclusive);
+        assert_eq!(client.message().2, b"after", "{route}");
+        assert!(!reasons(&server, "s").contains("messageTooLarge"));
+    }
+}
+
+#[test]
+fn a_standby_receives_what_was_withheld_from_the_active_consumer() {
+    let store = tempfile::tempdir().unwrap();
+    let (server, ids) = lower_limit(&store, &entry_with(MAX_BYTES + 1, |_| ()));
+    let next_entry = |client: &mut Client| loop {
+        if let (Command::Message(message), _) = client.read().unwrap() {
+            return message.message_id.entry;
+        }
+    };
+
+    let mut active = Client::with_version(&server, JAVA);
+    join(&mut active, Failover);
+    assert_eq!(next_entry(&mut active), ids[0].entry);
+    assert_reasons(&server, SUBSCRIPTION, &[("messageTooLarge", "")]);
+
+    let mut standby = Client::with_version(&server, CPP);
+    join(&mut standby, Failover);
+    drop(active);
+    for id in &ids {
+        assert_eq!(next_entry(&mut standby), id.entry);
     }
 }
 
