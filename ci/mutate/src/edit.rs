@@ -1,15 +1,7 @@
 //! Finds and replaces Rust code, ignoring comments, whitespace and trailing commas.
 
-use std::ops::Range;
-
-use rustc_lexer::TokenKind;
-
 use crate::Result;
-
-struct Token<'a> {
-    text: &'a str,
-    span: Range<usize>,
-}
+use crate::tokens::{Token, tokenize};
 
 /// Returns `source` with the only occurrence of `find` replaced.
 pub(crate) fn replace_once(source: &str, find: &str, replacement: &str) -> Result<String> {
@@ -31,20 +23,6 @@ pub(crate) fn replace_once(source: &str, find: &str, replacement: &str) -> Resul
             Err(format!("the code in `find` occurs on lines {lines:?}; add surrounding code").into())
         }
     }
-}
-
-fn tokenize(source: &str) -> Vec<Token<'_>> {
-    let mut end = 0;
-    rustc_lexer::tokenize(source)
-        .filter_map(|token| {
-            let span = end..end + token.len;
-            end = span.end;
-            match token.kind {
-                TokenKind::Whitespace | TokenKind::LineComment | TokenKind::BlockComment { .. } => None,
-                _ => Some(Token { text: &source[span.clone()], span }),
-            }
-        })
-        .collect()
 }
 
 /// Returns the byte offset at which the match ends, if `code` starts with `pattern`.

@@ -1,11 +1,15 @@
-//! Applies the mutants in `ci/mutants` and checks that tests catch them. Run it through `ci/mutants.sh`.
+//! Checks that tests catch deliberate faults.
+//!
+//! `ci/mutants.sh` applies the mutants in `ci/mutants`. `ci/atomics.sh` runs the subcommand [`atomics`].
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "this tool is not model-checked")]
 
+mod atomics;
 mod edit;
 mod run;
 mod sandbox;
 mod table;
+mod tokens;
 mod workspace;
 
 use std::num::NonZeroU32;
@@ -13,7 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use table::Mutant;
-use workspace::{Workspace, stdout_of};
+use workspace::{Workspace, changed_files};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -30,10 +34,16 @@ MUTANTS_JOBS sets the number of parallel builds (default 2), MUTANTS_SECONDS a t
 
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
-    match execute(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+    let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+    let (command, result) = match arguments.as_slice() {
+        ["atomics", arguments @ ..] => ("atomics", atomics::execute(arguments)),
+        arguments => ("mutants", execute(arguments)),
+    };
+
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("mutants: FAILED: {error}");
+            eprintln!("{command}: FAILED: {error}");
             ExitCode::FAILURE
         }
     }
@@ -50,7 +60,7 @@ fn execute(arguments: &[&str]) -> Result<()> {
         let error = mutant.check(&workspace).err()?;
         Some(format!("{} does not apply to {}: {error}", mutant.name, mutant.file))
     });
-    fail_on(&stale.collect::<Vec<_>>())?;
+    fail_on("mutants", &stale.collect::<Vec<_>>())?;
     println!("mutants: all {} apply", mutants.len());
     if arguments == ["--check"] {
         return Ok(());
@@ -67,7 +77,7 @@ fn execute(arguments: &[&str]) -> Result<()> {
         setting("MUTANTS_SECONDS", 300)?,
     )?;
     println!("mutants: {} of {count} caught", count - failures.len());
-    fail_on(&failures)
+    fail_on("mutants", &failures)
 }
 
 /// Keeps the mutants that the command line selects.
@@ -83,9 +93,8 @@ fn select(workspace: &Workspace, mutants: &mut Vec<Mutant>, arguments: &[&str]) 
             select(workspace, mutants, selection)?;
         }
         ["--changed", revision] => {
-            let changed = stdout_of("git", &["diff", "--name-only", "--end-of-options", revision, "--"])?;
-            let added = stdout_of("git", &["ls-files", "--others", "--exclude-standard"])?;
-            let is_changed = |file: &str| changed.lines().chain(added.lines()).any(|other| other == file);
+            let changed = changed_files(revision)?;
+            let is_changed = |file: &str| changed.contains(file);
             let before = table::load_at(revision)?;
             mutants.retain(|mutant| {
                 !before.contains(mutant)
@@ -131,8 +140,9 @@ fn setting(variable: &str, default: u32) -> Result<u32> {
         .map_err(|_| format!("{variable} must be a number greater than 0, not `{text}`"))?)
 }
 
-fn fail_on(failures: &[String]) -> Result<()> {
-    if failures.is_empty() { Ok(()) } else { Err(failures.join("\nmutants: FAILED: ").into()) }
+/// Returns an error with a line for each failure, if there is any.
+fn fail_on(command: &str, failures: &[String]) -> Result<()> {
+    if failures.is_empty() { Ok(()) } else { Err(failures.join(&format!("\n{command}: FAILED: ")).into()) }
 }
 
 #[cfg(test)]

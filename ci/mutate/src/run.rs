@@ -14,7 +14,7 @@ use crate::workspace::Workspace;
 /// The hang timeout of a suite's tests on unchanged code.
 const CLEAN_SECONDS: u32 = 1800;
 /// The exit code of `timeout` when the time is up.
-const TIMED_OUT: i32 = 124;
+pub(crate) const TIMED_OUT: i32 = 124;
 
 /// Runs `mutants` on `jobs` threads and returns a line for each one that was not caught.
 pub(crate) fn run_all(
@@ -111,7 +111,8 @@ fn why_not_caught(output: &Output) -> Option<&'static str> {
     }
 }
 
-fn tail(log: &str) -> &str {
+/// Returns the last lines of a log.
+pub(crate) fn tail(log: &str) -> &str {
     log.rmatch_indices('\n').nth(25).map_or(log, |(at, _)| &log[at + 1..])
 }
 

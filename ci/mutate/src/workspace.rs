@@ -1,5 +1,6 @@
 //! Queries to cargo and git about the working tree.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -57,6 +58,14 @@ impl Workspace {
     fn package(&self, name: &str) -> Option<&Value> {
         self.metadata["packages"].as_array()?.iter().find(|package| package["name"] == name)
     }
+}
+
+/// Returns the files that differ between a git revision and the working tree, including new and deleted ones.
+pub(crate) fn changed_files(revision: &str) -> Result<BTreeSet<String>> {
+    let changed =
+        stdout_of("git", &["diff", "--name-only", "--no-renames", "--end-of-options", revision, "--"])?;
+    let added = stdout_of("git", &["ls-files", "--others", "--exclude-standard"])?;
+    Ok(changed.lines().chain(added.lines()).map(str::to_owned).collect())
 }
 
 /// Runs a program and returns its standard output.

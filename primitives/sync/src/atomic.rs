@@ -3,6 +3,9 @@
 //! Under loom and shuttle, `test_util::spurious_every` makes `compare_exchange_weak` fail spuriously, as it
 //! can on real hardware.
 
+#[cfg(all(loom, feature = "test-util"))]
+mod probed;
+
 pub use std::sync::atomic::Ordering;
 
 use std::fmt;
@@ -15,11 +18,22 @@ use shuttle::sync::atomic as raw;
 #[cfg(not(any(loom, shuttle)))]
 use std::sync::atomic as raw;
 
+#[cfg(all(loom, feature = "test-util"))]
+use crate::test_util::probe::probe;
+
 /// Issues an atomic fence, like [`std::sync::atomic::fence`].
 #[inline]
 #[cfg_attr(loom, track_caller)]
 pub fn fence(order: Ordering) {
+    #[cfg(all(loom, feature = "test-util"))]
+    let Some(order) = crate::test_util::probe::probe_fence(order) else { return };
     raw::fence(order);
+}
+
+/// Returns the orderings unchanged. Only loom models record or weaken operations.
+#[cfg(any(shuttle, all(loom, not(feature = "test-util"))))]
+fn probe<const N: usize>(orderings: [Ordering; N]) -> [Ordering; N] {
+    orderings
 }
 
 /// Returns `true` if this `compare_exchange_weak` should fail spuriously.
@@ -71,6 +85,7 @@ macro_rules! switched {
                 success: Ordering,
                 failure: Ordering,
             ) -> Result<$value, $value> {
+                let [success, failure] = probe([success, failure]);
                 if fails_now() {
                     return Err(self.0.load(failure));
                 }
@@ -89,6 +104,7 @@ macro_rules! switched {
                 failure: Ordering,
                 mut f: impl FnMut($value) -> Option<$value>,
             ) -> Result<$value, $value> {
+                let [success, failure] = probe([success, failure]);
                 let mut found = self.0.load(failure);
                 while let Some(new) = f(found) {
                     match self.compare_exchange_weak(found, new, success, failure) {

@@ -27,6 +27,8 @@ pub(crate) mod inject;
 mod model;
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub mod pause;
+#[cfg(all(feature = "test-util", loom))]
+pub(crate) mod probe;
 #[cfg(all(feature = "test-util", any(shuttle, all(doc, not(doctest)))))]
 mod shuttle;
 #[cfg(feature = "test-util")]

@@ -1,0 +1,156 @@
+//! Checks the atomic operations in `primitives/` and `cache/` against the loom models of their crates.
+//!
+//! The operations are listed from the source, because one that never runs records nothing. Under loom,
+//! `folio-sync` reports the location of each operation that does run, and weakens the one ordering that an
+//! environment variable names. So one build serves both checks, and every weakening.
+
+mod coverage;
+mod exceptions;
+mod models;
+mod operation;
+mod package;
+mod source;
+mod weaken;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use operation::{Operation, Weakening};
+use package::Package;
+
+use crate::workspace::changed_files;
+use crate::{Result, fail_on, take_shard};
+
+const USAGE: &str = "usage: ci/atomics.sh --check | coverage [OPTION]... [PATH]... | weaken [OPTION]... [PATH]...
+
+  --check             only check that the exceptions in ci/atomics apply
+  coverage            fail if no model executes an atomic operation
+  weaken              weaken each ordering in turn, and fail if no model catches it
+
+  PATH                select the operations in a folder, in a file, or at FILE:LINE
+  --changed REVISION  select the files that differ from REVISION, and all of a crate whose models or exceptions do
+  --shard I/N         divide each crate's selected operations into N shards, and take shard I, counted from 1
+  --models TEXT       use only the models whose test names contain TEXT
+  --within SECONDS    use only the models that take at most this long
+  --unlisted          skip the weakenings that have an exception, which are the slowest to check
+
+ATOMICS_JOBS sets the number of models that run at once (default 2).";
+
+#[derive(Default)]
+struct Options<'a> {
+    paths: Vec<&'a str>,
+    changed: Option<BTreeSet<String>>,
+    shard: Option<&'a str>,
+    model_filter: &'a str,
+    within: Option<Duration>,
+    skips_listed: bool,
+}
+
+pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
+    let (check, options) = match arguments {
+        ["--help" | "-h"] => {
+            println!("{USAGE}");
+            return Ok(());
+        }
+        ["--check"] => return load_packages().map(drop),
+        [check @ ("coverage" | "weaken"), options @ ..] => (*check, Options::parse(options)?),
+        _ => return Err(USAGE.into()),
+    };
+
+    let packages = load_packages()?;
+    for path in &options.paths {
+        if !packages.iter().flat_map(|package| &package.operations).any(|operation| is_at(operation, path)) {
+            return Err(format!("there is no atomic operation in `{path}`").into());
+        }
+    }
+
+    let mut failures = Vec::new();
+    for package in &packages {
+        let operations = options.operations_of(package)?;
+        let weakenings = options.weakenings_of(package, &operations);
+        if check == "coverage" && !operations.is_empty() {
+            failures.extend(coverage::check(package, &operations, &options.models_of(package)?));
+        } else if check == "weaken" && !weakenings.is_empty() {
+            failures.extend(weaken::check(package, &weakenings, &options.models_of(package)?)?);
+        }
+    }
+    fail_on("atomics", &failures)
+}
+
+/// Returns the crates, after checking that their exceptions apply.
+fn load_packages() -> Result<Vec<Package>> {
+    let packages = Package::load_all()?;
+
+    let mut failures = Vec::new();
+    for package in &packages {
+        let errors = package.exceptions.invalid_entries(&package.operations);
+        failures.extend(errors.iter().map(|error| format!("{}: {error}", package.table())));
+    }
+    fail_on("atomics", &failures)?;
+    Ok(packages)
+}
+
+/// Returns `true` if `path` is the operation's `file:line`, its file, or a folder of its file.
+fn is_at(operation: &Operation, path: &str) -> bool {
+    std::path::Path::new(&operation.file).starts_with(path)
+        || format!("{}:{}", operation.file, operation.line) == path
+}
+
+impl<'a> Options<'a> {
+    fn parse(arguments: &[&'a str]) -> Result<Self> {
+        let mut options = Self::default();
+        let mut arguments = arguments.iter().copied();
+        while let Some(argument) = arguments.next() {
+            let mut value = || arguments.next().ok_or_else(|| format!("{argument} needs a value"));
+            match argument {
+                "--changed" => options.changed = Some(changed_files(value()?)?),
+                "--shard" => options.shard = Some(value()?),
+                "--models" => options.model_filter = value()?,
+                "--within" => {
+                    let seconds = value()?.parse().map_err(|_| "--within needs a whole number of seconds")?;
+                    options.within = Some(Duration::from_secs(seconds));
+                }
+                "--unlisted" => options.skips_listed = true,
+                _ if argument.starts_with('-') => {
+                    return Err(format!("unknown option `{argument}`\n\n{USAGE}").into());
+                }
+                path => options.paths.push(path),
+            }
+        }
+        Ok(options)
+    }
+
+    fn operations_of<'p>(&self, package: &'p Package) -> Result<Vec<&'p Operation>> {
+        let mut operations: Vec<_> = package.operations.iter().collect();
+        if !self.paths.is_empty() {
+            operations.retain(|operation| self.paths.iter().any(|path| is_at(operation, path)));
+        }
+
+        // A changed model or a removed exception can leave any operation of the crate unexplained.
+        if let Some(changed) = &self.changed
+            && !changed.iter().any(|file| package.is_model_file(file) || *file == package.table())
+        {
+            operations.retain(|operation| changed.contains(&operation.file));
+        }
+
+        match self.shard {
+            Some(shard) => take_shard(operations, shard),
+            None => Ok(operations),
+        }
+    }
+
+    fn weakenings_of<'p>(&self, package: &Package, operations: &[&'p Operation]) -> Vec<Weakening<'p>> {
+        let weakenings = operations.iter().flat_map(|operation| operation.weakenings());
+        weakenings
+            .filter(|weakening| !(self.skips_listed && package.exceptions.explains(weakening)))
+            .collect()
+    }
+
+    fn models_of(&self, package: &Package) -> Result<Vec<models::Model>> {
+        let mut models = models::load(&package.name(), self.model_filter)?;
+        if let Some(within) = self.within {
+            models.retain(|model| model.recording.duration <= within);
+        }
+        Ok(models)
+    }
+}

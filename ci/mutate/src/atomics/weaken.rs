@@ -1,0 +1,142 @@
+//! Checks that a model fails when an ordering is weakened.
+
+use std::time::{Duration, Instant};
+
+use super::models::{Model, in_parallel};
+use super::operation::Weakening;
+use super::package::Package;
+use crate::Result;
+use crate::run::TIMED_OUT;
+use crate::sandbox::Output;
+
+/// The result of one model with a weakened ordering.
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Passed,
+    /// The model found a fault of the given kind.
+    Caught(&'static str),
+    /// The model failed for the given reason, which shows nothing about the ordering.
+    Inconclusive(&'static str),
+}
+
+/// Tries each weakening on `models`, which are sorted by time, and returns a line for each failure.
+pub(super) fn check(
+    package: &Package,
+    weakenings: &[Weakening<'_>],
+    models: &[Model],
+) -> Result<Vec<String>> {
+    let catchers = in_parallel(weakenings, |weakening| {
+        let started = Instant::now();
+        let search = search(weakening, models)?;
+        let is_explained = package.exceptions.explains(weakening);
+        let listed = if is_explained { ", and listed" } else { "" };
+        println!("{weakening}: {}{listed} ({:.1?})", search.summary, started.elapsed());
+
+        let table = package.table();
+        let failure = match (search.is_caught, is_explained) {
+            (true, false) | (false, true) => None,
+            (true, true) => Some(format!("{weakening} is caught, so remove it from {table}")),
+            (false, false) => Some(format!("{weakening} is caught by no model, and is not in {table}")),
+        };
+        Ok((search.is_caught, failure))
+    })?;
+
+    let caught = catchers.iter().filter(|(is_caught, _)| *is_caught).count();
+    println!("atomics: {}: {caught} of {} weakenings caught", package.name(), weakenings.len());
+    Ok(catchers.into_iter().filter_map(|(_, failure)| failure).collect())
+}
+
+struct Search {
+    is_caught: bool,
+    summary: String,
+}
+
+/// Runs the models that reach the operation, until one catches the weakening.
+fn search(weakening: &Weakening<'_>, models: &[Model]) -> Result<Search> {
+    let location = weakening.operation.location();
+    // If a test also panics on unchanged code, its first panic says nothing.
+    let candidates: Vec<_> = models
+        .iter()
+        .filter(|model| model.recording.locations.contains(&location) && !model.recording.panics)
+        .collect();
+
+    for model in &candidates {
+        // A weaker ordering allows more executions.
+        let timeout = 10 * model.recording.duration + Duration::from_secs(30);
+        match judge(&model.run("FOLIO_LOOM_WEAKEN", &weakening.setting(), timeout)?) {
+            Verdict::Passed => {}
+            Verdict::Caught(fault) => {
+                return Ok(Search { is_caught: true, summary: format!("{fault} in {}", model.test) });
+            }
+            Verdict::Inconclusive(why) => println!("{weakening}: no catch, because {} {why}", model.test),
+        }
+    }
+    Ok(Search { is_caught: false, summary: format!("NOT CAUGHT by {} models", candidates.len()) })
+}
+
+/// Judges a run by its first panic. Later panics and crashes are only consequences of unwinding under loom.
+fn judge(output: &Output) -> Verdict {
+    match output.code {
+        Some(0) => return Verdict::Passed,
+        Some(TIMED_OUT) => return Verdict::Inconclusive("timed out"),
+        _ => {}
+    }
+    let Some((_, report)) = output.log.split_once("panicked at ") else {
+        return Verdict::Inconclusive("crashed without a report");
+    };
+
+    let mut lines = report.lines();
+    let location = lines.next().unwrap_or_default();
+    let message = lines.find(|line| !line.is_empty()).unwrap_or_default();
+    // Cargo passes relative paths to the compiler only for the workspace's own files.
+    let is_in_workspace = !location.starts_with('/');
+
+    if message.starts_with("Causality violation") {
+        Verdict::Caught("a race")
+    } else if message.starts_with("deadlock") {
+        Verdict::Caught("a deadlock")
+    } else if !is_in_workspace
+        || location.contains("test_util/model.rs")
+        || location.contains("test_util/probe.rs")
+    {
+        Verdict::Inconclusive("failed in the model checker")
+    } else {
+        Verdict::Caught("a failed assertion")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Output, Verdict, judge};
+
+    const LOOM: &str = "/registry/loom-0.7.3/src/rt/path.rs:1:1";
+    const MODEL: &str = "primitives/turn/src/models.rs:1:1";
+
+    fn verdict(code: Option<i32>, panics: &[(&str, &str)]) -> Verdict {
+        let reports: Vec<_> =
+            panics.iter().map(|(at, message)| format!("thread 'a' panicked at {at}:\n{message}\n")).collect();
+        judge(&Output { code, log: reports.concat() })
+    }
+
+    #[test]
+    fn race_or_assertion_is_a_catch_even_if_the_process_then_aborts() {
+        let race = (LOOM, "\nCausality violation: Concurrent read and write accesses.");
+        assert_eq!(verdict(Some(101), &[race]), Verdict::Caught("a race"));
+        assert_eq!(verdict(None, &[race, (LOOM, "Arc is released")]), Verdict::Caught("a race"));
+        assert_eq!(verdict(Some(101), &[(MODEL, "left != right")]), Verdict::Caught("a failed assertion"));
+    }
+
+    #[test]
+    fn limit_timeout_or_crash_is_no_catch() {
+        let assertion = (MODEL, "left != right");
+        let limit = (LOOM, "Model exceeded maximum number of branches.");
+        let too_few = ("primitives/sync/src/test_util/model.rs:1:1", "model a: too few executions (3)");
+        let in_checker = Verdict::Inconclusive("failed in the model checker");
+
+        assert_eq!(verdict(Some(0), &[assertion]), Verdict::Passed);
+        assert_eq!(verdict(Some(124), &[assertion]), Verdict::Inconclusive("timed out"));
+        assert_eq!(verdict(None, &[]), Verdict::Inconclusive("crashed without a report"));
+        assert_eq!(verdict(Some(101), &[limit, assertion]), in_checker);
+        assert_eq!(verdict(Some(101), &[too_few]), in_checker);
+    }
+}
