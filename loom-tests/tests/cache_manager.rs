@@ -9,8 +9,8 @@
     reason = "std types hide test bookkeeping from loom, and a failed unwrap fails the model"
 )]
 
-use std::sync::Arc as StdArc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc as StdArc, Mutex as StdMutex};
 use std::time::Duration;
 
 use folio_cache::{CacheManager, CacheOptions, CacheOptionsError, RangeCache, Weigh};
@@ -37,20 +37,25 @@ impl Weigh for Weighted {
 /// It uses a loom mutex, so that loom explores the orders in which jobs are added and taken. The mutex does
 /// not order the other state that passes and inserters share.
 #[derive(Clone, Default)]
-struct Jobs(Arc<Mutex<Vec<(u64, Job)>>>, StdArc<AtomicU64>);
+struct Jobs {
+    queue: Arc<Mutex<Vec<(u64, Job)>>>,
+    next_id: StdArc<AtomicU64>,
+    /// The delay of the latest timer.
+    delay: StdArc<StdMutex<Duration>>,
+}
 
 impl Jobs {
     fn push(&self, job: Job) -> u64 {
         // Relaxed: the ID only needs to be unique.
-        let id = self.1.fetch_add(1, Ordering::Relaxed);
-        self.0.lock().push((id, job));
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.queue.lock().push((id, job));
         id
     }
 
     /// Runs the oldest job, if there is one.
     fn run(&self) -> bool {
         let first = {
-            let mut jobs = self.0.lock();
+            let mut jobs = self.queue.lock();
             if jobs.is_empty() { None } else { Some(jobs.remove(0).1) }
         };
         let runs = first.is_some();
@@ -61,7 +66,7 @@ impl Jobs {
     }
 
     fn len(&self) -> usize {
-        self.0.lock().len()
+        self.queue.lock().len()
     }
 }
 
@@ -73,12 +78,13 @@ impl Executor for Jobs {
 }
 
 impl Timers for Jobs {
-    fn once(&self, _delay: Duration, job: Job) -> Result<TimerId, Rejected<Job>> {
+    fn once(&self, delay: Duration, job: Job) -> Result<TimerId, Rejected<Job>> {
+        *self.delay.lock().unwrap() = delay;
         Ok(TimerId::from_raw(self.push(job)))
     }
 
     fn cancel(&self, timer: TimerId) -> Option<Job> {
-        let mut jobs = self.0.lock();
+        let mut jobs = self.queue.lock();
         let at = jobs.iter().position(|(id, _)| *id == timer.as_raw())?;
         Some(jobs.remove(at).1)
     }
@@ -93,7 +99,10 @@ struct Fixture {
 /// Creates a manager with a budget of 4, so both watermarks are 3.
 fn fixture() -> Fixture {
     let (passes, timers) = (Jobs::default(), Jobs::default());
-    let manager = CacheManager::new(options(4), passes.clone(), timers.clone(), ManualClock::new());
+    // A tick expires every entry, because all are inserted at the origin.
+    let clock = ManualClock::new();
+    clock.advance(2 * options(4).ttl);
+    let manager = CacheManager::new(options(4), passes.clone(), timers.clone(), clock);
     Fixture { manager: manager.unwrap(), passes, timers }
 }
 
@@ -171,6 +180,34 @@ fn close_racing_a_tick() {
         thread.join().unwrap();
         while passes.run() {}
         assert_eq!((timers.len(), passes.len()), (0, 0));
+    });
+}
+
+/// Ticks slow down while they find nothing. One that expires the entry restores the configured interval.
+#[test]
+fn insert_racing_a_slow_tick() {
+    model("insert racing a slow tick", || {
+        let Fixture { manager, passes, timers } = fixture();
+        let cache = manager.cache();
+        let interval = options(4).pass_interval;
+        let delay = StdArc::clone(&timers.delay);
+        let tick = move || assert!(timers.run() && passes.run());
+
+        // Under loom, two light passes are enough. Each tick sets the next timer before its pass runs.
+        for _ in 0..3 {
+            tick();
+        }
+        assert!(*delay.lock().unwrap() > interval);
+
+        let thread = thread::spawn(tick.clone());
+        assert!(put(&cache, 0, 1));
+        thread.join().unwrap();
+
+        for _ in 0..2 {
+            tick();
+        }
+        assert_eq!((cache.len(), manager.snapshot().expired.entries), (0, 1));
+        assert_eq!(*delay.lock().unwrap(), interval);
     });
 }
 

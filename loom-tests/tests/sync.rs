@@ -535,11 +535,12 @@ fn timer_is_either_fired_or_cancelled() {
 fn counter_loses_no_concurrent_addition() {
     Model::new("two additions to a counter").few_executions("one operation per thread").check(|| {
         let counter = Arc::new(folio_sync::Counter::default());
+        counter.set(4);
         let other = Arc::clone(&counter);
         let adder = thread::spawn(move || other.add(1));
         counter.add(2);
         adder.join().unwrap();
-        assert_eq!(counter.get(), 3);
+        assert_eq!(counter.get(), 7);
     });
 }
 

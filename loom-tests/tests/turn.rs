@@ -268,6 +268,9 @@ impl Fixture {
 
     /// Asserts that the turn has no owner, by running new demand on this thread.
     fn assert_unowned(&self) {
+        let state = format!("{:?}", self.turn);
+        assert!(state.contains("idle") || state.contains("waiting"), "{state}");
+
         let steps = self.counters.steps.load(Relaxed);
         let _recorded = self.turn.record(URGENT);
         assert_eq!(self.turn.join().expect("nothing is queued"), Joined::Ran);

@@ -155,7 +155,7 @@ impl<V: Payload> Fill<V> {
     /// The caller must then remove the entries that are already cached.
     pub(super) fn invalidate(&self) {
         // AcqRel: pairs with `is_current`. Either the caller's removal sees the entries inserted before that
-        // check, or the check sees this increment.
+        // check, or the check sees this increment. Also publishes the caller's change of storage to `generation`.
         step!("entry_cache.invalidate", self.invalidations.fetch_add(1, Ordering::AcqRel));
     }
 

@@ -1,7 +1,7 @@
 //! Loom models of storage completions racing with reads and invalidations.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
-use folio_sync::atomic::{AtomicUsize, Ordering};
+use folio_sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use folio_sync::test_util::{ManualClock, Tracked, model};
 use folio_sync::time::Clock;
 use folio_sync::{Arc, Mutex, arc_dyn, thread};
@@ -56,6 +56,26 @@ impl MockStorage {
     }
 }
 
+/// Mock storage that answers at once with the current version of its only entry.
+#[derive(Clone, Default)]
+struct VersionedStorage(Arc<AtomicI64>);
+
+impl ReadStorage<TestPayload> for VersionedStorage {
+    fn read(&self, _ledger: i64, _first: i64, _count: u32, done: ReadDone<TestPayload>) {
+        // Relaxed: the cache must order this read after an invalidation.
+        let version = self.0.load(Ordering::Relaxed);
+        done.succeed(vec![TestPayload(Arc::new(Tracked::new(version)))]);
+    }
+}
+
+/// Creates a cache in which every entry read from `storage` has `expected` expected reads.
+fn cache_over(storage: impl ReadStorage<TestPayload> + 'static, expected: u32) -> EntryCache<TestPayload> {
+    let expected = arc_dyn!(move |_| expected => dyn ExpectedReads);
+    let clock = arc_dyn!(ManualClock::new() => dyn Clock);
+    let fill = Fill::new(RangeCache::new(&EvictionQueue::default()), expected, clock, false);
+    EntryCache::over(fill, storage, None, PermitsFor::NoRead, None)
+}
+
 #[derive(Clone)]
 struct Fixture {
     cache: EntryCache<TestPayload>,
@@ -64,14 +84,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a cache in which every entry read from storage has `expected` expected reads.
     fn new(expected: u32) -> Self {
         let storage = MockStorage::default();
-        let expected = arc_dyn!(move |_| expected => dyn ExpectedReads);
-        let clock = arc_dyn!(ManualClock::new() => dyn Clock);
-        let fill = Fill::new(RangeCache::new(&EvictionQueue::default()), expected, clock, false);
-        let cache = EntryCache::over(fill, storage.clone(), None, PermitsFor::NoRead, None);
-        Self { cache, storage, callbacks: Arc::default() }
+        Self { cache: cache_over(storage.clone(), expected), storage, callbacks: Arc::default() }
     }
 
     /// Starts a read whose callback asserts that it receives the whole range.
@@ -119,6 +134,28 @@ fn race_storage_completion(invalidate: fn(&EntryCache<TestPayload>) -> crate::Re
 
     assert!(fixture.cache.range_cache().is_empty());
     fixture.finish(1, 1);
+}
+
+/// Storage changes, and the cache is then cleared. A racing read may return the old entry, but not cache it.
+#[test]
+fn read_racing_a_change_in_storage() {
+    model("read racing a change in storage", || {
+        let storage = VersionedStorage::default();
+        let cache = cache_over(storage.clone(), 1);
+
+        let reading = cache.clone();
+        let reader = thread::spawn(move || {
+            let request = ReadRequest { ledger: 1, first: 0, count: 1, last_confirmed: (1, 7) };
+            reading.read(request, Vec::new(), |entries| assert_eq!(entries.unwrap().len(), 1));
+        });
+        // Relaxed: `clear` must publish the change.
+        storage.0.store(1, Ordering::Relaxed);
+        cache.clear();
+        reader.join().unwrap();
+
+        let cached = cache.range_cache().get((1, 0)).map(|payload| *payload.0.get());
+        assert_ne!(cached, Some(0), "the old entry outlived the invalidation");
+    });
 }
 
 /// The second read joins the storage read or hits the cache, so storage is read once.

@@ -15,8 +15,8 @@ use crate::{EvictError, Evicted, EvictionQueue};
 /// The maximum number of passes that a job runs before it yields to other jobs on its executor.
 const MAX_PASSES_PER_JOB: u32 = 16;
 
-/// The number of consecutive light passes after which ticks slow down.
-const LIGHT_PASSES: u64 = 128;
+/// The number of consecutive light passes after which ticks slow down. It is small enough for a model to reach.
+const LIGHT_PASSES: u64 = if cfg!(loom) { 2 } else { 128 };
 
 /// The factor by which ticks slow down.
 const SLOWDOWN: u32 = 16;

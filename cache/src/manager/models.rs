@@ -8,7 +8,7 @@ use folio_sync::cell::UnsafeCell;
 use folio_sync::test_util::model;
 use folio_sync::time::{Clock, Instant};
 use folio_sync::timers::{TimerId, Timers};
-use folio_sync::{Arc, Executor, Job, Rejected, arc_dyn, thread};
+use folio_sync::{Arc, Executor, Job, Rejected, arc_dyn, thread, unwind};
 
 use super::evictor::{Evictor, demand};
 use super::options::CacheOptions;
@@ -24,6 +24,8 @@ struct Observed {
     seen: UnsafeCell<u32>,
     /// Whether the executor drops the next job instead of running it.
     drops_job: AtomicBool,
+    /// Whether the next pass panics.
+    fails_pass: AtomicBool,
 }
 
 // SAFETY: while threads run, only the job that owns `QUEUED` accesses `seen`. The models verify this.
@@ -39,6 +41,11 @@ impl Clock for Runtime {
         let requested = self.0.requested.load(Ordering::Relaxed);
         // SAFETY: the caller is a pass, whose job owns `QUEUED`.
         self.0.seen.with_mut(|seen| unsafe { *seen = requested });
+
+        // Relaxed: the flag must not order the passes.
+        if self.0.fails_pass.swap(false, Ordering::Relaxed) {
+            unwind::expected_panic("the clock failed");
+        }
         Instant::ORIGIN
     }
 
@@ -138,6 +145,22 @@ fn pressure_racing_an_abandoned_job() {
         let thread = spawn_pressure(&shared);
         shared.apply_pressure();
         thread.join().unwrap();
+
+        shared.apply_pressure();
+        assert_eq!(shared.seen(), 3);
+    });
+}
+
+/// A pass that panics abandons its job. A pass on another thread must still be ordered after it.
+#[test]
+fn pressure_racing_a_failed_pass() {
+    model("pressure racing a failed pass", || {
+        let shared = Shared::new();
+        shared.runtime.0.fails_pass.store(true, Ordering::Relaxed);
+        let thread = spawn_pressure(&shared);
+        shared.apply_pressure();
+        thread.join().unwrap();
+        assert_eq!(shared.evictor.refused(), 1, "a panic in an inline job counts as a refusal");
 
         shared.apply_pressure();
         assert_eq!(shared.seen(), 3);

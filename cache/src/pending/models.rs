@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
 use folio_sync::atomic::{AtomicUsize, Ordering};
-use folio_sync::test_util::{Tracked, model};
+use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::{Arc, Mutex, thread};
 
-use super::{PendingReads, ReadDone, ReadStorage};
+use super::{PendingReads, ReadDone, ReadStorage, StorageFailure};
 
 /// A payload whose clones share one allocation, like a reference-counted buffer.
 type Payload = Arc<Tracked<i64>>;
@@ -90,6 +90,32 @@ fn join_racing_completion() {
 
         fixture.finish(3, 1..=3);
     });
+}
+
+/// A request that joins a failing storage read gets its error. A later one starts a read that succeeds.
+#[test]
+fn join_racing_failure() {
+    Model::new("join racing failure").few_executions("one lock decides whether the request joins").check(
+        || {
+            let fixture = Fixture::new();
+            let results = Arc::new(Mutex::new(Vec::new()));
+            let read = || {
+                let results = Arc::clone(&results);
+                fixture.reads.read(1, 0, 2, move |entries| results.lock().push(entries.is_ok()));
+            };
+            read();
+
+            let (_, _, done) = fixture.storage.0.lock().remove(0);
+            let failing = thread::spawn(move || done.fail(StorageFailure::Closed));
+            read();
+            failing.join().unwrap();
+
+            let has_read_again = fixture.storage.complete_one();
+            assert_eq!(*results.lock(), [false, has_read_again]);
+            let counts = fixture.reads.counts();
+            assert_eq!((counts.failed, counts.coalesced), (1, u64::from(!has_read_again)));
+        },
+    );
 }
 
 /// Requests that partly overlap a completing storage read each complete once, with all their entries.
