@@ -28,7 +28,7 @@ pub(super) fn check(package: &Package, operations: &[&Operation], models: &[Mode
             (true, true) => failures.push(format!("{operation} is executed, so remove it from {table}")),
             (false, true) => println!("{operation}: not executed, as listed"),
             (false, false) => {
-                failures.push(format!("{operation} is executed by no model, and is not in {table}"))
+                failures.push(format!("{operation} is executed by no model, and is not in {table}"));
             }
         }
     }

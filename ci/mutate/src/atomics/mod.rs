@@ -13,6 +13,8 @@ mod source;
 mod weaken;
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use operation::{Operation, Weakening};
@@ -21,9 +23,12 @@ use package::Package;
 use crate::workspace::changed_files;
 use crate::{Result, fail_on, take_shard};
 
+/// The page that says how many orderings are shown to be needed.
+const MANUAL: &str = "docs/internals/verification.md";
+
 const USAGE: &str = "usage: ci/atomics.sh --check | coverage [OPTION]... [PATH]... | weaken [OPTION]... [PATH]...
 
-  --check             only check that the exceptions in ci/atomics apply
+  --check             only check that the exceptions in ci/atomics apply, and that the manual counts them
   coverage            fail if no model executes an atomic operation
   weaken              weaken each ordering in turn, and fail if no model catches it
 
@@ -32,7 +37,8 @@ const USAGE: &str = "usage: ci/atomics.sh --check | coverage [OPTION]... [PATH].
   --shard I/N         divide each crate's selected operations into N shards, and take shard I, counted from 1
   --models TEXT       use only the models whose test names contain TEXT
   --within SECONDS    use only the models that take at most this long
-  --unlisted          skip the weakenings that have an exception, which are the slowest to check
+  --unlisted          select the weakenings that a model must catch
+  --listed            select the weakenings that have an exception; each runs every model that reaches it
 
 ATOMICS_JOBS sets the number of models that run at once (default 2).";
 
@@ -43,7 +49,8 @@ struct Options<'a> {
     shard: Option<&'a str>,
     model_filter: &'a str,
     within: Option<Duration>,
-    skips_listed: bool,
+    /// Selects only the weakenings with an exception, or only those without one.
+    is_listed: Option<bool>,
 }
 
 pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
@@ -52,7 +59,7 @@ pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
             println!("{USAGE}");
             return Ok(());
         }
-        ["--check"] => return load_packages().map(drop),
+        ["--check"] => return check_manual(&load_packages()?),
         [check @ ("coverage" | "weaken"), options @ ..] => (*check, Options::parse(options)?),
         _ => return Err(USAGE.into()),
     };
@@ -65,14 +72,24 @@ pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
     }
 
     let mut failures = Vec::new();
+    let mut has_checked = false;
     for package in &packages {
         let operations = options.operations_of(package)?;
         let weakenings = options.weakenings_of(package, &operations);
-        if check == "coverage" && !operations.is_empty() {
-            failures.extend(coverage::check(package, &operations, &options.models_of(package)?));
-        } else if check == "weaken" && !weakenings.is_empty() {
-            failures.extend(weaken::check(package, &weakenings, &options.models_of(package)?)?);
-        }
+        failures.extend(match check {
+            "coverage" if !operations.is_empty() => {
+                coverage::check(package, &operations, &options.models_of(package)?)
+            }
+            "weaken" if !weakenings.is_empty() => {
+                weaken::check(package, &weakenings, &options.models_of(package)?)?
+            }
+            _ => continue,
+        });
+        has_checked = true;
+    }
+
+    if !has_checked {
+        println!("atomics: the options select nothing to check");
     }
     fail_on("atomics", &failures)
 }
@@ -90,10 +107,29 @@ fn load_packages() -> Result<Vec<Package>> {
     Ok(packages)
 }
 
+/// Checks that the manual states the current number of orderings, and of those without an exception.
+fn check_manual(packages: &[Package]) -> Result<()> {
+    let mut orderings = 0;
+    let mut needed = 0;
+    for package in packages {
+        for weakening in package.operations.iter().flat_map(Operation::weakenings) {
+            orderings += 1;
+            needed += usize::from(!package.exceptions.explains(&weakening));
+        }
+    }
+
+    let sentence = format!("Of the {orderings} orderings above `Relaxed`, {needed} are shown to be needed");
+    let manual = fs::read_to_string(MANUAL).map_err(|error| format!("{MANUAL}: {error}"))?;
+    if !manual.replace('\n', " ").contains(&sentence) {
+        return Err(format!("{MANUAL} must say: {sentence}").into());
+    }
+    println!("atomics: all exceptions apply, and {needed} of {orderings} orderings have none");
+    Ok(())
+}
+
 /// Returns `true` if `path` is the operation's `file:line`, its file, or a folder of its file.
 fn is_at(operation: &Operation, path: &str) -> bool {
-    std::path::Path::new(&operation.file).starts_with(path)
-        || format!("{}:{}", operation.file, operation.line) == path
+    Path::new(&operation.file).starts_with(path) || format!("{}:{}", operation.file, operation.line) == path
 }
 
 impl<'a> Options<'a> {
@@ -110,7 +146,7 @@ impl<'a> Options<'a> {
                     let seconds = value()?.parse().map_err(|_| "--within needs a whole number of seconds")?;
                     options.within = Some(Duration::from_secs(seconds));
                 }
-                "--unlisted" => options.skips_listed = true,
+                "--listed" | "--unlisted" => options.is_listed = Some(argument == "--listed"),
                 _ if argument.starts_with('-') => {
                     return Err(format!("unknown option `{argument}`\n\n{USAGE}").into());
                 }
@@ -140,10 +176,11 @@ impl<'a> Options<'a> {
     }
 
     fn weakenings_of<'p>(&self, package: &Package, operations: &[&'p Operation]) -> Vec<Weakening<'p>> {
-        let weakenings = operations.iter().flat_map(|operation| operation.weakenings());
+        let mut weakenings: Vec<_> = operations.iter().flat_map(|operation| operation.weakenings()).collect();
+        if let Some(is_listed) = self.is_listed {
+            weakenings.retain(|weakening| package.exceptions.explains(weakening) == is_listed);
+        }
         weakenings
-            .filter(|weakening| !(self.skips_listed && package.exceptions.explains(weakening)))
-            .collect()
     }
 
     fn models_of(&self, package: &Package) -> Result<Vec<models::Model>> {

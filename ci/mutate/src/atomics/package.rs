@@ -30,13 +30,24 @@ pub(super) struct Package {
 impl Package {
     /// Returns every checked crate of the working tree.
     pub(super) fn load_all() -> Result<Vec<Self>> {
-        let list = ["ls-files", "--cached", "--others", "--exclude-standard", "primitives", "cache"];
+        let list = ["ls-files", "--cached", "--others", "--exclude-standard", "primitives", "cache", TABLES];
         let listed = stdout_of("git", &list)?;
         let files: BTreeSet<_> = listed.lines().filter(|file| Path::new(file).is_file()).collect();
 
         let folders: BTreeSet<_> =
             files.iter().filter_map(|file| Some(file.split_once("/src/")?.0)).collect();
-        folders.into_iter().map(|folder| Self::load(folder, &files)).collect()
+        let packages: Vec<_> =
+            folders.into_iter().map(|folder| Self::load(folder, &files)).collect::<Result<_>>()?;
+
+        let is_table = |file: &&&str| Path::new(file).starts_with(TABLES);
+        match files
+            .iter()
+            .filter(is_table)
+            .find(|file| packages.iter().all(|package| package.table() != **file))
+        {
+            Some(table) => Err(format!("{table} is the table of no crate").into()),
+            None => Ok(packages),
+        }
     }
 
     fn load(folder: &str, files: &BTreeSet<&str>) -> Result<Self> {

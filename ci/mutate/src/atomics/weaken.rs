@@ -9,14 +9,17 @@ use crate::Result;
 use crate::run::TIMED_OUT;
 use crate::sandbox::Output;
 
+/// The files of `folio-sync` whose assertions are about a model or its settings, and not about the product.
+const RUNNER_FILES: [&str; 2] = ["test_util/model.rs", "test_util/probe.rs"];
+
 /// The result of one model with a weakened ordering.
 #[derive(Debug, PartialEq)]
-enum Verdict {
+enum Verdict<'a> {
     Passed,
     /// The model found a fault of the given kind.
     Caught(&'static str),
     /// The model failed for the given reason, which shows nothing about the ordering.
-    Inconclusive(&'static str),
+    Inconclusive(&'a str),
 }
 
 /// Tries each weakening on `models`, which are sorted by time, and returns a line for each failure.
@@ -25,7 +28,7 @@ pub(super) fn check(
     weakenings: &[Weakening<'_>],
     models: &[Model],
 ) -> Result<Vec<String>> {
-    let catchers = in_parallel(weakenings, |weakening| {
+    let results = in_parallel(weakenings, |weakening| {
         let started = Instant::now();
         let search = search(weakening, models)?;
         let is_explained = package.exceptions.explains(weakening);
@@ -41,9 +44,9 @@ pub(super) fn check(
         Ok((search.is_caught, failure))
     })?;
 
-    let caught = catchers.iter().filter(|(is_caught, _)| *is_caught).count();
+    let caught = results.iter().filter(|(is_caught, _)| *is_caught).count();
     println!("atomics: {}: {caught} of {} weakenings caught", package.name(), weakenings.len());
-    Ok(catchers.into_iter().filter_map(|(_, failure)| failure).collect())
+    Ok(results.into_iter().filter_map(|(_, failure)| failure).collect())
 }
 
 struct Search {
@@ -68,14 +71,14 @@ fn search(weakening: &Weakening<'_>, models: &[Model]) -> Result<Search> {
             Verdict::Caught(fault) => {
                 return Ok(Search { is_caught: true, summary: format!("{fault} in {}", model.test) });
             }
-            Verdict::Inconclusive(why) => println!("{weakening}: no catch, because {} {why}", model.test),
+            Verdict::Inconclusive(why) => println!("{weakening}: no catch in {}: {why}", model.test),
         }
     }
     Ok(Search { is_caught: false, summary: format!("NOT CAUGHT by {} models", candidates.len()) })
 }
 
 /// Judges a run by its first panic. Later panics and crashes are only consequences of unwinding under loom.
-fn judge(output: &Output) -> Verdict {
+fn judge(output: &Output) -> Verdict<'_> {
     match output.code {
         Some(0) => return Verdict::Passed,
         Some(TIMED_OUT) => return Verdict::Inconclusive("timed out"),
@@ -89,17 +92,12 @@ fn judge(output: &Output) -> Verdict {
     let location = lines.next().unwrap_or_default();
     let message = lines.find(|line| !line.is_empty()).unwrap_or_default();
     // Cargo passes relative paths to the compiler only for the workspace's own files.
-    let is_in_workspace = !location.starts_with('/');
+    let is_in_checker = location.starts_with('/') || RUNNER_FILES.iter().any(|file| location.contains(file));
 
     if message.starts_with("Causality violation") {
         Verdict::Caught("a race")
-    } else if message.starts_with("deadlock") {
-        Verdict::Caught("a deadlock")
-    } else if !is_in_workspace
-        || location.contains("test_util/model.rs")
-        || location.contains("test_util/probe.rs")
-    {
-        Verdict::Inconclusive("failed in the model checker")
+    } else if is_in_checker {
+        Verdict::Inconclusive(message)
     } else {
         Verdict::Caught("a failed assertion")
     }
@@ -110,33 +108,40 @@ mod tests {
     use super::{Output, Verdict, judge};
 
     const LOOM: &str = "/registry/loom-0.7.3/src/rt/path.rs:1:1";
-    const MODEL: &str = "primitives/turn/src/models.rs:1:1";
+    const RUNNER: &str = "primitives/sync/src/test_util/model.rs:1:1";
+    const ASSERTION: (&str, &str) = ("primitives/turn/src/models.rs:1:1", "left != right");
 
-    fn verdict(code: Option<i32>, panics: &[(&str, &str)]) -> Verdict {
+    /// Returns the output of a test that panicked at each location, with each message.
+    fn output(code: Option<i32>, panics: &[(&str, &str)]) -> Output {
         let reports: Vec<_> =
             panics.iter().map(|(at, message)| format!("thread 'a' panicked at {at}:\n{message}\n")).collect();
-        judge(&Output { code, log: reports.concat() })
+        Output { code, log: reports.concat() }
     }
 
     #[test]
     fn race_or_assertion_is_a_catch_even_if_the_process_then_aborts() {
         let race = (LOOM, "\nCausality violation: Concurrent read and write accesses.");
-        assert_eq!(verdict(Some(101), &[race]), Verdict::Caught("a race"));
-        assert_eq!(verdict(None, &[race, (LOOM, "Arc is released")]), Verdict::Caught("a race"));
-        assert_eq!(verdict(Some(101), &[(MODEL, "left != right")]), Verdict::Caught("a failed assertion"));
+        assert_eq!(judge(&output(Some(101), &[race])), Verdict::Caught("a race"));
+        assert_eq!(judge(&output(None, &[race, (LOOM, "Arc is released")])), Verdict::Caught("a race"));
+        assert_eq!(judge(&output(Some(101), &[ASSERTION])), Verdict::Caught("a failed assertion"));
     }
 
     #[test]
-    fn limit_timeout_or_crash_is_no_catch() {
-        let assertion = (MODEL, "left != right");
-        let limit = (LOOM, "Model exceeded maximum number of branches.");
-        let too_few = ("primitives/sync/src/test_util/model.rs:1:1", "model a: too few executions (3)");
-        let in_checker = Verdict::Inconclusive("failed in the model checker");
+    fn timeout_or_crash_is_no_catch() {
+        assert_eq!(judge(&output(Some(0), &[ASSERTION])), Verdict::Passed);
+        assert_eq!(judge(&output(Some(124), &[ASSERTION])), Verdict::Inconclusive("timed out"));
+        assert_eq!(judge(&output(None, &[])), Verdict::Inconclusive("crashed without a report"));
+    }
 
-        assert_eq!(verdict(Some(0), &[assertion]), Verdict::Passed);
-        assert_eq!(verdict(Some(124), &[assertion]), Verdict::Inconclusive("timed out"));
-        assert_eq!(verdict(None, &[]), Verdict::Inconclusive("crashed without a report"));
-        assert_eq!(verdict(Some(101), &[limit, assertion]), in_checker);
-        assert_eq!(verdict(Some(101), &[too_few]), in_checker);
+    #[test]
+    fn other_failure_of_the_checker_is_no_catch() {
+        let failures = [
+            (LOOM, "Model exceeded maximum number of branches."),
+            (LOOM, "deadlock; threads = []"),
+            (RUNNER, "model a: too few executions (3)"),
+        ];
+        for failure in failures {
+            assert_eq!(judge(&output(Some(101), &[failure, ASSERTION])), Verdict::Inconclusive(failure.1));
+        }
     }
 }
