@@ -13,6 +13,8 @@ mod finish;
 mod inline_scope;
 #[path = "executor/lanes.rs"]
 mod lanes;
+#[path = "executor/statistics.rs"]
+mod statistics;
 
 use std::pin::Pin;
 use std::sync::Mutex as StdMutex;

@@ -178,8 +178,11 @@ impl Shared {
                 self.report(payload);
             }
         }
-        Figures::add(&self.figures.jobs, u64::from(count));
-        Figures::add(&self.figures.batches, 1);
+        // A turn runs no job if it begins before the first one has been written.
+        if count > 0 {
+            Figures::add(&self.figures.jobs, u64::from(count));
+            Figures::add(&self.figures.batches, 1);
+        }
         let mut unrun = Vec::new();
         // Relaxed: as above.
         if turn.is_shut() || self.stop.load(Ordering::Relaxed) {
@@ -239,7 +242,7 @@ impl Worker {
         self.shared.figures.jobs.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of batches of jobs that the worker has taken from its queue.
+    /// Returns the number of batches of jobs that the worker has run.
     pub fn batches(&self) -> u64 {
         // Relaxed: see `Figures`.
         self.shared.figures.batches.load(Ordering::Relaxed)
