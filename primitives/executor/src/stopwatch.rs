@@ -2,12 +2,17 @@
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
-use std::time::{Duration, Instant};
+#[cfg(loom)]
+pub(crate) mod simulated;
+
+use std::time::Duration;
+#[cfg(not(loom))]
+use std::time::Instant;
 
 use folio_sync::hint;
 
-/// Models must be deterministic, and WebAssembly may have no clock.
-const HAS_CLOCK: bool = !cfg!(any(loom, shuttle, target_family = "wasm"));
+#[cfg(loom)]
+use simulated::{Instant, now};
 
 const HINTS_PER_READING: u32 = 8;
 
@@ -18,7 +23,7 @@ impl Stopwatch {
     pub(crate) const NOT_STARTED: Self = Self(None);
 
     pub(crate) fn start() -> Self {
-        Self(HAS_CLOCK.then(Instant::now))
+        Self(now())
     }
 
     pub(crate) fn elapsed(self) -> Option<Duration> {
@@ -29,6 +34,14 @@ impl Stopwatch {
     pub(crate) fn is_within(self, limit: Duration) -> bool {
         self.elapsed().is_some_and(|elapsed| elapsed < limit)
     }
+}
+
+#[cfg(not(loom))]
+fn now() -> Option<Instant> {
+    /// Shuttle's schedules must be deterministic, and WebAssembly may have no clock.
+    const HAS_CLOCK: bool = !cfg!(any(shuttle, target_family = "wasm"));
+
+    HAS_CLOCK.then(Instant::now)
 }
 
 /// Keeps the thread busy for `time`. A number of spin-loop hints would take ten times longer on some processors.

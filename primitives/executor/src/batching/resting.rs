@@ -19,9 +19,13 @@ use std::time::Duration;
 
 use folio_sync::Mutex;
 use folio_sync::atomic::{AtomicBool, AtomicU32, Ordering};
+#[cfg(not(loom))]
+use folio_sync::thread::park_timeout;
 use folio_sync::thread::{self, Thread};
 
 use crate::stopwatch::Stopwatch;
+#[cfg(loom)]
+use crate::stopwatch::simulated::park_timeout;
 
 /// A rest lasts this long for each resting thread, so that the rate of wake-ups does not depend on their number.
 const TIME_PER_THREAD: Duration = Duration::from_micros(500);
@@ -138,13 +142,4 @@ impl Drop for Rest<'_> {
             }
         });
     }
-}
-
-#[cfg(not(loom))]
-use thread::park_timeout;
-
-/// Parks without a time limit, so that a model finds a missing wake-up.
-#[cfg(loom)]
-fn park_timeout(_limit: Duration) {
-    thread::park();
 }
