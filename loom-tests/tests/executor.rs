@@ -5,6 +5,8 @@
 
 #[path = "executor/bounds.rs"]
 mod bounds;
+#[path = "executor/credit.rs"]
+mod credit;
 #[path = "executor/delay.rs"]
 mod delay;
 #[path = "executor/finish.rs"]

@@ -1,10 +1,10 @@
-//! Models of lanes. Under loom, each of their tasks has its own block.
+//! Models of lanes. Under loom, each of their blocks has room for two tasks.
 
 use folio_executor::{Builder, Lane};
 use folio_sync::test_util::{Model, Tracked};
-use folio_sync::{Arc, RejectReason, Rejected, step};
+use folio_sync::{Arc, RejectReason, Rejected, step, thread};
 
-use crate::{ManualDelegate, Outcomes, Polled, Rejecting, SmallExecutor, Task, executor, in_thread};
+use crate::{Inline, ManualDelegate, Outcomes, Polled, Rejecting, SmallExecutor, Task, executor, in_thread};
 
 const MAX_QUEUED: usize = 8;
 
@@ -46,6 +46,10 @@ impl Fixture {
     fn assert_all_ran(&self, last: u32) {
         self.delegate.run_all();
         assert_eq!(self.outcomes.ran(), (1..=last).collect::<Vec<_>>());
+        self.assert_all_capacity_is_free();
+    }
+
+    fn assert_all_capacity_is_free(&self) {
         assert_eq!(self.executor.queued(), 0);
 
         let permits: Vec<_> = (0..=MAX_QUEUED).map_while(|_| self.executor.try_reserve().ok()).collect();
@@ -69,9 +73,26 @@ fn task_racing_a_batch(max_items: usize, queued: u32) {
     fixture.assert_all_ran(queued + 1);
 }
 
+/// The fourth task has credit and a free slot in its block, so it takes the fast path.
 #[test]
 fn task_on_credit_racing_the_seal() {
     model("task on credit racing the seal", || task_racing_a_batch(8, 3));
+}
+
+/// The fifth task has credit but needs a new block, which it links while the batch frees the earlier ones.
+#[test]
+fn task_on_credit_in_a_new_block_racing_the_seal() {
+    model("task on credit in a new block racing the seal", || {
+        let mut fixture = Fixture::new(8, 1);
+        fixture.delegate.run_all();
+        (2..=4).for_each(|task| fixture.submit(task).unwrap());
+        assert_eq!(fixture.executor.queued(), 4, "the lane has three tasks, and credit for one more");
+
+        let batch = in_thread(&fixture.delegate, run_one_batch);
+        fixture.submit(5).unwrap();
+        batch.join().unwrap();
+        fixture.assert_all_ran(5);
+    });
 }
 
 #[test]
@@ -186,5 +207,52 @@ fn rejection_racing_a_lane() {
         drop(lane);
         other.join().unwrap();
         assert_eq!((outcomes.all(), executor.queued()), (vec![1, 2], 0));
+    });
+}
+
+/// Either producer may run the other's task, and the lanes are dropped while they may still be queued.
+#[test]
+fn two_idle_lanes_on_an_inline_delegate() {
+    Model::new("two idle lanes on an inline delegate").check(|| {
+        let (executor, outcomes) = executor(8, Inline);
+        let mut lane = executor.lane();
+        let other = thread::spawn(move || lane.submit(Tracked::new(1)).unwrap());
+        executor.lane().submit(Tracked::new(2)).unwrap();
+        other.join().unwrap();
+
+        assert_eq!((outcomes.all(), executor.queued()), (vec![1, 2], 0));
+        assert_eq!(outcomes.ran().len(), 2);
+    });
+}
+
+/// The first lane yields after each task, so the batch and the second lane race for the next slot of the queue.
+#[test]
+fn second_lane_racing_a_requeue() {
+    Model::new("second lane racing a requeue").check(|| {
+        let fixture = Fixture::new(1, 2);
+        let mut second = fixture.executor.lane();
+        let batch = in_thread(&fixture.delegate, run_one_batch);
+        second.submit(Tracked::new(3)).unwrap();
+        batch.join().unwrap();
+
+        fixture.delegate.run_all();
+        assert!(matches!(fixture.outcomes.ran()[..], [1, 2, 3] | [1, 3, 2]));
+        fixture.assert_all_capacity_is_free();
+    });
+}
+
+/// The queue's flag publishes the flag that lanes read, so the task is refused although its lane has credit.
+#[test]
+fn lane_refuses_tasks_once_the_executor_is_seen_closed() {
+    model("lane refuses tasks once the executor is seen closed", || {
+        let mut fixture = Fixture::new(8, 3);
+        let closer = in_thread(&fixture.executor, |executor| executor.close());
+        if step!("is closed", fixture.executor.is_closed()) {
+            assert_eq!(fixture.submit(4), Err(RejectReason::Closed));
+        }
+
+        closer.join().unwrap();
+        fixture.delegate.run_all();
+        assert_eq!((fixture.outcomes.ran(), fixture.executor.queued()), (vec![1, 2, 3], 0));
     });
 }

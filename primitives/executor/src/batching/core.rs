@@ -340,7 +340,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     /// Sets the queue's `flags`, wakes the callers that are waiting for capacity, and lets no more wait.
     fn close_with(&self, flags: u64) {
-        // Relaxed: published by the queue's flag.
+        // Relaxed: published by the queue's flag, so a thread that sees the executor closed finds its lanes closed.
         self.closed.store(true, Ordering::Relaxed);
         self.queue.set(flags);
 

@@ -15,8 +15,10 @@ use crate::queue::{Pushed, Queue};
 const MAX_CREDIT_PER_ITEM: u32 = 8;
 /// A block has room for this many bursts, because the system allocator is slow to free it on another thread.
 const BURSTS_PER_BLOCK: usize = 4;
-/// The limit on the items of a block, which an idle lane retains. Models use a block for each item.
-const MAX_BLOCK_BYTES: usize = if cfg!(loom) { 0 } else { 16 << 10 };
+/// The limit on the items of a block, which an idle lane retains.
+const MAX_BLOCK_BYTES: usize = 16 << 10;
+/// Models use blocks of two items, so that a few pushes both fill a block and move to the next.
+const MAX_BLOCK_ITEMS: usize = if cfg!(loom) { 2 } else { usize::MAX };
 
 /// The right to push to a lane.
 pub(crate) struct Writer<T> {
@@ -160,7 +162,7 @@ impl<T> Writer<T> {
     unsafe fn grow(&mut self) {
         let expected = self.burst().max(self.last_burst) + 1;
         let wanted = (expected as usize).next_power_of_two().saturating_mul(BURSTS_PER_BLOCK);
-        let items = wanted.min(MAX_BLOCK_BYTES / size_of::<Slot<T>>()).max(1);
+        let items = wanted.min(MAX_BLOCK_BYTES / size_of::<Slot<T>>()).clamp(1, MAX_BLOCK_ITEMS);
 
         // SAFETY: this is the writer's cursor, and the caller guarantees its position.
         unsafe { self.cursor.grow(items) };
