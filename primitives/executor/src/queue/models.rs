@@ -252,6 +252,45 @@ fn old_tail_block_outlives_its_producers() {
     });
 }
 
+/// The old tail block can be freed before a later claim is published, so that claim must start from the new tail.
+#[test]
+fn claim_after_a_release_avoids_the_released_block() {
+    model("claim after a release avoids the released block", || {
+        let (queue, log) = small_queue();
+        push(&queue, &log, 90, 8);
+        push(&queue, &log, 91, 8);
+        let other = {
+            let queue = Arc::clone(&queue);
+            thread::spawn(move || queue.push(Tracked::new(1), 0, u32::MAX).unwrap())
+        };
+        push(&queue, &log, 2, 8);
+
+        if other.join().unwrap() != Pushed::Joined {
+            consume(&queue, &log, 8);
+        }
+        check(&queue, &log, &[&[1], &[2]]);
+    });
+}
+
+/// A turn stops at a written slot and is offered. The thread that takes it frees the slot's block.
+#[test]
+fn offered_turn_frees_the_block_of_the_previous_turn() {
+    Model::new("offered turn frees the block of the previous turn").at_every_step().check(|| {
+        let (queue, log) = small_queue();
+        for item in 1..=3 {
+            let _scheduled = queue.push(Tracked::new(item), 0, u32::MAX).unwrap();
+        }
+        let other = {
+            let (queue, log) = (Arc::clone(&queue), Arc::clone(&log));
+            thread::spawn(move || consume(&queue, &log, 8))
+        };
+        consume(&queue, &log, 1);
+
+        other.join().unwrap();
+        check(&queue, &log, &[&[1, 2, 3]]);
+    });
+}
+
 /// Producers race into the block in which tickets wrap from `u32::MAX` to 0.
 #[test]
 fn tickets_wrap_around() {

@@ -68,8 +68,7 @@ impl<T, const N: usize> Place<T, N> {
             if !reached(self.head, released) {
                 break;
             }
-            // Acquire: the consumer already synchronized with this link when it followed it, so only the
-            // pointer value is needed.
+            // Acquire: stronger than needed, because the consumer synchronized with this link when it followed it.
             let next = oldest.next.load(Ordering::Acquire);
             // SAFETY: the head has left this block and reached its release ticket. See "Block reclamation" in
             // the queue's documentation.
