@@ -6,7 +6,7 @@ use std::sync::Mutex as StdMutex;
 use folio_executor::{BatchingExecutor, Builder, OrderedExecutor, Worker};
 use folio_sync::atomic::{AtomicUsize, Ordering};
 use folio_sync::test_util::{Tracked, shuttle_check, spurious_every};
-use folio_sync::{Arc, Executor, Job, RejectReason, Rejected, SerialExecutor, thread};
+use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, thread};
 
 const PRODUCERS: usize = 8;
 const EACH: usize = 5;
@@ -34,14 +34,14 @@ impl TaskTracker {
         self.inside.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Asserts that each task had exactly one outcome, and that each producer's accepted tasks stayed in
+    /// Asserts that the `each` tasks of every producer had exactly one outcome, and that the accepted ones stayed in
     /// order.
-    fn verify(&self) {
+    fn verify(&self, each: usize) {
         let done = self.done.lock().unwrap();
         let mut all = [&done[..], &self.returned.lock().unwrap()[..]].concat();
         all.sort_unstable();
         let expected: Vec<_> =
-            (0..PRODUCERS).flat_map(|producer| (0..EACH).map(move |number| (producer, number))).collect();
+            (0..PRODUCERS).flat_map(|producer| (0..each).map(move |number| (producer, number))).collect();
         assert_eq!(all, expected, "each task must be run, rejected or returned once");
         for producer in 0..PRODUCERS {
             let numbers: Vec<_> = done.iter().filter(|task| task.0 == producer).map(|task| task.1).collect();
@@ -115,7 +115,7 @@ fn run_eight_producers(every: usize, max_queued: usize, last: impl FnOnce(&Batch
         producer.join().unwrap();
     }
     executor.finish().wait().unwrap();
-    tracker.verify();
+    tracker.verify(EACH);
     drop(executor);
     assert!(pool.join().unwrap().is_empty());
 }
@@ -157,6 +157,96 @@ fn finish_racing_blocked_producers_loses_no_task() {
         run_eight_producers(0, 2, |executor| {
             thread::yield_now();
             executor.finish().wait().unwrap();
+        });
+    });
+}
+
+/// Large enough for every lane to get credit, and small enough for producers to wait.
+const CREDIT_BOUND: usize = 24;
+/// A lane's first block has room for four tasks, so each lane fills a block and continues in a larger one.
+const LONG_BURST: usize = 12;
+/// A lane gets credit for one task with the third task of a burst.
+const TASKS_BEFORE_CREDIT: usize = 3;
+
+/// Like [`run_eight_producers`], but the lanes start with credit, and submit enough tasks to acquire more.
+fn run_lanes_on_credit(last: impl FnOnce(&BatchingExecutor<Task, 2>)) -> Arc<TaskTracker> {
+    let _spurious = spurious_every(5);
+    let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
+    let worker = pool.workers()[0].clone();
+    let tracker = Arc::new(TaskTracker::default());
+    let (ran, reject_tracker) = (Arc::clone(&tracker), Arc::clone(&tracker));
+    let executor = Builder::<Task, 2>::new(move |task| ran.record(&task))
+        .max_items(6)
+        .max_queued(CREDIT_BOUND)
+        .on_rejected(move |rejected| reject_tracker.record(&rejected.value))
+        .build(worker.clone())
+        .unwrap();
+
+    // Hold the worker back, because a batch would reclaim the credit.
+    let gate = Arc::new(Mutex::new(()));
+    let (closed, shared) = (gate.lock(), Arc::clone(&gate));
+    worker.submit(Job::new(move || drop(shared.lock()))).unwrap();
+    let mut lanes: Vec<_> = (0..PRODUCERS / 2).map(|_| executor.lane()).collect();
+    for (producer, lane) in lanes.iter_mut().enumerate() {
+        for number in 0..TASKS_BEFORE_CREDIT {
+            lane.submit(Tracked::new((producer, number))).unwrap();
+        }
+    }
+    assert_eq!(executor.queued(), lanes.len() * (TASKS_BEFORE_CREDIT + 1), "each lane must have credit");
+
+    let mut lanes = lanes.into_iter();
+    let producers: Vec<_> = (0..PRODUCERS)
+        .map(|producer| {
+            let mut lane = lanes.next();
+            let (sender, tracker) = (executor.sender(), Arc::clone(&tracker));
+            let first = if lane.is_some() { TASKS_BEFORE_CREDIT } else { 0 };
+            thread::spawn(move || {
+                for number in first..LONG_BURST {
+                    let task = Tracked::new((producer, number));
+                    let submitted = match &mut lane {
+                        Some(lane) => lane.submit_blocking(task),
+                        None => sender.submit_blocking(task),
+                    };
+                    if let Err(rejected) = submitted {
+                        tracker.returned.lock().unwrap().push(*rejected.value.get());
+                    }
+                }
+            })
+        })
+        .collect();
+    drop(closed);
+    last(&executor);
+    for producer in producers {
+        producer.join().unwrap();
+    }
+
+    executor.flush().wait().unwrap();
+    tracker.verify(LONG_BURST);
+    assert_eq!(executor.queued(), 0);
+    if !executor.is_closed() {
+        let permits: Vec<_> = (0..=CREDIT_BOUND).map_while(|_| executor.try_reserve().ok()).collect();
+        assert_eq!(permits.len(), CREDIT_BOUND, "all credit must be released once");
+    }
+
+    drop(executor);
+    assert!(pool.join().unwrap().is_empty());
+    tracker
+}
+
+#[test]
+fn lanes_on_credit_share_the_bound_with_senders() {
+    shuttle_check("lanes on credit share the bound with senders", SCHEDULES, || {
+        let tracker = run_lanes_on_credit(|_| ());
+        assert!(tracker.returned.lock().unwrap().is_empty(), "an open executor must accept every task");
+    });
+}
+
+#[test]
+fn close_racing_lanes_on_credit_loses_no_task() {
+    shuttle_check("close racing lanes on credit loses no task", SCHEDULES, || {
+        run_lanes_on_credit(|executor| {
+            executor.flush().wait().unwrap();
+            executor.close();
         });
     });
 }
