@@ -28,6 +28,9 @@ use crate::page::Page;
 use crate::range::{Position, Span};
 use crate::size::PAGE_SLOTS;
 
+#[cfg(all(test, loom))]
+mod models;
+
 impl<V> Core<V> {
     /// Returns the first cached position in `direction`.
     pub(crate) fn edge(&self, direction: Direction) -> Option<Position> {

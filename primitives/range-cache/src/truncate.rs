@@ -18,8 +18,8 @@
 //!
 //! # Orderings
 //! - Incrementing either count (`Release`) pairs with the reader's first load of it (`Acquire`), so the
-//!   reader sees the removals of the counted truncations. No loom model distinguishes this from `Relaxed`,
-//!   because both threads also update the page words.
+//!   reader sees the removals of the counted truncations. That includes an entry that a truncation found
+//!   absent, because another thread was removing it.
 //! - The second loads are `Relaxed`. Reading an entry acquires everything that preceded its insert.
 //!
 //! # Limits
@@ -34,6 +34,9 @@ use crate::entry::Entry;
 use crate::index::PageKey;
 use crate::range::{Position, Span};
 use crate::size::PAGE_SLOTS;
+
+#[cfg(all(test, loom))]
+mod models;
 
 /// The identity and truncation count of a page before it was read.
 #[derive(Clone, Copy)]

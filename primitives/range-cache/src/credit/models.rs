@@ -1,12 +1,16 @@
 //! Loom models of granting, spending and revoking credit.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
-use folio_sync::test_util::Model;
+use folio_sync::test_util::{Model, model};
+use folio_sync::time::Instant;
 use folio_sync::{Arc, thread};
 
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::index::{Owned, PageKey};
+
+/// The smallest budget at which `put` takes credit for entries of weight 1.
+const PUT_BUDGET: u64 = 256;
 
 /// A cache with two empty pages.
 struct Fixture {
@@ -73,4 +77,60 @@ fn reported_weight_subtracts_only_credit_that_is_charged() {
     };
     let report = |fixture: &Fixture| assert!(matches!(fixture.core.reported_weight(), 0 | 5));
     check("reported weight subtracts only credit that is charged", grant::<0>, renew, report);
+}
+
+#[test]
+fn append_spends_only_credit_that_is_charged() {
+    let append = |Fixture { core, pages }: &Fixture| {
+        if let Some(appending) = pages[0].page.claim_append(0, 2) {
+            appending.fill(Entry::new((), 2, 0, Instant::ORIGIN));
+            assert!(core.weight() >= 2, "the weight must include a cached entry");
+            core.discharge(2);
+        }
+    };
+    check("append spends only credit that is charged", |_| (), append, grant::<0>);
+}
+
+/// The second grant can arrive after the thread has seen the first. Subtracting it too early would underflow.
+#[test]
+fn revoked_credit_is_charged() {
+    let take = |Fixture { core, pages }: &Fixture| {
+        let credit = pages[0].page.take_credit();
+        assert!(core.weight() >= credit, "revoked credit must be charged");
+        core.discharge(credit);
+    };
+    let top_up = |Fixture { core, pages }: &Fixture| core.grant_put_credit(&pages[0], 10);
+    check("revoked credit is charged", grant::<0>, top_up, take);
+}
+
+/// The report finds the page by its location, in a leaf that the put has only just allocated.
+#[test]
+fn reported_weight_racing_the_first_put() {
+    model("reported weight racing the first put", || {
+        let core = Arc::new(Core::trimming(PUT_BUDGET));
+        let other = Arc::clone(&core);
+        let reporter = thread::spawn(move || (other.reported_weight(), other));
+        core.put((1, 0), (), 1, 0).unwrap();
+
+        // Until it returns, the put may count with its credit for the other three slots.
+        assert!(matches!(reporter.join().unwrap().0, 0 | 1 | 4));
+        assert_eq!((core.reported_weight(), core.weight()), (1, 4));
+    });
+}
+
+/// The put skips a slot, so it is charged, and tops up the credit if its page is still the `put_page`.
+#[test]
+fn put_that_tops_up_its_page_leaves_credit_in_one_page() {
+    model("put that tops up its page leaves credit in one page", || {
+        let core = Arc::new(Core::trimming(PUT_BUDGET));
+        core.put((1, 0), (), 1, 0).unwrap();
+        core.revoke_credit(&core.put_page().unwrap());
+        let next_page = core.open(PageKey { ledger: 1, number: 1 }, 1);
+
+        let other = Arc::clone(&core);
+        let rival = thread::spawn(move || (other.grant_put_credit(&next_page, 5), other));
+        core.put((1, 2), (), 1, 0).unwrap();
+        rival.join().unwrap();
+        assert_eq!(core.reported_weight(), 2, "the weight must leave out all credit");
+    });
 }

@@ -14,6 +14,8 @@ use crate::index::PageKey;
 use crate::inserter::Inserter;
 use crate::weigh::{SelfWeigher, Weigh};
 
+mod requeue;
+
 /// A zero-weight value, which avoids updates to the weight counters.
 struct Weightless(Tracked<()>);
 
@@ -75,6 +77,28 @@ fn entry_is_evictable_before_its_page_is_announced() {
         total_evicted += queue.evict_before(LATE, LATE).unwrap().entries;
         assert!(total_evicted == 1 || total_evicted == 3, "each entry must be evicted once");
         assert_eq!((queue.keys(), queue.pages()), (0, 0));
+    });
+}
+
+/// An inserter that finds its page announced pushes no key, and relies on the other's.
+#[test]
+fn key_is_queued_before_an_insert_returns() {
+    model("key is queued before an insert returns", || {
+        let (queue, registration) = queue_with_cache();
+        // Linking the page in advance keeps the model small.
+        let _page = registration.core.open(PAGE, 1);
+        let [first, second] = [0, 1].map(|entry| {
+            let mut inserter = Inserter::new(Arc::clone(&registration), SelfWeigher);
+            let queue = queue.clone();
+            move || {
+                inserter.insert((1, entry), weightless(), 0, Instant::ORIGIN).unwrap();
+                assert_ne!(queue.keys(), 0, "a page with an entry needs a key");
+                (inserter, queue)
+            }
+        });
+        let second = thread::spawn(second);
+        let _first = first();
+        second.join().unwrap();
     });
 }
 

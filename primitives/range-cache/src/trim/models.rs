@@ -1,7 +1,7 @@
 //! Loom models of trimming, and of the ranking's keys.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the model")]
 
-use folio_sync::atomic::Ordering;
+use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::test_util::{Model, Tracked, model};
 use folio_sync::{Arc, thread};
 
@@ -87,6 +87,47 @@ fn moving_a_page_races_with_unlinking_it() {
         race(&fixture, moves, |fixture| fixture.release(&fixture.page));
         fixture.assert_one_key_per_page(1);
     });
+}
+
+/// Moves the first page, and then runs `follow` on another thread, without synchronizing the two.
+///
+/// `follow` must remove the key that the move has added, and leave `pages` pages.
+fn check_after_move(name: &'static str, follow: fn(&Fixture), pages: u64) {
+    Model::new(name).few_executions("the second thread starts after the move").check(move || {
+        let fixture = Fixture::new(1);
+        // Each of the page's ranks is in a different page of keys, so that no page word orders the threads.
+        let _second_page = fixture.core.open(key(1), 1);
+        while fixture.core.budget.births() < u64::from(2 * PAGE_SLOTS) {
+            fixture.core.budget.birth();
+        }
+        let _third_page = fixture.core.open(key(2), 1);
+
+        // Relaxed (both): the flag only skips the schedules in which the page has not moved.
+        let moved = Arc::new(AtomicBool::new(false));
+        let (other, flag) = (Arc::clone(&fixture), Arc::clone(&moved));
+        let follower = thread::spawn(move || {
+            let has_moved = flag.load(Ordering::Relaxed);
+            if has_moved {
+                follow(&other);
+            }
+            (has_moved, other, flag)
+        });
+        fixture.ranking().move_to_back(&fixture.page, 0, PAGE_SLOTS.into());
+        moved.store(true, Ordering::Relaxed);
+
+        let (has_followed, ..) = follower.join().unwrap();
+        fixture.assert_one_key_per_page(if has_followed { pages } else { 3 });
+    });
+}
+
+#[test]
+fn renewing_a_page_that_has_just_moved_leaves_one_key() {
+    check_after_move("renewal after a move", |fixture| fixture.core.renew(&fixture.page), 3);
+}
+
+#[test]
+fn unlinking_a_page_that_has_just_moved_leaves_no_key() {
+    check_after_move("unlink after a move", |fixture| fixture.release(&fixture.page), 2);
 }
 
 #[test]

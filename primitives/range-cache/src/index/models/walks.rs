@@ -118,6 +118,19 @@ fn walk_visits_a_page_that_stays_linked() {
     });
 }
 
+/// The walk reads the head's key, in a chunk that the other thread has only just allocated.
+#[test]
+fn walk_racing_the_first_head() {
+    model("walk racing the first head", || {
+        let cache = TestCache::new();
+        let walks = spawn(&cache, |cache| assert!(matches!(*cache.page_keys(Span::ALL), [] | [TARGET])));
+        let page = cache.open(TARGET);
+        walks.join().unwrap();
+        cache.close(&page);
+        cache.assert_empty();
+    });
+}
+
 /// A full walk races with linking the first head and a child head.
 #[test]
 fn walk_racing_new_heads() {

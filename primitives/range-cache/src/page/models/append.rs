@@ -1,6 +1,7 @@
 //! Loom models of appends that race with each other, with other inserts, with reads and with removals.
 
 use folio_sync::Arc;
+use folio_sync::test_util::model;
 
 use super::{ALL, TestPage, item, spawn, stepwise};
 use crate::page::Kind;
@@ -123,5 +124,46 @@ fn page_is_sealed_although_its_credit_changes() {
         owner.give_back(1);
         assert!(owner.page.is_sealed());
         assert_eq!(owner.page.take_credit(), u64::from(granter.join().unwrap()));
+    });
+}
+
+/// The insert may find the page closed by the appender, and must still see both appends.
+#[test]
+fn insert_into_a_closed_page_does_not_overwrite_an_append() {
+    model("insert into a closed page does not overwrite an append", || {
+        let owner = TestPage::appendable();
+        let inserter = spawn(&owner, |owner| owner.reserve_and_insert(0, 10));
+        let appended = owner.append(0, 0);
+        owner.append_next(1, 1);
+        assert!(owner.reserve_and_insert(2, 2));
+        assert_ne!(inserter.join().unwrap(), appended, "exactly one thread must get the first slot");
+        owner.close(1);
+    });
+}
+
+#[test]
+fn appended_value_is_moved_out_before_its_slot_is_refilled() {
+    stepwise("appended value is moved out before its slot is refilled").check(|| {
+        let owner = TestPage::appendable();
+        assert!(owner.append(0, 0));
+        let inserter = spawn(&owner, |owner| owner.reserve_and_insert(0, 10));
+        assert_eq!(owner.remove(1), 1);
+        owner.list_close(if inserter.join().unwrap() { &[10] } else { &[] }, 1);
+    });
+}
+
+/// A removal and a refill restore `present`, so a stalled remover's compare-and-set wins the new value.
+#[test]
+fn stalled_remover_acquires_the_value_that_refilled_its_slot() {
+    stepwise("stalled remover acquires the value that refilled its slot").check(|| {
+        let owner = TestPage::appendable();
+        assert!(owner.append(0, 0));
+        let replacer = spawn(&owner, |owner| {
+            owner.remove(1);
+            owner.reserve_and_insert(0, 10);
+        });
+        owner.remove(1);
+        replacer.join().unwrap();
+        owner.close(1);
     });
 }
