@@ -239,7 +239,7 @@ impl<V> Core<V> {
     /// Charges `weight` to a self-trimming cache, even above its budget. Returns `false` on overflow.
     #[inline]
     pub(crate) fn force_charge(&self, weight: u64) -> bool {
-        // AcqRel: see `synchronize`.
+        // AcqRel: publishes the page that credit is charged for to a later `synchronize`.
         self.weight.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |sum| sum.checked_add(weight)).is_ok()
     }
 

@@ -32,8 +32,9 @@
 //! # Orderings
 //! - Moving (`Release`) pairs with the swap (`Acquire`), so the unlinking thread finds the new key.
 //! - Between publishing and trimming, a thread *synchronizes* by a read-modify-write of the cache's weight
-//!   (`AcqRel`), which pairs with charging (`AcqRel`). Of two racing inserters or resizers, the later one
-//!   therefore sees the other's charge, entry and budget.
+//!   (`AcqRel`). Of two racing inserters or resizers, the later one therefore sees the other's charge, entry
+//!   and budget. Synchronizing also pairs with charging (`AcqRel`), so a trim finds the page of any
+//!   credit that was charged before.
 //! - A [`put`](crate::put) that credit pays for synchronizes through its page word instead.
 //! - The current generation and the hand are `Relaxed`. They decide only the order of eviction.
 //!

@@ -45,8 +45,7 @@
 //! # Memory ordering
 //! - Pushing to the inbox (`Release`) pairs with draining it (`Acquire`), so the evictor reads complete keys.
 //! - Setting `announced` (`Release`) pairs with the load by other inserters (`Acquire`), so the push happens
-//!   before they rely on it. No loom model distinguishes this from `Relaxed`, because the inbox is drained by
-//!   a read-modify-write, which sees the latest push.
+//!   before they rely on it.
 //! - `adopted` is `Relaxed`. Only the evictor accesses it, under the queue's lock.
 //! - An entry's timestamp, counters and accessed flag are `Relaxed`. They publish no other memory, and are
 //!   accessed only while the page is pinned.

@@ -175,7 +175,7 @@ impl<T> Linked<T> {
         let mut found = word.load(Ordering::Relaxed);
         while names(found, page) {
             // AcqRel: pairs with the Release in `Counted::drop`, so the accesses of readers that have left
-            // happen before the page is freed.
+            // happen before the page is freed. Also publishes the page's removals to a search that misses it.
             match step!(
                 "index.unlink_page",
                 word.compare_exchange_weak(found, 0, Ordering::AcqRel, Ordering::Relaxed)

@@ -70,11 +70,15 @@
 //!   before the page is freed.
 //! - Decrementing `refs` (`Release`) pairs with the `Acquire` load by the thread that reaches zero, for the
 //!   same reason.
+//! - Unlinking also pairs with the fences of an [edge search](crate::edge), so a search that misses the page
+//!   sees the inserts that preceded its removals.
 //!
 //! Node words and `life`:
 //!
 //! - Linking (`AcqRel`) pairs with every load of the node word (`Acquire`), so the loading thread sees an
 //!   initialized node.
+//! - Unlinking (`AcqRel`) pairs with the same loads, so a search that misses the node sees the inserts that
+//!   preceded the removals below it.
 //! - Leaving and sealing (`AcqRel`) pair with each other and with the load in `Node::enter`, so reads of a
 //!   node's location happen before the next generation overwrites it.
 //! - The stores that start and end a generation (`Release`) pair with the load and the failed CAS in
@@ -88,15 +92,8 @@
 //! - Installing a chunk (`Release`) pairs with the load in `Pool::get` (`Acquire`), so the chunk's nodes are
 //!   initialized before they are accessed.
 //!
-//! No loom model distinguishes the ordering of these CAS operations from a weaker one:
-//!
-//! | Operation | Used | Weaker | Explanation |
-//! |---|---|---|---|
-//! | unlink a page | `AcqRel` | `Acquire` | No thread acquires the 0 that it writes. |
-//! | link a node | `AcqRel` | `Release` | Publishing the node needs only `Release`. |
-//! | unlink a node | `AcqRel` | `Relaxed` | `life` already orders the accesses to the node. |
-//! | enter a node | `AcqRel` | `Relaxed` | It only counts, and child words are updated by RMWs. |
-//! | take from a pool | `Acquire` | `Relaxed` | On success it reads the value already loaded. |
+//! Some orderings of node words, `life` and `free` are stronger than these pairs need. The repository's
+//! `ci/atomics/range-cache.toml` lists them, with the operation that provides each edge.
 //!
 //! # Limits
 //! - Page addresses must fit in 48 bits, apart from a tag in the top byte.
@@ -407,8 +404,7 @@ fn enter_or_link(
 
 /// Clears `word` if it still points to the sealed `node`. Returns `true` if this call cleared it.
 fn unlink_node(word: &AtomicU64, node: NodeRef) -> bool {
-    // AcqRel: orders earlier accesses to the node before its return to the pool, and before the next link at
-    // this word.
+    // AcqRel: publishes the removals below the node to a search that finds the word empty.
     step!("index.unlink_node", word.compare_exchange(node.0, 0, Ordering::AcqRel, Ordering::Relaxed).is_ok())
 }
 

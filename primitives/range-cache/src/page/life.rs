@@ -110,7 +110,8 @@ impl Life {
     #[inline]
     pub(super) fn close(&self) -> u64 {
         let close = |life: u64| (life & CLOSED == 0).then_some(life | CLOSED);
-        // Acquire (both): pairs with the Release in `append`, also if another thread has closed the page.
+        // Acquire (both): pairs with the Release in `append`. If another thread has closed the page, only the
+        // failure ordering applies.
         let (Ok(life) | Err(life)) =
             step!("page.close", self.0.fetch_update(Ordering::Acquire, Ordering::Acquire, close));
         ((life & END) >> END_SHIFT).checked_sub(1).map_or(0, |slot| 1 << slot)

@@ -74,8 +74,8 @@
 //! - Publishing (`Release`) pairs with the load by a pinned reader (`Acquire`), with [`Page::present`]
 //!   (`Acquire`) and with removal (`AcqRel`). An insert therefore happens before its value is read, reported
 //!   present or moved out.
-//! - No loom model distinguishes the removal's `AcqRel` from `Acquire`, because the pin check that follows
-//!   publishes the cleared bits.
+//! - Removal also pairs with [`Page::present`], so a search that finds the slot empty sees the inserts that
+//!   preceded the removal.
 //! - Reads and removals start with a load (`Acquire` and `Relaxed`, respectively) and return early if no
 //!   requested slot is present. That is a valid result as of the load.
 //!
@@ -92,8 +92,7 @@
 //!
 //! - Retiring (`Release`) pairs with the swap (`Acquire`), so [`Owner::retiring`] has finished with a value
 //!   before it is moved out.
-//! - Restoring the bits is also `Release`. No loom model distinguishes it from `Relaxed`, because an RMW
-//!   continues the release sequence.
+//! - Restoring the bits is also `Release`. That is redundant, because an RMW continues the release sequence.
 //! - The last reader's load is `Relaxed`. A remover always checks `pins` after retiring, so either the reader
 //!   sees the bits or the remover sees that the reader has left.
 //!
@@ -457,7 +456,7 @@ impl<T> Page<T> {
             return 0;
         }
         // AcqRel: pairs with the Release in `publish`, so the values are written before they are moved out.
-        // The pin check in `let_go` makes the cleared bits visible to later readers.
+        // Also publishes the remover's earlier inserts to a thread that finds the slots empty in `present`.
         step!("page.remove", self.present.fetch_and(!mask, Ordering::AcqRel)) & mask
     }
 }
