@@ -1,5 +1,6 @@
 //! Loom models of leaves and heads that are linked, sealed and reused while other threads traverse them.
 
+use folio_sync::atomic::AtomicBool;
 use folio_sync::test_util::{Model, model};
 
 use super::*;
@@ -37,6 +38,32 @@ fn inserters_race_to_create_a_shared_leaf_and_head() {
         cache.close(&page);
         cache.assert_empty();
     });
+}
+
+/// Only the words that link the nodes publish them to the second inserter.
+#[test]
+fn inserter_enters_nodes_that_have_just_been_linked() {
+    Model::new("inserter enters new nodes").few_executions("the second insert follows the first").check(
+        || {
+            let cache = TestCache::new();
+            // Relaxed (both): the flag only skips the schedules in which the inserts overlap.
+            let linked = Arc::new(AtomicBool::new(false));
+            let flag = Arc::clone(&linked);
+            let follows = spawn(&cache, move |cache| {
+                if flag.load(Ordering::Relaxed) {
+                    let Link::Linked(page) = cache.0.link(page(NEIGHBOUR)) else { panic!("the page is new") };
+                    cache.close(&page);
+                }
+            });
+            let page = cache.open(TARGET);
+            linked.store(true, Ordering::Relaxed);
+
+            follows.join().unwrap();
+            assert_eq!(cache.audit(), 1);
+            cache.close(&page);
+            cache.assert_empty();
+        },
+    );
 }
 
 #[test]
