@@ -25,8 +25,8 @@
 //!
 //! # Orderings
 //! * Signal (swap, Release) pairs with reset (swap, Acquire), so that the check sees what caused the signal.
-//! * Hold (compare-and-set, Release) pairs with signal (Acquire), so that the next job finds the timer's ID. Only
-//!   load buffering could hide the ID, so no loom model covers this pair.
+//! * Hold (compare-and-set, Release) pairs with signal (Acquire), so that the next job finds the timer's ID. The
+//!   ID's lock would also ensure that, so no loom model needs this pair.
 //! * The weight is Relaxed. The last producer to add to it sees the total, and signals.
 //!
 //! # Limits
