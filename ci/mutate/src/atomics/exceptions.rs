@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::operation::{Operation, Weakening};
 use crate::Result;
+use crate::workspace::stdout_of;
 
 /// The exceptions of one crate.
 #[derive(Debug, Default, Deserialize)]
@@ -35,6 +36,14 @@ impl Exceptions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(format!("{path}: {error}").into()),
         }
+    }
+
+    /// Reads a table as it was at a git revision.
+    pub(super) fn load_at(revision: &str, path: &str) -> Result<Self> {
+        if stdout_of("git", &["ls-tree", "--name-only", revision, "--", path])?.is_empty() {
+            return Ok(Self::default());
+        }
+        Ok(toml::from_str(&stdout_of("git", &["show", &format!("{revision}:{path}")])?)?)
     }
 
     pub(super) fn is_unexecuted(&self, operation: &Operation) -> bool {

@@ -17,6 +17,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use exceptions::Exceptions;
 use operation::{Operation, Weakening};
 use package::Package;
 
@@ -37,7 +38,7 @@ const USAGE: &str = "usage: ci/atomics.sh --check | coverage [OPTION]... [PATH].
   --shard I/N         divide each crate's selected operations into N shards, and take shard I, counted from 1
   --models TEXT       use only the models whose test names contain TEXT
   --within SECONDS    use only the models that take at most this long
-  --unlisted          select the weakenings that a model must catch
+  --unlisted          select the weakenings that a model must catch, and with --changed those whose exception is new
   --listed            select the weakenings that have an exception; each runs every model that reaches it
 
 ATOMICS_JOBS sets the number of models that run at once (default 2).";
@@ -45,7 +46,8 @@ ATOMICS_JOBS sets the number of models that run at once (default 2).";
 #[derive(Default)]
 struct Options<'a> {
     paths: Vec<&'a str>,
-    changed: Option<BTreeSet<String>>,
+    /// A revision, and the files that differ from it.
+    changed: Option<(&'a str, BTreeSet<String>)>,
     shard: Option<&'a str>,
     model_filter: &'a str,
     within: Option<Duration>,
@@ -64,6 +66,10 @@ pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
         _ => return Err(USAGE.into()),
     };
 
+    if check == "coverage" && options.is_listed.is_some() {
+        return Err("--listed and --unlisted apply only to `weaken`".into());
+    }
+
     let packages = load_packages()?;
     for path in &options.paths {
         if !packages.iter().flat_map(|package| &package.operations).any(|operation| is_at(operation, path)) {
@@ -75,7 +81,7 @@ pub(crate) fn execute(arguments: &[&str]) -> Result<()> {
     let mut has_checked = false;
     for package in &packages {
         let operations = options.operations_of(package)?;
-        let weakenings = options.weakenings_of(package, &operations);
+        let weakenings = options.weakenings_of(package, &operations)?;
         failures.extend(match check {
             "coverage" if !operations.is_empty() => {
                 coverage::check(package, &operations, &options.models_of(package)?)
@@ -139,18 +145,24 @@ impl<'a> Options<'a> {
         while let Some(argument) = arguments.next() {
             let mut value = || arguments.next().ok_or_else(|| format!("{argument} needs a value"));
             match argument {
-                "--changed" => options.changed = Some(changed_files(value()?)?),
+                "--changed" => {
+                    let revision = value()?;
+                    options.changed = Some((revision, changed_files(revision)?));
+                }
                 "--shard" => options.shard = Some(value()?),
                 "--models" => options.model_filter = value()?,
                 "--within" => {
                     let seconds = value()?.parse().map_err(|_| "--within needs a whole number of seconds")?;
                     options.within = Some(Duration::from_secs(seconds));
                 }
+                "--listed" | "--unlisted" if options.is_listed.is_some() => {
+                    return Err("give only one of --listed and --unlisted".into());
+                }
                 "--listed" | "--unlisted" => options.is_listed = Some(argument == "--listed"),
                 _ if argument.starts_with('-') => {
                     return Err(format!("unknown option `{argument}`\n\n{USAGE}").into());
                 }
-                path => options.paths.push(path),
+                path => options.paths.push(path.trim_start_matches("./")),
             }
         }
         Ok(options)
@@ -163,7 +175,7 @@ impl<'a> Options<'a> {
         }
 
         // A changed model or a removed exception can leave any operation of the crate unexplained.
-        if let Some(changed) = &self.changed
+        if let Some((_, changed)) = &self.changed
             && !changed.iter().any(|file| package.is_model_file(file) || *file == package.table())
         {
             operations.retain(|operation| changed.contains(&operation.file));
@@ -175,18 +187,32 @@ impl<'a> Options<'a> {
         }
     }
 
-    fn weakenings_of<'p>(&self, package: &Package, operations: &[&'p Operation]) -> Vec<Weakening<'p>> {
+    fn weakenings_of<'p>(
+        &self,
+        package: &Package,
+        operations: &[&'p Operation],
+    ) -> Result<Vec<Weakening<'p>>> {
         let mut weakenings: Vec<_> = operations.iter().flat_map(|operation| operation.weakenings()).collect();
-        if let Some(is_listed) = self.is_listed {
-            weakenings.retain(|weakening| package.exceptions.explains(weakening) == is_listed);
+        let is_listed = |weakening: &Weakening<'_>| package.exceptions.explains(weakening);
+        match (self.is_listed, &self.changed) {
+            (None, _) => {}
+            (Some(false), Some((revision, _))) => {
+                let before = Exceptions::load_at(revision, &package.table())?;
+                weakenings.retain(|weakening| !(is_listed(weakening) && before.explains(weakening)));
+            }
+            (Some(wanted), _) => weakenings.retain(|weakening| is_listed(weakening) == wanted),
         }
-        weakenings
+        Ok(weakenings)
     }
 
     fn models_of(&self, package: &Package) -> Result<Vec<models::Model>> {
         let mut models = models::load(&package.name(), self.model_filter)?;
         if let Some(within) = self.within {
             models.retain(|model| model.recording.duration <= within);
+        }
+
+        if models.is_empty() {
+            return Err(format!("the options select no model of {}", package.name()).into());
         }
         Ok(models)
     }

@@ -14,7 +14,7 @@ use crate::workspace::stdout_of;
 const TABLES: &str = "ci/atomics";
 
 /// The modules that hold test code, or replace the standard library under loom.
-const TEST_MODULES: [&str; 4] = ["models", "tests", "test_util", "loom_backend"];
+const TEST_MODULES: [&str; 5] = ["models", "tests", "test_util", "loom_backend", "simulated"];
 
 /// A crate in `primitives/`, or `cache/`.
 pub(super) struct Package {
@@ -24,6 +24,8 @@ pub(super) struct Package {
     pub(super) operations: Vec<Operation>,
     /// The locations of those operations, and of the test-only ones in the same files.
     locations: BTreeSet<String>,
+    /// The product files that choose a size or a path for the models with `cfg!`.
+    files_with_loom_settings: BTreeSet<String>,
     pub(super) exceptions: Exceptions,
 }
 
@@ -55,13 +57,19 @@ impl Package {
             folder: folder.to_owned(),
             operations: Vec::new(),
             locations: BTreeSet::new(),
+            files_with_loom_settings: BTreeSet::new(),
             exceptions: Exceptions::default(),
         };
         package.exceptions = Exceptions::load(&package.table())?;
 
         for file in files {
             if package.is_product_file(file) {
-                let scanned = source::scan(file, &fs::read_to_string(file)?)?;
+                let text = fs::read_to_string(file)?;
+                if text.lines().any(|line| line.contains("cfg!(") && line.contains("loom")) {
+                    package.files_with_loom_settings.insert((*file).to_owned());
+                }
+
+                let scanned = source::scan(file, &text)?;
                 package.locations.extend(scanned.operations.iter().map(Operation::location));
                 package.locations.extend(scanned.test_locations);
                 package.operations.extend(scanned.operations);
@@ -94,10 +102,12 @@ impl Package {
             .is_some_and(|path| !path.split('/').any(|module| TEST_MODULES.contains(&module)))
     }
 
-    /// Returns `true` if `file` can hold models of the crate, or code that they run on.
+    /// Returns `true` if `file` can hold models of the crate, or change what they reach.
     pub(super) fn is_model_file(&self, file: &str) -> bool {
         let public_models = format!("loom-tests/tests/{}", self.short_name().replace('-', "_"));
-        file.starts_with(&public_models) || (self.source_path(file).is_some() && !self.is_product_file(file))
+        file.starts_with(&public_models)
+            || self.files_with_loom_settings.contains(file)
+            || (self.source_path(file).is_some() && !self.is_product_file(file))
     }
 
     /// Returns `true` if a model has recorded a location in product code where the source shows no operation.

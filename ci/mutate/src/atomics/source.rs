@@ -2,7 +2,7 @@
 //!
 //! This reads tokens, because most operations are arguments of the macro `step!`, which a parser leaves
 //! unparsed. An operation is a call of an atomic method or of `fence` that names its orderings. An ordering
-//! that is written anywhere else is an error, so that none can reach an operation unnoticed.
+//! that is written anywhere else, or imported, is an error, so that none can reach an operation unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -129,8 +129,14 @@ impl<'a> Code<'a> {
         std::iter::successors(Some(start).filter(is_inside), next)
     }
 
+    /// Returns `true` if a token names an ordering by a path, or imports one under a bare name.
     fn is_qualified_ordering(&self, at: usize) -> bool {
-        Ordering::parse(self.text(at)).is_some() && self.follows(at, &["Ordering", ":", ":"])
+        let is_ordering = |at| Ordering::parse(self.text(at)).is_some();
+        match self.text(at) {
+            "*" => self.follows(at, &["Ordering", ":", ":"]) && !self.follows(at - 3, &["cmp", ":", ":"]),
+            "{" => self.follows(at, &["Ordering", ":", ":"]) && self.siblings(at + 1).any(is_ordering),
+            _ => is_ordering(at) && self.follows(at, &[":", ":"]),
+        }
     }
 
     /// Returns the orderings that are passed to the atomic function at `at`, or nothing if this is no such call.
@@ -246,6 +252,8 @@ mod tests {
     #[test]
     fn comments_strings_and_other_calls_are_not_operations() {
         let source = "
+            use std::cmp::Ordering::{Equal, Less};
+            use std::cmp::Ordering::*;
             /// a.load(Ordering::Acquire)
             fn f(acquire: Acquire<T>) { v.swap(0, 1); g(\"a.load(Ordering::Acquire)\"); h(Ordering::Less); }";
         assert_eq!(names(source), [""; 0]);
@@ -277,6 +285,9 @@ mod tests {
     fn ordering_outside_an_operation_is_refused() {
         let sources = [
             "const STRONG: Ordering = Ordering::Acquire;",
+            "use atomic::Ordering::{Acquire, Relaxed};",
+            "use atomic::Ordering::*;",
+            "use atomic::Ordering as O; fn f() { helper(&a, O::Release); }",
             "fn f() { helper(&a, Ordering::Release); }",
             "fn f() { a.load(if b { Ordering::Acquire } else { Ordering::Relaxed }); }",
         ];

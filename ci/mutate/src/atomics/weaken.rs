@@ -1,5 +1,6 @@
 //! Checks that a model fails when an ordering is weakened.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use super::models::{Model, in_parallel};
@@ -30,18 +31,29 @@ pub(super) fn check(
 ) -> Result<Vec<String>> {
     let results = in_parallel(weakenings, |weakening| {
         let started = Instant::now();
-        let search = search(weakening, models)?;
-        let is_explained = package.exceptions.explains(weakening);
-        let listed = if is_explained { ", and listed" } else { "" };
-        println!("{weakening}: {}{listed} ({:.1?})", search.summary, started.elapsed());
+        let finding = search(weakening, models)?;
+        let is_listed = package.exceptions.explains(weakening);
+        println!(
+            "{weakening}: {finding}{} ({:.1?})",
+            if is_listed { ", and listed" } else { "" },
+            started.elapsed()
+        );
 
         let table = package.table();
-        let failure = match (search.is_caught, is_explained) {
-            (true, false) | (false, true) => None,
-            (true, true) => Some(format!("{weakening} is caught, so remove it from {table}")),
-            (false, false) => Some(format!("{weakening} is caught by no model, and is not in {table}")),
+        let failure = match (&finding, is_listed) {
+            (Finding::Caught { .. }, false) | (Finding::Survived { .. }, true) => None,
+            (Finding::Caught { .. }, true) => {
+                Some(format!("{weakening} is caught, so remove it from {table}"))
+            }
+            (Finding::Survived { .. }, false) => {
+                Some(format!("{weakening} is caught by no model, and is not in {table}"))
+            }
+            // A lost wake-up can look like this, so an exception does not cover it.
+            (Finding::Unclear { test, .. }, _) => Some(format!(
+                "{weakening} breaks {test}, but needs a model that reports a race or fails an assertion"
+            )),
         };
-        Ok((search.is_caught, failure))
+        Ok((matches!(finding, Finding::Caught { .. }), failure))
     })?;
 
     let caught = results.iter().filter(|(is_caught, _)| *is_caught).count();
@@ -49,32 +61,54 @@ pub(super) fn check(
     Ok(results.into_iter().filter_map(|(_, failure)| failure).collect())
 }
 
-struct Search {
-    is_caught: bool,
-    summary: String,
+/// The result of all models with a weakened ordering.
+enum Finding<'a> {
+    Caught {
+        fault: &'static str,
+        test: &'a str,
+    },
+    /// No model caught it, but this one did not pass either.
+    Unclear {
+        why: String,
+        test: &'a str,
+    },
+    /// This many models passed.
+    Survived {
+        models: usize,
+    },
+}
+
+impl fmt::Display for Finding<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Caught { fault, test } => write!(f, "{fault} in {test}"),
+            Self::Unclear { why, test } => write!(f, "NO CATCH in {test}: {why}"),
+            Self::Survived { models } => write!(f, "NOT CAUGHT by {models} models"),
+        }
+    }
 }
 
 /// Runs the models that reach the operation, until one catches the weakening.
-fn search(weakening: &Weakening<'_>, models: &[Model]) -> Result<Search> {
+fn search<'a>(weakening: &Weakening<'_>, models: &'a [Model]) -> Result<Finding<'a>> {
     let location = weakening.operation.location();
-    // If a test also panics on unchanged code, its first panic says nothing.
-    let candidates: Vec<_> = models
-        .iter()
-        .filter(|model| model.recording.locations.contains(&location) && !model.recording.panics)
-        .collect();
+    let candidates: Vec<_> =
+        models.iter().filter(|model| model.recording.locations.contains(&location)).collect();
 
-    for model in &candidates {
+    let mut finding = Finding::Survived { models: candidates.len() };
+    for model in candidates {
         // A weaker ordering allows more executions.
         let timeout = 10 * model.recording.duration + Duration::from_secs(30);
-        match judge(&model.run("FOLIO_LOOM_WEAKEN", &weakening.setting(), timeout)?) {
-            Verdict::Passed => {}
-            Verdict::Caught(fault) => {
-                return Ok(Search { is_caught: true, summary: format!("{fault} in {}", model.test) });
-            }
-            Verdict::Inconclusive(why) => println!("{weakening}: no catch in {}: {why}", model.test),
-        }
+        let output = model.run("FOLIO_LOOM_WEAKEN", &weakening.setting(), timeout)?;
+
+        let why = match judge(&output) {
+            Verdict::Passed => continue,
+            Verdict::Caught(_) if model.recording.panics => "it also panics on unchanged code",
+            Verdict::Caught(fault) => return Ok(Finding::Caught { fault, test: &model.test }),
+            Verdict::Inconclusive(why) => why,
+        };
+        finding = Finding::Unclear { why: why.to_owned(), test: &model.test };
     }
-    Ok(Search { is_caught: false, summary: format!("NOT CAUGHT by {} models", candidates.len()) })
+    Ok(finding)
 }
 
 /// Judges a run by its first panic. Later panics and crashes are only consequences of unwinding under loom.
