@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::run::tail;
 use crate::sandbox::Output;
 use crate::workspace::stdout_of;
-use crate::{Result, setting};
+use crate::{Result, fail_on, setting};
 
 /// The hang timeout of a model on unchanged code.
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -97,10 +97,17 @@ fn recordings_of(binary: &str, filter: &str) -> Result<BTreeMap<String, Recordin
             missing.len(),
             binary.rsplit('/').next().unwrap_or(binary)
         );
-        recordings
-            .tests
-            .extend(in_parallel(&missing, |test| Ok(((*test).to_owned(), record(binary, test)?)))?);
+
+        // Name every test that fails, and save the others, because recording them takes minutes.
+        let mut failures = Vec::new();
+        for (test, recorded) in in_parallel(&missing, |test| Ok((*test, record(binary, test))))? {
+            match recorded {
+                Ok(recording) => drop(recordings.tests.insert(test.to_owned(), recording)),
+                Err(error) => failures.push(error.to_string()),
+            }
+        }
         fs::write(path, serde_json::to_vec(&recordings)?)?;
+        fail_on("atomics", &failures)?;
     }
     Ok(recordings.tests)
 }
