@@ -6,8 +6,13 @@ use folio_sync::{hint, thread};
 
 use crate::stopwatch;
 
-/// The longest pause for each task of the batch before it. A slower producer gains little from larger batches.
-const MAX_NANOS_PER_TASK: u32 = 40;
+/// The longest pause for each task of the batch before it.
+///
+/// While batches are small, a producer on a distant core waits for a cache line for each task. The pause must cover
+/// about that time, or the batches would never grow, which would keep the producer slow.
+const MAX_NANOS_PER_TASK: u32 = 200;
+/// The longest pause.
+const MAX_NANOS: u32 = 10_000;
 /// How much a pause grows after a batch that was too small.
 const STEP_NANOS: u32 = 200;
 
@@ -15,9 +20,9 @@ const STEP_NANOS: u32 = 200;
 ///
 /// After a batch of fewer than `below` tasks, the thread spins until another task arrives, for up to `spins` hints.
 /// If none does, it yields `yields` times, in case the producers are waiting for its core. Otherwise it pauses, without
-/// reading the queue. The pause grows while batches stay small, and shrinks when they do not. It lasts at most 40 ns
-/// for each task after the batch's first, so a lone caller that awaits each reply causes none. A batch that reached its
-/// item or weight limit does not linger, and neither does one that runs [inline](crate::inline).
+/// reading the queue. The pause grows while batches stay small, and shrinks when they do not. It lasts at most 10 µs,
+/// and 200 ns for each task after the batch's first, so a lone caller that awaits each reply causes none. A batch that
+/// reached its item or weight limit does not linger, and neither does one that runs [inline](crate::inline).
 ///
 /// The pause comes after the batch's tasks have run, so it delays only a flush. Under load, it stops the
 /// worker from pulling each task out of its producer's CPU cache as soon as it is written, which costs both
@@ -45,7 +50,7 @@ impl Linger {
         let limit = self.below.min(max_items);
         let is_small = items < limit - limit / 8;
         let nanos = if is_small { previous.saturating_add(STEP_NANOS) } else { previous / 4 * 3 };
-        nanos.min(MAX_NANOS_PER_TASK.saturating_mul(items.saturating_sub(1)))
+        nanos.min(MAX_NANOS_PER_TASK.saturating_mul(items.saturating_sub(1))).min(MAX_NANOS)
     }
 
     /// Waits for a task to arrive, and then pauses for `nanos`.
@@ -85,7 +90,7 @@ impl Default for Linger {
 mod tests {
     use folio_sync::test_util::idled;
 
-    use super::Linger;
+    use super::{Linger, MAX_NANOS};
 
     /// Returns the sizes of consecutive batches, if 32 tasks arrive outside each pause.
     fn batches(nanos_per_task: u32, max_items: u32) -> impl Iterator<Item = u32> {
@@ -106,6 +111,25 @@ mod tests {
                 }
             }
         }
+    }
+
+    /// Like a producer on a distant core, this one is fast only while the worker leaves its cache lines alone.
+    #[test]
+    fn batches_grow_although_their_producer_is_slow_while_they_are_small() {
+        let mut items = 4;
+        let mut nanos = 0;
+        for _ in 0..100 {
+            nanos = Linger::default().next_nanos(nanos, items, 1024);
+            let nanos_per_task = if items < 32 { 200 } else { 30 };
+            items = 4 + nanos / nanos_per_task;
+        }
+        assert!(items >= 170, "the batches have {items} tasks");
+    }
+
+    #[test]
+    fn pause_has_an_absolute_limit() {
+        let pause = (0..1_000).fold(0, |nanos, _| Linger::default().next_nanos(nanos, 200, 1024));
+        assert_eq!(pause, MAX_NANOS);
     }
 
     #[test]
