@@ -5,6 +5,8 @@
 
 #[path = "executor/bounds.rs"]
 mod bounds;
+#[path = "executor/channel.rs"]
+mod channel;
 #[path = "executor/credit.rs"]
 mod credit;
 #[path = "executor/delay.rs"]

@@ -1,9 +1,9 @@
-//! Shuttle tests of a batching executor on a worker, with eight producers and two slots per block.
+//! Shuttle tests of eight producers: for a channel, and for an executor on a worker with two slots per block.
 #![cfg(shuttle)]
 
 use std::sync::Mutex as StdMutex;
 
-use folio_executor::{BatchingExecutor, Builder, OrderedExecutor, Worker};
+use folio_executor::{BatchingExecutor, Builder, OrderedExecutor, Worker, channel};
 use folio_sync::atomic::{AtomicUsize, Ordering};
 use folio_sync::test_util::{Tracked, shuttle_check, spurious_every};
 use folio_sync::{Arc, Executor, Job, Mutex, RejectReason, Rejected, SerialExecutor, thread};
@@ -249,4 +249,57 @@ fn close_racing_lanes_on_credit_loses_no_task() {
             executor.close();
         });
     });
+}
+
+/// Runs four senders and four lanes against a receiver, which is dropped after at most `max_batches`.
+fn run_channel(max_queued: usize, max_batches: usize) {
+    let _spurious = spurious_every(5);
+    let tracker = Arc::new(TaskTracker::default());
+    let reject_tracker = Arc::clone(&tracker);
+    let builder = channel().max_items(3).max_queued(max_queued);
+    let (sender, mut receiver) =
+        builder.on_rejected(move |task| reject_tracker.record(&task.value)).open().unwrap();
+
+    let producers: [_; PRODUCERS] = std::array::from_fn(|producer| {
+        let (sender, tracker) = (sender.clone(), Arc::clone(&tracker));
+        thread::spawn(move || {
+            let mut lane = sender.lane();
+            for task in (0..EACH).map(|number| Tracked::new((producer, number))) {
+                let submitted =
+                    if producer % 2 == 0 { lane.submit_blocking(task) } else { sender.submit_blocking(task) };
+                if let Err(rejected) = submitted {
+                    tracker.returned.lock().unwrap().push(*rejected.value.get());
+                }
+            }
+
+            sender.flush().wait().unwrap();
+            let is_own = |task: &&(usize, usize)| task.0 == producer;
+            let done = tracker.done.lock().unwrap().iter().filter(is_own).count();
+            let returned = tracker.returned.lock().unwrap().iter().filter(is_own).count();
+            assert_eq!(done + returned, EACH, "the flush completed before its tasks");
+        })
+    });
+    drop(sender);
+
+    for batch in std::iter::from_fn(|| receiver.recv_blocking()).take(max_batches) {
+        batch.iter().for_each(|task| tracker.record(task));
+    }
+    drop(receiver);
+
+    for producer in producers {
+        producer.join().unwrap();
+    }
+    tracker.verify(EACH);
+}
+
+#[test]
+fn receiver_gets_every_task_before_its_flush_and_the_end() {
+    for max_queued in [2, 24, UNBOUNDED] {
+        shuttle_check("receiver gets every task", SCHEDULES, move || run_channel(max_queued, usize::MAX));
+    }
+}
+
+#[test]
+fn dropped_receiver_accounts_for_every_task() {
+    shuttle_check("dropped receiver", SCHEDULES, || run_channel(24, 4));
 }

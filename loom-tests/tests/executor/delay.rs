@@ -12,10 +12,10 @@ use crate::{ManualDelegate, Polled};
 
 /// Timers with one slot, which fire only when the model takes the job. They add no synchronization.
 #[derive(Clone, Default)]
-struct OneTimer(std::sync::Arc<StdMutex<Option<Job>>>);
+pub(super) struct OneTimer(std::sync::Arc<StdMutex<Option<Job>>>);
 
 impl OneTimer {
-    fn take(&self) -> Option<Job> {
+    pub(super) fn take(&self) -> Option<Job> {
         self.0.lock().unwrap().take()
     }
 }

@@ -210,6 +210,21 @@ fn rejection_racing_a_lane() {
     });
 }
 
+/// The flush keeps the lane from yielding, so its visit takes every task that has been published by the seal.
+#[test]
+fn task_racing_the_seal_of_a_flushed_lane() {
+    Model::new("task racing the seal of a flushed lane").check(|| {
+        let mut fixture = Fixture::new(1, 3);
+        let flush = fixture.executor.flush();
+        let batches = in_thread(&fixture.delegate, ManualDelegate::run_all);
+        fixture.submit(4).unwrap();
+        batches.join().unwrap();
+
+        fixture.assert_all_ran(4);
+        assert!(flush.is_done());
+    });
+}
+
 /// Either producer may run the other's task, and the lanes are dropped while they may still be queued.
 #[test]
 fn two_idle_lanes_on_an_inline_delegate() {

@@ -1,7 +1,9 @@
-//! Batches tasks from many threads or async tasks onto one worker.
+//! Collects tasks from many async tasks or threads into batches.
 //!
-//! * [`BatchingExecutor`] queues tasks and runs them in order, in batches. A [`Handler`] can act once per batch,
-//!   for example to sync a file. A [`Sender`] submits from anywhere, and a [`Lane`] is faster for one producer.
+//! * For a consumer that awaits, [`channel`] returns a [`Receiver`] of [`Batch`]es. It starts no worker.
+//! * For a consumer that blocks, [`BatchingExecutor`] runs a [`Handler`] on a worker thread. The handler can act once
+//!   per batch, for example to sync a file.
+//! * Producers use a [`Sender`] for both. If the tasks are [`Call`]s, each caller gets a reply.
 //! * [`OrderedExecutor`] is a pool of serial workers, selected by key. With [`inline`], a thread runs the
 //!   jobs of idle workers instead of waking them.
 //! * [`Serial`] turns any executor into a serial executor.
@@ -13,27 +15,31 @@
 //! ```
 //!
 //! ```
-//! use folio_executor::BatchingExecutor;
-//!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let writer = BatchingExecutor::builder(|line: &str| println!("{line}")).max_queued(2).spawn()?;
-//!     for line in ["one", "two", "three"] {
-//!         writer.submit_blocking(line)?; // or `submit_async(line).await`
+//!     let (lines, mut batches) = folio_executor::channel().max_items(100).max_queued(512).open()?;
+//!     let producer = std::thread::spawn(move || {
+//!         ["one", "two", "three"].into_iter().try_for_each(|line| lines.submit_blocking(line)) // or `submit_async`
+//!     });
+//!
+//!     while let Some(batch) = batches.recv_blocking() { // or `recv().await`
+//!         println!("{}", batch.join(", "));
 //!     }
-//!     writer.finish().wait()?; // or `finish().await`
-//!     Ok(())
+//!     Ok(producer.join().expect("the producer panicked")?)
 //! }
 //! ```
 //!
 //! # Common needs
 //! | To | Use |
 //! |---|---|
-//! | submit many tasks from one producer | its own [`lane`](BatchingExecutor::lane) |
+//! | return a result to each caller | [`Sender::call`] |
 //! | wait while the queue is full | [`submit_async`](BatchingExecutor::submit_async) or [`submit_blocking`](BatchingExecutor::submit_blocking) |
 //! | keep a task if its wait is cancelled | [`reserve`](BatchingExecutor::reserve), which returns a [`Permit`] |
-//! | get larger batches under light load | [`Builder::max_delay`] |
+//! | get larger batches under light load | [`ChannelBuilder::max_delay`] or [`Builder::max_delay`] |
+//! | submit many tasks faster, without an order between producers | a [`Lane`] for each producer |
+//! | limit the wait at exit | [`Flush::wait_timeout`] |
 //! | stop at the handler's first error | [`try_builder`](BatchingExecutor::try_builder) or a [`TryHandler`] |
 //! | learn whether every task succeeded | [`try_finish`](BatchingExecutor::try_finish) |
+//! | receive a `Stream` of batches | the `futures-core` feature |
 //! | forward a stream | `Sender::into_sink`, with the `futures-sink` feature |
 //! | put tower middleware in front | `Sender::into_service`, with the `tower-service` feature |
 //!
@@ -71,9 +77,12 @@ pub use adapters::TokioExecutor;
 pub use batching::SenderService;
 #[cfg(feature = "futures-sink")]
 pub use batching::SenderSink;
+pub use batching::channel::{
+    Batch, BatchIntoIter, Call, CallError, ChannelBuilder, Receiver, Reply, ReplyError, TryRecvError, channel,
+};
 pub use batching::{
     BatchingExecutor, Builder, ConfigError, DEFAULT_BLOCK, Failure, FinishError, Flush, Handler, Lane,
-    Linger, OwnedPermit, Part, Permit, Sender, TryFinish, TryHandler, WouldDeadlock,
+    Linger, OwnedPermit, Part, Permit, Sender, TryFinish, TryHandler, WaitError, WouldDeadlock,
 };
 pub use ordered::{JobPanic, OrderedBuilder, OrderedExecutor, Worker};
 pub use serial::Serial;

@@ -1,4 +1,4 @@
-//! Real time, for decisions that affect only speed.
+//! Real time, for time limits and for decisions that affect only speed.
 
 #![allow(clippy::disallowed_types, reason = "a simulated clock does not advance while a thread spins")]
 
@@ -11,6 +11,10 @@ use std::time::Instant;
 
 use folio_sync::hint;
 
+#[cfg(not(loom))]
+pub(crate) use folio_sync::thread::park_timeout;
+#[cfg(loom)]
+pub(crate) use simulated::park_timeout;
 #[cfg(loom)]
 use simulated::{Instant, now};
 
@@ -34,6 +38,11 @@ impl Stopwatch {
     pub(crate) fn is_within(self, limit: Duration) -> bool {
         self.elapsed().is_some_and(|elapsed| elapsed < limit)
     }
+
+    /// Returns what is left of `limit`, or `None` once it has passed. Without a clock, only a limit of 0 passes.
+    pub(crate) fn time_left(self, limit: Duration) -> Option<Duration> {
+        Some(limit.saturating_sub(self.elapsed().unwrap_or_default())).filter(|left| !left.is_zero())
+    }
 }
 
 #[cfg(not(loom))]
@@ -42,6 +51,12 @@ fn now() -> Option<Instant> {
     const HAS_CLOCK: bool = !cfg!(any(shuttle, target_family = "wasm"));
 
     HAS_CLOCK.then(Instant::now)
+}
+
+/// Waits after losing a compare-and-set to another producer, which then keeps the cache line for a run of tasks.
+#[cold]
+pub(crate) fn back_off() {
+    spin(Duration::from_micros(1));
 }
 
 /// Keeps the thread busy for `time`. A number of spin-loop hints would take ten times longer on some processors.

@@ -22,7 +22,12 @@ fn main() {
     // Under ThreadSanitizer, every `Arc` leaks its counter.
     if !cfg!(tsan) {
         count::cancelled_calls_are_freed();
+        count::steady_channel_allocates_only_queue_blocks();
+        count::call_allocates_once();
+        count::batch_that_ends_at_its_weight_has_no_room_for_the_backlog();
+        count::channel_retains_few_buffers_after_a_burst();
         count::idle_lane_retains_one_block();
+        count::lane_gives_up_the_block_of_an_old_burst();
     }
     println!("allocations: ok");
 }
@@ -33,7 +38,7 @@ mod count {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::task::{Context, Waker};
 
-    use folio_executor::{BatchingExecutor, Builder, DEFAULT_BLOCK, OrderedExecutor};
+    use folio_executor::{BatchingExecutor, Builder, Call, DEFAULT_BLOCK, OrderedExecutor, channel};
     use folio_sync::test_util::ManualExecutor;
     use folio_sync::test_util::alloc::{Counting, Counts};
 
@@ -197,6 +202,73 @@ mod count {
         fixture.shut_down();
     }
 
+    /// Batches of one task are the worst case.
+    pub(super) fn steady_channel_allocates_only_queue_blocks() {
+        const TASKS: u64 = 100 * DEFAULT_BLOCK as u64;
+
+        for in_flight in [1, 8] {
+            let (sender, mut receiver) = channel::<Task>().max_queued(16).open().unwrap();
+            let mut batches: Vec<_> = (0..in_flight).map(|_| None).collect();
+            let mut run = || {
+                for (task, slot) in (0..TASKS).zip((0..in_flight).cycle()) {
+                    sender.submit([task; 3]).unwrap();
+                    batches[slot] = Some(receiver.try_recv().unwrap());
+                }
+            };
+            run();
+
+            let before = Counts::now();
+            run();
+            assert_eq!((Counts::now() - before).allocations, TASKS / DEFAULT_BLOCK as u64);
+        }
+    }
+
+    pub(super) fn batch_that_ends_at_its_weight_has_no_room_for_the_backlog() {
+        let (sender, mut receiver) =
+            channel::<Task>().max_items(usize::MAX).weigh(|_| 1).max_weight(10).open().unwrap();
+        (0..200_000).for_each(|task| sender.submit([task; 3]).unwrap());
+
+        let before = Counts::now();
+        let _batches = [(); 16].map(|()| receiver.try_recv().unwrap());
+        let allocated = (Counts::now() - before).allocated_bytes;
+        assert!(allocated <= 16 << 10, "16 batches of 10 tasks allocated {allocated} bytes");
+    }
+
+    pub(super) fn call_allocates_once() {
+        const CALLS: u64 = 100 * DEFAULT_BLOCK as u64;
+
+        let (sender, mut receiver) = channel::<Call<u64, u64>>().open().unwrap();
+        let context = &mut Context::from_waker(Waker::noop());
+        let mut run = || {
+            for request in 0..CALLS {
+                let mut call = std::pin::pin!(sender.call(request));
+                assert!(call.as_mut().poll(context).is_pending());
+                receiver.try_recv().unwrap().reply([request]).unwrap();
+                assert_eq!(call.poll(context), std::task::Poll::Ready(Ok(request)));
+            }
+        };
+        run();
+
+        let before = Counts::now();
+        run();
+        let during = Counts::now() - before;
+        assert_eq!((during.allocations, during.live_bytes()), (CALLS + CALLS / DEFAULT_BLOCK as u64, 0));
+    }
+
+    pub(super) fn channel_retains_few_buffers_after_a_burst() {
+        for max_items in [1, 1_024, usize::MAX] {
+            let (sender, mut receiver) = channel::<Task>().max_items(max_items).open().unwrap();
+            let before = Counts::now();
+            (0..200_000).for_each(|task| sender.submit([task; 3]).unwrap());
+            let batches: Vec<_> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
+
+            assert_freed_on_cancellation("flushes of batches", || sender.flush());
+            drop(batches);
+            let retained = (Counts::now() - before).live_bytes();
+            assert!(retained <= 320 << 10, "{retained} bytes are left after batches of {max_items}");
+        }
+    }
+
     pub(super) fn idle_lane_retains_one_block() {
         const LANES: i64 = 128;
 
@@ -221,6 +293,24 @@ mod count {
             let left = (Counts::now() - before).live_bytes();
             assert!(left <= 3 * BLOCK_BYTES + 4_096, "dropped lanes retain {left} bytes");
         }
+    }
+
+    pub(super) fn lane_gives_up_the_block_of_an_old_burst() {
+        const LANES: i64 = 2_000;
+
+        let worker = ManualExecutor::new();
+        let executor = BatchingExecutor::builder(drop::<Task>).build(worker.clone()).unwrap();
+        let before = Counts::now();
+
+        let mut lanes: Vec<_> = (0..LANES).map(|_| executor.lane()).collect();
+        for lane in &mut lanes {
+            for burst in std::iter::once(100).chain([1; 10]) {
+                (0..burst).for_each(|task| lane.submit([task; 3]).unwrap());
+                worker.run_all();
+            }
+        }
+        let each = (Counts::now() - before).live_bytes() / LANES;
+        assert!(each <= 1 << 10, "a lane retains {each} bytes");
     }
 
     /// The delegate never runs the batch, so every call has to wait.

@@ -14,7 +14,7 @@ use super::core::{Core, Weigher};
 use super::delay::Delay;
 use super::delegate::Delegate;
 use super::finish::Finish;
-use super::flush::Flushes;
+use super::flush_list::Flushes;
 use super::handler::{Closure, NeverFails};
 use super::handlers::Handlers;
 use super::resting::Resting;
@@ -24,7 +24,7 @@ use crate::OrderedExecutor;
 use crate::queue::Queue;
 use crate::queue::word::{Layout, MOST};
 
-/// The error returned by [`Builder::build`] for invalid settings.
+/// The error returned for invalid settings of an executor or a [`channel`](crate::channel).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -55,6 +55,7 @@ impl Error for ConfigError {}
 pub struct Builder<T, const BLOCK: usize = DEFAULT_BLOCK> {
     max_items: usize,
     max_weight: u64,
+    is_weight_strict: bool,
     max_queued: usize,
     max_queued_weight: u64,
     max_delay: Duration,
@@ -102,6 +103,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         Self {
             max_items: 1024,
             max_weight: 5 << 20,
+            is_weight_strict: false,
             max_queued: MOST as usize,
             max_queued_weight: 0,
             max_delay: Duration::ZERO,
@@ -123,10 +125,20 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
 
     /// Sets the total task [weight](Self::weigh) at which a batch ends.
     ///
-    /// The task that reaches or exceeds the limit is part of the batch. 0 means unlimited. Defaults to
-    /// 5,242,880, which is 5 MiB if weights are in bytes.
+    /// The task that reaches or exceeds the limit is part of the batch, unless the limit is
+    /// [strict](Self::strict_max_weight). 0 means unlimited. Defaults to 5,242,880, which is 5 MiB if weights are in
+    /// bytes.
     pub fn max_weight(mut self, weight: u64) -> Self {
         self.max_weight = weight;
+        self
+    }
+
+    /// Sets whether a task that would take its batch beyond [`max_weight`](Self::max_weight) starts the next batch.
+    ///
+    /// A batch then exceeds the limit only if it has one task, as a service with a limit on its requests needs.
+    /// Defaults to `false`.
+    pub fn strict_max_weight(mut self, is_strict: bool) -> Self {
+        self.is_weight_strict = is_strict;
         self
     }
 
@@ -247,7 +259,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         let max_queued =
             self.validate().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let pool = OrderedExecutor::builder().name("folio-batch").threads(1).build()?;
-        Ok(self.assemble(max_queued, OwnThread(pool)))
+        Ok(BatchingExecutor::new(self.assemble(max_queued, Some(Box::new(OwnThread(pool))))))
     }
 
     /// Builds an executor that runs its batches on `delegate`.
@@ -256,9 +268,17 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
     /// Returns [`ConfigError`] if `max_queued` is out of range, or if `max_queued_weight` is set without a
     /// weigher.
     pub fn build(
-        mut self,
+        self,
         delegate: impl SerialExecutor + 'static,
     ) -> Result<BatchingExecutor<T, BLOCK>, ConfigError> {
+        self.build_core(Some(Box::new(delegate))).map(BatchingExecutor::new)
+    }
+
+    /// Builds the state of an executor or, without a delegate, of a channel.
+    pub(super) fn build_core(
+        mut self,
+        delegate: Option<Box<dyn SerialExecutor>>,
+    ) -> Result<Core<T, BLOCK>, ConfigError> {
         let max_queued = self.validate()?;
         Ok(self.assemble(max_queued, delegate))
     }
@@ -278,16 +298,13 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         Ok(max_queued)
     }
 
-    fn assemble(
-        self,
-        max_queued: u32,
-        delegate: impl SerialExecutor + 'static,
-    ) -> BatchingExecutor<T, BLOCK> {
+    fn assemble(self, max_queued: u32, delegate: Option<Box<dyn SerialExecutor>>) -> Core<T, BLOCK> {
         let max_queued_weight = (self.max_queued_weight > 0).then_some(self.max_queued_weight);
         let bounded = max_queued < MOST || max_queued_weight.is_some();
         let limits = Limits {
             max_items: u32::try_from(self.max_items).unwrap_or(u32::MAX).max(1),
             max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight },
+            is_weight_strict: self.is_weight_strict && self.weigh.is_some(),
             linger: self.linger,
         };
 
@@ -305,13 +322,14 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
             _ => None,
         };
 
-        BatchingExecutor::new(Core {
+        Core {
             queue: Queue::with_layout(layout.unwrap_or(Layout::NEVER_JOINABLE)),
             limits,
             delay,
             bounds: bounded.then(|| Box::new(Bounds::new(max_queued, max_queued_weight, layout.is_some()))),
             weigh: self.weigh,
             failed: self.failed,
+            is_channel: delegate.is_none(),
             delegate: Delegate::new(delegate),
             stop: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -321,7 +339,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
             finish: Finish::default(),
             resting: Resting::default(),
             handlers: UnsafeCell::new(self.handlers),
-        })
+        }
     }
 }
 
@@ -330,6 +348,7 @@ impl<T, const BLOCK: usize> fmt::Debug for Builder<T, BLOCK> {
         f.debug_struct("Builder")
             .field("max_items", &self.max_items)
             .field("max_weight", &self.max_weight)
+            .field("strict_max_weight", &self.is_weight_strict)
             .field("max_queued", &self.max_queued)
             .field("max_queued_weight", &self.max_queued_weight)
             .field("max_delay", &self.max_delay)

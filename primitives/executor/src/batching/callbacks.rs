@@ -14,10 +14,20 @@ pub(super) struct Callbacks<C> {
 
 impl<C> Callbacks<C> {
     pub(super) fn push(&mut self, callback: C) -> CallbackId {
+        let id = self.new_id();
+        self.insert(id, callback);
+        id
+    }
+
+    pub(super) fn new_id(&mut self) -> CallbackId {
         let id = CallbackId(self.next_id);
         self.next_id += 1;
-        self.entries.insert(id, callback);
         id
+    }
+
+    /// Adds a callback that keeps its ID from another list. All entries must come from that list.
+    pub(super) fn insert(&mut self, id: CallbackId, callback: C) {
+        self.entries.insert(id, callback);
     }
 
     /// Removes and returns the callback `id`, unless it has already been removed.
@@ -25,10 +35,10 @@ impl<C> Callbacks<C> {
         self.entries.remove(&id)
     }
 
-    /// Removes and returns the oldest callback, if `is_ready` accepts it.
-    pub(super) fn pop_if(&mut self, is_ready: impl FnOnce(&C) -> bool) -> Option<C> {
+    /// Removes and returns the oldest callback and its ID, if `is_ready` accepts it.
+    pub(super) fn pop_if(&mut self, is_ready: impl FnOnce(&C) -> bool) -> Option<(CallbackId, C)> {
         let oldest = self.entries.first_entry()?;
-        is_ready(oldest.get()).then(|| oldest.remove())
+        is_ready(oldest.get()).then(|| oldest.remove_entry())
     }
 
     /// Removes all callbacks, and returns them oldest first.

@@ -2,7 +2,8 @@
 //!
 //! # Guarantees
 //! * **Bounds.** The capacity in use never exceeds the limits, except that any weight fits while none is in
-//!   use, and that a permit's task may be heavier than the weight reserved for it.
+//!   use, that a permit's task may be heavier than the weight reserved for it, and that a sink may *overdraw* by the
+//!   one task for which it was ready before a flush.
 //! * **Fairness.** Waiters receive capacity in the order in which they joined the line. An acquisition that
 //!   starts while the line is not empty fails.
 //! * **Progress.** Acquiring and undoing are lock-free. The other operations lock the line only if it is not
@@ -18,6 +19,9 @@
 //! If the bound is small and there is no weigher or delay, the first word is part of the [queue's](crate::queue::word).
 //! A producer can then raise the count with its claim.
 //!
+//! A lane's credit is capacity without a task. To keep that a small share of the bounds, each credit needs a *grant*
+//! from a fixed supply. The grant returns when the lane's credit is renewed or reclaimed, however much was spent.
+//!
 //! `WAITING` is set while the line is not empty, and changes only under the line's lock. A thread that joins or
 //! leaves the line, or finds `WAITING` set when it releases, *admits* waiters from the front for as long as they
 //! fit: it acquires capacity for them and advances `admitted` past their IDs.
@@ -31,7 +35,7 @@
 //! * Release and refund (`fetch_sub`, Release) pair with admit (load, Acquire), so that a thread that admits on
 //!   the basis of a count also sees the weight that was subtracted before. A caller that starts over needs no
 //!   Acquire: any weight that it sees is subtracted after its own refund.
-//! * Charging and raising the count are Relaxed, because they publish no other data.
+//! * Charging, granting and raising the count are Relaxed, because they publish no other data.
 //! * `admitted` is stored with Release and loaded with Acquire, so that a waiter's release follows the
 //!   acquisition that was made for it.
 //! * Changing either flag is Relaxed. Of two threads that modify the word, the later one sees the other's change.
@@ -46,16 +50,19 @@ mod models;
 use std::collections::VecDeque;
 use std::task::Poll;
 
-use folio_sync::atomic::{AtomicU64, Ordering};
-use folio_sync::hint::Backoff;
+use folio_sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use folio_sync::{Mutex, RejectReason, step};
 
 use super::waiter::Waiter;
 use crate::queue::lane::Credit;
-use crate::queue::word::{CLOSED, MAX_SMALL_BOUND, MOST, USED_SHIFT, WAITING, low};
+use crate::queue::word::{CLOSED, MAX_USED, MOST, USED_SHIFT, WAITING, low};
+use crate::stopwatch;
 
-/// Capacity without a task, for a lane or for resting threads, is limited to one part in this many.
+/// Capacity without a task, for lanes or for resting threads, is limited to one part in this many.
 const UNUSED_SHARE: u32 = 4;
+
+/// The grants that stand for that share. They are fractions, so that one number covers both tasks and weight.
+const ALL_GRANTS: u16 = 1 << 15;
 
 /// The number of entries for which an empty line retains memory.
 const RETAINED_ENTRIES: usize = 256;
@@ -80,6 +87,8 @@ pub(super) struct Bounds {
     max_tasks: u32,
     /// Set if the queue lends part of its word, which then replaces `own_word`.
     shares_word: bool,
+    /// The part of [`ALL_GRANTS`] that no lane holds.
+    free_grants: AtomicU16,
     own_word: AtomicU64,
     max_weight: Option<u64>,
     /// Stays 0 if the weight is unlimited.
@@ -119,6 +128,7 @@ impl Bounds {
             max_tasks,
             max_weight,
             shares_word,
+            free_grants: AtomicU16::new(ALL_GRANTS),
             own_word: AtomicU64::new(0),
             weight: AtomicU64::new(0),
             admitted: AtomicU64::new(0),
@@ -129,7 +139,7 @@ impl Bounds {
     #[inline]
     pub(super) fn capacity<'a>(&'a self, queue_word: &'a AtomicU64) -> Capacity<'a> {
         if self.shares_word {
-            Capacity { bounds: self, word: queue_word, shift: USED_SHIFT, mask: MAX_SMALL_BOUND }
+            Capacity { bounds: self, word: queue_word, shift: USED_SHIFT, mask: MAX_USED }
         } else {
             Capacity { bounds: self, word: &self.own_word, shift: u32::BITS, mask: MOST }
         }
@@ -145,8 +155,8 @@ impl Capacity<'_> {
         self.bounds.max_weight.is_some()
     }
 
-    /// Returns how many threads with tasks of `weight` can rest, and leave enough capacity for the others.
-    pub(super) fn max_resting(self, weight: u64) -> u32 {
+    /// Returns for how many tasks of `weight` lanes or resting threads may hold capacity, and leave enough for others.
+    pub(super) fn max_unused(self, weight: u64) -> u32 {
         unused_share(self.bounds.max_tasks, self.bounds.max_weight, weight)
     }
 
@@ -184,13 +194,51 @@ impl Capacity<'_> {
 
         // Credit takes only part of what is free, so that it never fills the queue.
         let free_weight = self.bounds.max_weight.map(|max| max.saturating_sub(self.weight()));
-        let tasks = wanted.min(unused_share(self.free(seen), free_weight, weight));
+        let wanted = wanted.min(unused_share(self.free(seen), free_weight, weight));
+        let Some((tasks, grant)) = self.take_grant(wanted, weight) else { return Credit::NONE };
+
         let weight =
             self.bounds.max_weight.map_or(0, |_| (weight * u64::from(tasks)).min(Credit::MAX.weight));
-        if tasks == 0 || !self.charge(weight) {
+        if !self.charge(weight) {
+            self.return_grant(grant);
             return Credit::NONE;
         }
-        Credit { tasks: self.count(seen, tasks), weight }
+        Credit { tasks: self.count(seen, tasks), weight, grant }
+    }
+
+    /// Takes the grant for up to `wanted` tasks of `weight`. Returns their number and the grant, unless that is 0.
+    fn take_grant(self, wanted: u32, weight: u64) -> Option<(u32, u16)> {
+        let per_task = u32::from(ALL_GRANTS).div_ceil(self.max_unused(weight).max(1));
+        let mut taken = None;
+        let take = |free: u16| {
+            let tasks = wanted.min(u32::from(free) / per_task);
+            let grant = u16::try_from(tasks * per_task).expect("the grant is at most what is free");
+            taken = (tasks > 0).then_some((tasks, grant));
+            taken.map(|_| free - grant)
+        };
+
+        // Relaxed: the counter publishes no other data.
+        self.bounds.free_grants.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
+        taken
+    }
+
+    /// Returns the grant of a credit that has been spent, withdrawn or reclaimed.
+    #[inline]
+    pub(super) fn return_grant(self, grant: u16) {
+        if grant > 0 {
+            // Relaxed: the counter publishes no other data.
+            self.bounds.free_grants.fetch_add(grant, Ordering::Relaxed);
+        }
+    }
+
+    /// Acquires capacity for one task without a weight, beyond the bound and ahead of any waiters if necessary.
+    ///
+    /// Returns `false` if the count would overflow.
+    #[cfg(feature = "futures-sink")]
+    pub(super) fn overdraw(self) -> bool {
+        let add = |word| (self.used(word) < self.mask).then(|| word + self.encode(1));
+        // Relaxed: the count publishes no other data.
+        step!("capacity.overdraw", self.word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok())
     }
 
     /// Acquires capacity regardless of the flags. `seen` is a recent word.
@@ -218,21 +266,25 @@ impl Capacity<'_> {
     }
 
     #[inline]
+    fn used(self, word: u64) -> u32 {
+        low(word >> self.shift) & self.mask
+    }
+
+    #[inline]
     fn free(self, word: u64) -> u32 {
-        self.bounds.max_tasks - (low(word >> self.shift) & self.mask)
+        self.bounds.max_tasks.saturating_sub(self.used(word))
     }
 
     /// Raises the number of tasks by up to `wanted`, and returns by how many.
     #[inline]
     fn count(self, mut seen: u64, wanted: u32) -> u32 {
-        let mut backoff = Backoff::new();
         while self.free(seen) > 0 {
             let count = wanted.min(self.free(seen));
-            match self.try_count(seen, count) {
-                Ok(_) => return count,
-                Err(found) => seen = found,
+            let Err(found) = self.try_count(seen, count) else { return count };
+            if self.used(found) > self.used(seen) {
+                stopwatch::back_off();
             }
-            backoff.wait();
+            seen = found;
         }
         0
     }

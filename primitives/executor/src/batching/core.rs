@@ -11,7 +11,7 @@ use super::capacity::{Bounds, Capacity};
 use super::delay::{self, Delay};
 use super::delegate::Delegate;
 use super::finish::Finish;
-use super::flush::{Done, Flushes};
+use super::flush_list::{Done, Flushes, Until};
 use super::frame::Frame;
 use super::handlers::Handlers;
 use super::resting::Resting;
@@ -38,6 +38,8 @@ pub(super) struct Core<T, const N: usize> {
     pub(super) weigh: Option<Weigher<T>>,
     /// `None` if batches start as soon as they can.
     pub(super) delay: Option<Box<Delay>>,
+    /// Set if a [receiver](super::channel) takes the tasks, and there is no delegate.
+    pub(super) is_channel: bool,
     /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     pub(super) stop: AtomicBool,
     /// Set before the queue's `CLOSED` flag, for lanes, which do not read the queue's word for each task.
@@ -107,17 +109,18 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     /// Frees the capacity of `tasks` tasks of the turn with a total of `weight`, and the unused credit of their lanes.
-    fn release(&self, turn: &mut Turn<'_, T, N>, tasks: u32, weight: u64) {
+    pub(super) fn release(&self, turn: &mut Turn<'_, T, N>, tasks: u32, weight: u64) {
         if let Some(delay) = &self.delay {
             delay.subtract(weight);
         }
         if let Some(capacity) = self.capacity() {
             let credit = turn.take_reclaimed();
+            capacity.return_grant(credit.grant);
             self.wake(capacity.release(tasks + credit.tasks, weight + credit.weight));
         }
     }
 
-    pub(super) fn wake(&self, waiters: Vec<Waiter>) {
+    pub(super) fn wake(&self, waiters: impl IntoIterator<Item = Waiter>) {
         for waiter in waiters {
             if let Err(payload) = unwind::catch(|| waiter.wake()) {
                 self.report(Part::Waker, payload);
@@ -229,6 +232,16 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             self.complete_flushes(self.queue.word());
             return batch;
         }
+
+        self.linger(&mut turn, &progress);
+        match self.end_turn(turn, &progress) {
+            Ended::Idle | Ended::Awaited => Batch::Over,
+            Ended::Again => Batch::Again,
+        }
+    }
+
+    /// Ends the turn of a batch that has released its capacity, and completes the flushes that waited for it.
+    pub(super) fn end_turn(&self, turn: Turn<'_, T, N>, progress: &Progress) -> Ended {
         if let Some(delay) = &self.delay
             && progress.found_all
             && turn.has_items_left()
@@ -236,16 +249,12 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
             delay.mark_interrupted();
         }
 
-        self.linger(&mut turn, &progress);
         let (ended, word) = turn.end();
         if self.bounds.is_some() && ended == Ended::Idle {
             self.resting.wake_some();
         }
         self.complete_flushes(word);
-        match ended {
-            Ended::Idle | Ended::Awaited => Batch::Over,
-            Ended::Again => Batch::Again,
-        }
+        ended
     }
 
     /// Lets tasks accumulate after a small batch.
@@ -300,6 +309,11 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         if self.queue.word().has(SHUT) {
             return HandOver::Refused(RejectReason::Closed);
         }
+        if self.is_channel {
+            handle.run(handle);
+            return HandOver::Taken;
+        }
+
         let job = Job::shared(Arc::clone(handle));
         let used = self
             .delegate
@@ -364,8 +378,8 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 
     /// Calls `done` once all pending tasks have run or been rejected. Returns its ID if it has to wait.
-    pub(super) fn on_flushed(&self, done: Done) -> Option<CallbackId> {
-        self.flushes.add(&self.queue, done).map_err(|done| self.complete_flush(done)).ok()
+    pub(super) fn on_flushed(&self, until: Until, done: Done) -> Option<CallbackId> {
+        self.flushes.add(&self.queue, until, done).map_err(|done| self.complete_flush(done)).ok()
     }
 
     fn complete_flushes(&self, word: Word) {

@@ -2,7 +2,8 @@
 //!
 //! # Guarantees
 //! A held batch occupies no thread. It is scheduled exactly once, as soon as it is *due*: when it is full, its
-//! timer expires, a caller lacks capacity, a flush is pending or the executor is closed. Producers stay lock-free.
+//! timer expires, a caller lacks capacity, a flush is pending or the executor is closed. The producers of a handler
+//! stay lock-free. Those of a [channel](super::channel) run the job themselves, which starts and cancels the timer.
 //!
 //! # Protocol
 //! A batch job that finds the batch not due returns without taking the turn. The duty to schedule the batch then
@@ -66,7 +67,7 @@ pub(super) struct Delay {
     word: AtomicU32,
     /// The pending weight, as an `i64`. It is negative if a task has run before its producer added its weight.
     weight: AtomicU64,
-    /// A producer locks this only if the delegate refuses a batch.
+    /// A producer of a handler locks this only if the delegate refuses a batch.
     next_batch: Mutex<NextBatch>,
 }
 

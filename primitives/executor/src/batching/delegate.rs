@@ -44,11 +44,11 @@ pub(super) struct Delegate {
 unsafe impl Sync for Delegate {}
 
 impl Delegate {
-    pub(super) fn new(executor: impl SerialExecutor + 'static) -> Self {
-        Self { word: AtomicUsize::new(0), executor: UnsafeCell::new(Some(Box::new(executor))) }
+    pub(super) fn new(executor: Option<Box<dyn SerialExecutor>>) -> Self {
+        Self { word: AtomicUsize::new(0), executor: UnsafeCell::new(executor) }
     }
 
-    /// Calls `f` with the delegate and returns its result, or `None` if the delegate has been released.
+    /// Calls `f` with the delegate and returns its result, or `None` if there is none or it has been released.
     ///
     /// If this call drops the delegate and its destructor panics, the payload is passed to `dropped`.
     ///

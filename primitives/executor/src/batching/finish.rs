@@ -4,7 +4,7 @@ use folio_sync::{Arc, Job, Mutex, unwind};
 
 use super::callbacks::{CallbackId, Callbacks};
 use super::core::Core;
-use super::flush::Done;
+use super::flush_list::{Done, Until};
 use super::frame::Frame;
 use super::handlers::Handlers;
 use super::outcome::Outcome;
@@ -76,7 +76,7 @@ pub(super) fn begin<T: Send + 'static, const N: usize>(
 
     if core.finish.advance(Stage::Unrequested, Stage::Flushing) {
         let shared = Arc::clone(core);
-        core.on_flushed(Box::new(move || dispose(&shared)));
+        core.on_flushed(Until::Dequeued, Box::new(move || dispose(&shared)));
     }
     Some(id)
 }

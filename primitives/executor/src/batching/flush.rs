@@ -5,73 +5,16 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use folio_sync::{Arc, Mutex, thread};
 
 use super::FinishError;
-use super::callbacks::{CallbackId, Callbacks};
+use super::callbacks::CallbackId;
 use super::core::Core;
+use super::flush_list::Done;
 use super::waiter::Waiter;
-use crate::queue::Queue;
-use crate::queue::word::{FLUSH, reached};
-
-/// A callback that completes a flush.
-pub(super) type Done = Box<dyn FnOnce() + Send>;
-
-/// A callback to run once all tasks before `ticket` have finished.
-struct Waiting {
-    ticket: u32,
-    done: Done,
-}
-
-/// The pending flushes of one executor.
-///
-/// The queue's `FLUSH` flag is set whenever the list is non-empty, and changes only under the list's lock.
-/// Tickets are read under that lock, so the list is in ticket order.
-#[derive(Default)]
-pub(super) struct Flushes(Mutex<Callbacks<Waiting>>);
-
-impl Flushes {
-    /// Registers `done` to run once all currently pending tasks have finished.
-    ///
-    /// If no tasks are pending, returns `done` in the error, for the caller to run.
-    pub(super) fn add<T, const N: usize>(&self, queue: &Queue<T, N>, done: Done) -> Result<CallbackId, Done> {
-        let mut list = self.0.lock();
-        let word = queue.set(FLUSH);
-        if word.pending() == 0 {
-            if list.is_empty() {
-                queue.clear_flush();
-            }
-            return Err(done);
-        }
-        Ok(list.push(Waiting { ticket: word.ticket(), done }))
-    }
-
-    /// Removes and returns the callback `id`, unless it has been taken to be called.
-    ///
-    /// `FLUSH` stays set. The flush found tasks pending, so a turn has yet to end, and will clear the flag.
-    fn cancel(&self, id: CallbackId) -> Option<Done> {
-        self.0.lock().remove(id).map(|waiting| waiting.done)
-    }
-
-    /// Removes and returns the callbacks whose tasks have finished.
-    ///
-    /// Called after a turn ends with `FLUSH` set.
-    pub(super) fn take_done<T, const N: usize>(&self, queue: &Queue<T, N>) -> Vec<Done> {
-        let mut list = self.0.lock();
-        let done = queue.word().done();
-        let mut ready = Vec::new();
-        while let Some(waiting) = list.pop_if(|waiting| reached(done, waiting.ticket)) {
-            ready.push(waiting.done);
-        }
-
-        if list.is_empty() {
-            queue.clear_flush();
-        }
-        drop(list);
-        ready
-    }
-}
+use crate::stopwatch::{Stopwatch, park_timeout};
 
 /// The place of a [`Flush`]'s callback in one of the executor's lists.
 #[derive(Clone, Copy)]
@@ -117,8 +60,11 @@ struct State {
 /// A future that completes once all tasks submitted before its creation have run or been rejected.
 ///
 /// If it comes from [`finish`](crate::BatchingExecutor::finish), it also waits until the handler has been
-/// dropped. Await it on any async runtime, or block on it with [`wait`](Self::wait). Dropping it does not
-/// affect the tasks.
+/// dropped. For a [`channel`](crate::channel), it waits until the tasks' batches have been dropped, in any order, so
+/// the consumer must not wait for it.
+///
+/// Await it on any async runtime, or block on it with [`wait`](Self::wait). Dropping it does not affect the tasks.
+/// To limit the wait, use [`wait_timeout`](Self::wait_timeout) or the timeout of the async runtime.
 #[must_use = "`flush` and `finish` do not block; use `.await` or `wait` to wait for the tasks"]
 pub struct Flush {
     state: Arc<Mutex<State>>,
@@ -162,7 +108,32 @@ impl Flush {
     /// Returns [`WouldDeadlock`] if the flush is incomplete and the current thread is needed to run its
     /// tasks.
     pub fn wait(mut self) -> Result<(), WouldDeadlock> {
-        self.block()
+        self.block(None).map_err(|_| WouldDeadlock)
+    }
+
+    /// Like [`wait`](Self::wait), but gives up after `limit`. The tasks go on, and the caller may wait again.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use folio_executor::{BatchingExecutor, WaitError};
+    ///
+    /// let (resume, stalled) = std::sync::mpsc::channel();
+    /// let writer = BatchingExecutor::builder(move |()| stalled.recv().unwrap()).spawn()?;
+    /// writer.submit(())?;
+    ///
+    /// let mut finish = writer.finish();
+    /// assert_eq!(finish.wait_timeout(Duration::from_millis(10)), Err(WaitError::TimedOut));
+    /// resume.send(())?;
+    /// finish.wait_timeout(Duration::from_secs(60))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`WaitError::TimedOut`] if the flush is still incomplete after `limit`, and
+    /// [`WaitError::WouldDeadlock`] where `wait` fails.
+    pub fn wait_timeout(&mut self, limit: Duration) -> Result<(), WaitError> {
+        self.block(Some(limit))
     }
 
     /// Returns the result of the executor's work. This must be a `finish` that has completed.
@@ -170,16 +141,21 @@ impl Flush {
         self.source.outcome()
     }
 
-    pub(super) fn block(&mut self) -> Result<(), WouldDeadlock> {
+    pub(super) fn block(&mut self, limit: Option<Duration>) -> Result<(), WaitError> {
         if self.wait_as(|| Waiter::Thread(thread::current())) {
             return Ok(());
         }
         if self.source.would_deadlock() {
-            return Err(WouldDeadlock);
+            return Err(WaitError::WouldDeadlock);
         }
+
         crate::inline::hand_off();
+        let stopwatch = Stopwatch::start();
         while !self.is_done() {
-            thread::park();
+            match limit {
+                Some(limit) => park_timeout(stopwatch.time_left(limit).ok_or(WaitError::TimedOut)?),
+                None => thread::park(),
+            }
         }
         self.entry = None;
         Ok(())
@@ -235,3 +211,24 @@ impl fmt::Display for WouldDeadlock {
 }
 
 impl Error for WouldDeadlock {}
+
+/// The error returned by [`Flush::wait_timeout`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// The time limit has passed.
+    TimedOut,
+    /// The current thread is needed to run the tasks.
+    WouldDeadlock,
+}
+
+impl fmt::Display for WaitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TimedOut => f.write_str("the tasks did not finish within the time limit"),
+            Self::WouldDeadlock => WouldDeadlock.fmt(f),
+        }
+    }
+}
+
+impl Error for WaitError {}

@@ -6,14 +6,13 @@ use folio_sync::{RejectReason, Rejected};
 
 use super::capacity::Capacity;
 use super::frame::Frame;
+use super::submit::Route;
+use super::submit_async::submit_async;
 #[cfg(doc)]
 use super::{BatchingExecutor, Builder};
-use super::{DEFAULT_BLOCK, Flush, Sender, budget, streaming};
+use super::{DEFAULT_BLOCK, Flush, Sender, streaming};
 use crate::queue::Pushed;
 use crate::queue::lane::{Credit, Writer};
-
-/// Acquires capacity for a task of the given weight.
-type Acquire<T, const N: usize> = fn(&Sender<T, N>, u64) -> Result<(), RejectReason>;
 
 /// The fastest way for one thread or async task to submit many tasks.
 ///
@@ -50,12 +49,14 @@ type Acquire<T, const N: usize> = fn(&Sender<T, N>, u64) -> Result<(), RejectRea
 /// # Bounds
 /// Lanes and senders share [`max_queued`](Builder::max_queued) and [`max_queued_weight`](Builder::max_queued_weight),
 /// and wait in the same line. A lane with several tasks waiting reserves capacity for those that it expects next: at
-/// most 255, eight for each waiting task, and a quarter of what is free. It reserves none while callers wait. The batch
-/// that empties the lane frees the unused capacity, which until then counts as [queued](BatchingExecutor::queued).
+/// most 255, eight for each waiting task, and a quarter of what is free. All lanes together reserve about a quarter of
+/// the bounds at most, and none while callers wait. The batch that empties a lane frees its unused capacity, which
+/// until then counts as [queued](BatchingExecutor::queued).
 ///
 /// # Memory
 /// An idle lane retains about 400 bytes and one block, whose size follows the load. A block has room for 8 tasks if
 /// they come one at a time, and for at most 16 KiB of tasks, but at least one. Its link takes the room of one more.
+/// After a few short runs of tasks, the lane gives up a block that is much too large for them.
 ///
 /// # Limits
 /// Senders do not yield, so their backlog runs between any two of a lane's batches. A flush also waits for the later
@@ -65,16 +66,14 @@ type Acquire<T, const N: usize> = fn(&Sender<T, N>, u64) -> Result<(), RejectRea
 /// exactly as a `Sender` does, and keeps its place in the queue.
 pub struct Lane<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     sender: Sender<T, BLOCK>,
-    writer: Writer<T>,
-    /// Set if the executor has a `max_queued_weight`.
-    charges_weight: bool,
+    list: List<T>,
 }
 
 impl<T: Send + 'static, const BLOCK: usize> Lane<T, BLOCK> {
     pub(super) fn new(sender: Sender<T, BLOCK>) -> Self {
         let writer = Writer::new(sender.core.limits.max_items);
         let charges_weight = sender.core.capacity().is_some_and(Capacity::limits_weight);
-        Self { sender, writer, charges_weight }
+        Self { sender, list: List { writer, charges_weight } }
     }
 
     /// Queues a task without waiting.
@@ -86,7 +85,7 @@ impl<T: Send + 'static, const BLOCK: usize> Lane<T, BLOCK> {
     /// See [`BatchingExecutor::submit`].
     #[inline]
     pub fn submit(&mut self, task: T) -> Result<(), Rejected<T>> {
-        self.submit_with(task, |sender, weight| sender.core.acquire(weight))
+        self.submit_with(task, Sender::acquire)
     }
 
     /// Queues a task, waiting asynchronously while the queue is full. Waiting is fair and cancel-safe.
@@ -94,14 +93,8 @@ impl<T: Send + 'static, const BLOCK: usize> Lane<T, BLOCK> {
     /// # Errors
     /// See [`BatchingExecutor::submit_async`].
     #[inline]
-    pub async fn submit_async(&mut self, task: T) -> Result<(), Rejected<T>> {
-        // Yield before the task is queued, so that a cancelled call has queued nothing.
-        budget::spend().await;
-
-        let weight = self.sender.core.weigh(&task);
-        let Err(task) = self.push_on_credit(task, weight) else { return Ok(()) };
-        let acquired = self.sender.acquire_async(weight).await;
-        self.push(acquired, task, weight)
+    pub fn submit_async(&mut self, task: T) -> impl Future<Output = Result<(), Rejected<T>>> + Send {
+        submit_async(&self.sender, &mut self.list, task)
     }
 
     /// Queues a task, blocking the current thread while the queue is full.
@@ -121,34 +114,66 @@ impl<T: Send + 'static, const BLOCK: usize> Lane<T, BLOCK> {
         self.sender.flush()
     }
 
-    /// Returns `true` if the executor has been closed, shut down or dropped.
+    /// Returns `true` if the executor or the receiver has been closed, shut down or dropped.
     pub fn is_closed(&self) -> bool {
         self.sender.core.refuses_lanes()
     }
 
     /// Queues a task, and calls `acquire` with its weight unless the lane has reserved capacity for it.
     #[inline]
-    fn submit_with(&mut self, task: T, acquire: Acquire<T, BLOCK>) -> Result<(), Rejected<T>> {
+    fn submit_with(
+        &mut self,
+        task: T,
+        acquire: impl FnOnce(&Sender<T, BLOCK>, u64) -> Result<(), RejectReason>,
+    ) -> Result<(), Rejected<T>> {
         // Branching before the task is used lets the caller build it in its slot.
-        let core = &self.sender.core;
-        if core.weigh.is_none() && !core.refuses_lanes() && Frame::is_outside_all() && self.writer.is_ready()
-        {
-            return self.writer.push_on_credit(task, 0, 0).or_else(|task| self.submit_checked(task, acquire));
+        let Self { sender, list } = self;
+        let mut list = list;
+        if list.is_common_case(sender) {
+            return list
+                .writer
+                .push_on_credit(task, 0, 0)
+                .or_else(|task| list.submit_checked(sender, task, acquire));
         }
-        self.submit_checked(task, acquire)
+        list.submit_checked(sender, task, acquire)
     }
+}
 
-    #[inline(never)]
-    fn submit_checked(&mut self, task: T, acquire: Acquire<T, BLOCK>) -> Result<(), Rejected<T>> {
-        let weight = self.sender.core.weigh(&task);
-        let Err(task) = self.push_on_credit(task, weight) else { return Ok(()) };
-        self.push(acquire(&self.sender, weight), task, weight)
-    }
+/// The route of a lane's tasks.
+struct List<T> {
+    writer: Writer<T>,
+    /// Set if the executor has a `max_queued_weight`.
+    charges_weight: bool,
+}
 
-    /// Queues a task in capacity that the lane has reserved. Otherwise frees that capacity, and returns the task.
+impl<T: Send + 'static> List<T> {
+    /// Returns `true` if the next task needs no weight and no check of its own, and has credit and a slot.
     #[inline]
-    fn push_on_credit(&mut self, task: T, weight: u64) -> Result<(), T> {
-        let core = &self.sender.core;
+    fn is_common_case<const N: usize>(&self, sender: &Sender<T, N>) -> bool {
+        let core = &sender.core;
+        core.weigh.is_none() && !core.refuses_lanes() && Frame::is_outside_all() && self.writer.is_ready()
+    }
+}
+
+impl<T: Send + 'static, const N: usize> Route<T, N> for &mut List<T> {
+    #[inline]
+    fn try_common_case(
+        &mut self,
+        sender: &Sender<T, N>,
+        task: &mut Option<T>,
+    ) -> Option<Result<(), RejectReason>> {
+        if !self.is_common_case(sender) {
+            return None;
+        }
+
+        let Err(returned) = self.writer.push_on_credit(task.take()?, 0, 0) else { return Some(Ok(())) };
+        *task = Some(returned);
+        None
+    }
+
+    #[inline]
+    fn push_on_credit(&mut self, sender: &Sender<T, N>, task: T, weight: u64) -> Result<(), T> {
+        let core = &sender.core;
         let pushed = if core.refuses_lanes() || Frame::is_rejecting(core.identity()) {
             Err(task)
         } else {
@@ -159,22 +184,25 @@ impl<T: Send + 'static, const BLOCK: usize> Lane<T, BLOCK> {
         pushed.inspect_err(|_| core.release_credit(self.writer.withdraw_credit(&core.queue)))
     }
 
-    /// Queues a task if it has `acquired` capacity, and reserves capacity for the next tasks.
+    /// Also reserves capacity for the next tasks.
     #[cold]
-    fn push(&mut self, acquired: Result<(), RejectReason>, task: T, weight: u64) -> Result<(), Rejected<T>> {
-        let Sender { core, handle } = &self.sender;
+    fn push(
+        &mut self,
+        sender: &Sender<T, N>,
+        acquired: Result<(), RejectReason>,
+        task: T,
+        weight: u64,
+    ) -> Result<(), Rejected<T>> {
+        let Sender { core, handle, .. } = sender;
+        let acquired = acquired.and_then(|()| core.check_lanes_open(weight));
         if acquired.is_err() || core.delay.is_some() {
             return core.push(acquired, task, weight, handle);
-        }
-        if core.refuses_lanes() {
-            core.release_unused(weight);
-            return Err(Rejected::new(task, RejectReason::Closed));
         }
 
         let expected = self.writer.expected_items();
         let credit = match core.capacity() {
             Some(capacity) => capacity.acquire_credit(expected, weight),
-            None => Credit { tasks: expected, weight: 0 },
+            None => Credit { tasks: expected, ..Credit::NONE },
         };
 
         // SAFETY: a lane never changes its executor.
@@ -182,7 +210,12 @@ impl<T: Send + 'static, const BLOCK: usize> Lane<T, BLOCK> {
             Ok(Pushed::Joined) => Ok(()),
             Ok(Pushed::MustSchedule(ticket)) => core.schedule(Some(ticket), handle),
             Err(rejected) => {
-                core.release_credit(Credit { tasks: credit.tasks + 1, weight: credit.weight + weight });
+                let grant = self.writer.take_grant();
+                core.release_credit(Credit {
+                    tasks: credit.tasks + 1,
+                    weight: credit.weight + weight,
+                    grant,
+                });
                 Err(rejected)
             }
         }

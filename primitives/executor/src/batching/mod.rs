@@ -4,11 +4,13 @@ mod budget;
 mod builder;
 mod callbacks;
 mod capacity;
+pub(crate) mod channel;
 mod core;
 mod delay;
 mod delegate;
 mod finish;
 mod flush;
+mod flush_list;
 mod frame;
 mod handler;
 mod handlers;
@@ -27,6 +29,7 @@ mod service;
 mod sink;
 mod streaming;
 mod submit;
+mod submit_async;
 mod wait;
 mod waiter;
 
@@ -39,8 +42,9 @@ use folio_sync::{RejectReason, Rejected};
 use self::capacity::Capacity;
 use self::core::Core;
 use self::flush::Entry;
+use self::flush_list::Until;
 pub use builder::{Builder, ConfigError};
-pub use flush::{Flush, WouldDeadlock};
+pub use flush::{Flush, WaitError, WouldDeadlock};
 pub(crate) use frame::Frame;
 pub use handler::{Failure, Handler, Part, TryHandler};
 pub use lane::Lane;
@@ -60,8 +64,8 @@ pub const DEFAULT_BLOCK: usize = 128;
 ///
 /// Tasks are values of type `T`, passed in order to one handler. The handler runs on a serial executor called
 /// the *delegate*, using one job per batch. Submitting a task to an idle `BatchingExecutor` schedules a
-/// batch, and later tasks join that batch or a following one. See the [crate documentation](crate) for an
-/// example.
+/// batch, and later tasks join that batch or a following one. See [`Handler`] for an example, and
+/// [`channel`](crate::channel) for a consumer that awaits.
 ///
 /// # Guarantees
 /// * **Order.** If one [`submit`](Self::submit) call returns before another starts, its task runs first, even
@@ -73,8 +77,11 @@ pub const DEFAULT_BLOCK: usize = 128;
 ///   received in the meantime.
 ///
 /// # Progress
-/// [`submit`](Self::submit) is lock-free. A running batch never waits for a producer. If it reaches a queue slot
-/// that is claimed but not yet written, the batch ends, and that slot's producer schedules the next one.
+/// [`submit`](Self::submit) is lock-free, and a running batch never waits for it. If the batch reaches a queue slot
+/// that is claimed but not yet written, it ends, and that slot's producer schedules the next one.
+///
+/// A batch does take a lock while callers wait for capacity or for a flush, or to wake them. A caller that is preempted
+/// while it joins or leaves such a list can therefore delay the end of a batch.
 ///
 /// # Memory
 /// The queue allocates nothing until the first task, then one block per `BLOCK` tasks. Blocks are freed as
@@ -199,7 +206,8 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// After 128 calls on one thread that did not wait, the next call yields to the runtime before it queues its
     /// task, so that a loop does not starve other async tasks. It can then be overtaken by a concurrent call, or lose
     /// against a ready branch of a `select!`, although there is capacity. [`submit`](Self::submit) never yields, and
-    /// neither does a call that is polled with a [no-op waker](std::task::Waker::noop).
+    /// neither does a call that is polled with a [no-op waker](std::task::Waker::noop). For a
+    /// [`channel`](crate::channel), the limit is 256 calls, and up to 1,024 if they come in quick succession.
     ///
     /// # Errors
     /// Returns the task in [`Rejected`] if the executor is closed, or closes during the wait. Otherwise fails
@@ -358,7 +366,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// # Progress
     /// Same as [`flush`](Self::flush).
     pub fn flush_with(&self, done: impl FnOnce() + Send + 'static) {
-        self.sender.core.on_flushed(Box::new(done));
+        self.sender.core.on_flushed(Until::Dropped, Box::new(done));
         self.sender.end_delay();
     }
 
@@ -428,8 +436,7 @@ impl<T: Send + 'static, const BLOCK: usize> BatchingExecutor<T, BLOCK> {
     /// Wait-free, unless callers are waiting for capacity. It then briefly locks their list, and wakes them. A
     /// batch that is [waiting for more tasks](Builder::max_delay) is submitted to the delegate.
     pub fn close(&self) {
-        self.sender.core.close();
-        self.sender.end_delay();
+        self.sender.close();
     }
 
     /// Stops accepting new tasks and passes queued tasks to the reject handler.

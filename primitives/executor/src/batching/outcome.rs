@@ -4,10 +4,11 @@ use std::error::Error;
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use folio_sync::{RejectReason, unwind};
 
-use super::{Flush, Part, WouldDeadlock};
+use super::{Flush, Part, WaitError};
 
 /// A future that completes once the handler has been dropped, and reports whether every task succeeded.
 ///
@@ -24,8 +25,23 @@ impl TryFinish {
     /// Returns the executor's [failure](FinishError), or [`FinishError::WouldDeadlock`] if it has not finished and
     /// the current thread is needed to run its tasks.
     pub fn wait(mut self) -> Result<(), FinishError> {
-        self.0.block().map_err(|WouldDeadlock| FinishError::WouldDeadlock)?;
-        self.0.outcome()
+        self.block(None)
+    }
+
+    /// Like [`wait`](Self::wait), but gives up after `limit`. The executor goes on, and the caller may wait again.
+    ///
+    /// # Errors
+    /// Returns [`FinishError::TimedOut`] if the handler still exists after `limit`. Otherwise fails like `wait`.
+    pub fn wait_timeout(&mut self, limit: Duration) -> Result<(), FinishError> {
+        self.block(Some(limit))
+    }
+
+    fn block(&mut self, limit: Option<Duration>) -> Result<(), FinishError> {
+        match self.0.block(limit) {
+            Ok(()) => self.0.outcome(),
+            Err(WaitError::TimedOut) => Err(FinishError::TimedOut),
+            Err(WaitError::WouldDeadlock) => Err(FinishError::WouldDeadlock),
+        }
     }
 }
 
@@ -59,6 +75,8 @@ pub enum FinishError {
     Rejected(RejectReason),
     /// [`TryFinish::wait`] was called on a thread that the executor needs. The executor still finishes.
     WouldDeadlock,
+    /// The limit of [`TryFinish::wait_timeout`] has passed. The executor still finishes.
+    TimedOut,
 }
 
 impl fmt::Display for FinishError {
@@ -67,7 +85,8 @@ impl fmt::Display for FinishError {
             Self::Failed(error) => write!(f, "the handler failed: {error}"),
             Self::Panicked { message, .. } => write!(f, "the handler panicked: {message}"),
             Self::Rejected(reason) => write!(f, "a queued task was rejected: {reason}"),
-            Self::WouldDeadlock => WouldDeadlock.fmt(f),
+            Self::WouldDeadlock => WaitError::WouldDeadlock.fmt(f),
+            Self::TimedOut => WaitError::TimedOut.fmt(f),
         }
     }
 }

@@ -25,7 +25,7 @@ pub struct Permit<'a, T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
 impl<'a, T: Send + 'static, const BLOCK: usize> Permit<'a, T, BLOCK> {
     /// Waits for the capacity of one task of `weight`.
     pub(super) async fn acquire(sender: &'a Sender<T, BLOCK>, weight: u64) -> Result<Self, RejectReason> {
-        budget::spend().await;
+        budget::spend(sender).await;
 
         let mut wait = Wait::new(sender, weight);
         poll_fn(|context| wait.poll_reserve(context)).await?;
@@ -85,7 +85,7 @@ impl<T: Send + 'static, const BLOCK: usize> fmt::Debug for Permit<'_, T, BLOCK> 
 
 /// A [`Permit`] that borrows nothing, returned by [`Sender::reserve_owned`] and [`Permit::into_owned`].
 ///
-/// Like a sender, it does not keep the executor open.
+/// Like a sender, it keeps a channel open, but not an executor.
 #[must_use = "dropping a permit releases its capacity"]
 pub struct OwnedPermit<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     sender: Sender<T, BLOCK>,

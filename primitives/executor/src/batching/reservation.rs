@@ -46,6 +46,16 @@ impl<T: Send + 'static, const N: usize> Reservation<T, N> {
         }
     }
 
+    /// Acquires capacity for the next task at once, beyond the bounds if necessary, unless their count would overflow.
+    #[cfg(feature = "futures-sink")]
+    pub(super) fn overdraw(&mut self) -> bool {
+        if !self.has_capacity {
+            self.wait.cancel();
+            self.has_capacity = self.sender().core.capacity().is_none_or(super::Capacity::overdraw);
+        }
+        self.has_capacity
+    }
+
     /// Gives up the capacity, or the place in the line for it.
     pub(super) fn release(&mut self) {
         self.wait.cancel();

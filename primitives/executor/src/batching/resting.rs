@@ -19,13 +19,9 @@ use std::time::Duration;
 
 use folio_sync::Mutex;
 use folio_sync::atomic::{AtomicBool, AtomicU32, Ordering};
-#[cfg(not(loom))]
-use folio_sync::thread::park_timeout;
 use folio_sync::thread::{self, Thread};
 
-use crate::stopwatch::Stopwatch;
-#[cfg(loom)]
-use crate::stopwatch::simulated::park_timeout;
+use crate::stopwatch::{Stopwatch, park_timeout};
 
 /// A rest lasts this long for each resting thread, so that the rate of wake-ups does not depend on their number.
 const TIME_PER_THREAD: Duration = Duration::from_micros(500);

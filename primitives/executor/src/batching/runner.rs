@@ -16,6 +16,8 @@ pub(super) struct Limits {
     pub(super) max_items: u32,
     /// `u64::MAX` means unlimited.
     pub(super) max_weight: u64,
+    /// Set if a task that would take a batch beyond `max_weight` starts the next one.
+    pub(super) is_weight_strict: bool,
     pub(super) linger: Linger,
 }
 
@@ -55,6 +57,16 @@ impl<T, H: TryHandler<T>, const N: usize> Runner<T, N> for H {
             && progress.weight < limits.max_weight
             && !stop.load(Ordering::Relaxed)
         {
+            if limits.is_weight_strict && progress.items > 0 {
+                let Some(weight) = turn.next_weight() else {
+                    progress.found_all = true;
+                    break;
+                };
+                if weight > limits.max_weight - progress.weight {
+                    break;
+                }
+            }
+
             let ran = turn.next_with(|task, weight| {
                 progress.items += 1;
                 progress.weight = progress.weight.saturating_add(weight);

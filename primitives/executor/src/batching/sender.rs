@@ -8,14 +8,21 @@ use folio_sync::{Arc, RejectReason, Rejected, SharedJob, arc_dyn};
 #[cfg(doc)]
 use super::BatchingExecutor;
 use super::capacity::Capacity;
+use super::channel::Producers;
 use super::core::{Batches, Core};
 use super::flush::Entry;
-use super::{DEFAULT_BLOCK, Flush, Lane, OwnedPermit, Permit};
+use super::flush_list::Until;
+use super::submit::Direct;
+use super::submit_async::submit_async;
+use super::{DEFAULT_BLOCK, Flush, Lane, OwnedPermit, Permit, streaming};
 use crate::queue::word::{CLOSED, MOST};
 
-/// A cloneable handle that submits tasks to a [`BatchingExecutor`].
+/// A cloneable handle that submits tasks to a [`channel`](crate::channel) or a [`BatchingExecutor`].
 ///
-/// A sender does not keep the executor open, and dropping the last one does not close it. The handler may own
+/// A channel closes when its last sender is dropped, counting those in lanes, owned permits, sinks and services. For a
+/// channel, read "received" wherever the methods say that a task runs.
+///
+/// A sender does not keep an executor open, and dropping the last one does not close it. The handler may own
 /// one. A sender in the weigher or the failure callback forms a reference cycle, which leaks them.
 ///
 /// ```
@@ -31,13 +38,15 @@ pub struct Sender<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     pub(super) core: Arc<Core<T, BLOCK>>,
     /// The job that runs one batch.
     pub(super) handle: Arc<dyn SharedJob>,
+    /// Set for the senders that keep a channel open.
+    pub(super) producers: Option<Arc<Producers<T, BLOCK>>>,
 }
 
 impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     pub(super) fn new(core: Core<T, BLOCK>) -> Self {
         let core = Arc::new(core);
         let handle = arc_dyn!(Batches(Arc::clone(&core)) => dyn SharedJob);
-        Self { core, handle }
+        Self { core, handle, producers: None }
     }
 
     /// Returns a clone that may outlive the executor, even if this is the executor's own sender.
@@ -60,7 +69,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// See [`BatchingExecutor::submit`].
     #[inline]
     pub fn submit(&self, task: T) -> Result<(), Rejected<T>> {
-        self.core.submit(task, &self.handle)
+        self.submit_with(task, Self::acquire)
     }
 
     /// Queues a task, waiting asynchronously while the queue is full. Waiting is fair and cancel-safe.
@@ -69,7 +78,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// See [`BatchingExecutor::submit_async`].
     #[inline]
     pub fn submit_async(&self, task: T) -> impl Future<Output = Result<(), Rejected<T>>> + Send {
-        self.wait_and_submit(task)
+        submit_async(self, Direct, task)
     }
 
     /// Queues a task, blocking the current thread while the queue is full.
@@ -78,7 +87,8 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// See [`BatchingExecutor::submit_blocking`].
     #[inline]
     pub fn submit_blocking(&self, task: T) -> Result<(), Rejected<T>> {
-        self.block_and_submit(task)
+        streaming::count_submission();
+        self.submit_with(task, Self::acquire_blocking)
     }
 
     /// Waits for the capacity of one task, and returns a permit to submit it.
@@ -127,11 +137,18 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
 
     /// Returns a future that completes once all previously submitted tasks have run or been rejected.
     ///
-    /// See [`BatchingExecutor::flush`].
+    /// For a channel, it completes once their batches have been dropped. See [`BatchingExecutor::flush`].
     pub fn flush(&self) -> Flush {
-        let flush = Flush::new(&self.core, |done| self.core.on_flushed(done).map(Entry::Flush));
+        let flush =
+            Flush::new(&self.core, |done| self.core.on_flushed(Until::Dropped, done).map(Entry::Flush));
         self.end_delay();
         flush
+    }
+
+    /// Stops accepting tasks, and starts a batch that is waiting for more.
+    pub(super) fn close(&self) {
+        self.core.close();
+        self.end_delay();
     }
 
     /// Starts a batch that is waiting for more tasks. The caller must have made it due.
@@ -139,7 +156,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
         self.core.end_delay(&self.handle);
     }
 
-    /// Returns `true` if the executor has been closed, shut down or dropped.
+    /// Returns `true` if the executor or the receiver has been closed, shut down or dropped.
     pub fn is_closed(&self) -> bool {
         self.core.queue.word().has(CLOSED)
     }
@@ -153,7 +170,11 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
 
 impl<T: Send + 'static, const BLOCK: usize> Clone for Sender<T, BLOCK> {
     fn clone(&self) -> Self {
-        Self { core: Arc::clone(&self.core), handle: Arc::clone(&self.handle) }
+        Self {
+            core: Arc::clone(&self.core),
+            handle: Arc::clone(&self.handle),
+            producers: self.producers.clone(),
+        }
     }
 }
 

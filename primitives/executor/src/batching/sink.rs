@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use folio_sync::{RejectReason, Rejected};
+use folio_sync::{Mutex, RejectReason, Rejected};
 use futures_sink::Sink;
 
 use super::reservation::Reservation;
@@ -17,18 +17,28 @@ use crate::queue::word::SHUT;
 /// * `poll_flush` [waits](super::BatchingExecutor::flush) until the sink's tasks have run, which ends a
 ///   [delay](super::Builder::max_delay). `SinkExt::send` flushes each task, and `send_all` flushes whenever its
 ///   stream is pending. Only `feed` preserves the delay.
-/// * `poll_close` flushes and closes this sink. The executor stays open for its other senders.
+/// * `poll_flush` also gives up the capacity that `poll_ready` has reported, so that idle sinks do not fill the queue.
+///   If `start_send` follows without another `poll_ready`, it still succeeds, and exceeds the bounds by its task if the
+///   queue is full. If that would take a bound of up to 8,191 beyond that number, the sink instead keeps the task until
+///   it is next polled, so flush the sink before dropping it.
+/// * `poll_close` flushes and closes this sink. The executor stays open for its other senders, and a
+///   [`channel`](crate::channel) until the sink is dropped.
 /// * A clone is a new, open sink, without capacity or tasks to flush.
 ///
 /// # Errors
-/// An error from `start_send` contains the task. Flushing fails with [`Closed`](RejectReason::Closed) if the
-/// executor was shut down or its [handler failed](super::TryHandler), because the tasks may not have run. As with
-/// any flush, it does not report a batch that the delegate rejected, or a panic in an infallible handler.
+/// An error contains the task that could not be queued, if any. Flushing fails with [`Closed`](RejectReason::Closed)
+/// if the executor was shut down, its [handler failed](super::TryHandler) or the receiver was dropped, because the
+/// tasks may not have run. As with any flush, it does not report a batch that the delegate rejected, or a panic in an
+/// infallible handler.
 #[must_use = "a sink does nothing until it is polled"]
 pub struct SenderSink<T: Send + 'static, const BLOCK: usize = DEFAULT_BLOCK> {
     reservation: Reservation<T, BLOCK>,
     spend: budget::Spend,
     tasks: Tasks,
+    /// Set from a successful `poll_ready` until the next `start_send`, even if a flush has released the capacity.
+    is_ready: bool,
+    /// A task that `start_send` had to accept without capacity. The box and the mutex keep the sink `Unpin` and `Sync`.
+    unsent: Option<Box<Mutex<Option<T>>>>,
     is_closed: bool,
 }
 
@@ -60,8 +70,42 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
             reservation: Reservation::new(self),
             spend: budget::Spend::default(),
             tasks: Tasks::Flushed,
+            is_ready: false,
+            unsent: None,
             is_closed: false,
         }
+    }
+}
+
+impl<T: Send + 'static, const BLOCK: usize> SenderSink<T, BLOCK> {
+    /// Gives up the capacity that `poll_ready` has reserved, or its place in the line for capacity.
+    ///
+    /// Call this after cancelling a send, if the sink then stays idle. The next task needs another `poll_ready`.
+    pub fn cancel_reservation(&mut self) {
+        self.is_ready = false;
+        self.reservation.release();
+    }
+
+    fn submit(&mut self, task: T) -> Result<(), Rejected<Option<T>>> {
+        self.reservation.submit(task).map_err(|rejected| rejected.map(Some))?;
+
+        // A flush that has already begun does not cover this task.
+        self.tasks = Tasks::Unflushed;
+        Ok(())
+    }
+
+    /// Queues the task that `start_send` has kept, if there is one.
+    fn poll_unsent(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Rejected<Option<T>>>> {
+        if self.unsent.is_none() {
+            return Poll::Ready(Ok(()));
+        }
+
+        let reserved = ready!(self.reservation.poll_ready(context));
+        let task = self.unsent.take().and_then(|task| task.lock().take());
+        Poll::Ready(match (reserved, task) {
+            (Ok(()), Some(task)) => self.submit(task),
+            (reserved, task) => reserved.map_err(|reason| Rejected::new(task, reason)),
+        })
     }
 }
 
@@ -72,24 +116,42 @@ impl<T: Send + 'static, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
         if self.is_closed {
             return Poll::Ready(Err(Rejected::new(None, RejectReason::Closed)));
         }
-        if !self.reservation.has_capacity() {
-            ready!(self.spend.poll(context));
+        ready!(self.poll_unsent(context))?;
+
+        let Self { reservation, spend, .. } = &mut *self;
+        if !reservation.has_capacity() {
+            ready!(spend.poll(reservation.sender(), context));
         }
-        self.reservation.poll_ready(context).map_err(|reason| Rejected::new(None, reason))
+
+        ready!(self.reservation.poll_ready(context)).map_err(|reason| Rejected::new(None, reason))?;
+        self.is_ready = true;
+        Poll::Ready(Ok(()))
     }
 
     fn start_send(mut self: Pin<&mut Self>, task: T) -> Result<(), Self::Error> {
         if self.is_closed {
             return Err(Rejected::new(Some(task), RejectReason::Closed));
         }
-        self.reservation.submit(task).map_err(|rejected| rejected.map(Some))?;
 
-        // A flush that has already begun does not cover this task.
-        self.tasks = Tasks::Unflushed;
-        Ok(())
+        if self.unsent.is_some() {
+            return Err(Rejected::new(Some(task), RejectReason::Full));
+        }
+        if std::mem::take(&mut self.is_ready) && !self.reservation.overdraw() {
+            self.unsent = Some(Box::new(Mutex::new(Some(task))));
+            return Ok(());
+        }
+        self.submit(task)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        ready!(self.poll_unsent(context))?;
+
+        // A wait for capacity goes on. Two sinks that flush before each `poll_ready` would otherwise pass it back and
+        // forth for ever.
+        if self.reservation.has_capacity() {
+            self.reservation.release();
+        }
+
         if let Tasks::Unflushed = self.tasks {
             self.tasks = Tasks::Flushing(self.reservation.sender().flush());
         }
@@ -109,7 +171,8 @@ impl<T: Send + 'static, const BLOCK: usize> Sink<T> for SenderSink<T, BLOCK> {
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.is_closed = true;
-        self.reservation.release();
+        ready!(self.poll_unsent(context))?;
+        self.cancel_reservation();
         self.poll_flush(context)
     }
 }
@@ -124,7 +187,7 @@ impl<T: Send + 'static, const BLOCK: usize> fmt::Debug for SenderSink<T, BLOCK> 
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SenderSink")
             .field("sender", self.reservation.sender())
-            .field("ready", &self.reservation.has_capacity())
+            .field("ready", &self.is_ready)
             .field("closed", &self.is_closed)
             .finish_non_exhaustive()
     }

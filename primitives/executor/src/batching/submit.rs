@@ -1,6 +1,5 @@
 //! The path of a task into the queue: weighing it, acquiring capacity, and pushing it.
 
-use std::future::poll_fn;
 use std::vec::Drain;
 
 use folio_sync::{Arc, RejectReason, Rejected, SharedJob, unwind};
@@ -8,8 +7,9 @@ use folio_sync::{Arc, RejectReason, Rejected, SharedJob, unwind};
 use super::core::{Core, Weigher};
 use super::delay::Delay;
 use super::frame::Frame;
+use super::submit_async::put_back;
 use super::wait::Wait;
-use super::{Part, Sender, budget, streaming};
+use super::{Part, Sender};
 use crate::queue::lane::Credit;
 use crate::queue::word::{CLOSED, MOST};
 use crate::queue::{HEAVIEST, Pushed, Reserved};
@@ -18,37 +18,10 @@ use crate::queue::{HEAVIEST, Pushed, Reserved};
 const TOGETHER: usize = 64;
 
 impl<T: Send + 'static, const N: usize> Core<T, N> {
-    /// Queues a task and schedules a batch if needed.
-    #[inline]
-    pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        // The common case is small enough to be inlined, which lets the caller build the task in its slot.
-        if let Some(reserved) = self.try_fast_path() {
-            return self.fill(Ok(reserved), task, 0, handle);
-        }
-        self.submit_checked(task, handle)
-    }
-
     /// Acquires capacity and a slot for a task in the common case. Returns `None`, without effect, in any other.
     #[inline]
     fn try_fast_path(&self) -> Option<Reserved<'_, T, N>> {
         if Frame::is_outside_all() { self.queue.join() } else { None }
-    }
-
-    #[inline(never)]
-    fn submit_checked(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        // Branching before the task is used lets the other case move it straight into its slot.
-        if self.delay.is_some() {
-            return self.submit_delayed(task, handle);
-        }
-
-        let weight = self.weigh(&task);
-        self.fill(self.acquire(weight).and_then(|()| self.reserve(weight)), task, weight, handle)
-    }
-
-    #[inline(never)]
-    fn submit_delayed(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
-        let weight = self.weigh(&task);
-        self.push(self.acquire(weight), task, weight, handle)
     }
 
     /// Acquires capacity for one task, without waiting.
@@ -91,11 +64,20 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
         }
     }
 
+    /// Fails if lanes are refused, and then frees the capacity that one has acquired for a task of `weight`.
+    pub(super) fn check_lanes_open(&self, weight: u64) -> Result<(), RejectReason> {
+        if !self.refuses_lanes() {
+            return Ok(());
+        }
+        self.release_unused(weight);
+        Err(RejectReason::Closed)
+    }
+
     /// Frees capacity that a lane will not use, and wakes the callers that receive it.
     pub(super) fn release_credit(&self, credit: Credit) {
-        if let Some(capacity) = self.capacity()
-            && credit != Credit::NONE
-        {
+        let Some(capacity) = self.capacity() else { return };
+        capacity.return_grant(credit.grant);
+        if credit.tasks > 0 || credit.weight > 0 {
             self.wake(capacity.release(credit.tasks, credit.weight));
         }
     }
@@ -242,45 +224,98 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     }
 }
 
-impl<T: Send + 'static, const N: usize> Sender<T, N> {
-    /// Queues a task, waiting for capacity if needed.
-    pub(super) async fn wait_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
-        // Yield before the task is queued, so that a cancelled call has queued nothing.
-        budget::spend().await;
-        if let Some(reserved) = self.core.try_fast_path() {
-            return self.core.fill(Ok(reserved), task, 0, &self.handle);
-        }
+/// The way of a task into the queue: [`Direct`], or through a lane.
+pub(super) trait Route<T: Send + 'static, const N: usize>: Send {
+    /// Queues `task` if that needs no weight and no check of its own. Returns `None` if `task` is still to be queued.
+    fn try_common_case(
+        &mut self,
+        sender: &Sender<T, N>,
+        task: &mut Option<T>,
+    ) -> Option<Result<(), RejectReason>>;
 
-        let weight = self.core.weigh(&task);
-        let acquired = self.acquire_async(weight).await;
-        self.core.push(acquired, task, weight, &self.handle)
-    }
+    /// Queues a task in capacity that the route has reserved. Otherwise frees that capacity, and returns the task.
+    fn push_on_credit(&mut self, sender: &Sender<T, N>, task: T, weight: u64) -> Result<(), T>;
 
-    /// Acquires capacity for one task, waiting for it if needed.
-    pub(super) async fn acquire_async(&self, weight: u64) -> Result<(), RejectReason> {
-        match self.core.acquire(weight) {
-            Err(RejectReason::Full) => {
-                let mut wait = Wait::new(self, weight);
-                poll_fn(|context| wait.poll(context)).await
-            }
-            acquired => acquired,
-        }
-    }
+    /// Queues a task if it has `acquired` capacity, and otherwise returns it.
+    fn push(
+        &mut self,
+        sender: &Sender<T, N>,
+        acquired: Result<(), RejectReason>,
+        task: T,
+        weight: u64,
+    ) -> Result<(), Rejected<T>>;
 
-    /// Queues a task, blocking until there is capacity if needed.
-    #[inline]
-    pub(super) fn block_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
-        streaming::count_submission();
-        if let Some(reserved) = self.core.try_fast_path() {
-            return self.core.fill(Ok(reserved), task, 0, &self.handle);
-        }
-        self.block_and_submit_checked(task)
-    }
-
+    /// Weighs a task and queues it. Calls `acquire` with its weight, unless the route has reserved capacity for it.
     #[inline(never)]
-    fn block_and_submit_checked(&self, task: T) -> Result<(), Rejected<T>> {
-        let weight = self.core.weigh(&task);
-        self.core.push(self.acquire_blocking(weight), task, weight, &self.handle)
+    fn submit_checked(
+        &mut self,
+        sender: &Sender<T, N>,
+        task: T,
+        acquire: impl FnOnce(&Sender<T, N>, u64) -> Result<(), RejectReason>,
+    ) -> Result<(), Rejected<T>> {
+        let weight = sender.core.weigh(&task);
+        let Err(task) = self.push_on_credit(sender, task, weight) else { return Ok(()) };
+        self.push(sender, acquire(sender, weight), task, weight)
+    }
+}
+
+/// The route of a [`Sender`], which gives each task a slot of the queue.
+pub(super) struct Direct;
+
+impl<T: Send + 'static, const N: usize> Route<T, N> for Direct {
+    #[inline]
+    fn try_common_case(
+        &mut self,
+        sender: &Sender<T, N>,
+        task: &mut Option<T>,
+    ) -> Option<Result<(), RejectReason>> {
+        // A slot that is claimed must be filled.
+        task.as_ref()?;
+        let reserved = sender.core.try_fast_path()?;
+        match reserved.fill(task.take()?, 0) {
+            Pushed::Joined => Some(Ok(())),
+            Pushed::MustSchedule(ticket) => {
+                Some(put_back(task, sender.core.schedule(Some(ticket), &sender.handle)))
+            }
+        }
+    }
+
+    #[inline]
+    fn push_on_credit(&mut self, _: &Sender<T, N>, task: T, _: u64) -> Result<(), T> {
+        Err(task)
+    }
+
+    #[inline]
+    fn push(
+        &mut self,
+        sender: &Sender<T, N>,
+        acquired: Result<(), RejectReason>,
+        task: T,
+        weight: u64,
+    ) -> Result<(), Rejected<T>> {
+        sender.core.push(acquired, task, weight, &sender.handle)
+    }
+}
+
+impl<T: Send + 'static, const N: usize> Sender<T, N> {
+    /// Queues a task, and calls `acquire` with its weight unless the common case finds capacity.
+    #[inline]
+    pub(super) fn submit_with(
+        &self,
+        task: T,
+        acquire: impl FnOnce(&Self, u64) -> Result<(), RejectReason>,
+    ) -> Result<(), Rejected<T>> {
+        // The common case is small enough to be inlined, which lets the caller build the task in its slot.
+        if let Some(reserved) = self.core.try_fast_path() {
+            return self.core.fill(Ok(reserved), task, 0, &self.handle);
+        }
+        Direct.submit_checked(self, task, acquire)
+    }
+
+    /// Acquires capacity for one task, without waiting.
+    #[inline]
+    pub(super) fn acquire(&self, weight: u64) -> Result<(), RejectReason> {
+        self.core.acquire(weight)
     }
 
     /// Acquires capacity for one task, blocking until there is some if needed.
@@ -294,7 +329,6 @@ impl<T: Send + 'static, const N: usize> Sender<T, N> {
 
     /// Queues a task in capacity that the caller acquired with the weight `reserved`.
     pub(super) fn submit_reserved(&self, task: T, reserved: u64) -> Result<(), Rejected<T>> {
-        let weight = self.core.weigh(&task);
-        self.core.push(self.core.redeem(reserved, weight), task, weight, &self.handle)
+        Direct.submit_checked(self, task, |sender, weight| sender.core.redeem(reserved, weight))
     }
 }

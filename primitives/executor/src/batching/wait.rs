@@ -21,7 +21,8 @@ const POLL_TIME: Duration = Duration::from_micros(20);
 /// and the next poll starts a new wait.
 pub(super) struct Wait<S: Borrow<Sender<T, N>>, T: Send + 'static, const N: usize> {
     pub(super) sender: S,
-    weight: u64,
+    /// Must not change while the caller is in the line.
+    pub(super) weight: u64,
     /// The ID in the line, from the first poll until the last.
     id: Option<u64>,
     task: PhantomData<fn(T)>,
@@ -32,10 +33,16 @@ impl<S: Borrow<Sender<T, N>>, T: Send + 'static, const N: usize> Wait<S, T, N> {
         Self { sender, weight, id: None, task: PhantomData }
     }
 
+    #[inline]
+    pub(super) fn is_in_line(&self) -> bool {
+        self.id.is_some()
+    }
+
     /// Completes once the task has capacity or the executor is closed. The executor must be bounded.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RejectReason>> {
+        let is_new = !self.is_in_line();
         let outcome = self.poll_as(|| Waiter::Task(context.waker().clone()));
-        if outcome.is_pending() {
+        if is_new && outcome.is_pending() {
             budget::refill();
         }
         outcome
@@ -130,7 +137,7 @@ impl<T: Send + 'static, const N: usize> Wait<&Sender<T, N>, T, N> {
         // Enter before joining, so that the batch that admits this thread also finds it resting.
         let resting = &self.sender.core.resting;
         let is_first = !capacity.has_waiters();
-        let rest = if is_first { None } else { resting.enter(capacity.max_resting(self.weight)) };
+        let rest = if is_first { None } else { resting.enter(capacity.max_unused(self.weight)) };
 
         let joined = self.poll_as(|| Waiter::Resting);
         let Some(id) = self.id.filter(|_| !self.sender.is_closed()) else { return joined };

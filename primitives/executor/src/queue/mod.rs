@@ -95,7 +95,6 @@ pub(crate) mod word;
 
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
-use std::time::Duration;
 use std::vec::Drain;
 
 use crossbeam_utils::CachePadded;
@@ -384,7 +383,9 @@ impl<T, const N: usize> Queue<T, N> {
             self.state.word.compare_exchange_weak(seen, claim, Ordering::Acquire, Ordering::Relaxed)
         );
         let Err(found) = tried else { return true };
-        back_off(Word(seen), Word(found));
+        if Word(found).ticket() != Word(seen).ticket() {
+            stopwatch::back_off();
+        }
         false
     }
 
@@ -535,14 +536,6 @@ impl<T, const N: usize> Drop for Queue<T, N> {
         }
         // Drop the items last, so that a panicking destructor cannot leak blocks.
         drop((rest, lanes));
-    }
-}
-
-/// If a claim has lost to another, lets the winner keep the word's cache line for a run of claims.
-#[cold]
-fn back_off(expected: Word, found: Word) {
-    if found.ticket() != expected.ticket() {
-        stopwatch::spin(Duration::from_micros(1));
     }
 }
 

@@ -200,10 +200,7 @@ impl<T, const N: usize> Turn<'_, T, N> {
             return None;
         }
 
-        let slot = self.head_slot();
-        // Acquire: makes the value visible, and ensures that its producer has finished accessing earlier
-        // blocks. Pairs with `publish`.
-        let state = slot.state.load(Ordering::Acquire);
+        let (slot, state) = self.load_head();
         if state & FULL != 0 {
             // SAFETY: this thread holds the turn and saw `FULL`. Advancing the head prevents a second take.
             let item = unsafe { slot.take() };
@@ -216,11 +213,8 @@ impl<T, const N: usize> Turn<'_, T, N> {
 
         // SAFETY: this thread holds the turn and saw `LANE`. The head advances when the lane is taken.
         let lane = unsafe { slot.lane() };
-        // SAFETY: this thread holds the turn.
-        if !unsafe { lane.is_visited() } {
-            // SAFETY: the lane is from the head slot, and is not visited.
-            unsafe { self.begin_visit(&lane) };
-        }
+        // SAFETY: the lane is from the head slot.
+        unsafe { self.visit(&lane) };
 
         // SAFETY: this thread holds the turn, and a visit begins with at least one item.
         let Taken { item, weight, visit_end } = unsafe { lane.take() };
@@ -229,6 +223,47 @@ impl<T, const N: usize> Turn<'_, T, N> {
             None => self.lane_items += 1,
         }
         Some(consume(item, weight))
+    }
+
+    /// Returns the weight of the item that [`next`](Self::next) will take, or `None` if there is none yet.
+    pub(crate) fn next_weight(&mut self) -> Option<u64> {
+        if self.place.head == self.until {
+            return None;
+        }
+
+        let (slot, state) = self.load_head();
+        if state != LANE {
+            return (state & FULL != 0).then_some(state >> WEIGHT_SHIFT);
+        }
+
+        // SAFETY: this thread holds the turn and saw `LANE`.
+        let lane = unsafe { slot.lane() };
+        // SAFETY: the lane is from the head slot.
+        unsafe { self.visit(&lane) };
+        // SAFETY: this thread holds the turn, and the lane is visited.
+        Some(unsafe { lane.next_weight() })
+    }
+
+    /// Returns the head slot and its state. The head's ticket must be claimed.
+    #[inline]
+    fn load_head(&mut self) -> (&Slot<T>, u64) {
+        let slot = self.head_slot();
+        // Acquire: makes the value visible, and ensures that its producer has finished accessing earlier
+        // blocks. Pairs with `publish`.
+        (slot, slot.state.load(Ordering::Acquire))
+    }
+
+    /// Begins a visit to `lane`, unless one has items left.
+    ///
+    /// # Safety
+    /// `lane` must be in the head slot.
+    #[inline]
+    unsafe fn visit(&self, lane: &Arc<Lane<T>>) {
+        // SAFETY: this thread holds the turn.
+        if !unsafe { lane.is_visited() } {
+            // SAFETY: the lane is in the head slot, and is not visited.
+            unsafe { self.begin_visit(lane) };
+        }
     }
 
     /// # Safety

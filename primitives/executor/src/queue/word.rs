@@ -36,10 +36,10 @@ pub(crate) const MOST: u32 = (1 << 28) - 1;
 
 /// The bit offset of the count of used capacity.
 pub(crate) const USED_SHIFT: u32 = 14;
-/// The largest bound whose count fits into the word, and the mask of that count.
+/// The largest count of used capacity that fits into the word, and its mask.
 ///
 /// Twice as many items can be pending, because a batch frees its capacity before its turn ends.
-pub(crate) const MAX_SMALL_BOUND: u32 = (1 << 13) - 1;
+pub(crate) const MAX_USED: u32 = (1 << 13) - 1;
 /// Callers are waiting for capacity.
 pub(crate) const WAITING: u64 = 1 << 27;
 
@@ -61,7 +61,7 @@ impl Layout {
 
     /// Returns the layout in which joining also acquires one of `bound` units of capacity, if that count fits.
     pub(crate) fn bounded(bound: u32) -> Option<Self> {
-        (bound <= MAX_SMALL_BOUND).then_some(Self {
+        (bound <= MAX_USED).then_some(Self {
             step: TICKET + (1 << USED_SHIFT) + 1,
             limit: bound << USED_SHIFT,
             max_pending: (1 << USED_SHIFT) - 1,

@@ -318,3 +318,13 @@ fn submit_all_runs_tasks_in_order_and_schedules_one_batch() {
     executor.submit_all(&mut tasks).unwrap();
     assert_eq!(delegate.queued(), 0, "an empty vector must not schedule a batch");
 }
+
+#[test]
+fn strict_max_weight_moves_the_task_that_exceeds_it_to_the_next_batch() {
+    for (is_strict, sizes) in [(false, [105, 95]), (true, [104, 96])] {
+        let (executor, delegate, ran) =
+            crate::bounds::bounded(|builder| builder.max_weight(1 << 20).strict_max_weight(is_strict));
+        executor.submit_all(&mut vec![10_000; 200]).unwrap();
+        assert_eq!(run_batches(&delegate, &ran).iter().map(Vec::len).collect::<Vec<_>>(), sizes);
+    }
+}

@@ -5,6 +5,7 @@ mod threads;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use folio_executor::{BatchingExecutor, Lane, RejectReason, Rejected};
@@ -86,6 +87,30 @@ fn earlier_burst_reserves_little_for_a_few_tasks() {
 
         submit_each(&mut lane, 0..tasks);
         assert_eq!(executor.queued(), queued);
+    }
+}
+
+#[test]
+fn all_lanes_together_reserve_at_most_a_quarter_of_each_bound() {
+    for (max_tasks, max_weight) in [(4_096, 0), (100_000, 4_096 * 7)] {
+        let (executor, delegate, _) =
+            bounded(|builder| builder.max_queued(max_tasks).max_queued_weight(max_weight));
+        let mut lanes: Vec<_> = (0..180).map(|_| executor.lane()).collect();
+
+        // The second round shows that the first has returned all its grants.
+        for _ in 0..2 {
+            for lane in &mut lanes {
+                assert!((0..100).all(|_| lane.submit(7).is_ok()));
+                delegate.run_all();
+            }
+
+            let accepted: usize =
+                lanes.iter_mut().map(|lane| (0..11).take_while(|_| lane.submit(7).is_ok()).count()).sum();
+            assert_eq!(accepted, 1_980);
+            let reserved = executor.queued() - accepted;
+            assert!((512..=1_024).contains(&reserved), "the lanes have reserved {reserved}");
+            delegate.run_all();
+        }
     }
 }
 
@@ -232,4 +257,43 @@ fn tasks_of_any_size_and_alignment_arrive_intact() {
     check(&());
     check(&Aligned("text".into()));
     check(&[7_u8; 16 << 10]);
+}
+
+#[test]
+#[expect(clippy::large_stack_arrays, reason = "the size of the tasks is what is tested")]
+fn tasks_of_64_kib_fit_on_the_stack_of_a_spawned_thread() {
+    let producer = std::thread::Builder::new().stack_size(2 << 20).spawn(|| {
+        let (delegate, ran) = (ManualExecutor::new(), Log::new());
+        let recorded = ran.clone();
+        let builder = BatchingExecutor::builder(move |task: [u8; 64 << 10]| recorded.push(task[0]));
+        let executor = builder.build(delegate.clone()).unwrap();
+
+        let mut lane = executor.lane();
+        (0..5).for_each(|task| assert!(lane.submit([task; 64 << 10]).is_ok()));
+        (5..10).for_each(|task| {
+            let submission = std::pin::pin!(lane.submit_async([task; 64 << 10]));
+            assert!(submission.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        });
+        delegate.run_all();
+        ran.take()
+    });
+    assert!(producer.unwrap().join().unwrap().into_iter().eq(0..10));
+}
+
+/// The lane leaves its block several times, and some of those blocks get no task.
+#[test]
+fn order_is_kept_while_bursts_grow_and_shrink() {
+    let (executor, delegate, ran) = bounded(|builder| builder);
+    let mut lane = executor.lane();
+    let mut next = 0;
+    for long_burst in [3, 40, 700] {
+        for short_bursts in 0..12 {
+            for burst in std::iter::once(long_burst).chain(vec![1; short_bursts]) {
+                submit_each(&mut lane, next..next + burst);
+                next += burst;
+                delegate.run_all();
+            }
+        }
+    }
+    assert!(ran.take().into_iter().eq(0..next));
 }

@@ -10,6 +10,7 @@
 mod batches;
 mod blocks;
 mod bounds;
+mod channel;
 mod delay;
 mod differential;
 mod fallible;

@@ -9,12 +9,20 @@ use futures_util::{SinkExt, StreamExt, stream};
 
 use crate::bounds::bounded;
 use crate::support::polled::{Polled, now};
-use crate::support::run_batches;
+use crate::support::{Log, run_batches};
 
 type Sent = Result<(), Rejected<Option<u64>>>;
 
 fn ready(sink: &mut SenderSink<u64>) -> impl Future<Output = Sent> {
     poll_fn(|context| sink.poll_ready_unpin(context))
+}
+
+/// Like `bounded`, but without a weigher, so that a small bound is counted in the queue's word.
+fn bounded_by_count(bound: usize) -> (BatchingExecutor<u64>, ManualExecutor, Log<u64>) {
+    let (delegate, ran) = (ManualExecutor::new(), Log::new());
+    let recorded = ran.clone();
+    let builder = BatchingExecutor::builder(move |task| recorded.push(task)).max_queued(bound);
+    (builder.build(delegate.clone()).unwrap(), delegate, ran)
 }
 
 fn closed(task: Option<u64>) -> Sent {
@@ -152,4 +160,92 @@ fn clone_shares_neither_capacity_nor_closing() {
 
     assert_eq!(feed.resume(), Ok(()));
     assert_eq!(run_batches(&delegate, &ran), [[1]]);
+}
+
+/// `Buffer` calls `poll_ready` each time that its flush is polled.
+#[test]
+fn idle_buffered_sinks_hold_no_capacity() {
+    let (executor, delegate, ran) = bounded(|builder| builder.max_queued(8));
+    let mut sinks: Vec<_> = (0..20).map(|_| executor.sender().into_sink().buffer(4)).collect();
+    for (task, sink) in (0..).zip(&mut sinks) {
+        let send = Polled::waiting(sink.send(task));
+        delegate.run_all();
+        assert_eq!(send.resume(), Ok(()));
+    }
+
+    assert_eq!(ran.len(), 20);
+    assert_eq!((0..100).take_while(|&task| executor.submit(task).is_ok()).count(), 8);
+}
+
+#[test]
+fn start_send_succeeds_after_a_flush_although_the_queue_has_filled() {
+    for bound in [1, 8_171, 8_192] {
+        let (executor, delegate, ran) = bounded_by_count(bound);
+        let fill = || (0..10_000).take_while(|_| executor.submit(0).is_ok()).count();
+        let mut sinks = vec![executor.sender().into_sink(); 20];
+        for sink in &mut sinks {
+            assert_eq!((now(ready(sink)), now(sink.flush())), (Ok(()), Ok(())));
+        }
+        assert_eq!(fill(), bound);
+
+        for sink in &mut sinks {
+            assert_eq!(sink.start_send_unpin(1), Ok(()));
+            assert_eq!(sink.start_send_unpin(2), Err(Rejected::new(Some(2), RejectReason::Full)));
+        }
+
+        delegate.run_all();
+        assert_eq!((ran.take().iter().sum::<u64>(), fill()), (20, bound));
+    }
+}
+
+/// The count of this bound has no room for an overdraft.
+#[test]
+fn sink_keeps_a_task_that_cannot_be_queued_until_it_is_polled() {
+    const BOUND: usize = 8_191;
+
+    for is_shut_down in [false, true] {
+        let (executor, delegate, ran) = bounded_by_count(BOUND);
+        let mut sink = executor.sender().into_sink();
+        assert_eq!((now(ready(&mut sink)), now(sink.flush())), (Ok(()), Ok(())));
+        executor.submit_all(&mut vec![0; BOUND]).unwrap();
+
+        assert_eq!(sink.start_send_unpin(1), Ok(()));
+        assert_eq!(sink.start_send_unpin(2), Err(Rejected::new(Some(2), RejectReason::Full)));
+        let mut close = Polled::waiting(sink.close());
+
+        if is_shut_down {
+            executor.shutdown_now();
+            assert_eq!(close.resume(), closed(Some(1)));
+        } else {
+            delegate.run_all();
+            assert!(close.is_woken() && close.poll().is_pending());
+            delegate.run_all();
+            assert_eq!((close.resume(), ran.take().split_off(BOUND)), (Ok(()), vec![1]));
+        }
+    }
+}
+
+#[test]
+fn sink_waits_again_for_the_capacity_that_a_flush_has_released() {
+    let (executor, delegate, _) = bounded(|builder| builder.max_queued(1));
+    let mut sink = executor.sender().into_sink();
+    assert_eq!((now(ready(&mut sink)), now(sink.flush())), (Ok(()), Ok(())));
+    executor.submit(0).unwrap();
+
+    let second = Polled::waiting(ready(&mut sink));
+    delegate.run_all();
+    assert_eq!(second.resume(), Ok(()));
+}
+
+#[test]
+fn cancelled_reservation_frees_the_capacity_or_the_place_in_the_line() {
+    let (executor, _delegate, _) = bounded(|builder| builder.max_queued(1));
+    let [mut holder, mut waiter] = [(); 2].map(|()| executor.sender().into_sink());
+    assert_eq!(now(ready(&mut holder)), Ok(()));
+    drop(Polled::waiting(ready(&mut waiter)));
+
+    waiter.cancel_reservation();
+    holder.cancel_reservation();
+    assert_eq!(executor.submit(1), Ok(()));
+    assert_eq!(holder.start_send_unpin(2), Err(Rejected::new(Some(2), RejectReason::Full)));
 }

@@ -2,10 +2,12 @@
 
 use std::task::Waker;
 
+use folio_sync::atomic::Ordering;
 use folio_sync::test_util::Model;
 use folio_sync::{Arc, thread};
 
-use super::{Bounds, Capacity, Waiter};
+use super::{ALL_GRANTS, Bounds, Capacity, Waiter};
+use crate::channel;
 
 fn own(bounds: &Bounds) -> Capacity<'_> {
     bounds.capacity(&bounds.own_word)
@@ -66,5 +68,46 @@ fn rejected_heavy_task_does_not_block_a_task_that_fits() {
             (capacity.acquire(&[1]), heavy.join().expect("the other caller should not panic")),
             (1, 0)
         );
+    });
+}
+
+/// The lane renews its credit, while the receiver seals it and reclaims the old one.
+#[test]
+fn each_grant_is_returned_once() {
+    Model::new("each grant is returned once").at_every_step().check(|| {
+        let (sender, mut receiver) = channel().max_queued(16).open().expect("the bound is valid");
+        let free_grants =
+            || sender.core.bounds.as_ref().map(|bounds| bounds.free_grants.load(Ordering::Relaxed));
+        let mut lane = sender.lane();
+        assert!((0..4).all(|_| lane.submit(()).is_ok()));
+        assert!(free_grants() < Some(ALL_GRANTS));
+
+        let producer = thread::spawn(move || lane.submit(()));
+        let mut received = receiver.try_recv().map_or(0, |batch| batch.len());
+        assert_eq!(producer.join().expect("the producer should not panic"), Ok(()));
+
+        received += receiver.try_recv().map_or(0, |batch| batch.len());
+        assert_eq!((received, free_grants()), (5, Some(ALL_GRANTS)));
+    });
+}
+
+/// The waiter is admitted only while the count is below the bound, whenever the sink overdraws.
+#[cfg(feature = "futures-sink")]
+#[test]
+fn overdraft_racing_a_release_strands_no_waiter() {
+    Model::new("overdraft racing a release strands no waiter").at_every_step().check(|| {
+        let bounds = Arc::new(Bounds::new(1, None, false));
+        let capacity = own(&bounds);
+        assert_eq!(capacity.acquire(&[0]), 1);
+        let (id, _) = join(capacity, 0);
+
+        let shared = Arc::clone(&bounds);
+        let sink = thread::spawn(move || own(&shared).overdraw());
+        let mut woken = capacity.release(1, 0).len();
+        assert!(sink.join().expect("the sink should not panic"));
+
+        woken += capacity.release(1, 0).len();
+        assert!(capacity.is_admitted(id), "the waiter is stranded");
+        assert_eq!((woken, capacity.acquire(&[0])), (1, 0));
     });
 }

@@ -1,6 +1,6 @@
 //! The linked blocks that store a lane's items. The lane's word provides all synchronization.
 
-use std::mem::{ManuallyDrop, MaybeUninit};
+use std::mem::{ManuallyDrop, MaybeUninit, offset_of};
 use std::ptr::NonNull;
 
 use folio_sync::cell::UnsafeCell;
@@ -17,11 +17,30 @@ pub(super) union Content<T> {
     link: Option<Block<T>>,
 }
 
+/// In place of an item's weight, tells the reader that the rest of the block is unused. Weights have 62 bits.
+const SKIP: u64 = u64::MAX;
+
+/// Allocates a block in place, because its slots may be too large for the stack.
 fn allocate<T>(items: usize) -> Block<T> {
-    let mut slots = Vec::with_capacity(items + 1);
-    slots.resize_with(items, || UnsafeCell::new(MaybeUninit::uninit()));
-    slots.push(UnsafeCell::new(MaybeUninit::new(Content { link: None })));
-    NonNull::from(Box::leak(slots.into_boxed_slice()))
+    let mut slots = Box::<[Slot<T>]>::new_uninit_slice(items + 1);
+
+    // Writing the slots now fetches their cache lines together. Otherwise each publication would wait for a line that
+    // the consumer's core still has from an earlier block.
+    // SAFETY: the allocation has room for these slots. Outside a model, a slot is valid with any bytes.
+    unsafe { slots.as_mut_ptr().write_bytes(0, items + 1) };
+    #[cfg(loom)]
+    slots.fill_with(|| MaybeUninit::new(UnsafeCell::new(MaybeUninit::uninit())));
+
+    // SAFETY: every slot has been written.
+    let slots = unsafe { slots.assume_init() };
+    // SAFETY: the block is not shared yet.
+    slots[items].with_mut(|link| unsafe { link.cast::<Option<Block<T>>>().write(None) });
+    NonNull::from(Box::leak(slots))
+}
+
+/// Returns the place of the weight in a slot.
+fn weight_of<T>(content: *const MaybeUninit<Content<T>>) -> *const u64 {
+    content.cast::<u64>().wrapping_byte_add(offset_of!((T, u64), 1))
 }
 
 /// Frees a block whose items have been moved out, and returns the next block.
@@ -66,11 +85,23 @@ impl<T> Cursor<T> {
         self.slot == self.link
     }
 
+    /// Returns the number of items for which the cursor's block has room.
+    pub(super) fn block_items(&self) -> usize {
+        self.block.len() - 1
+    }
+
     /// Appends a block for `items` items, and moves to its start.
     ///
     /// # Safety
-    /// This must be the writer, at the end of its block.
-    pub(super) unsafe fn grow(&mut self, items: usize) {
+    /// This must be the writer, and the slot at the cursor must not be published.
+    pub(super) unsafe fn start_block(&mut self, items: usize) {
+        if !self.is_at_end_of_block() {
+            // SAFETY: the writer's block is live, and the slot is in it.
+            let slot = unsafe { &*self.slot };
+            // SAFETY: the reader does not access the slot until an item of the next block has been published.
+            slot.with_mut(|content| unsafe { weight_of(content).cast_mut().write(SKIP) });
+        }
+
         let fresh = allocate(items);
         // SAFETY: the reader frees a block only after an item of the next block has been published.
         let link = unsafe { &*self.link };
@@ -109,16 +140,36 @@ impl<T> Cursor<T> {
         self.slot = self.slot.wrapping_add(1);
     }
 
-    /// Takes the next item.
+    /// Moves to the next item, and returns its weight.
     ///
     /// # Safety
     /// This must be the reader, and the item's publication must happen before this call.
     #[inline]
-    pub(super) unsafe fn pop(&mut self) -> (T, u64) {
-        if self.is_at_end_of_block() {
-            // SAFETY: the item is in the next block.
+    pub(super) unsafe fn seek_item(&mut self) -> u64 {
+        loop {
+            if !self.is_at_end_of_block() {
+                // SAFETY: the reader's block is live, and the slot is in it.
+                let slot = unsafe { &*self.slot };
+                // SAFETY: the writer wrote a weight or `SKIP` here before it published the item.
+                let weight = slot.with(|content| unsafe { weight_of(content).read() });
+                if weight != SKIP {
+                    return weight;
+                }
+            }
+
+            // SAFETY: the item is in a later block.
             unsafe { self.leave_block() };
         }
+    }
+
+    /// Takes the next item.
+    ///
+    /// # Safety
+    /// As for [`seek_item`](Self::seek_item).
+    #[inline]
+    pub(super) unsafe fn pop(&mut self) -> (T, u64) {
+        // SAFETY: guaranteed by the caller.
+        unsafe { self.seek_item() };
 
         // SAFETY: the item is published, and the reader passes each slot once.
         let taken = unsafe { self.read() };
@@ -127,7 +178,7 @@ impl<T> Cursor<T> {
     }
 
     /// # Safety
-    /// This must be the reader, at the end of its block, and an item of the next block must be published.
+    /// This must be the reader, past the items of its block, and an item of a later block must be published.
     #[cold]
     unsafe fn leave_block(&mut self) {
         // SAFETY: the writer left this block before it published that item.

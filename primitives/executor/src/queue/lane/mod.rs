@@ -1,7 +1,8 @@
 //! A list of one producer's items, which takes one slot of the [queue](super) however many items it has.
 //!
 //! # Guarantees
-//! * **Progress.** A push with credit is wait-free, and writes only the lane. The consumer never waits for it.
+//! * **Progress.** A push with credit is wait-free, and writes only the lane. The consumer never waits for it, and
+//!   retries a seal only if the producer has pushed or withdrawn.
 //! * **Order.** A lane's items are consumed in the order of their pushes. A flush covers each push that returned
 //!   before it.
 //! * **Fairness.** After `share` items, a lane yields to the rest of the queue, unless that is flushed or closed.
@@ -21,26 +22,31 @@
 //!    lane to the queue again, and takes `share` of them. That push fails while a flush is pending, because the flush
 //!    would not cover the new slot.
 //! 5. **Seal.** Otherwise the consumer sets `IDLE`. It takes all items that the word counted, and reclaims the credit.
+//!    Unless the requeue has failed, it seals with a compare-and-set, and decides again if the word has changed.
 //! 6. **Withdraw.** A producer clears credit that is too small for its item. It owns that credit unless `IDLE` was set.
+//!
+//! The credit's *grant* is in a second word. The producer stores it before it publishes the credit. The producer's next
+//! withdrawal and the consumer's next seal each swap it for 0, so exactly one of them gets it.
 //!
 //! The lane's slot stays at the head of the queue until the visit's last item is taken, which can be in a later turn.
 //!
 //! # Orderings
-//! * Publish (swap, Release) pairs with the start of a visit (load or `fetch_or`, Acquire). It publishes the item, the
-//!   link to its block, and the acquisition of the credit.
+//! * Publish (swap, Release) pairs with the start of a visit (load, failed compare-and-set or `fetch_or`, Acquire). It
+//!   publishes the item, the link to its block, the grant and the acquisition of the credit.
 //! * Retract (store) is Relaxed, because the producer publishes again before the next visit.
 //! * Withdraw (`fetch_and`) is Relaxed. It publishes nothing, and continues the release sequence.
 //! * The queue's turn orders all accesses to the reader.
 //!
 //! # Limits
-//! A queue's lanes together hold about 2^28 items at most.
+//! A queue's lanes together hold about 2^28 items at most. A consumer that stalls after a seal can take the grant of
+//! the lane's next credit, which then does not count against the limit on credit.
 
 mod list;
 mod word;
 mod writer;
 
 use crossbeam_utils::CachePadded;
-use folio_sync::atomic::{AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
@@ -51,7 +57,7 @@ pub(crate) use writer::Writer;
 
 /// The part of a lane that its producer shares with the consumer. See the [module documentation](self).
 pub(crate) struct Lane<T> {
-    word: CachePadded<AtomicU64>,
+    state: CachePadded<State>,
     reader: UnsafeCell<Reader<T>>,
     /// The number of items after which the lane yields.
     share: u32,
@@ -60,6 +66,12 @@ pub(crate) struct Lane<T> {
 // SAFETY: items move between threads but are never shared, so `T: Send` is sufficient. Only the holder of the
 // queue's turn accesses `reader`.
 unsafe impl<T: Send> Sync for Lane<T> {}
+
+/// What both sides write.
+struct State {
+    word: AtomicU64,
+    grant: AtomicU16,
+}
 
 struct Reader<T> {
     cursor: Cursor<T>,
@@ -107,6 +119,19 @@ impl<T> Lane<T> {
         })
     }
 
+    /// Returns the weight of the next item of the visit.
+    ///
+    /// # Safety
+    /// As for [`take`](Self::take).
+    pub(super) unsafe fn next_weight(&self) -> u64 {
+        self.reader.with_mut(|reader| {
+            // SAFETY: the turn gives exclusive access to the reader.
+            let reader = unsafe { &mut *reader };
+            // SAFETY: the visit has an item left, which is published.
+            unsafe { reader.cursor.seek_item() }
+        })
+    }
+
     /// Begins a visit. `requeue` tries to push the lane to the queue, and returns whether it has.
     ///
     /// # Safety
@@ -117,14 +142,19 @@ impl<T> Lane<T> {
     }
 
     fn requeue_or_seal(&self, reader: &mut Reader<T>, requeue: impl FnOnce() -> bool) {
-        // Acquire: makes the counted items visible. Pairs with the Release in `Writer::publish`.
-        let seen = step!("lane.visit", Word(self.word.load(Ordering::Acquire)));
-        let (items, credit) = if seen.published_since(reader.visited) > self.share && requeue() {
-            (self.share, Credit::NONE)
-        } else {
-            // Acquire: as above.
-            let sealed = step!("lane.seal", Word(self.word.fetch_or(IDLE, Ordering::Acquire)));
-            (sealed.published_since(reader.visited), sealed.credit())
+        let sealed = match self.seal_within_share(reader.visited) {
+            Some(sealed) => Some(sealed),
+            None if requeue() => None,
+            // Acquire: makes the counted items visible. Pairs with the Release in `Writer::publish`.
+            None => Some(step!("lane.seal_all", Word(self.state.word.fetch_or(IDLE, Ordering::Acquire)))),
+        };
+
+        let (items, credit) = match sealed {
+            Some(sealed) => (
+                sealed.published_since(reader.visited),
+                Credit { grant: self.take_grant(), ..sealed.credit() },
+            ),
+            None => (self.share, Credit::NONE),
         };
         assert!(items > 0, "a lane is queued only for an item");
 
@@ -132,12 +162,36 @@ impl<T> Lane<T> {
         reader.left = items;
         reader.reclaimed = credit;
     }
+
+    /// Sets `IDLE` and returns the previous word, unless more than `share` items follow the first `visited`.
+    fn seal_within_share(&self, visited: u32) -> Option<Word> {
+        let word = &self.state.word;
+        // Acquire: makes the counted items visible. Pairs with the Release in `Writer::publish`.
+        let mut seen = step!("lane.visit", Word(word.load(Ordering::Acquire)));
+        while seen.published_since(visited) <= self.share {
+            // Relaxed: the word counts no item that has not been acquired. Acquire on failure: as for the load.
+            match step!(
+                "lane.seal",
+                word.compare_exchange(seen.0, seen.0 | IDLE, Ordering::Relaxed, Ordering::Acquire)
+            ) {
+                Ok(_) => return Some(seen),
+                Err(found) => seen = Word(found),
+            }
+        }
+        None
+    }
+
+    /// Removes and returns the grant of the latest credit, or 0 if the other side has taken it.
+    fn take_grant(&self) -> u16 {
+        // Relaxed: the swap alone decides who returns the grant.
+        step!("lane.take_grant", self.state.grant.swap(0, Ordering::Relaxed))
+    }
 }
 
 impl<T> Drop for Lane<T> {
     fn drop(&mut self) {
         // Relaxed: `&mut self` means that all other accesses happened before.
-        let word = Word(self.word.load(Ordering::Relaxed));
+        let word = Word(self.state.word.load(Ordering::Relaxed));
         let rest = self.reader.with_mut(|reader| {
             // SAFETY: `&mut self` gives exclusive access.
             let reader = unsafe { &mut *reader };

@@ -26,12 +26,15 @@ pub(super) const CREDIT: u64 = (ITEM - 1) & !IDLE;
 pub(crate) struct Credit {
     pub(crate) tasks: u32,
     pub(crate) weight: u64,
+    /// The credit's part of the executor's limit on all credit. It is stored beside the word.
+    pub(crate) grant: u16,
 }
 
 impl Credit {
-    pub(crate) const NONE: Self = Self { tasks: 0, weight: 0 };
+    pub(crate) const NONE: Self = Self { tasks: 0, weight: 0, grant: 0 };
     /// The most that one lane can hold, which is also the mask of each field.
-    pub(crate) const MAX: Self = Self { tasks: 0xff, weight: (1 << (PUBLISHED_SHIFT - WEIGHT_SHIFT)) - 1 };
+    pub(crate) const MAX: Self =
+        Self { tasks: 0xff, weight: (1 << (PUBLISHED_SHIFT - WEIGHT_SHIFT)) - 1, grant: u16::MAX };
 }
 
 impl AddAssign for Credit {
@@ -39,6 +42,7 @@ impl AddAssign for Credit {
     fn add_assign(&mut self, other: Self) {
         self.tasks += other.tasks;
         self.weight += other.weight;
+        self.grant += other.grant;
     }
 }
 
@@ -54,7 +58,11 @@ impl Word {
 
     #[inline]
     pub(super) fn credit(self) -> Credit {
-        Credit { tasks: low(self.0) & Credit::MAX.tasks, weight: self.0 >> WEIGHT_SHIFT & Credit::MAX.weight }
+        Credit {
+            tasks: low(self.0) & Credit::MAX.tasks,
+            weight: self.0 >> WEIGHT_SHIFT & Credit::MAX.weight,
+            grant: 0,
+        }
     }
 
     /// Returns the wrapping number of published items.
@@ -102,7 +110,7 @@ mod tests {
         let wrapped = last.renewing(Credit::MAX).spending(7);
 
         assert_eq!((wrapped.published(), wrapped.is_idle()), (1, false));
-        assert_eq!(wrapped.credit(), Credit { tasks: 254, weight: Credit::MAX.weight - 7 });
+        assert_eq!(wrapped.credit(), Credit { tasks: 254, weight: Credit::MAX.weight - 7, grant: 0 });
 
         // The reader counts in 32 bits.
         for visited in [last.published(), u32::MAX] {

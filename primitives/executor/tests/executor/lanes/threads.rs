@@ -136,3 +136,24 @@ fn stalled_batch_does_not_stop_the_lane_that_it_visits() {
         }
     }
 }
+
+#[test]
+fn tasks_that_arrive_just_before_a_seal_do_not_extend_the_visit() {
+    let (executor, delegate, ran) = bounded(|builder| builder.max_items(8));
+    let mut lane = executor.lane();
+    submit_each(&mut lane, 0..3);
+
+    let (batch, stop) = (delegate.take_next().unwrap(), Stop::new("lane.seal", When::Before));
+    thread::scope(|scope| {
+        let worker = scope.spawn(|| stop.run(|| batch.run()));
+        let stopped = stop.stopped();
+        submit_each(&mut lane, 3..10_000);
+        executor.submit(77_777).unwrap();
+
+        drop(stopped);
+        worker.join().unwrap();
+    });
+
+    delegate.run_all();
+    assert_eq!(ran.take().iter().position(|&task| task == 77_777), Some(8));
+}

@@ -170,3 +170,27 @@ fn spawn_error_names_the_invalid_setting() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput);
     assert_eq!(error.to_string(), "`max_queued` must be between 1 and 268435455, not 0");
 }
+
+#[test]
+fn wait_for_a_stalled_handler_times_out_and_the_executor_still_finishes() {
+    use std::time::{Duration, Instant};
+
+    use folio_executor::{FinishError, WaitError};
+
+    const LIMIT: Duration = Duration::from_millis(5);
+
+    let (executor, delegate, ran) = crate::bounds::bounded(|builder| builder);
+    executor.submit(1).unwrap();
+    let (mut finish, mut try_finish) = (executor.finish(), executor.try_finish());
+
+    // A spurious wake-up must not end the wait.
+    std::thread::current().unpark();
+    let began = Instant::now();
+    assert_eq!(finish.wait_timeout(LIMIT), Err(WaitError::TimedOut));
+    assert!(matches!(try_finish.wait_timeout(LIMIT), Err(FinishError::TimedOut)));
+    assert!(began.elapsed() >= 2 * LIMIT);
+
+    delegate.run_all();
+    assert_eq!((finish.wait_timeout(LIMIT), ran.take()), (Ok(()), vec![1]));
+    try_finish.wait_timeout(LIMIT).unwrap();
+}

@@ -1,0 +1,254 @@
+//! Models of a channel: waking its receiver, its end, its delay, its flushes and its calls.
+
+use std::sync::{Arc as StdArc, Mutex as StdMutex};
+use std::time::Duration;
+
+use folio_executor::{Batch, Call, CallError, ChannelBuilder, Receiver, Sender, TryRecvError, channel};
+use folio_sync::test_util::{Model, Tracked, model};
+use folio_sync::{RejectReason, Rejected, thread};
+
+use crate::delay::OneTimer;
+use crate::{Polled, Task};
+
+/// Loom alone would not run a producer's update between the receiver's load and its next step.
+fn model_at_every_step(name: &'static str, body: fn()) {
+    Model::new(name).at_every_step().check(body);
+}
+
+fn open(
+    configure: impl FnOnce(ChannelBuilder<Task>) -> ChannelBuilder<Task>,
+) -> (Sender<Task>, Receiver<Task>) {
+    configure(channel()).open().unwrap()
+}
+
+fn values(batch: &Batch<Task>) -> Vec<u32> {
+    batch.iter().map(|task| *task.get()).collect()
+}
+
+/// Submits `task` on a new thread, which returns its sender so that the channel stays open.
+fn submit_in_thread(sender: &Sender<Task>, task: u32) -> thread::JoinHandle<Sender<Task>> {
+    let sender = sender.clone();
+    thread::spawn(move || {
+        sender.submit(Tracked::new(task)).unwrap();
+        sender
+    })
+}
+
+/// Polls `recv` once beside `thread`, and returns its outcome once the thread has ended.
+fn recv_beside<R>(receiver: &mut Receiver<Task>, thread: thread::JoinHandle<R>) -> Option<Vec<u32>> {
+    let mut recv = Polled::new(receiver.recv());
+    recv.poll();
+    let _kept = thread.join().unwrap();
+    recv.outcome().as_ref().map(values)
+}
+
+#[test]
+fn submit_racing_a_second_poll() {
+    model_at_every_step("submit racing a second poll", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        assert!(!Polled::new(receiver.recv()).poll());
+        assert_eq!(recv_beside(&mut receiver, submit_in_thread(&sender, 1)), Some(vec![1]));
+    });
+}
+
+/// The second task joins the first batch, is left over by it, or starts the next one.
+#[test]
+fn submit_racing_the_end_of_a_received_batch() {
+    model("submit racing the end of a received batch", || {
+        let (sender, mut receiver) = open(|builder| builder.max_queued(2));
+        sender.submit(Tracked::new(1)).unwrap();
+        let producer = submit_in_thread(&sender, 2);
+
+        let mut tasks = values(&receiver.try_recv().unwrap());
+        if tasks == [1] {
+            tasks.extend(recv_beside(&mut receiver, producer).unwrap());
+        } else {
+            producer.join().unwrap();
+        }
+        assert_eq!((tasks, receiver.queued()), (vec![1, 2], 0));
+    });
+}
+
+#[test]
+fn last_producer_racing_a_poll() {
+    model_at_every_step("last producer racing a poll", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        assert_eq!(recv_beside(&mut receiver, thread::spawn(move || drop(sender))), None);
+    });
+}
+
+/// The receiver must not see the end before a lane's last task.
+#[test]
+fn blocking_receiver_racing_the_last_lane() {
+    model("blocking receiver racing the last lane", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        let mut lane = sender.lane();
+        drop(sender);
+        let producer = thread::spawn(move || lane.submit(Tracked::new(1)).unwrap());
+
+        assert_eq!(receiver.recv_blocking().as_ref().map(values), Some(vec![1]));
+        assert!(receiver.recv_blocking().is_none());
+        producer.join().unwrap();
+    });
+}
+
+#[test]
+fn submit_racing_the_drop_of_the_receiver() {
+    model("submit racing the drop of the receiver", || {
+        let rejected = StdArc::new(StdMutex::new(Vec::new()));
+        let recorded = StdArc::clone(&rejected);
+        let record = move |task: Rejected<Task>| recorded.lock().unwrap().push(*task.value.get());
+        let (sender, receiver) = open(|builder| builder.on_rejected(record));
+
+        let producer = thread::spawn(move || sender.submit(Tracked::new(1)).is_ok());
+        drop(receiver);
+        let is_accepted = producer.join().unwrap();
+        assert_eq!(*rejected.lock().unwrap(), if is_accepted { vec![1] } else { Vec::new() });
+    });
+}
+
+/// A task that a closing receiver has accepted comes before the end.
+#[test]
+fn submit_racing_the_close_of_the_receiver() {
+    model_at_every_step("submit racing the close of the receiver", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        let other = sender.clone();
+        let producer = thread::spawn(move || other.submit(Tracked::new(1)).is_ok());
+        receiver.close();
+
+        let mut recv = Polled::new(receiver.recv());
+        recv.poll();
+        assert_eq!(producer.join().unwrap(), recv.outcome().is_some());
+    });
+}
+
+fn delayed(max_items: usize) -> (Sender<Task>, Receiver<Task>, OneTimer) {
+    let timer = OneTimer::default();
+    let (sender, receiver) =
+        open(|builder| builder.max_items(max_items).max_delay(Duration::MAX).timers(timer.clone()));
+    (sender, receiver, timer)
+}
+
+#[test]
+fn timer_racing_a_poll() {
+    model_at_every_step("timer racing a poll", || {
+        let (sender, mut receiver, timer) = delayed(8);
+        sender.submit(Tracked::new(1)).unwrap();
+        assert_eq!(receiver.try_recv().err(), Some(TryRecvError::Empty));
+
+        let expiry = timer.take().unwrap();
+        assert_eq!(recv_beside(&mut receiver, thread::spawn(|| expiry.run())), Some(vec![1]));
+    });
+}
+
+/// The receiver holds back the leftover task, while a producer fills its batch.
+#[test]
+fn leftover_task_racing_the_task_that_fills_its_batch() {
+    model("leftover task racing the task that fills its batch", || {
+        let (sender, mut receiver, timer) = delayed(2);
+        (1..=3).for_each(|task| sender.submit(Tracked::new(task)).unwrap());
+        let producer = submit_in_thread(&sender, 4);
+        assert_eq!(values(&receiver.try_recv().unwrap()), [1, 2]);
+
+        producer.join().unwrap();
+        assert_eq!(values(&receiver.try_recv().unwrap()), [3, 4]);
+        assert!(timer.take().is_none(), "a timer outlived its batch");
+    });
+}
+
+/// The flush finds the task in the queue, in a turn, in a batch or nowhere.
+#[test]
+fn flush_racing_a_batch() {
+    let model = Model::new("flush racing a batch").at_every_step();
+    model.few_executions("a flush accesses the queue's word once, under a lock").check(|| {
+        let (sender, mut receiver) = open(|builder| builder);
+        sender.submit(Tracked::new(1)).unwrap();
+        let other = sender.clone();
+        let flusher = thread::spawn(move || other.flush());
+
+        let batch = receiver.try_recv().unwrap();
+        let flush = flusher.join().unwrap();
+        assert!(!flush.is_done(), "the flush missed a batch that is in flight");
+        drop(batch);
+        assert!(flush.is_done());
+    });
+}
+
+#[test]
+fn flush_racing_the_drops_of_two_batches() {
+    model("flush racing the drops of two batches", || {
+        let (sender, mut receiver) = open(|builder| builder);
+        let batches = [1, 2].map(|task| {
+            sender.submit(Tracked::new(task)).unwrap();
+            receiver.try_recv().unwrap()
+        });
+        let threads = batches.map(|batch| thread::spawn(|| drop(batch)));
+        let flush = sender.flush();
+
+        for thread in threads {
+            thread.join().unwrap();
+        }
+        assert!(flush.is_done());
+    });
+}
+
+type Echo = Call<u32, Task>;
+
+/// Polls a call again while another thread passes its batch to `consume`. Returns the caller's result.
+fn call_racing(consume: fn(Batch<Echo>)) -> Result<u32, CallError<u32>> {
+    let (sender, mut receiver) = channel::<Echo>().open().unwrap();
+    let mut call = Polled::new(async { sender.call(1).await.map(|reply| *reply.get()) });
+    assert!(!call.poll());
+
+    let batch = receiver.try_recv().unwrap();
+    let consumer = thread::spawn(move || consume(batch));
+    call.poll();
+    consumer.join().unwrap();
+    call.outcome()
+}
+
+#[test]
+fn reply_racing_a_poll() {
+    model_at_every_step("reply racing a poll", || {
+        assert_eq!(call_racing(|batch| batch.reply([Tracked::new(7)]).unwrap()), Ok(7));
+    });
+}
+
+#[test]
+fn dropped_batch_racing_a_poll() {
+    model_at_every_step("dropped batch racing a poll", || {
+        assert_eq!(call_racing(drop), Err(CallError::Unanswered))
+    });
+}
+
+/// Loom fails the model unless the reply is dropped exactly once.
+#[test]
+fn reply_racing_a_caller_that_leaves() {
+    Model::new("reply racing a caller that leaves")
+        .few_executions("one count decides who drops the reply")
+        .check(|| {
+            let (sender, mut receiver) = channel::<Echo>().open().unwrap();
+            let mut call = Polled::new(sender.call(1));
+            assert!(!call.poll());
+
+            let batch = receiver.try_recv().unwrap();
+            let consumer = thread::spawn(|| batch.reply([Tracked::new(7)]));
+            drop(call);
+            assert_eq!(consumer.join().unwrap(), Ok(()));
+        });
+}
+
+#[test]
+fn blocking_call_racing_the_drop_of_the_receiver() {
+    model("blocking call racing the drop of the receiver", || {
+        let (sender, receiver) = channel::<Echo>().open().unwrap();
+        let consumer = thread::spawn(|| drop(receiver));
+
+        let error = sender.call_blocking(1).unwrap_err();
+        assert!(
+            [CallError::Unanswered, CallError::Rejected(Rejected::new(1, RejectReason::Closed))]
+                .contains(&error)
+        );
+        consumer.join().unwrap();
+    });
+}
