@@ -49,6 +49,9 @@ fn handover(adapter: &mut Adapter) {
     for setting in Setting::ALL {
         adapter.bench(&mut group, &setting.name(), Clock::Cpu, &groups::handover::COMPARED);
     }
+
+    group.blocks = groups::handover::async_blocks().collect();
+    adapter.bench_all(group, Clock::Cpu);
 }
 
 fn completion(adapter: &mut Adapter) {

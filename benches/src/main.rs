@@ -189,12 +189,18 @@ fn run_group(mut group: Group, settings: &Settings, watchdog: &Watchdog, complet
         settings.effort == Effort::Smoke || group.targets.iter().any(|target| target.metric.is_counted());
     let settings =
         &Settings { counted_rounds: if counts { settings.counted_rounds } else { 0 }, ..*settings };
+    let measure_distance = || (settings.effort == Effort::Full).then(runner::core_distance).flatten();
+    let distance_before = measure_distance();
     let report = runner::run(&mut group, settings, watchdog, |round, total| {
         eprintln!("{name}: round {} of {total}", round + 1);
     });
     match settings.effort {
         Effort::Full => {
             println!("\n== {name}: results of {} rounds, {} ==", settings.rounds, runner::machine());
+            let [before, after] = [distance_before, measure_distance()].map(|distance| {
+                distance.map_or("unknown".to_owned(), |time| format!("{} ns", time.as_nanos()))
+            });
+            println!("distance between cores: {before} before, {after} after");
             print!("{}", runner::figures(&report));
         }
         Effort::Smoke => {

@@ -35,7 +35,7 @@ mod watchdog;
 
 pub use case::{Block, Case, Effort, Group};
 pub use clock::{Mark, ThreadMark, ThreadTime, sample_between};
-pub use machine::machine;
+pub use machine::{core_distance, machine};
 pub use ratio::{Spread, geometric_mean, to_f64};
 pub use report::{Key, Report};
 pub use run::{Settings, rotated, run};

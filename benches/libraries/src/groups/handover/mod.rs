@@ -14,7 +14,7 @@
 //! - `boxed`: one boxed closure per task, sent through a locked queue.
 //! - `typed`: a channel of tasks, drained by a dedicated thread.
 //!
-//! The `tasks` module has a workload of async producers. `latency`, `replies` and `waits` measure what throughput
+//! `tasks` and `calls` have the workloads of async services. `latency`, `replies` and `waits` measure what throughput
 //! costs in latency.
 #![allow(
     clippy::inline_always,
@@ -22,6 +22,7 @@
 )]
 
 mod boxed;
+mod calls;
 mod latency;
 mod ours;
 mod replies;
@@ -51,6 +52,8 @@ const TYPED: [&str; 5] = [KANAL, DRAINED_KANAL, CROSSFIRE, CROSSBEAM, STD];
 pub const COMPARED: [&str; 6] = [OURS, LANES, KANAL, DRAINED_KANAL, CROSSFIRE, CROSSBEAM];
 
 const BOUND: usize = 512;
+/// The bound in the workloads of async services.
+const ASYNC_BOUND: usize = 1024;
 
 /// The setting in which batch sizes and the boxed peer are reported.
 const SATURATED: Setting = Setting { producers: 8, regime: Regime::Unbounded };
@@ -58,9 +61,15 @@ const SATURATED: Setting = Setting { producers: 8, regime: Regime::Unbounded };
 /// Returns the `handover` group.
 pub fn group() -> Group {
     let mut blocks: Vec<Block> = Setting::ALL.map(block).into();
-    blocks.extend([tasks::block(), latency::block(), waits::block()]);
+    blocks.extend(async_blocks());
+    blocks.extend([latency::block(), waits::block()]);
     blocks.extend(replies::blocks());
     Group { name: "handover", blocks, targets: targets() }
+}
+
+/// Returns the blocks of async services.
+pub fn async_blocks() -> impl Iterator<Item = Block> {
+    calls::blocks().into_iter().chain(tasks::blocks())
 }
 
 /// A function that runs one trial, given a setting and an approximate number of tasks.
@@ -118,6 +127,26 @@ fn cpu_and_wall(name: &str, row: Row, against: Against, gate: f64, goal: f64) ->
     [cpu, wall]
 }
 
+/// Returns comparisons of the CPU time and of the wall time, without thresholds.
+fn shown_cpu_and_wall(name: &str, row: &Row, against: &Row) -> [Target; 2] {
+    [(name.to_owned(), Metric::Cpu), (format!("{name}, wall time"), Metric::Wall)]
+        .map(|(name, metric)| Target::shown(name, row.clone(), against.clone(), metric))
+}
+
+/// Returns the target that a lane costs at most about as much as a sender, however distant the cores are.
+fn lane_against_sender(setting: Setting) -> Target {
+    let block = setting.name();
+    let senders = Against::Row(Row::case(&block, OURS));
+    Target::lower(
+        format!("lanes, {block} vs senders"),
+        Row::case(&block, LANES),
+        senders,
+        Metric::Cpu,
+        1.2,
+        0.6,
+    )
+}
+
 fn sender_targets(setting: Setting) -> [Target; 2] {
     let block = setting.name();
     let (peer, gate, goal) =
@@ -137,6 +166,7 @@ fn targets() -> Vec<Target> {
     let best = Against::Row(Row::MeanOfBest(TYPED.map(String::from).into()));
     let mut targets = Vec::from(cpu_and_wall(name, Row::Mean(LANES.into()), best, 0.8, 0.5));
     targets.extend(Setting::ALL.into_iter().flat_map(lane_targets));
+    targets.extend(Setting::ALL.map(lane_against_sender));
     targets.extend(Setting::ALL.into_iter().flat_map(sender_targets));
 
     let saturated = SATURATED.name();
@@ -164,6 +194,7 @@ fn targets() -> Vec<Target> {
         5.0,
         2.0,
     ));
+    targets.extend(calls::targets());
     targets.extend(tasks::targets());
     targets.extend(replies::targets());
     targets.extend(latency::targets());
