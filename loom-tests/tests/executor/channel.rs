@@ -217,7 +217,7 @@ fn reply_racing_a_poll() {
 #[test]
 fn dropped_batch_racing_a_poll() {
     model_at_every_step("dropped batch racing a poll", || {
-        assert_eq!(call_racing(drop), Err(CallError::Unanswered))
+        assert_eq!(call_racing(drop), Err(CallError::Unanswered));
     });
 }
 
