@@ -9,7 +9,7 @@
 //! turn itself, moves the tasks into a [`Batch`], and ends the turn before it returns. A cancelled `recv` therefore
 //! holds nothing.
 //!
-//! Without a [delay](super::delay), the receiver takes the turn whenever it is available. With one, the job first holds
+//! Without a [delay], the receiver takes the turn whenever it is available. With one, the job first holds
 //! the batch back, and the receiver needs the flag `is_due`, which a job sets once for each turn.
 //!
 //! The senders share one [`Producers`], whose destructor closes the queue.
