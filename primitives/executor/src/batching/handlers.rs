@@ -54,7 +54,7 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
     /// Runs tasks until the batch ends, or a task fails or panics.
     fn run_some(&self, turn: &mut Turn<'_, T, N>, progress: &mut Progress) {
         let result = self.with_handlers(turn, |handlers, turn| {
-            handlers.run.run_some(turn, progress, &self.limits, &self.stop)
+            handlers.run.run_within_limits(turn, progress, &self.limits, &self.stop)
         });
         if let Err(error) = result {
             self.handler_failed(turn, error);

@@ -41,10 +41,43 @@ pub(super) trait Runner<T, const N: usize>: Send {
         stop: &AtomicBool,
     ) -> Result<(), HandlerError>;
 
+    /// Like [`run_some`](Self::run_some), but also keeps to a strict limit on the weight.
+    ///
+    /// That takes one call for each task, because a check inside the loop would slow every other batch.
+    fn run_within_limits(
+        &mut self,
+        turn: &mut Turn<'_, T, N>,
+        progress: &mut Progress,
+        limits: &Limits,
+        stop: &AtomicBool,
+    ) -> Result<(), HandlerError> {
+        if !limits.is_weight_strict {
+            return self.run_some(turn, progress, limits, stop);
+        }
+
+        while progress.items < limits.max_items {
+            let Some(weight) = turn.next_weight() else {
+                progress.found_all = true;
+                break;
+            };
+            if progress.items > 0 && progress.weight.saturating_add(weight) > limits.max_weight {
+                break;
+            }
+
+            let one_more = Limits { max_items: progress.items + 1, ..*limits };
+            self.run_some(turn, progress, &one_more, stop)?;
+            if progress.items < one_more.max_items {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn end_batch(&mut self) -> Result<(), HandlerError>;
 }
 
 impl<T, H: TryHandler<T>, const N: usize> Runner<T, N> for H {
+    #[inline(never)]
     fn run_some(
         &mut self,
         turn: &mut Turn<'_, T, N>,
@@ -57,16 +90,6 @@ impl<T, H: TryHandler<T>, const N: usize> Runner<T, N> for H {
             && progress.weight < limits.max_weight
             && !stop.load(Ordering::Relaxed)
         {
-            if limits.is_weight_strict && progress.items > 0 {
-                let Some(weight) = turn.next_weight() else {
-                    progress.found_all = true;
-                    break;
-                };
-                if weight > limits.max_weight - progress.weight {
-                    break;
-                }
-            }
-
             let ran = turn.next_with(|task, weight| {
                 progress.items += 1;
                 progress.weight = progress.weight.saturating_add(weight);

@@ -383,9 +383,7 @@ impl<T, const N: usize> Queue<T, N> {
             self.state.word.compare_exchange_weak(seen, claim, Ordering::Acquire, Ordering::Relaxed)
         );
         let Err(found) = tried else { return true };
-        if Word(found).ticket() != Word(seen).ticket() {
-            stopwatch::back_off();
-        }
+        back_off(Word(seen), Word(found));
         false
     }
 
@@ -536,6 +534,14 @@ impl<T, const N: usize> Drop for Queue<T, N> {
         }
         // Drop the items last, so that a panicking destructor cannot leak blocks.
         drop((rest, lanes));
+    }
+}
+
+/// Backs off if a claim has lost to another. The comparison is here to keep it out of the inlined path.
+#[cold]
+fn back_off(expected: Word, found: Word) {
+    if found.ticket() != expected.ticket() {
+        stopwatch::back_off();
     }
 }
 
