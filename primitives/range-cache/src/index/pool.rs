@@ -80,7 +80,8 @@ impl<N: Pooled> Pool<N> {
         let (chunk, at) = place(number);
         // Acquire: pairs with the Release in `grow`, so the chunk's nodes are initialized.
         let chunk = self.chunks[chunk].load(Ordering::Acquire);
-        debug_assert!(!chunk.is_null(), "the caller has not acquired the allocation of node {number}");
+        #[cfg(loom)]
+        assert!(!chunk.is_null(), "the caller has not acquired the allocation of node {number}");
         // SAFETY: `take` has allocated the chunk, and `at` is less than its length.
         let node = unsafe { chunk.add(at) };
         // SAFETY: nodes live as long as the pool and are never borrowed mutably.
