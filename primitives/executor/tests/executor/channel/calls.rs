@@ -1,11 +1,9 @@
 //! Calls, whose callers wait for a reply.
 
-use std::sync::{Arc, OnceLock};
-
 use folio_executor::{
     Batch, BatchingExecutor, Call, CallError, Receiver, RejectReason, Rejected, ReplyError, Sender, channel,
 };
-use folio_sync::unwind;
+use folio_sync::{Arc, OnceLock, unwind};
 
 use crate::support::polled::{Polled, now};
 
