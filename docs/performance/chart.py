@@ -14,7 +14,7 @@ CHART = Path(__file__).with_name("headline.svg")
 WIDTH = 860
 MARGIN = 20
 BAR_LEFT = 330
-BASELINE_WIDTH = 200
+BASELINE_WIDTH = 140
 VALUE_LEFT = 650
 ROW_HEIGHT = 26
 
@@ -75,7 +75,8 @@ def server_bar(label: str, unit: str, row: list[str], index: int = 0) -> Bar:
 
 def read_groups(page: str) -> dict[str, list[Bar]]:
     lanes = find_row(page, "Lanes: geometric mean of the eight settings", "Fastest channel")
-    submit_async = find_row(page, "`submit_async` from 64 tasks, bound of 512", "tokio's `mpsc` with `recv_many`")
+    calls = find_row(page, "1, 16, 512 callers", "tokio's `mpsc`")
+    streaming = find_row(page, "1, 8, 64 streaming tasks with senders", "crossfire")
     alone = find_row(page, "Insert through an inserter", "Locked deque")
     contended = find_row(page, "Inserter beside four readers, wall time", "Locked deque")
     budget = find_row(page, "`with_budget` insert: 1 MiB of 1 KiB entries, 16 MiB of 128 B", "quick_cache")
@@ -89,7 +90,8 @@ def read_groups(page: str) -> dict[str, list[Bar]]:
     return {
         "Building blocks: CPU time, unless stated": [
             block_bar("Executor: submit from threads, with lanes", "the fastest channel", lanes),
-            block_bar("Executor: submit from async tasks", "tokio's mpsc", submit_async),
+            block_bar("Executor: calls from async tasks", "tokio's mpsc", calls),
+            block_bar("Executor: submit from async tasks", "crossfire", streaming),
             block_bar("Range cache: inserter, no readers", "RwLock<VecDeque>", alone),
             block_bar("Range cache: inserter, four readers (wall time)", "RwLock<VecDeque>", contended),
             block_bar("Range cache: inserter with a size limit", "quick_cache", budget),
@@ -136,7 +138,7 @@ def draw(groups: dict[str, list[Bar]]) -> str:
             elements += draw_bar(bar, y)
 
     y += ROW_HEIGHT + 10
-    note = "Medians on two virtual Intel Xeon cores. Lines span all rounds. Of two cache sizes, the worse is shown."
+    note = "Medians on two virtual cores. Lines span all rounds. Of several loads or cache sizes, the worst is shown."
     elements.append(text(MARGIN, y, note, "note"))
 
     height = y + MARGIN
