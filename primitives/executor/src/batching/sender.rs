@@ -69,7 +69,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     /// See [`BatchingExecutor::submit`].
     #[inline]
     pub fn submit(&self, task: T) -> Result<(), Rejected<T>> {
-        self.submit_with(task, Self::acquire)
+        self.core.submit(task, &self.handle)
     }
 
     /// Queues a task, waiting asynchronously while the queue is full. Waiting is fair and cancel-safe.
@@ -88,7 +88,7 @@ impl<T: Send + 'static, const BLOCK: usize> Sender<T, BLOCK> {
     #[inline]
     pub fn submit_blocking(&self, task: T) -> Result<(), Rejected<T>> {
         streaming::count_submission();
-        self.submit_with(task, Self::acquire_blocking)
+        self.block_and_submit(task)
     }
 
     /// Waits for the capacity of one task, and returns a permit to submit it.

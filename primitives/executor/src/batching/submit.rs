@@ -18,6 +18,34 @@ use crate::queue::{HEAVIEST, Pushed, Reserved};
 const TOGETHER: usize = 64;
 
 impl<T: Send + 'static, const N: usize> Core<T, N> {
+    /// Queues a task, without waiting.
+    #[inline]
+    pub(super) fn submit(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
+        // The common case is small enough to be inlined, which lets the caller build the task in its slot.
+        if let Some(reserved) = self.try_fast_path() {
+            return self.fill(Ok(reserved), task, 0, handle);
+        }
+        self.submit_checked(task, handle)
+    }
+
+    /// Like [`Route::submit_checked`], but copies the task less often, which matters for large tasks.
+    #[inline(never)]
+    fn submit_checked(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
+        // Branching before the task is used lets the other case move it straight into its slot.
+        if self.delay.is_some() {
+            return self.submit_delayed(task, handle);
+        }
+
+        let weight = self.weigh(&task);
+        self.fill(self.acquire(weight).and_then(|()| self.reserve(weight)), task, weight, handle)
+    }
+
+    #[inline(never)]
+    fn submit_delayed(&self, task: T, handle: &Arc<dyn SharedJob>) -> Result<(), Rejected<T>> {
+        let weight = self.weigh(&task);
+        self.push(self.acquire(weight), task, weight, handle)
+    }
+
     /// Acquires capacity and a slot for a task in the common case. Returns `None`, without effect, in any other.
     #[inline]
     fn try_fast_path(&self) -> Option<Reserved<'_, T, N>> {
@@ -298,18 +326,13 @@ impl<T: Send + 'static, const N: usize> Route<T, N> for Direct {
 }
 
 impl<T: Send + 'static, const N: usize> Sender<T, N> {
-    /// Queues a task, and calls `acquire` with its weight unless the common case finds capacity.
+    /// Queues a task, blocking until there is capacity for it if needed.
     #[inline]
-    pub(super) fn submit_with(
-        &self,
-        task: T,
-        acquire: impl FnOnce(&Self, u64) -> Result<(), RejectReason>,
-    ) -> Result<(), Rejected<T>> {
-        // The common case is small enough to be inlined, which lets the caller build the task in its slot.
+    pub(super) fn block_and_submit(&self, task: T) -> Result<(), Rejected<T>> {
         if let Some(reserved) = self.core.try_fast_path() {
             return self.core.fill(Ok(reserved), task, 0, &self.handle);
         }
-        Direct.submit_checked(self, task, acquire)
+        Direct.submit_checked(self, task, Self::acquire_blocking)
     }
 
     /// Acquires capacity for one task, without waiting.
