@@ -83,11 +83,11 @@ fn each_grant_is_returned_once() {
         assert!(free_grants() < Some(ALL_GRANTS));
 
         let producer = thread::spawn(move || lane.submit(()));
-        let mut received = receiver.try_recv().map_or(0, |batch| batch.len());
+        let mut taken = receiver.try_recv().map_or(0, |batch| batch.len());
         assert_eq!(producer.join().expect("the producer should not panic"), Ok(()));
 
-        received += receiver.try_recv().map_or(0, |batch| batch.len());
-        assert_eq!((received, free_grants()), (5, Some(ALL_GRANTS)));
+        taken += receiver.try_recv().map_or(0, |batch| batch.len());
+        assert_eq!((taken, free_grants()), (5, Some(ALL_GRANTS)));
     });
 }
 
