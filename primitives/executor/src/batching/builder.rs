@@ -304,7 +304,6 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
         let limits = Limits {
             max_items: u32::try_from(self.max_items).unwrap_or(u32::MAX).max(1),
             max_weight: if self.max_weight == 0 { u64::MAX } else { self.max_weight },
-            is_weight_strict: self.is_weight_strict && self.weigh.is_some(),
             linger: self.linger,
         };
 
@@ -327,6 +326,7 @@ impl<T: Send + 'static, const BLOCK: usize> Builder<T, BLOCK> {
             limits,
             delay,
             bounds: bounded.then(|| Box::new(Bounds::new(max_queued, max_queued_weight, layout.is_some()))),
+            is_weight_strict: self.is_weight_strict && self.weigh.is_some(),
             weigh: self.weigh,
             failed: self.failed,
             is_channel: delegate.is_none(),

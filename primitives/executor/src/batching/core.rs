@@ -40,6 +40,8 @@ pub(super) struct Core<T, const N: usize> {
     pub(super) delay: Option<Box<Delay>>,
     /// Set if a [receiver](super::channel) takes the tasks, and there is no delegate.
     pub(super) is_channel: bool,
+    /// Set if a task that would take a batch beyond `max_weight` starts the next one.
+    pub(super) is_weight_strict: bool,
     /// A hint that stops a running batch early. Set before the queue's `SHUT` flag, which is authoritative.
     pub(super) stop: AtomicBool,
     /// Set before the queue's `CLOSED` flag, for lanes, which do not read the queue's word for each task.

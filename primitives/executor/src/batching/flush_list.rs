@@ -48,7 +48,10 @@ pub(super) struct Flushes(Mutex<State>);
 struct State {
     list: Callbacks<Waiting>,
     /// `None` for a handler, whose tasks have finished when they leave the queue.
-    batches: Option<Box<dyn HeldBatches>>,
+    ///
+    /// The outer box makes this one word. A second would add 128 bytes of padding to every executor.
+    #[allow(clippy::redundant_allocation, reason = "a thin pointer")]
+    batches: Option<Box<Box<dyn HeldBatches>>>,
 }
 
 impl State {
@@ -64,6 +67,7 @@ impl State {
 impl Flushes {
     /// Returns the flushes of a channel, which also wait for `batches`.
     pub(super) fn of_channel(batches: impl HeldBatches + 'static) -> Self {
+        let batches: Box<dyn HeldBatches> = Box::new(batches);
         Self(Mutex::new(State { list: Callbacks::default(), batches: Some(Box::new(batches)) }))
     }
 

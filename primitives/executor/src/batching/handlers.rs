@@ -53,9 +53,8 @@ impl<T: Send + 'static, const N: usize> Core<T, N> {
 
     /// Runs tasks until the batch ends, or a task fails or panics.
     fn run_some(&self, turn: &mut Turn<'_, T, N>, progress: &mut Progress) {
-        let result = self.with_handlers(turn, |handlers, turn| {
-            handlers.run.run_within_limits(turn, progress, &self.limits, &self.stop)
-        });
+        let result =
+            self.with_handlers(turn, |handlers, turn| handlers.run.run_within_limits(turn, progress, self));
         if let Err(error) = result {
             self.handler_failed(turn, error);
         }

@@ -4,6 +4,7 @@ use std::error::Error;
 
 use folio_sync::atomic::{AtomicBool, Ordering};
 
+use super::core::Core;
 use super::{Linger, TryHandler};
 use crate::queue::Turn;
 
@@ -16,8 +17,6 @@ pub(super) struct Limits {
     pub(super) max_items: u32,
     /// `u64::MAX` means unlimited.
     pub(super) max_weight: u64,
-    /// Set if a task that would take a batch beyond `max_weight` starts the next one.
-    pub(super) is_weight_strict: bool,
     pub(super) linger: Linger,
 }
 
@@ -48,10 +47,10 @@ pub(super) trait Runner<T, const N: usize>: Send {
         &mut self,
         turn: &mut Turn<'_, T, N>,
         progress: &mut Progress,
-        limits: &Limits,
-        stop: &AtomicBool,
+        core: &Core<T, N>,
     ) -> Result<(), HandlerError> {
-        if !limits.is_weight_strict {
+        let Core { limits, stop, .. } = core;
+        if !core.is_weight_strict {
             return self.run_some(turn, progress, limits, stop);
         }
 

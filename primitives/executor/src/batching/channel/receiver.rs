@@ -225,7 +225,7 @@ impl<T: Send + 'static> Receiver<T> {
 
         let mut progress = Progress::default();
         let mut collect = NeverFails(Closure(|task| tasks.push(task)));
-        let _never_fails = collect.run_within_limits(&mut turn, &mut progress, &core.limits, &core.stop);
+        let _never_fails = collect.run_within_limits(&mut turn, &mut progress, core);
         let batch = Batch::new(tasks, id, Arc::clone(&self.origin));
 
         core.release(&mut turn, progress.items, progress.weight);
