@@ -50,7 +50,8 @@ pub(crate) struct AppendSubmitter<T: Send + 'static> {
 enum SubmitMode<T: Send + 'static> {
     /// The executor is created on first use.
     Batched {
-        items: usize,
+        /// As wide as the executor's own limit, so that it shares a word with the variant's tag.
+        items: u32,
         bytes: u64,
         executor: OnceLock<Executor<T>>,
     },
@@ -68,6 +69,7 @@ impl<T: Send + 'static> AppendSubmitter<T> {
     ) -> Self {
         let mode = match handover {
             Handover::Batched { items: items @ 2.., bytes } => {
+                let items = u32::try_from(items).unwrap_or(u32::MAX);
                 SubmitMode::Batched { items, bytes, executor: OnceLock::new() }
             }
             Handover::Batched { .. } | Handover::Single => SubmitMode::Single(Arc::default()),
@@ -76,10 +78,10 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         Self { writer, rejecter, worker, max_queued, mode }
     }
 
-    fn build_executor(&self, items: usize, bytes: u64) -> Executor<T> {
+    fn build_executor(&self, items: u32, bytes: u64) -> Executor<T> {
         let rejecter = self.rejecter.clone();
         let appender = Appender::new(self.writer.clone(), self.rejecter.clone());
-        let mut builder = Builder::handled_by(appender).max_items(items).max_queued(self.max_queued);
+        let mut builder = Builder::handled_by(appender).max_items(items as usize).max_queued(self.max_queued);
         if bytes > 0 {
             builder =
                 builder.max_weight(bytes).weigh(|request: &AppendRequest<T>| request.payload.len() as u64);
