@@ -82,7 +82,8 @@ fn run_eight_producers(every: usize, max_queued: usize, last: impl FnOnce(&Batch
     let _spurious = spurious_every(5);
     let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
     let tracker = Arc::new(TaskTracker::default());
-    let (ran, reject_tracker) = (Arc::clone(&tracker), Arc::clone(&tracker));
+    let ran = Arc::clone(&tracker);
+    let reject_tracker = Arc::clone(&tracker);
     let delegate =
         UnreliableWorker { worker: pool.workers()[0].clone(), every, offered: AtomicUsize::new(0) };
     let executor = Builder::<Task, 2>::new(move |task| ran.record(&task))
@@ -174,7 +175,8 @@ fn run_lanes_on_credit(last: impl FnOnce(&BatchingExecutor<Task, 2>)) -> Arc<Tas
     let pool = OrderedExecutor::builder().threads(1).spins(1).build().unwrap();
     let worker = pool.workers()[0].clone();
     let tracker = Arc::new(TaskTracker::default());
-    let (ran, reject_tracker) = (Arc::clone(&tracker), Arc::clone(&tracker));
+    let ran = Arc::clone(&tracker);
+    let reject_tracker = Arc::clone(&tracker);
     let executor = Builder::<Task, 2>::new(move |task| ran.record(&task))
         .max_items(6)
         .max_queued(CREDIT_BOUND)
@@ -184,7 +186,8 @@ fn run_lanes_on_credit(last: impl FnOnce(&BatchingExecutor<Task, 2>)) -> Arc<Tas
 
     // Hold the worker back, because a batch would reclaim the credit.
     let gate = Arc::new(Mutex::new(()));
-    let (closed, shared) = (gate.lock(), Arc::clone(&gate));
+    let closed = gate.lock();
+    let shared = Arc::clone(&gate);
     worker.submit(Job::new(move || drop(shared.lock()))).unwrap();
     let mut lanes: Vec<_> = (0..PRODUCERS / 2).map(|_| executor.lane()).collect();
     for (producer, lane) in lanes.iter_mut().enumerate() {
@@ -198,7 +201,8 @@ fn run_lanes_on_credit(last: impl FnOnce(&BatchingExecutor<Task, 2>)) -> Arc<Tas
     let producers: Vec<_> = (0..PRODUCERS)
         .map(|producer| {
             let mut lane = lanes.next();
-            let (sender, tracker) = (executor.sender(), Arc::clone(&tracker));
+            let sender = executor.sender();
+            let tracker = Arc::clone(&tracker);
             let first = if lane.is_some() { TASKS_BEFORE_CREDIT } else { 0 };
             thread::spawn(move || {
                 for number in first..LONG_BURST {
@@ -261,7 +265,8 @@ fn run_channel(max_queued: usize, max_batches: usize) {
         builder.on_rejected(move |task| reject_tracker.record(&task.value)).open().unwrap();
 
     let producers: [_; PRODUCERS] = std::array::from_fn(|producer| {
-        let (sender, tracker) = (sender.clone(), Arc::clone(&tracker));
+        let sender = sender.clone();
+        let tracker = Arc::clone(&tracker);
         thread::spawn(move || {
             let mut lane = sender.lane();
             for task in (0..EACH).map(|number| Tracked::new((producer, number))) {

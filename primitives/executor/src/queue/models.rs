@@ -121,7 +121,8 @@ fn producer_of_an_unwritten_slot_takes_over_the_turn() {
             thread::spawn(move || queue.push(Tracked::new(90), 0, u32::MAX).unwrap())
         };
         let consumes = {
-            let (queue, log) = (Arc::clone(&queue), Arc::clone(&log));
+            let queue = Arc::clone(&queue);
+            let log = Arc::clone(&log);
             thread::spawn(move || push(&queue, &log, 1, 8))
         };
         let mine = queue.push(Tracked::new(2), 0, u32::MAX).unwrap();
@@ -143,7 +144,8 @@ fn turn_taken_by_an_unrelated_thread() {
     Model::new("turn taken by an unrelated thread").at_every_step().check(|| {
         let (queue, log) = small_queue();
         let unrelated = {
-            let (queue, log) = (Arc::clone(&queue), Arc::clone(&log));
+            let queue = Arc::clone(&queue);
+            let log = Arc::clone(&log);
             thread::spawn(move || consume(&queue, &log, 1))
         };
         for item in 1..=3 {
@@ -169,7 +171,8 @@ fn items_pushed_together_stay_contiguous() {
         let (queue, log) = small_queue();
         push(&queue, &log, 90, 8);
         let together = {
-            let (queue, log) = (Arc::clone(&queue), Arc::clone(&log));
+            let queue = Arc::clone(&queue);
+            let log = Arc::clone(&log);
             thread::spawn(move || {
                 let mut items = vec![Tracked::new(1), Tracked::new(2)];
                 if let Pushed::MustSchedule(_) =
@@ -281,7 +284,8 @@ fn offered_turn_frees_the_block_of_the_previous_turn() {
             let _scheduled = queue.push(Tracked::new(item), 0, u32::MAX).unwrap();
         }
         let other = {
-            let (queue, log) = (Arc::clone(&queue), Arc::clone(&log));
+            let queue = Arc::clone(&queue);
+            let log = Arc::clone(&log);
             thread::spawn(move || consume(&queue, &log, 8))
         };
         consume(&queue, &log, 1);

@@ -243,7 +243,8 @@ fn tasks_of_any_size_and_alignment_arrive_intact() {
     struct Aligned(String);
 
     fn check<T: Clone + PartialEq + Send + 'static>(task: &T) {
-        let (delegate, ran) = (ManualExecutor::new(), Log::new());
+        let delegate = ManualExecutor::new();
+        let ran = Log::new();
         let (expected, recorded) = (task.clone(), ran.clone());
         let builder = BatchingExecutor::builder(move |task: T| recorded.push(task == expected));
         let executor = builder.build(delegate.clone()).unwrap();
@@ -263,7 +264,8 @@ fn tasks_of_any_size_and_alignment_arrive_intact() {
 #[expect(clippy::large_stack_arrays, reason = "the size of the tasks is what is tested")]
 fn tasks_of_64_kib_fit_on_the_stack_of_a_spawned_thread() {
     let producer = std::thread::Builder::new().stack_size(2 << 20).spawn(|| {
-        let (delegate, ran) = (ManualExecutor::new(), Log::new());
+        let delegate = ManualExecutor::new();
+        let ran = Log::new();
         let recorded = ran.clone();
         let builder = BatchingExecutor::builder(move |task: [u8; 64 << 10]| recorded.push(task[0]));
         let executor = builder.build(delegate.clone()).unwrap();

@@ -19,7 +19,8 @@ fn ready(sink: &mut SenderSink<u64>) -> impl Future<Output = Sent> {
 
 /// Like `bounded`, but without a weigher, so that a small bound is counted in the queue's word.
 fn bounded_by_count(bound: usize) -> (BatchingExecutor<u64>, ManualExecutor, Log<u64>) {
-    let (delegate, ran) = (ManualExecutor::new(), Log::new());
+    let delegate = ManualExecutor::new();
+    let ran = Log::new();
     let recorded = ran.clone();
     let builder = BatchingExecutor::builder(move |task| recorded.push(task)).max_queued(bound);
     (builder.build(delegate.clone()).unwrap(), delegate, ran)

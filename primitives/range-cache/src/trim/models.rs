@@ -104,7 +104,8 @@ fn check_after_move(name: &'static str, follow: fn(&Fixture), pages: u64) {
 
         // Relaxed (both): the flag only skips the schedules in which the page has not moved.
         let moved = Arc::new(AtomicBool::new(false));
-        let (other, flag) = (Arc::clone(&fixture), Arc::clone(&moved));
+        let other = Arc::clone(&fixture);
+        let flag = Arc::clone(&moved);
         let follower = thread::spawn(move || {
             let has_moved = flag.load(Ordering::Relaxed);
             if has_moved {

@@ -4,9 +4,9 @@
 //! Those of the executor, with "received" in place of "run". No wake-up of the receiver is lost.
 //!
 //! # Protocol
-//! Producers act as they do for a handler, so whoever makes the queue's turn available schedules one job. A channel has
-//! no delegate, so that thread runs the job, which only [announces](Announce) the batch. The receiver then takes the
-//! turn itself, moves the tasks into a [`Batch`], and ends the turn before it returns. A cancelled `recv` therefore
+//! Producers act as they do for a handler: the thread that makes the queue's turn available schedules one job. A channel
+//! has no delegate, so the same thread runs the job, which only [announces](Announce) the batch. The receiver then takes
+//! the turn itself, moves the tasks into a [`Batch`], and ends the turn before it returns. A cancelled `recv` therefore
 //! holds nothing.
 //!
 //! Without a [delay], the receiver takes the turn whenever it is available. With one, the job first holds
@@ -43,7 +43,7 @@ use super::core::Core;
 use super::flush_list::Flushes;
 use super::{DEFAULT_BLOCK, Sender, delay};
 
-/// What the producers tell the receiver.
+/// The state through which the producers notify the receiver.
 struct Notices {
     signal: Signal,
     /// Set when a delayed batch may be received.
@@ -83,7 +83,7 @@ impl<T: Send + 'static, const N: usize> Drop for Producers<T, N> {
     }
 }
 
-/// A channel's reusable job. Each submission tells the receiver of one batch, or starts that batch's delay.
+/// A channel's reusable job. Each submission notifies the receiver of one batch, or starts that batch's delay.
 struct Announce<T> {
     core: Arc<Core<T, DEFAULT_BLOCK>>,
     notices: Arc<Notices>,

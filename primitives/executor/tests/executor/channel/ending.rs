@@ -105,7 +105,8 @@ fn close_wakes_the_latest_poll() {
 #[test]
 fn dropped_receiver_drops_a_reject_handler_that_owns_a_sender() {
     let slot = Arc::new(Mutex::new(None));
-    let (owned, alive) = (Arc::clone(&slot), Arc::downgrade(&slot));
+    let owned = Arc::clone(&slot);
+    let alive = Arc::downgrade(&slot);
     let (sender, mut receiver) = open(|builder| builder.on_rejected(move |_| assert!(owned.lock().is_ok())));
     sender.submit(1).unwrap();
     *slot.lock().unwrap() = Some(sender);

@@ -17,7 +17,8 @@ const EACH: usize = 5_000;
 /// Starts two producers with senders and two with lanes, which record the tasks that they get back.
 fn produce(sender: &Sender<Task>, tracker: &Arc<TaskTracker>) -> [thread::JoinHandle<()>; PRODUCERS] {
     std::array::from_fn(|producer| {
-        let (sender, tracker) = (sender.clone(), Arc::clone(tracker));
+        let sender = sender.clone();
+        let tracker = Arc::clone(tracker);
         thread::spawn(move || {
             let mut lane = sender.lane();
             for task in (0..EACH).map(|number| (producer, number)) {

@@ -143,7 +143,8 @@ fn tasks_that_arrive_just_before_a_seal_do_not_extend_the_visit() {
     let mut lane = executor.lane();
     submit_each(&mut lane, 0..3);
 
-    let (batch, stop) = (delegate.take_next().unwrap(), Stop::new("lane.seal", When::Before));
+    let batch = delegate.take_next().unwrap();
+    let stop = Stop::new("lane.seal", When::Before);
     thread::scope(|scope| {
         let worker = scope.spawn(|| stop.run(|| batch.run()));
         let stopped = stop.stopped();

@@ -181,7 +181,8 @@ fn wait_for_a_stalled_handler_times_out_and_the_executor_still_finishes() {
 
     let (executor, delegate, ran) = crate::bounds::bounded(|builder| builder);
     executor.submit(1).unwrap();
-    let (mut finish, mut try_finish) = (executor.finish(), executor.try_finish());
+    let mut finish = executor.finish();
+    let mut try_finish = executor.try_finish();
 
     // A spurious wake-up must not end the wait.
     std::thread::current().unpark();
