@@ -74,8 +74,8 @@ pub use entry_cache::{
 pub use folio_range_cache::page;
 #[doc(inline)]
 pub use folio_range_cache::{
-    EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, NotInserted, Position, RangeCache, Reason,
-    Removed, SelfWeigher, Weigh, Weigher, eviction,
+    EvictError, Evicted, EvictionOptions, EvictionQueue, Inserter, LogError, LogReader, LogWriter,
+    NotAppended, NotInserted, Position, RangeCache, Reason, Removed, SelfWeigher, Weigh, Weigher, eviction,
 };
 pub use folio_sync::time::{self, Clock, Instant};
 pub use folio_sync::timers::{self, Timers};

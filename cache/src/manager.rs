@@ -46,7 +46,7 @@
 //! - If the timer for a tick is rejected, ticks stop until the next pass, [`CacheManager::cache`] or
 //!   [`CacheManager::set_options`].
 //! - Weight is in the unit of [`Weigh`](crate::Weigh), and includes the credit that inserters reserve in
-//!   advance.
+//!   advance. Beyond their first 4 MiB, pages and index nodes add one unit for each byte.
 //! - Passes measure age with the manager's clock, so inserts should take their time from the same clock.
 
 use std::fmt;

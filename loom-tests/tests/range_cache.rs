@@ -130,7 +130,7 @@ fn two_eviction_passes_racing_an_insert() {
 #[test]
 fn duplicate_insert_racing_replacement_of_the_entry() {
     let outcomes: &StdMutex<BTreeSet<String>> = Box::leak(Box::default());
-    Model::new("duplicate insert racing replacement of the entry").at_every_step().check(|| {
+    model("duplicate insert racing replacement of the entry", || {
         let (queue, cache) = queue_with_cache();
         let mut other = cache.inserter();
         assert_eq!(put(&mut other, (1, 0), 1, 1), None);
@@ -227,9 +227,10 @@ fn credit_release_racing_at_the_hard_limit() {
         assert!(other.put((1, 0), Payload { id: Tracked::new(98), weight: 32 }).is_ok());
         assert!(cache.remove((1, 0)));
         other.leave();
+        // With a page each, the inserters race only for the budget.
         let mut mine = cache.inserter();
         let all_but_three = Payload { id: Tracked::new(99), weight: HARD_LIMIT - 3 };
-        assert!(mine.insert((1, 0), all_but_three, 0, at(1)).is_ok());
+        assert!(mine.insert((1, 4), all_but_three, 0, at(1)).is_ok());
         let observer = queue.clone();
         let inserts = thread::spawn(move || {
             let refused = [1, 2].map(|entry| put(&mut other, (1, entry), 1, 0));
@@ -237,7 +238,7 @@ fn credit_release_racing_at_the_hard_limit() {
             other.leave();
             (refused, other, observer)
         });
-        let local = put(&mut mine, (1, 3), 1, 0);
+        let local = put(&mut mine, (1, 5), 1, 0);
         assert!(queue.charged_weight() <= HARD_LIMIT);
         mine.leave();
         let (remote, _other, _queue) = inserts.join().unwrap();

@@ -19,8 +19,9 @@ use crate::permits::PermitOptions;
 pub struct CacheOptions {
     /// The limit on the total [weight](crate::Weigh) of cached entries, usually in bytes.
     ///
-    /// Inserts can exceed it by up to 25% until eviction catches up. A budget of 0 disables caching. Defaults
-    /// to 256 MiB.
+    /// The memory of pages and of the index [counts too](EvictionOptions::budget), beyond its first 4 MiB.
+    /// Inserts can exceed the budget by up to 25% until eviction catches up. A budget of 0 disables caching.
+    /// Defaults to 256 MiB.
     pub budget: u64,
     /// The high watermark, in thousandths of the budget. An insert above it schedules an eviction pass.
     ///

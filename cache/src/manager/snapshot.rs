@@ -10,7 +10,8 @@ use crate::{Evicted, EvictionQueue};
 pub struct CacheSnapshot {
     /// The current weight budget, which is 0 after the manager is closed.
     pub budget: u64,
-    /// The weight charged to the budget: cached entries, `retired_weight`, and credit reserved by inserters.
+    /// The weight charged to the budget: cached entries, `retired_weight`, credit reserved by inserters, and the
+    /// memory of pages and index nodes beyond its first 4 MiB.
     pub charged_weight: u64,
     /// The weight of removed entries that are not yet dropped because a reader holds their page.
     pub retired_weight: u64,

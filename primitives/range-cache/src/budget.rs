@@ -11,6 +11,7 @@ use folio_sync::{OnceLock, step};
 
 use crate::error::Reason;
 use crate::eviction::EvictionOptions;
+use crate::overhead::{FREE_BYTES, Overhead};
 
 #[cfg(all(test, loom))]
 mod models;
@@ -23,6 +24,19 @@ const CREDIT_SHARE: u64 = 4096;
 
 /// The live inserters take equal shares of the budget divided by this value as credit.
 const ALL_CREDIT_SHARE: u64 = 16;
+
+/// What the [overhead](crate::overhead) leaves of the budget of a self-trimming cache.
+pub(crate) struct Space {
+    /// The weight that the cache may have. It leaves out the excess of pages, for which a trim evicts first.
+    pub(crate) max_weight: u64,
+    /// Whether the overhead alone exceeds both its allowance and the budget.
+    pub(crate) has_too_many_pages: bool,
+}
+
+/// Returns the weight above which an eviction queue with `budget` rejects inserts.
+fn hard_limit(budget: u64) -> u64 {
+    budget.saturating_add(budget / 4)
+}
 
 /// Counters and settings shared by all caches of an eviction queue.
 ///
@@ -46,6 +60,7 @@ pub(crate) struct Budget {
     retired: CachePadded<AtomicU64>,
     /// The cumulative weight of requeued entries.
     retained: CachePadded<AtomicU64>,
+    pub(crate) overhead: Overhead,
     /// Created once inserters get less than the [full credit](Self::full_credit).
     thread_credit: OnceLock<Credit>,
     /// The budget. This and the settings below are read often and rarely written.
@@ -57,7 +72,8 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(options: &EvictionOptions) -> Self {
+    /// Creates a budget for caches of `V`.
+    pub(crate) fn new<V>(options: &EvictionOptions) -> Self {
         Self {
             charged: CachePadded::new(AtomicU64::new(0)),
             pages: CachePadded::new(AtomicU64::new(0)),
@@ -66,6 +82,7 @@ impl Budget {
             refused: CachePadded::new(AtomicU64::new(0)),
             retired: CachePadded::new(AtomicU64::new(0)),
             retained: CachePadded::new(AtomicU64::new(0)),
+            overhead: Overhead::new::<V>(),
             thread_credit: OnceLock::new(),
             limit: AtomicU64::new(options.budget),
             max_requeues: AtomicU32::new(options.max_requeues),
@@ -97,6 +114,21 @@ impl Budget {
     #[inline]
     pub(crate) fn max_trimming_credit(&self) -> u64 {
         MOST_CREDIT.min(self.limit() / ALL_CREDIT_SHARE / self.inserters().max(1))
+    }
+
+    /// Returns the [overhead](crate::overhead) that counts against the budget.
+    #[inline]
+    pub(crate) fn charged_overhead(&self) -> u64 {
+        self.overhead.charged(|| self.inserters())
+    }
+
+    /// Returns what the overhead leaves of the budget of a self-trimming cache.
+    #[inline]
+    pub(crate) fn space(&self) -> Space {
+        let limit = self.limit();
+        let overhead = self.charged_overhead();
+        let max_overhead = limit.saturating_sub(FREE_BYTES);
+        Space { max_weight: limit - overhead.min(max_overhead), has_too_many_pages: overhead > max_overhead }
     }
 
     /// Returns `true` if an entry of `weight` fits in a self-trimming cache that is empty.
@@ -153,7 +185,7 @@ impl Budget {
     pub(crate) fn charge(&self, need: u64, wanted: u64) -> Option<u64> {
         // Relaxed: see `Budget`.
         let budget = self.limit.load(Ordering::Relaxed);
-        let most = budget.saturating_add(budget / 4);
+        let most = hard_limit(budget).saturating_sub(self.charged_overhead());
         let share = self.credit().max(need);
         let credit = share.min(wanted).max(need);
         let fits = |charged: u64, amount: u64| charged.checked_add(amount).filter(|sum| *sum <= most);
@@ -169,13 +201,27 @@ impl Budget {
             })
         );
         if charged.is_err() {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.count_refusal();
             return None;
         }
         if share < Self::full_credit(budget) {
             self.charge_thread_credit(Self::full_credit(budget));
         }
         Some(taken)
+    }
+
+    /// Returns `false`, and counts a rejection, if the overhead has taken the caches beyond the hard limit.
+    pub(crate) fn admits_page(&self) -> bool {
+        let is_admitted = self.charged().saturating_add(self.charged_overhead()) <= hard_limit(self.limit());
+        if !is_admitted {
+            self.count_refusal();
+        }
+        is_admitted
+    }
+
+    fn count_refusal(&self) {
+        // Relaxed: see `Budget`.
+        self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn discharge(&self, weight: u64) {

@@ -12,6 +12,7 @@ use crate::error::NotInserted;
 use crate::eviction::{EvictError, Evicted, EvictionQueue};
 use crate::index::{Direction, PageKey};
 use crate::inserter::Inserter;
+use crate::log::{LogError, LogReader, LogWriter};
 use crate::range::{Position, Span};
 use crate::weigh::{SelfWeigher, Weigher};
 
@@ -51,7 +52,7 @@ impl<V> Drop for Registration<V> {
 /// A concurrent cache of log entries, keyed by `(ledger ID, entry ID)`.
 ///
 /// It is optimized for entries that are inserted and removed in ID order. Clones are handles to the same
-/// cache, and the entries are dropped with the last handle or [`Inserter`]. See the [crate
+/// cache, and the entries are dropped with the last handle, writer, inserter or reader. See the [crate
 /// documentation](crate) for the guarantees.
 ///
 /// Range methods accept any kind of bounds. A range that ends before it starts is empty.
@@ -63,7 +64,7 @@ impl<V> Drop for Registration<V> {
 ///
 /// # Memory
 /// Entries are stored in pages of 64 consecutive IDs, with no allocation per entry. A page is allocated by
-/// the first insert, and freed once it is empty and no inserter holds it. The index needs a node of about 550
+/// the first insert, and freed once it is empty and no handle holds it. The index needs a node of about 550
 /// bytes per 4,096 IDs, and retains its peak number of nodes.
 ///
 /// # Examples
@@ -100,16 +101,18 @@ impl<V> RangeCache<V> {
 
     /// Creates an empty cache that evicts its oldest entries to stay within `bytes`.
     ///
-    /// Inserts do the evicting, so the cache needs no thread, clock or [`EvictionQueue`]. Use
-    /// [`put`](Self::put): timestamps and expected reads have no effect on this cache's eviction.
+    /// Inserts do the evicting, so the cache needs no thread, clock or [`EvictionQueue`]. Use a
+    /// [`writer`](Self::writer) or [`put`](Self::put): timestamps and expected reads have no effect on this cache's
+    /// eviction.
     ///
     /// - **Weight.** An entry counts as its [`weight`](crate::Weigh::weight), which is the length of a buffer
     ///   or string, unless you set a [weigher](Self::with_weigher). An entry that exceeds `bytes` is rejected
     ///   with [`Reason::TooLarge`](crate::Reason::TooLarge) and evicts nothing. A budget of 0 rejects every
     ///   entry.
     /// - **Order.** Entries are evicted in generations, each of which weighs about half the budget. However
-    ///   many logs share the cache, its newest entries thus stay until about half the budget has been
-    ///   inserted after them. Within a generation, pages of 64 consecutive IDs are evicted in the order of
+    ///   many logs share the cache, an entry thus stays until the entries after it fill the other half, less the
+    ///   space for the next inserts and the inserters' credit. That is at least 3/8 of the budget.
+    ///   Within a generation, pages of 64 consecutive IDs are evicted in the order of
     ///   their first insert, each from its lowest ID, and an emptied page counts as new. A log that is
     ///   appended in order retains its newest entries, with no gaps. An insert never evicts its own entry,
     ///   but a batch can evict its earlier entries.
@@ -124,12 +127,14 @@ impl<V> RangeCache<V> {
     /// inserts in progress. If an entry and the credit of inserters together exceed the budget, the entry
     /// stays.
     ///
-    /// The budget does not cover [removed values that readers still hold](Self::retired_weight), or the pages
-    /// themselves. Pages, including overflow pages, are limited separately to `bytes` or 4 MiB, whichever is
-    /// greater, plus one page per inserter. Sparse IDs, or entries lighter than their slot (`size_of::<V>()`
-    /// plus 24 bytes), can reach that limit first. The oldest pages are then evicted whole, even if one has the
-    /// newest entries of a slow log. The [index](Self::index_bytes) is not counted: it needs about 1.3 KiB per
-    /// ledger, and at most that much per page.
+    /// The budget also covers the pages and the index nodes in use, beyond their first 4 MiB. An entry's slot takes
+    /// `size_of::<V>()` plus 24 bytes, a page has 64 slots, and a ledger needs about 1.1 KiB of nodes. Sparse IDs or
+    /// light entries therefore leave less of the budget for weight. If pages and nodes alone exceed both `bytes` and
+    /// 4 MiB, the oldest pages are evicted whole, even if one has the newest entries of a slow log.
+    ///
+    /// The budget allows one more page for each writer, inserter and reader. It does not cover [removed values that
+    /// readers still hold](Self::retired_weight), or the unused nodes that the [index](Self::index_bytes) retains from
+    /// its peak.
     ///
     /// # Examples
     /// ```
@@ -207,6 +212,24 @@ impl<V, W> RangeCache<V, W> {
 
         let Removed { entries, weight } = self.core.resize(bytes);
         Ok(Evicted { entries, weight })
+    }
+
+    /// Creates a handle that appends runs of entries to `log`.
+    ///
+    /// The entry at `index` has the position `(log as i64, index as i64)`, for the methods that take positions.
+    pub fn writer(&self, log: u64) -> LogWriter<V, W>
+    where
+        W: Clone,
+    {
+        LogWriter::new(self.inserter(), log)
+    }
+
+    /// Creates a handle that reads `log` in order, starting at the index `from`.
+    ///
+    /// # Errors
+    /// Returns [`LogError::IndexTooLarge`] if `from` exceeds `i64::MAX`.
+    pub fn reader(&self, log: u64, from: u64) -> Result<LogReader<V>, LogError> {
+        LogReader::new(Arc::clone(&self.registration), log, from)
     }
 
     /// Creates an [`Inserter`] for one writer.
@@ -407,7 +430,8 @@ impl<V, W> RangeCache<V, W> {
     ///
     /// Unlike [`remove_range`](Self::remove_range), this also ends concurrent
     /// [`contiguous`](Self::contiguous) reads, which could otherwise see the old entries of one page and the
-    /// new entries of the next. Call it even if the old entries are no longer cached.
+    /// new entries of the next, and is reported by each [`LogReader`] that has passed `from`. Call it even if the old
+    /// entries are no longer cached.
     pub fn truncate(&self, from: Position) -> Removed {
         self.core.truncate(from)
     }
@@ -484,6 +508,7 @@ impl<V, W> RangeCache<V, W> {
 
     /// Returns the weight of all entries, plus the unused credit of live inserters (at most 64 KiB each).
     ///
+    /// It leaves out the pages and the index, although they can count against the budget.
     /// A [`put`](Self::put) counts as an inserter until it returns.
     pub fn weight(&self) -> u64 {
         self.core.reported_weight()
@@ -494,14 +519,15 @@ impl<V, W> RangeCache<V, W> {
         self.core.retired_weight()
     }
 
-    /// Returns the number of pages, including empty pages that an inserter holds.
+    /// Returns the number of pages, including empty pages that a writer, an inserter or a reader holds.
     pub fn pages(&self) -> u64 {
         self.core.pages()
     }
 
     /// Returns the number of bytes allocated for index nodes, excluding pages.
     ///
-    /// Nodes are pooled, so this is the peak usage plus up to about a quarter.
+    /// Nodes are pooled, so this is the peak usage plus up to about a quarter. The caches of an [`EvictionQueue`] share
+    /// their nodes, so each returns the total of all.
     pub fn index_bytes(&self) -> usize {
         self.core.index.bytes()
     }

@@ -4,14 +4,13 @@ use std::cell::Cell;
 use std::iter;
 
 use crossbeam_utils::CachePadded;
+use folio_sync::Arc;
 use folio_sync::atomic::{AtomicU64, Ordering, fence};
-use folio_sync::{Arc, step};
 
 use crate::budget::Budget;
 use crate::entry::Entry;
-use crate::error::Reason;
-use crate::index::{AlignedBox, Counted, Index, Linked, Opened, Owned, PageKey};
-use crate::page::{Fate, Kind, Owner, Reclaimed, Values};
+use crate::index::{AlignedBox, Counted, Index, Linked, Opened, Owned, PageKey, Spares};
+use crate::page::{Fate, Owner, Reclaimed, Values};
 use crate::range::{Position, Span};
 use crate::trim::Ranking;
 
@@ -49,6 +48,8 @@ pub(crate) struct Core<V> {
     /// The weight of visible entries plus unused credit.
     weight: CachePadded<AtomicU64>,
     pub(crate) counts: CachePadded<Counts>,
+    /// Only a cache that trims itself has any.
+    pub(crate) spares: Spares<Entry<V>>,
     /// The number of completed [truncations](crate::truncate).
     pub(crate) truncations: AtomicU64,
     pub(crate) budget: Arc<Budget>,
@@ -137,9 +138,10 @@ fn subtract(counter: &AtomicU64, weight: u64) {
 impl<V> Core<V> {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
-            index: Index::new(),
+            index: Index::new(Arc::clone(&budget.overhead.nodes)),
             weight: CachePadded::new(AtomicU64::new(0)),
             counts: CachePadded::default(),
+            spares: Spares::new(),
             truncations: AtomicU64::new(0),
             budget,
             ranking: None,
@@ -164,6 +166,12 @@ impl<V> Core<V> {
         }
     }
 
+    /// Releases the caller's reservation in a page.
+    #[inline]
+    pub(crate) fn leave(&self, linked: &Linked<Entry<V>>) {
+        self.settle(linked, linked.page.give_back(1));
+    }
+
     /// Unlinks a sealed page. Returns `false` if it was already unlinked.
     fn unlink(&self, linked: &Linked<Entry<V>>) -> bool {
         // No trim could find the credit of an unlinked page.
@@ -178,10 +186,21 @@ impl<V> Core<V> {
     }
 
     /// Finds or creates the page for `key`, and returns it with `reserved` reservations.
-    #[cold]
+    #[inline]
     pub(crate) fn open(&self, key: PageKey, reserved: u32) -> Owned<Entry<V>> {
+        self.open_near(None, key, reserved)
+    }
+
+    /// Opens a page like [`open`](Self::open), but faster near a `neighbour` in which the caller has a reservation.
+    #[cold]
+    pub(crate) fn open_near(
+        &self,
+        neighbour: Option<&Linked<Entry<V>>>,
+        key: PageKey,
+        reserved: u32,
+    ) -> Owned<Entry<V>> {
         let unlink = |sealed: &Linked<_>| self.settle(sealed, Fate::Sealed);
-        match self.index.open(key, reserved, || self.new_page(key, reserved), unlink) {
+        match self.index.open(neighbour, key, reserved, || self.new_page(key, reserved), unlink) {
             Opened::Created(made) => {
                 self.linked();
                 made
@@ -199,8 +218,8 @@ impl<V> Core<V> {
 
     /// Allocates an unlinked page, and ranks it if the cache trims itself.
     fn new_page(&self, key: PageKey, reserved: u32) -> AlignedBox<Linked<Entry<V>>> {
-        let kind = if self.ranking.is_some() { Kind::Appendable } else { Kind::Refillable };
-        let page = Linked::boxed(key, self.budget.birth(), reserved, kind);
+        let spare = if self.ranking.is_some() { self.spares.take() } else { None };
+        let page = Linked::boxed(key, self.budget.birth(), reserved, spare);
         if let Some(ranking) = &self.ranking {
             ranking.add(page.birth, key);
         }
@@ -258,17 +277,6 @@ impl<V> Core<V> {
         }
     }
 
-    /// Returns the reason for rejecting an insert whose slot is already claimed.
-    ///
-    /// If the slot holds a visible entry, that entry takes the insert's expected `reads`.
-    #[cold]
-    pub(crate) fn refuse(&self, linked: &Linked<Entry<V>>, slot: u32, reads: u32) -> Reason {
-        let seen = self.read(linked, 1 << slot, |_, cached| {
-            step!("inserter.adopt", cached.expect(reads));
-        });
-        if seen == 0 { Reason::Busy } else { Reason::Occupied }
-    }
-
     /// Calls `visit` for each entry in `slots` of a page, and returns the mask of the visited slots.
     #[inline]
     pub(crate) fn read(
@@ -281,16 +289,19 @@ impl<V> Core<V> {
     }
 
     /// Maps up to `max` consecutive entries of a page through `collect`, starting at `first`, into `out`.
+    ///
+    /// Stops before the first entry that `fits` refuses.
     #[inline]
     pub(crate) fn collect_run<T>(
         &self,
         linked: &Linked<Entry<V>>,
         first: u32,
         max: usize,
+        fits: impl FnMut(&Entry<V>) -> bool,
         collect: impl FnMut(&Entry<V>) -> T,
         out: &mut Vec<T>,
     ) {
-        linked.page.list_collect_run(first, max, collect, out, &self.keeper(linked));
+        linked.page.list_collect_run(first, max, fits, collect, out, &self.keeper(linked));
     }
 
     /// Calls `visit` for every entry of a page. Reclaimed entries are moved into `left` for the caller to

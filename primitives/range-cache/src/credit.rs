@@ -5,13 +5,15 @@
 //!
 //! # Guarantees
 //! Credit comes only from free space. The credit of [`put`](crate::put) is invisible once the call has returned:
-//! the reported weight leaves it out, and a trim revokes it before it evicts.
+//! the reported weight leaves it out, and a trim revokes it before it evicts. While a cache fills, it evicts nothing
+//! for the credit of inserters either.
 //!
 //! # Protocol
 //! A writer charges credit, adds it to its page, and then synchronizes and trims. Credit is revoked:
 //!
 //! - by an inserter that leaves the page, or finds the cache over its budget,
 //! - by a sweep or a resize that visits the page,
+//! - by the trim that first finds a [filling](Filling) cache over its budget,
 //! - by the thread that unlinks the page. A sealed page accepts no credit.
 //!
 //! A `put` has no handle that could remember its page. After it adds credit, it swaps the page's location into
@@ -29,25 +31,72 @@
 //!
 //! # Limits
 //! - Of several logs that are written through `put`, only the one with the newest page has credit.
-//! - A sweep can evict older entries before it reaches the credit of an idle inserter.
+//! - In a full cache, a sweep can evict older entries before it reaches the credit of an idle inserter.
 //! - Credit counts as weight for the two steps in which it is revoked.
 
-use folio_sync::atomic::{Ordering, fence};
+use folio_sync::atomic::{AtomicU8, Ordering, fence};
 use folio_sync::step;
 
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::index::{Counted, Linked};
+use crate::range::Span;
 
 #[cfg(all(test, loom))]
 mod models;
+
+/// Whether a cache is still filling, or already evicts for new entries.
+///
+/// Revoking all credit visits every page, so it happens once each time that the cache fills. The state only decides
+/// when to evict, and publishes no other memory, so all accesses are `Relaxed`.
+#[derive(Default)]
+pub(crate) struct Filling(AtomicU8);
+
+/// Credit is granted, and is revoked before anything is evicted.
+const FILLING: u8 = 0;
+/// All credit has been revoked, and none is granted until entries fill the rest of the budget.
+const ALMOST_FULL: u8 = 1;
+/// Credit is granted, and only sweeps revoke it.
+const EVICTING: u8 = 2;
+
+impl Filling {
+    /// Starts over if removals or a larger budget have left a quarter of the cache free.
+    #[inline]
+    pub(crate) fn observe(&self, weight: u64, max_weight: u64) {
+        if weight < max_weight - max_weight / 4 {
+            self.set(FILLING);
+        }
+    }
+
+    pub(crate) fn begin_evicting(&self) {
+        self.set(EVICTING);
+    }
+
+    #[inline]
+    fn is(&self, state: u8) -> bool {
+        // Relaxed: see `Filling`.
+        self.0.load(Ordering::Relaxed) == state
+    }
+
+    #[inline]
+    fn set(&self, state: u8) {
+        if !self.is(state) {
+            // Relaxed: see `Filling`.
+            self.0.store(state, Ordering::Relaxed);
+        }
+    }
+}
 
 impl<V> Core<V> {
     /// Raises the credit of `linked` towards `wanted`, as far as the budget has space. Returns the increase.
     ///
     /// The caller must then synchronize, and revoke the credit if the cache is over its budget.
     pub(crate) fn grant_credit(&self, linked: &Linked<Entry<V>>, wanted: u64) -> u64 {
-        let space = self.budget.limit().saturating_sub(self.weight());
+        if self.ranking().filling.is(ALMOST_FULL) {
+            return 0;
+        }
+
+        let space = self.budget.space().max_weight.saturating_sub(self.weight());
         let amount = wanted.saturating_sub(linked.page.credit()).min(space);
         if amount == 0 || !self.force_charge(amount) {
             return 0;
@@ -68,6 +117,17 @@ impl<V> Core<V> {
         let credit = linked.page.take_credit();
         self.discharge(credit);
         credit
+    }
+
+    /// Revokes the credit of all pages, if it may be all that has taken a filling cache over its budget.
+    pub(crate) fn revoke_credit_before_first_eviction(&self) {
+        let filling = &self.ranking().filling;
+        if filling.is(FILLING) && self.is_over_budget() {
+            filling.set(ALMOST_FULL);
+            self.index.walk(Span::ALL, |linked, _| {
+                self.revoke_credit(linked);
+            });
+        }
     }
 
     /// Grants credit like [`grant_credit`](Self::grant_credit), and makes `linked` the only page with credit

@@ -18,7 +18,7 @@
 //!   misses the entry sees the inserts that preceded its removal.
 //!
 //! # Limits
-//! - The search lists all regions of the cache, and visits each empty page that an inserter holds.
+//! - The search lists all regions of the cache, and visits each empty page that an inserter or a reader holds.
 
 use folio_sync::atomic::{Ordering, fence};
 

@@ -23,6 +23,21 @@ pub enum Reason {
     ///
     /// A `CacheManager` of `folio-cache` closes its queue when it is closed or dropped.
     Closed,
+    /// The index that was passed to a [`LogWriter`](crate::LogWriter) exceeds `i64::MAX`.
+    IndexTooLarge,
+}
+
+impl Reason {
+    pub(crate) fn explanation(self) -> &'static str {
+        match self {
+            Self::Occupied => "the position is already occupied",
+            Self::Busy => "its slot is temporarily in use",
+            Self::OverBudget => "it would exceed the cache budget; evict entries first",
+            Self::TooLarge => "it does not fit in the cache budget, even if the cache is empty",
+            Self::Closed => "the cache is closed, because its manager was dropped or its queue was closed",
+            Self::IndexTooLarge => "the index must be at most 9223372036854775807",
+        }
+    }
 }
 
 /// The error returned when an insert is rejected. Contains the rejected value.
@@ -48,13 +63,7 @@ impl<V> fmt::Debug for NotInserted<V> {
 impl<V> fmt::Display for NotInserted<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (ledger, entry) = self.position;
-        let why = match self.reason {
-            Reason::Occupied => "the position is already occupied",
-            Reason::Busy => "its slot is temporarily in use",
-            Reason::OverBudget => "it would exceed the cache budget; evict entries first",
-            Reason::TooLarge => "it does not fit in the cache budget, even if the cache is empty",
-            Reason::Closed => "the cache is closed, because its manager was dropped or its queue was closed",
-        };
+        let why = self.reason.explanation();
         write!(f, "entry {ledger}:{entry} was not cached: {why}")
     }
 }

@@ -7,28 +7,26 @@ use folio_sync::atomic::Ordering;
 use folio_sync::step;
 use folio_sync::time::Instant;
 
+mod batch;
 mod trimming;
 
 use crate::cache::Registration;
+use crate::core::Core;
 use crate::entry::Entry;
 use crate::error::{NotInserted, Reason};
 use crate::eviction::Key;
 use crate::index::{Linked, Owned, PageKey};
-use crate::page::Values;
 use crate::range::Position;
 use crate::size::PAGE_SLOTS;
 use crate::weigh::{SelfWeigher, Weigher};
-
-/// How many reservations an inserter takes at a time.
-const RUN: u32 = PAGE_SLOTS;
 
 /// An inserter's credit is at most what it has charged so far, divided by this value.
 const EARNED_SHARE: u64 = 16;
 
 /// A handle through which one writer inserts entries into a [`RangeCache`](crate::RangeCache).
 ///
-/// An inserter holds the page of its last insert and reserves 64 inserts at a time, so sequential inserts
-/// need only one index lookup per page. Positions may still be inserted in any order.
+/// An inserter holds the page of its last insert, so sequential inserts need only one index lookup per page.
+/// Positions may still be inserted in any order. For the runs of one log, a [`LogWriter`](crate::LogWriter) is simpler.
 ///
 /// The current page stays allocated, even if it is empty, until the inserter moves to another page,
 /// [leaves](Self::leave) or is dropped. Keep one inserter per long-lived writer, and create a new one for
@@ -68,11 +66,11 @@ const EARNED_SHARE: u64 = 16;
 /// ```
 pub struct Inserter<V, W = SelfWeigher> {
     registration: Arc<Registration<V>>,
-    /// The page of the last insert, and the number of unused reservations held in it.
-    current: Option<(Owned<Entry<V>>, u32)>,
+    /// The page of the last insert, which one reservation keeps open.
+    current: Option<Owned<Entry<V>>>,
     /// Weight that has been charged to the budget but not used by an entry yet.
     ///
-    /// In a self-trimming cache, this is 0 except during a batch.
+    /// In a self-trimming cache, this is always 0.
     credit: u64,
     /// Whether the queue's budget was non-zero at creation or at the last page lookup. A budget of 0 rejects
     /// even zero-weight entries.
@@ -89,6 +87,10 @@ impl<V, W> Inserter<V, W> {
         Self { registration, current: None, credit: 0, caches: budget != 0, charged: 0, weigher }
     }
 
+    pub(crate) fn core(&self) -> &Core<V> {
+        &self.registration.core
+    }
+
     /// Releases the inserter's unused credit and its current page, so that the page can be freed once empty.
     ///
     /// Call this before the writer goes idle. The next insert looks up its page again.
@@ -100,13 +102,12 @@ impl<V, W> Inserter<V, W> {
     }
 
     fn leave_page(&mut self) {
-        if let Some((linked, left)) = self.current.take() {
+        if let Some(linked) = self.current.take() {
             if self.trims() {
                 let unused = self.registration.core.revoke_credit(&linked);
                 self.charged = self.charged.saturating_sub(unused);
             }
-            let fate = linked.page.give_back(left);
-            self.registration.core.settle(&linked, fate);
+            self.registration.core.leave(&linked);
         }
     }
 
@@ -116,45 +117,41 @@ impl<V, W> Inserter<V, W> {
         self.charged.saturating_sub(self.credit) / EARNED_SHARE
     }
 
-    /// Makes `key` the current page, creating it if necessary, with at least `count` reservations.
+    /// Makes `key` the current page, creating it if necessary. Fails only in a cache of an eviction queue.
     #[inline]
-    fn enter(&mut self, key: PageKey, count: u32) {
-        let stays = matches!(&self.current, Some((linked, left)) if linked.key == key && *left >= count);
-        if !stays {
-            self.go_to(key);
-        }
+    pub(crate) fn enter(&mut self, key: PageKey) -> Result<(), Reason> {
+        if self.current.as_ref().is_some_and(|linked| linked.key == key) { Ok(()) } else { self.go_to(key) }
     }
 
     /// Returns the page that the caller has entered.
     #[inline]
     fn page(&self) -> &Linked<Entry<V>> {
-        let Some((linked, _)) = &self.current else { unreachable!("`enter` sets the current page") };
+        let Some(linked) = &self.current else { unreachable!("`enter` sets the current page") };
         linked
     }
 
-    /// Takes `RUN` reservations in the page for `key`, switching pages if necessary. The slow path of
-    /// `enter`.
+    /// Switches to the page for `key`. The slow path of `enter`.
     #[cold]
-    fn go_to(&mut self, key: PageKey) {
-        if !self.extend(key) {
-            self.leave_page();
-            let linked = self.registration.core.open(key, RUN);
-            self.announce(&linked);
-            self.current = Some((linked, RUN));
-            self.caches = self.registration.core.budget.limit() != 0;
-        }
-    }
-
-    /// Takes `RUN` more reservations in the current page. Returns `false` unless it matches `key` and is
-    /// open.
-    fn extend(&mut self, key: PageKey) -> bool {
-        match &mut self.current {
-            Some((linked, left)) if linked.key == key && linked.page.reserve(RUN).is_ok() => {
-                *left += RUN;
-                true
+    fn go_to(&mut self, key: PageKey) -> Result<(), Reason> {
+        // Credit pays only for weight, so it could pay for many more pages than the budget has space for.
+        let Registration { core, queue } = &*self.registration;
+        if let Some((queue, _)) = queue
+            && core.budget.charged_overhead() > 0
+        {
+            queue.pressed();
+            if !core.budget.admits_page() {
+                let reason = core.budget.rejection();
+                self.keep_credit();
+                return Err(reason);
             }
-            _ => false,
         }
+
+        let linked = core.open_near(self.current.as_deref(), key, 1);
+        self.announce(&linked);
+        self.caches = core.budget.limit() != 0;
+        self.leave_page();
+        self.current = Some(linked);
+        Ok(())
     }
 
     /// Pushes the page's key to the eviction queue, unless the page is already announced.
@@ -176,13 +173,17 @@ impl<V, W> Inserter<V, W> {
     /// The cache must belong to an eviction queue.
     #[inline]
     fn cover(&mut self, pending: u64, weight: u64) -> Result<u64, Reason> {
-        if self.registration.core.budget.is_closed() {
-            return Err(Reason::Closed);
-        }
         match pending.checked_add(weight) {
-            Some(sum) if sum <= self.credit && self.caches => Ok(sum),
+            Some(sum) if self.has_credit(sum) => Ok(sum),
+            _ if self.core().budget.is_closed() => Err(Reason::Closed),
             sum => self.take_credit(pending, sum.ok_or(Reason::OverBudget)?),
         }
+    }
+
+    /// Returns `true` if the inserter may add entries of `weight` without charging the queue's budget.
+    #[inline]
+    fn has_credit(&self, weight: u64) -> bool {
+        weight <= self.credit && self.caches && !self.core().budget.is_closed()
     }
 
     /// Raises the credit to at least `sum`. The slow path of `cover`.
@@ -195,7 +196,7 @@ impl<V, W> Inserter<V, W> {
             return if sum == 0 { Err(core.budget.rejection()) } else { Ok(sum) };
         }
 
-        // A batch may be long, and returns its excess credit when it ends.
+        // A batch may fill the page, and then returns its excess credit.
         let wanted = self.earned_credit().max(pending.saturating_mul(PAGE_SLOTS.into()));
         if let Some(taken) = core.take_thread_credit(lack, wanted) {
             self.credit += taken;
@@ -210,10 +211,10 @@ impl<V, W> Inserter<V, W> {
         charged.map(|_| sum).ok_or_else(|| core.budget.rejection())
     }
 
-    /// Returns credit above the per-inserter limit to the budget. Rejected entries can leave such an excess.
+    /// Returns credit above the per-inserter limit to the budget. A batch can leave such an excess.
     fn keep_credit(&mut self) {
         let core = &self.registration.core;
-        let max = if self.trims() { 0 } else { core.budget.credit().min(self.earned_credit()) };
+        let max = core.budget.credit().min(self.earned_credit());
         if let Some(excess) = self.credit.checked_sub(max).filter(|excess| *excess != 0) {
             core.discharge(excess);
             self.credit -= excess;
@@ -222,7 +223,8 @@ impl<V, W> Inserter<V, W> {
     }
 
     /// Inserts one entry into a cache of an eviction queue.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the value and the result through the stack")]
     fn insert_queued(
         &mut self,
         position: Position,
@@ -231,39 +233,17 @@ impl<V, W> Inserter<V, W> {
         expected_reads: u32,
         now: Instant,
     ) -> Result<(), NotInserted<V>> {
-        if let Err(reason) = self.cover(0, weight) {
+        let (key, slot) = PageKey::of(position);
+        if let Err(reason) = self.cover(0, weight).and_then(|_| self.enter(key)) {
             return Err(NotInserted { position, value, reason });
         }
 
-        let (key, slot) = PageKey::of(position);
-        self.enter(key, 1);
-        self.fill(slot, Entry::new(value, weight, expected_reads, now))
-    }
-
-    /// Inserts `entry` into the current page, using up a reservation and credit.
-    #[inline(always)]
-    #[expect(clippy::inline_always, reason = "a call would copy the entry and the result through the stack")]
-    fn fill(&mut self, slot: u32, entry: Entry<V>) -> Result<(), NotInserted<V>> {
-        let Some((linked, left)) = &mut self.current else { unreachable!("`enter` sets the current page") };
-        let weight = entry.weight;
-        let Some(vacant) = linked.page.list_claim(slot) else {
-            let refused = self.refuse(slot, entry);
-            self.keep_credit();
-            return Err(refused);
-        };
-
-        vacant.fill(entry);
-        *left -= 1;
         self.credit -= weight;
-        Ok(())
-    }
-
-    /// Builds the error for an entry whose slot in the current page is already claimed.
-    #[cold]
-    fn refuse(&self, slot: u32, entry: Entry<V>) -> NotInserted<V> {
-        let linked = self.page();
-        let reason = self.registration.core.refuse(linked, slot, entry.expected().unsigned_abs());
-        NotInserted { position: linked.key.position(slot), value: entry.value, reason }
+        let placed = self.core().place(self.page(), slot, Entry::new(value, weight, expected_reads, now));
+        if placed.is_err() {
+            self.charged = self.charged.saturating_sub(weight);
+        }
+        placed
     }
 }
 
@@ -326,92 +306,9 @@ impl<V, W: Weigher<V>> Inserter<V, W> {
         batch: impl IntoIterator<Item = (Position, V, u32)>,
         now: Instant,
     ) -> Vec<NotInserted<V>> {
-        let batch_end = BatchEnd(self);
-        batch_end.0.insert_pages(batch, now)
-    }
-
-    /// Inserts a batch page by page, and returns the rejected items.
-    fn insert_pages(
-        &mut self,
-        batch: impl IntoIterator<Item = (Position, V, u32)>,
-        mut now: Instant,
-    ) -> Vec<NotInserted<V>> {
-        let trims = self.trims();
         let mut refused = Vec::new();
-        let mut values = Values::new();
-        let mut page = None;
-        // The total weight of the entries buffered in `values`.
-        let mut pending: u64 = 0;
-        for (position, value, expected_reads) in batch {
-            let weight = self.weigher.weigh(&value);
-            let (key, slot) = PageKey::of(position);
-            if page != Some(key) || values.mask() >> slot & 1 != 0 {
-                self.insert_page(page, &mut values, pending, &mut refused);
-                (page, pending) = (Some(key), 0);
-            }
-
-            let covered = if trims {
-                now = self.timestamp();
-                self.admit(pending, weight)
-            } else {
-                self.cover(pending, weight)
-            };
-            match covered {
-                Ok(sum) => {
-                    pending = sum;
-                    values.put(slot, Entry::new(value, weight, expected_reads, now));
-                }
-                Err(reason) => refused.push(NotInserted { position, value, reason }),
-            }
-        }
-        self.insert_page(page, &mut values, pending, &mut refused);
+        self.insert_items(batch.into_iter(), now, &mut refused);
         refused
-    }
-
-    /// Inserts the entries buffered for one page, which weigh `total`, and appends the rejected ones to `refused`.
-    fn insert_page(
-        &mut self,
-        page: Option<PageKey>,
-        values: &mut Values<Entry<V>>,
-        total: u64,
-        refused: &mut Vec<NotInserted<V>>,
-    ) {
-        let Some(key) = page.filter(|_| values.mask() != 0) else { return };
-        self.enter(key, values.mask().count_ones());
-        if self.trims() && !self.charge_batch(values, total, refused) {
-            return;
-        }
-
-        let Some((linked, left)) = &mut self.current else { unreachable!("`enter` sets the current page") };
-        let (inserted, appended) = linked.page.list_insert_all(values);
-        *left -= inserted.count_ones();
-        let rejected: u64 = values.iter().map(|entry| entry.weight).sum();
-        self.credit -= total - rejected;
-
-        while values.mask() != 0 {
-            let slot = values.mask().trailing_zeros();
-            refused.extend(values.take(slot).map(|entry| self.refuse(slot, entry)));
-        }
-        if rejected != 0 {
-            // Release the credit of rejected entries first, so that nothing is evicted for them.
-            self.keep_credit();
-        }
-        if let Some(slot) = inserted.checked_ilog2().filter(|_| self.trims()) {
-            if appended {
-                self.registration.core.ranking().overflowed(self.page());
-            }
-            self.trim(key.position(slot), total - rejected);
-        }
-    }
-}
-
-/// A guard that releases excess credit when a batch ends, including the credit for entries dropped by a
-/// panic.
-struct BatchEnd<'a, V, W>(&'a mut Inserter<V, W>);
-
-impl<V, W> Drop for BatchEnd<'_, V, W> {
-    fn drop(&mut self) {
-        self.0.keep_credit();
     }
 }
 
@@ -425,11 +322,8 @@ impl<V, W> Drop for Inserter<V, W> {
 impl<V, W> fmt::Debug for Inserter<V, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inserter")
-            .field("page", &self.current.as_ref().map(|(linked, _)| linked.key.position(0)))
-            .field(
-                "credit",
-                &(self.credit + self.current.as_ref().map_or(0, |(linked, _)| linked.page.credit())),
-            )
+            .field("page", &self.current.as_ref().map(|linked| linked.key.position(0)))
+            .field("credit", &(self.credit + self.current.as_ref().map_or(0, |linked| linked.page.credit())))
             .finish_non_exhaustive()
     }
 }

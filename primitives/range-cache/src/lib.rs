@@ -1,7 +1,8 @@
 //! A lock-free cache for append-only logs.
 //!
-//! A [`RangeCache`] holds the entries of one or many logs, keyed by `(ledger, entry)`. A writer inserts with
-//! [`RangeCache::put`], or faster through its own [`Inserter`].
+//! A [`RangeCache`] holds the newest entries of one or many logs. A log appends runs of entries through a
+//! [`LogWriter`], and each follower reads them through a [`LogReader`]. The cache's own methods and an [`Inserter`]
+//! take any [`Position`], which is a pair `(ledger, entry)`.
 //!
 //! ```toml
 //! [dependencies] # the Folio crates are not published, so depend on them by path
@@ -12,16 +13,19 @@
 //! use folio_range_cache::RangeCache;
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let cache = RangeCache::with_budget(1 << 20); // bytes
-//!     let mut tail = cache.inserter(); // one per writer
-//!     for index in 0..10_000 {
-//!         tail.put((0, index), vec![0_u8; 1024])?; // evicts the oldest entries
+//!     let cache = RangeCache::with_budget(1 << 20); // bytes, for all logs
+//!     let mut log = cache.writer(7); // the log's ID
+//!     for first in (0..10_000).step_by(100) {
+//!         log.append(first, vec![vec![0_u8; 1024]; 100])?; // evicts the oldest entries
 //!     }
-//!     assert_eq!((cache.get((0, 0)), cache.last()), (None, Some((0, 9_999))));
-//!     assert_eq!(cache.contiguous((0, 9_990), 64).len(), 10); // stops at the first gap
 //!
-//!     cache.truncate((0, 9_995)); // readers on other threads do not get in the way
-//!     tail.put((0, 9_995), b"from the new leader".to_vec())?;
+//!     let mut follower = cache.reader(7, 9_990)?;
+//!     let mut entries = Vec::new();
+//!     assert_eq!(follower.read(&mut entries, 64, 4096)?, 4); // at most 64 entries and 4,096 bytes
+//!
+//!     log.truncate(9_992)?; // readers on other threads do not get in the way
+//!     log.append(9_992, [b"from the new leader".to_vec()])?;
+//!     assert!(follower.read(&mut entries, 64, 4096).is_err()); // it has read truncated entries
 //!     Ok(())
 //! }
 //! ```
@@ -44,10 +48,12 @@
 //! one of them removes a given value. The value is dropped once: by the removing thread or, if its page has
 //! readers, by the last reader to leave the page.
 //!
-//! *Memory.* A page is allocated for 64 consecutive entry IDs, and freed once it is empty and no inserter
-//! holds it. There is no allocation per entry. The index uses a node of about 550 bytes per 4,096 IDs, and
-//! retains its peak number of nodes plus about 25%. If a position is refilled while a reader still holds
-//! its removed value, the new value goes to an *overflow page*, which is reused and is freed with the page.
+//! *Memory.* A page is allocated for 64 consecutive entry IDs, and freed once it is empty and no writer,
+//! inserter or reader holds it. A cache that evicts by itself retains up to four evicted pages for reuse. There is no
+//! allocation per entry. The index uses a node of about 550 bytes per 4,096 IDs, and retains its peak number of nodes
+//! plus about 25%. If a position is refilled while a reader still holds its removed value, the new value goes to an
+//! *overflow page*, which is reused and is freed with the page. Beyond their first 4 MiB, the pages and nodes in use
+//! count against the budget.
 //!
 //! *Accounting.* The reported weight is never less than the weight of the cached entries. It exceeds that by
 //! at most the credit (budget reserved in advance) of live inserters, and is exact once they have released
@@ -94,9 +100,12 @@ mod error;
 pub mod eviction;
 mod index;
 mod inserter;
+mod log;
 mod near;
+mod overhead;
 #[doc(hidden)]
 pub mod page;
+mod place;
 mod put;
 mod range;
 mod size;
@@ -115,6 +124,7 @@ pub use error::{NotInserted, Reason};
 pub use eviction::{EvictError, Evicted, EvictionOptions, EvictionQueue};
 pub use folio_sync::time::{self, Instant};
 pub use inserter::Inserter;
+pub use log::{LogError, LogReader, LogWriter, NotAppended};
 pub use range::Position;
 pub use weigh::{SelfWeigher, Weigh, Weigher};
 

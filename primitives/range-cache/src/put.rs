@@ -16,7 +16,7 @@ use folio_sync::atomic::{Ordering, fence};
 use crate::core::Core;
 use crate::entry::Entry;
 use crate::error::{NotInserted, Reason};
-use crate::index::{Counted, Linked, PageKey};
+use crate::index::{Counted, PageKey};
 use crate::range::Position;
 use crate::size::PAGE_SLOTS;
 
@@ -43,7 +43,7 @@ impl<V> Core<V> {
         expected_reads: u32,
     ) -> Result<(), NotInserted<V>> {
         if let Inserted::MustTrim = self.insert(position, value, weight, expected_reads)? {
-            self.trim(position, self.put_batch(weight));
+            self.trim(position, self.put_batch(weight), self.budget.inserters());
         }
         Ok(())
     }
@@ -82,7 +82,8 @@ impl<V> Core<V> {
 
         // Acquire: pairs with the fence in `must_trim`. See the module documentation.
         fence(Ordering::Acquire);
-        Ok(if self.is_over_budget() { Inserted::MustTrim } else { Inserted::WithinLimits })
+        // This entry adds no overhead, so it can leave that to the next insert that is charged.
+        Ok(if self.weight() > self.budget.limit() { Inserted::MustTrim } else { Inserted::WithinLimits })
     }
 
     /// Inserts an entry that is not the next in its page, or that credit does not pay for. `found` is the page.
@@ -112,7 +113,9 @@ impl<V> Core<V> {
                         self.grant_put_credit(&linked, credit);
                     }
                 } else if linked.page.reserve(1).is_ok() {
-                    self.insert_charged(&linked, slot, entry())?;
+                    let placed = self.place(&linked, slot, entry());
+                    self.leave(&linked);
+                    placed?;
                 } else {
                     self.open_and_insert(key, slot, entry(), credit)?;
                 }
@@ -135,37 +138,11 @@ impl<V> Core<V> {
         let linked = self.open(key, 1);
         self.renew(&linked);
 
-        let Some(appending) = linked.page.claim_append(slot, 0) else {
-            return self.insert_charged(&linked, slot, entry);
-        };
-        appending.fill(entry);
-        if credit != 0 {
+        let placed = self.place(&linked, slot, entry);
+        if placed.is_ok() && credit != 0 && linked.page.has_only_appends() {
             self.grant_put_credit(&linked, credit);
         }
-        self.settle(&linked, linked.page.give_back(1));
-        Ok(())
-    }
-
-    /// Inserts an entry that cannot be appended, with the caller's charge and reservation.
-    ///
-    /// Releases both if the slot is in use.
-    #[inline(never)]
-    pub(crate) fn insert_charged(
-        &self,
-        linked: &Linked<Entry<V>>,
-        slot: u32,
-        entry: Entry<V>,
-    ) -> Result<(), NotInserted<V>> {
-        let Some(vacant) = linked.page.list_claim(slot) else {
-            self.discharge(entry.weight);
-            let reason = self.refuse(linked, slot, entry.expected().unsigned_abs());
-            self.settle(linked, linked.page.give_back(1));
-            return Err(NotInserted { position: linked.key.position(slot), value: entry.value, reason });
-        };
-
-        if vacant.fill(entry) {
-            self.ranking().overflowed(linked);
-        }
-        Ok(())
+        self.leave(&linked);
+        placed
     }
 }

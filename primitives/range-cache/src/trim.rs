@@ -22,7 +22,11 @@
 //! An inserter charges the weight, publishes the entry and then trims, so a rejected insert evicts nothing.
 //!
 //! A *sweep* visits the pages in rank order and evicts their entries of the oldest generation. The next trim
-//! resumes the sweep at the *hand*, so each page is visited about once per generation.
+//! resumes the sweep at the *hand*, so each page is visited about once per generation. If a page's [`Summary`] shows
+//! that all its entries are to go, the sweep removes them unread.
+//!
+//! The budget also covers the [overhead](crate::overhead), which lowers the weight that the cache may have. If the
+//! overhead alone exceeds the budget, the oldest pages are evicted whole.
 //!
 //! An inserter keeps its credit in its page, and a sweep takes back the credit of each page that it visits. The
 //! credit of an idle inserter therefore lasts no longer than its entries would.
@@ -41,7 +45,8 @@
 //! # Limits
 //! - Racing trimmers can each evict the same excess, up to one page each.
 //! - After the budget shrinks, the remaining generations are still as large as the old budget made them.
-//! - Each sweep also visits the empty pages that idle inserters hold.
+//! - Each sweep also visits the empty pages that idle inserters and readers hold.
+//! - The first trim after a cache has filled visits all pages, if it has several inserters.
 
 use folio_sync::Arc;
 use folio_sync::atomic::{AtomicU64, Ordering, fence};
@@ -50,32 +55,31 @@ use folio_sync::step;
 mod generations;
 #[cfg(all(test, loom))]
 mod models;
+mod summary;
 mod sweep;
 
 use crate::bits::Bits;
-use crate::budget::Budget;
+use crate::budget::{Budget, Space};
 use crate::core::{Core, Removed};
+use crate::credit::Filling;
 use crate::entry::Entry;
 use crate::eviction::EvictionOptions;
-use crate::index::{AlignedBox, Direction, Linked, PageKey};
+use crate::index::{Direction, Linked, PageKey};
 use crate::range::{Position, Span};
 use generations::Generations;
+pub(crate) use summary::Summary;
 use sweep::{Goal, Trim};
 
 /// The rank of a page that has been unlinked.
 const UNLINKED: u64 = u64::MAX;
 
-/// The memory that pages may use even if the budget is smaller, in bytes.
-const MIN_PAGE_BYTES: u64 = 4 << 20;
-
 /// The keys of a cache's pages, ordered by rank.
 pub(crate) struct Ranking {
     keys: Core<PageKey>,
-    /// The number of overflow pages of the ranked pages.
-    overflows: AtomicU64,
     pub(crate) generations: Generations,
     /// The location of the page that may have [credit](crate::credit) from `put`, or 0.
     pub(crate) put_page: AtomicU64,
+    pub(crate) filling: Filling,
 }
 
 /// A key of the [`Ranking`].
@@ -95,22 +99,27 @@ fn position(rank: u64) -> Position {
 impl Ranking {
     fn new() -> Self {
         Self {
-            keys: Core::new(Arc::new(Budget::new(&EvictionOptions::default()))),
-            overflows: AtomicU64::new(0),
+            keys: Core::new(Arc::new(Budget::new::<PageKey>(&EvictionOptions::default()))),
             generations: Generations::default(),
             put_page: AtomicU64::new(0),
+            filling: Filling::default(),
         }
     }
 
     /// Adds `key` under a rank that has never been used.
     pub(crate) fn add(&self, rank: u64, key: PageKey) {
         let (page, slot) = PageKey::of(position(rank));
-        let keys = match self.keys.index.find_hinted(page) {
-            Some(keys) if keys.page.reserve(1).is_ok() => keys,
-            _ => self.keys.open(page, 1).into(),
-        };
-        let generation = self.generations.timestamp();
-        keys.page.list_claim(slot).expect("ranks are unique").fill(Entry::new(key, 0, 0, generation));
+        let entry = Entry::new(key, 0, 0, self.generations.timestamp());
+        if let Some(keys) = self.keys.index.find_hinted(page)
+            && let Some(appending) = keys.page.claim_append(slot, 0)
+        {
+            appending.fill(entry);
+            return;
+        }
+
+        let keys = self.keys.open(page, 1);
+        self.keys.place(&keys, slot, entry).expect("ranks are unique");
+        self.keys.leave(&keys);
     }
 
     pub(crate) fn remove(&self, rank: u64) {
@@ -121,21 +130,6 @@ impl Ranking {
     pub(crate) fn unlinked<T>(&self, page: &Linked<T>) {
         // Acquire: pairs with the Release in `move_to_back`, so the key of the rank has been added.
         self.remove(step!("trim.unrank", page.rank.swap(UNLINKED, Ordering::Acquire)));
-        // Acquire: pairs with the Release in `overflowed`, so the total includes these pages.
-        let overflows = page.overflows.swap(i32::MIN, Ordering::Acquire);
-        if overflows != 0 {
-            // Relaxed: only a counter.
-            self.overflows.fetch_sub(overflows.unsigned_abs().into(), Ordering::Relaxed);
-        }
-    }
-
-    /// Counts an overflow page that the caller has appended to `page`, unless `page` has been unlinked since.
-    pub(crate) fn overflowed<T>(&self, page: &Linked<T>) {
-        // Relaxed (both): only a counter. Release: publishes the increment to the Acquire in `unlinked`.
-        self.overflows.fetch_add(1, Ordering::Relaxed);
-        if page.overflows.fetch_add(1, Ordering::Release) < 0 {
-            self.overflows.fetch_sub(1, Ordering::Relaxed);
-        }
     }
 
     /// Changes the rank of `page` from `old` to `new`, unless another thread has moved or unlinked it.
@@ -171,7 +165,7 @@ impl<V> Core<V> {
     /// Creates the core of a cache that trims itself to `budget`.
     pub(crate) fn trimming(budget: u64) -> Self {
         let mut core =
-            Self::new(Arc::new(Budget::new(&EvictionOptions { budget, ..EvictionOptions::default() })));
+            Self::new(Arc::new(Budget::new::<V>(&EvictionOptions { budget, ..EvictionOptions::default() })));
         core.ranking = Some(Box::new(Ranking::new()));
         core
     }
@@ -182,7 +176,7 @@ impl<V> Core<V> {
         self.ranking.as_deref().expect("the caller has checked that the cache trims itself")
     }
 
-    /// Moves `page` to the back if it is empty, because the caller is about to insert into it.
+    /// Moves `page` to the back of the eviction order if it is empty.
     #[cold]
     pub(crate) fn renew(&self, page: &Linked<Entry<V>>) {
         // Acquire: pairs with the Release in `move_to_back`, so the key of the rank has been added.
@@ -199,9 +193,13 @@ impl<V> Core<V> {
         step!("trim.begin", self.synchronize());
 
         // The budget is loaded only now, because synchronizing may have acquired a resize.
-        let budget = self.budget.limit();
-        self.ranking().generations.advance_if_full(|| self.weight(), budget);
-        if self.weight() <= budget && !self.has_too_many_pages() {
+        let Space { max_weight, has_too_many_pages } = self.budget.space();
+        let ranking = self.ranking();
+        ranking.generations.advance_if_full(|| self.weight(), max_weight);
+
+        let weight = self.weight();
+        ranking.filling.observe(weight, max_weight);
+        if weight <= max_weight && !has_too_many_pages {
             return false;
         }
 
@@ -213,11 +211,14 @@ impl<V> Core<V> {
 
     /// Evicts the oldest entries if the cache exceeds its limits, but never the entry at `newest`.
     ///
-    /// `slack` is the weight to evict beyond an excess.
+    /// `slack` is the weight to evict beyond an excess. `other_inserters` counts the inserters that may have credit.
     #[cold]
-    pub(crate) fn trim(&self, newest: Position, slack: u64) {
+    pub(crate) fn trim(&self, newest: Position, slack: u64, other_inserters: u64) {
         if let Some(linked) = self.put_page() {
             self.revoke_credit(&linked);
+        }
+        if other_inserters > 0 {
+            self.revoke_credit_before_first_eviction();
         }
 
         let slack = if self.is_over_budget() { slack } else { 0 };
@@ -246,22 +247,14 @@ impl<V> Core<V> {
         });
         self.ranking().generations.forget_credit(self.weight());
 
-        Trim::run(self, Goal { spared: None, slack: 0, quota: cached.saturating_sub(budget) })
+        Trim::run(
+            self,
+            Goal { spared: None, slack: 0, quota: cached.saturating_sub(self.budget.space().max_weight) },
+        )
     }
 
     #[inline]
     pub(crate) fn is_over_budget(&self) -> bool {
-        self.weight() > self.budget.limit()
-    }
-
-    #[inline]
-    fn has_too_many_pages(&self) -> bool {
-        // Relaxed: only a counter.
-        let pages = self.pages() + self.ranking().overflows.load(Ordering::Relaxed);
-
-        // Eviction cannot free the page that an inserter holds.
-        let bytes = pages.saturating_sub(self.budget.inserters())
-            * AlignedBox::<Linked<Entry<V>>>::LAYOUT.size() as u64;
-        bytes > MIN_PAGE_BYTES && bytes > self.budget.limit()
+        self.weight() > self.budget.space().max_weight
     }
 }

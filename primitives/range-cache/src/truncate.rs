@@ -5,9 +5,10 @@
 //! that was inserted after that truncation. Neither operation waits for the other.
 //!
 //! # Protocol
-//! A truncation increments the `truncations` count of each linked page in its range, after removing the
-//! page's entries. It then increments the cache's count. It does both even if it removes nothing, because a
-//! reader may have copied entries that were evicted since.
+//! A truncation increments the `truncations` count of each linked page in its range, in ascending order and after
+//! removing the page's entries. The same word records its first slot, for a [`LogReader`](crate::LogReader). It then
+//! increments the cache's count. It does both even if it removes nothing, because a reader may have copied entries that
+//! were evicted since.
 //!
 //! A reader loads the cache's count first, and a page's count before reading that page. After each further
 //! page, it discards that page's entries and stops if both of these hold:
@@ -24,26 +25,68 @@
 //!
 //! # Limits
 //! - A reader also stops if its previous page is unlinked while an unrelated range is truncated.
-//! - A page's count wraps after 2^32 truncations.
+//! - A page's count wraps after 2^26 truncations.
 
-use folio_sync::atomic::Ordering;
+use folio_sync::atomic::{AtomicU32, Ordering};
 use folio_sync::step;
 
 use crate::core::{Core, Removed};
 use crate::entry::Entry;
 use crate::index::PageKey;
 use crate::range::{Position, Span};
-use crate::size::PAGE_SLOTS;
+use crate::size::{PAGE_BITS, PAGE_SLOTS};
 
 #[cfg(all(test, loom))]
 mod models;
+
+/// The number of truncations that have covered a part of a page, above the first slot of the latest.
+#[derive(Default)]
+pub(crate) struct Truncations(AtomicU32);
+
+/// A past value of a page's [`Truncations`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Mark(u32);
+
+impl Truncations {
+    fn count(&self, first_slot: u32) {
+        let count = |word: u32| Some(Mark(word).next_count() | first_slot);
+        // Release: publishes the removal to the Acquire in `mark`.
+        let _always_succeeds = self.0.fetch_update(Ordering::Release, Ordering::Relaxed, count);
+    }
+
+    /// Returns the value from before a read, which then misses the entries that the counted truncations removed.
+    #[inline]
+    pub(crate) fn mark(&self) -> Mark {
+        // Acquire: pairs with the Release in `count`.
+        Mark(self.0.load(Ordering::Acquire))
+    }
+
+    /// Returns `true` if there has been a truncation since `mark`, as far as the caller has read.
+    #[inline]
+    pub(crate) fn has_changed(&self, mark: Mark) -> bool {
+        // Relaxed: reading an entry acquires everything before its insert, including this word.
+        Mark(self.0.load(Ordering::Relaxed)) != mark
+    }
+}
+
+impl Mark {
+    fn next_count(self) -> u32 {
+        (self.0 | (PAGE_SLOTS - 1)).wrapping_add(1)
+    }
+
+    /// Returns `true` if a truncation since a different, `earlier` mark may have begun before `slot`.
+    pub(crate) fn may_precede(self, earlier: Self, slot: u64) -> bool {
+        let is_only_one = self.0 >> PAGE_BITS == earlier.next_count() >> PAGE_BITS;
+        !is_only_one || u64::from(self.0 & (PAGE_SLOTS - 1)) < slot
+    }
+}
 
 /// The identity and truncation count of a page before it was read.
 #[derive(Clone, Copy)]
 struct PageVersion {
     key: PageKey,
     birth: u64,
-    truncations: u32,
+    truncations: Mark,
 }
 
 impl<V> Core<V> {
@@ -52,11 +95,10 @@ impl<V> Core<V> {
         let mut sum = Removed::default();
         self.index.walk(Span { first: from, ..Span::ledger(from.0) }, |linked, slots| {
             self.remove_from(linked, slots, &mut sum);
-            // Release: publishes the removal to the Acquire in `collect_pages`.
-            linked.truncations.fetch_add(1, Ordering::Release);
+            step!("page.truncated", linked.truncations.count(slots.trailing_zeros()));
         });
 
-        // Release: as above.
+        // Release: publishes the removals to the Acquire in `collect_pages`.
         step!("cache.truncated", self.truncations.fetch_add(1, Ordering::Release));
         sum
     }
@@ -98,8 +140,7 @@ impl<V> Core<V> {
 
         while values.len() < max {
             let Some(linked) = self.index.find_hinted(key) else { break };
-            // Acquire: as above.
-            let truncations = linked.truncations.load(Ordering::Acquire);
+            let truncations = linked.truncations.mark();
 
             // A reader that polls the tail of a log neither allocates nor pins the page.
             let run = (linked.page.list_present(u64::MAX) >> next_slot).trailing_ones();
@@ -113,7 +154,7 @@ impl<V> Core<V> {
                 let expected = if may_continue { PAGE_SLOTS } else { run };
                 values = Vec::with_capacity(max.min(expected as usize));
             }
-            self.collect_run(&linked, next_slot, max - valid, &mut collect, &mut values);
+            self.collect_run(&linked, next_slot, max - valid, |_| true, &mut collect, &mut values);
             if previous.is_some_and(|page| self.may_be_truncated(page, before)) {
                 values.truncate(valid);
                 break;
@@ -132,10 +173,10 @@ impl<V> Core<V> {
 
     /// Returns `true` if `page` may have been truncated since the cache's count was `before`.
     fn may_be_truncated(&self, page: PageVersion, before: u64) -> bool {
-        // Relaxed (both): reading an entry acquires everything before its insert, including these counts.
+        // Relaxed: reading an entry acquires everything before its insert, including this count.
         self.truncations.load(Ordering::Relaxed) != before
             && self.index.find(page.key).is_none_or(|linked| {
-                linked.birth != page.birth || linked.truncations.load(Ordering::Relaxed) != page.truncations
+                linked.birth != page.birth || linked.truncations.has_changed(page.truncations)
             })
     }
 }

@@ -11,7 +11,7 @@ use crate::eviction::EvictionOptions;
 #[test]
 fn last_inserter_returns_the_credit_of_all_threads() {
     model("last inserter returns the credit of all threads", || {
-        let budget = Arc::new(Budget::new(&EvictionOptions::default()));
+        let budget = Arc::new(Budget::new::<()>(&EvictionOptions::default()));
         // Loom cannot see that a `OnceLock` publishes its value.
         budget.thread_credit.get_or_init(Credit::default);
         let insert = |budget: &Budget| {

@@ -21,7 +21,7 @@ struct Fixture {
 impl Fixture {
     /// Creates a page with `entries` entries of weights 1, 2, and so on, and one unused reservation.
     fn with(entries: u32) -> Arc<Self> {
-        let core = Core::new(Arc::new(Budget::new(&EvictionOptions::default())));
+        let core = Core::new(Arc::new(Budget::new::<()>(&EvictionOptions::default())));
         let page = core.open(PageKey { ledger: 1, number: 0 }, entries + 1);
         let mut credit = core.charge(1 << 10, 0).unwrap();
         for slot in 0..entries {

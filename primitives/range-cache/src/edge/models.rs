@@ -28,7 +28,7 @@ struct Log {
 impl Log {
     /// Creates the log in page `number`, which also gets `unused` reservations.
     fn in_page(number: i64, unused: u32) -> Arc<Self> {
-        let core = Core::new(Arc::new(Budget::new(&EvictionOptions::default())));
+        let core = Core::new(Arc::new(Budget::new::<()>(&EvictionOptions::default())));
         let old = core.open(PageKey { ledger: 1, number }, 1 + unused);
         let new = core.open(PageKey { ledger: 1, number: number + 1 }, 1);
         insert(&old);

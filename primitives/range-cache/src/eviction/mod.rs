@@ -106,6 +106,10 @@ pub struct EvictionOptions {
     /// The queue does not evict by itself: the caller must run passes to stay within the budget. Inserts are
     /// rejected only if they would exceed 1.25 times the budget. Defaults to `u64::MAX` (no limit).
     ///
+    /// The caches' pages and index nodes count too, as one unit for each byte. The first 4 MiB are free, and so is one
+    /// page for each inserter and reader. An entry's slot takes `size_of::<V>()` plus 24 bytes, so weights in another
+    /// unit than bytes suit only caches of up to tens of thousands of entries.
+    ///
     /// For a single cache that evicts by itself, use
     /// [`RangeCache::with_budget`](crate::RangeCache::with_budget).
     pub budget: u64,
@@ -247,8 +251,9 @@ impl<V> EvictionQueue<V> {
 
     /// Creates a queue that calls `pressure` after each attempt to charge the budget, successful or not.
     ///
-    /// Use it to schedule a pass once the [charged weight](Self::charged_weight) is too high. It runs on the
-    /// inserting thread before the entry is inserted, with no lock held. If it panics, so does the insert.
+    /// While pages [count against the budget](EvictionOptions::budget), moving to another page is such an attempt.
+    /// Use the callback to schedule a pass once the [charged weight](Self::charged_weight) is too high. It runs on
+    /// the inserting thread before the entry is inserted, with no lock held. If it panics, so does the insert.
     pub fn with_pressure(
         options: EvictionOptions,
         pressure: impl Fn(&EvictionQueue<V>) + Send + Sync + 'static,
@@ -266,7 +271,7 @@ impl<V> EvictionQueue<V> {
     fn make(options: EvictionOptions, pressure: Option<Pressure<V>>) -> Self {
         Self(Arc::new(Shared {
             pressure,
-            budget: Arc::new(Budget::new(&options)),
+            budget: Arc::new(Budget::new::<V>(&options)),
             inbox: Inbox::new(),
             fifo: Mutex::default(),
             caches: Mutex::default(),
@@ -298,8 +303,9 @@ impl<V> EvictionQueue<V> {
 
     /// Evicts entries in queue order until at least `weight` is freed, and returns their number and weight.
     ///
-    /// Evicts less if it runs out of evictable entries, or if another pass takes over while this one runs
-    /// destructors. Requeued entries get `now` as their timestamp.
+    /// Pages and index nodes that [counted against the budget](EvictionOptions::budget) are part of what is freed, but
+    /// not of the result. Evicts less if it runs out of evictable entries, or if another pass takes over while this one
+    /// runs destructors. Requeued entries get `now` as their timestamp.
     ///
     /// # Errors
     /// Returns [`EvictError::ZeroWeight`] if `weight` is 0, or [`EvictError::Busy`] if another pass is in
@@ -364,8 +370,9 @@ impl<V> EvictionQueue<V> {
     ///
     /// This includes cached entries, removed entries whose pages still have readers, and the credit that
     /// inserters and their threads charge in advance. See [`Inserter`](crate::Inserter) for the limits on credit.
+    /// It also includes the bytes of pages and index nodes that [count against the budget](EvictionOptions::budget).
     pub fn charged_weight(&self) -> u64 {
-        self.0.budget.charged()
+        self.0.budget.charged().saturating_add(self.0.budget.charged_overhead())
     }
 
     /// Returns the number of pages across all caches.

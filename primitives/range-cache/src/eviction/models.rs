@@ -69,8 +69,10 @@ fn entry_is_evictable_before_its_page_is_announced() {
             }
             (total_evicted, other, evictor, found)
         });
-        creator.insert((1, 0), weightless(), 0, Instant::ORIGIN).unwrap();
+        // The rest of the creator's insert would multiply the schedules, and has models of its own.
+        creator.enter(PAGE).unwrap();
         let (mut total_evicted, other, _evictor, _found) = inserting.join().unwrap();
+        creator.insert((1, 0), weightless(), 0, Instant::ORIGIN).unwrap();
         queue.evict_before(Instant::ORIGIN, LATE).unwrap();
         assert_eq!((queue.keys(), queue.pages()), (2, 2), "expected one key per page");
         drop((creator, other, neighbour));

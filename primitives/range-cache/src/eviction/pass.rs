@@ -61,6 +61,10 @@ impl<V> Shared<V> {
         self.adopt(&mut fifo);
         self.sweep(&mut fifo);
         let mut evicted = Evicted::default();
+        // The evicted weight, and the charged overhead that has gone with it.
+        let mut freed = 0_u64;
+        let has_overhead = matches!(goal, Goal::Weight(_)) && self.budget.charged_overhead() > 0;
+        let overhead = || if has_overhead { self.budget.charged_overhead() } else { 0 };
         // The keys at the front of the queue that this pass has not visited yet.
         let mut unvisited = fifo.0.len();
         for _round in 0..=self.budget.max_requeues() {
@@ -68,7 +72,7 @@ impl<V> Shared<V> {
             let mut keys = fifo.0.len();
             while keys > 0 {
                 keys -= 1;
-                if matches!(goal, Goal::Weight(weight) if evicted.weight >= weight) {
+                if matches!(goal, Goal::Weight(weight) if freed >= weight) {
                     return Ok(evicted);
                 }
                 let Some(mut queued) = fifo.0.pop_front() else { break };
@@ -86,13 +90,16 @@ impl<V> Shared<V> {
                 // removal. Both are dropped outside the lock.
                 let mut left = Reclaimed::new();
                 let mut out = Reclaimed::new();
-                let verdict = self.judge(&core, &page, queued, goal, evicted.weight, now, &mut left);
+                let verdict = self.judge(&core, &page, queued, goal, freed, now, &mut left);
                 let Verdict::Walked { remove, requeued, resume } = verdict else {
                     fifo.0.push_front(queued);
                     drop(fifo);
                     return Ok(evicted);
                 };
+                let overhead_before = overhead();
                 let removed = core.remove(&page, remove, &mut out);
+                let freed_overhead = overhead_before.saturating_sub(overhead());
+                freed = freed.saturating_add(removed.weight).saturating_add(freed_overhead);
                 evicted.entries += removed.entries;
                 evicted.weight = evicted.weight.saturating_add(removed.weight);
                 idle &= removed.entries == 0 && !requeued;

@@ -15,7 +15,7 @@ pub(crate) struct AlignedBox<T>(NonNull<T>);
 unsafe impl<T: Send> Send for AlignedBox<T> {}
 
 impl<T> AlignedBox<T> {
-    pub(crate) const LAYOUT: Layout =
+    pub(super) const LAYOUT: Layout =
         match Layout::from_size_align(size_of::<T>() + align_of::<T>(), align_of::<usize>()) {
             Ok(layout) if align_of::<T>() >= size_of::<usize>() => layout,
             _ => panic!("the value must fit in memory, and be aligned to at least a word"),
@@ -50,6 +50,14 @@ impl<T> AlignedBox<T> {
 
     pub(super) fn into_raw(self) -> NonNull<T> {
         ManuallyDrop::new(self).0
+    }
+
+    /// Drops the value, and returns its memory as `allocate` does.
+    pub(super) fn into_memory(self) -> NonNull<T> {
+        let value = self.into_raw();
+        // SAFETY: the box owned an initialized value, which is not used again.
+        unsafe { value.drop_in_place() };
+        value
     }
 }
 

@@ -74,3 +74,14 @@ fn eviction_visits_a_page_of_a_slow_log_once_for_several_entries() {
     let cost = node_accesses(|| append(20..60));
     assert!(cost < 30 * LOGS.cast_unsigned(), "{cost} accesses for {} inserts", 40 * LOGS);
 }
+
+#[test]
+fn eviction_for_pages_does_not_pass_idle_readers_each_time() {
+    const PAGES: u64 = 3_000;
+    let cache = RangeCache::with_budget(1 << 20).with_weigher(|_: &[u8; 128]| 1);
+    let _idle: Vec<_> = (1..1_000).map(|log| cache.reader(log, 0).unwrap()).collect();
+
+    let mut log = cache.writer(0);
+    let cost = node_accesses(|| (0..PAGES).for_each(|page| log.append(page * 64, [[0; 128]]).unwrap()));
+    assert!(cache.len() < 1_000 && cost < 100 * PAGES, "{cost} accesses for {} entries", cache.len());
+}

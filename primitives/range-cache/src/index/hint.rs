@@ -25,10 +25,10 @@ impl<T> Index<T> {
     pub(crate) fn find_hinted(&self, key: PageKey) -> Option<Counted<'_, T>> {
         // Acquire: pairs with the Release in `set_hint`, so the leaf is initialized.
         let hinted = self.hints[key.hint_at()].load(Ordering::Acquire);
-        // SAFETY: a hint is null or points into `self.leaves`, whose nodes never move and live as long as `self`.
+        // SAFETY: a hint is null or points into `self.nodes`, whose nodes never move and do not end before `self`.
         if let Some(leaf) = unsafe { hinted.as_ref() }
             && leaf.covers(key)
-            && let Some(page) = Self::page(leaf, key)
+            && let Some(page) = self.page(leaf, key)
         {
             return Some(page);
         }

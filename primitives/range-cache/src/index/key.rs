@@ -64,6 +64,12 @@ impl PageKey {
         pick(self.number, NODE_BITS)
     }
 
+    /// Returns `true` if one leaf covers both pages.
+    #[inline]
+    pub(super) fn shares_leaf(self, other: Self) -> bool {
+        self.ledger == other.ledger && self.number >> NODE_BITS == other.number >> NODE_BITS
+    }
+
     /// Returns the index of the hint for the page's leaf. Consecutive leaves of a ledger have different hints.
     #[inline]
     pub(super) fn hint_at(self) -> usize {

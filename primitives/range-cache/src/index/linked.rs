@@ -1,17 +1,21 @@
 //! Reference-counted pages, and the handles that keep them alive: [`Counted`] and [`Owned`].
 
+use std::mem::ManuallyDrop;
 use std::ops::Deref;
 use std::ptr::{self, NonNull};
 
-use folio_sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
+use folio_sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use folio_sync::cell::UnsafeCell;
 use folio_sync::step;
 
 use super::aligned::AlignedBox;
 use super::key::PageKey;
+use super::pool::low;
 use crate::near;
 use crate::page::{Kind, Page};
 use crate::size::MOST_COUNTED;
+use crate::trim::Summary;
+use crate::truncate::Truncations;
 
 /// The number of low bits of a page word that count readers. The remaining bits hold the address.
 const READER_BITS: u32 = 14;
@@ -28,29 +32,31 @@ const ADDRESS_SHIFT: u32 = READER_BITS - 6;
 ///
 /// It far exceeds all other references, so readers that release theirs before the reader count has been
 /// transferred cannot bring `refs` to zero.
-const BIAS: u64 = 1 << 32;
+const BIAS: u32 = 1 << 31;
 
 /// A page with its key, reference count and eviction flags.
 ///
-/// The field order puts everything that a lookup needs, except the value, in one cache line.
+/// The slots separate two cache lines. Appends write to the first, and readers to the last.
 #[repr(C, align(64))]
 pub(crate) struct Linked<T> {
     /// The page's key in the index. Immutable.
     pub(crate) key: PageKey,
+    /// What a cache that [trims](crate::trim) itself has appended to the page.
+    pub(crate) summary: Summary,
+    /// The number of times that [credit](crate::credit) has been charged for the page.
+    pub(crate) grants: AtomicU32,
+    /// The ID of the page's index. Written before the page is linked.
+    pub(super) index_id: u32,
     pub(crate) page: Page<T>,
-    /// `BIAS` for the index, plus one per owned reference. Unlinking replaces `BIAS` with the page word's
-    /// reader count, and those readers then decrement this field.
-    refs: AtomicU64,
     /// An ID that is unique among all pages of the eviction queue's caches. Immutable.
     pub(crate) birth: u64,
     /// The page's place in the eviction order of a cache that [trims](crate::trim) itself. Starts as `birth`.
     pub(crate) rank: AtomicU64,
-    /// The number of overflow pages that the cache has counted. Negative once the page is unlinked.
-    pub(crate) overflows: AtomicI32,
-    /// The number of [truncations](crate::truncate) that have covered a part of the page.
-    pub(crate) truncations: AtomicU32,
-    /// The number of times that [credit](crate::credit) has been charged for the page.
-    pub(crate) grants: AtomicU32,
+    /// `BIAS` for the index, plus one per owned reference. Unlinking replaces `BIAS` with the page word's
+    /// reader count, and those readers then decrement this field.
+    refs: AtomicU32,
+    /// The [truncations](crate::truncate) that have covered a part of the page.
+    pub(crate) truncations: Truncations,
     /// The pool number of the page's leaf. Written before the page is linked.
     pub(super) leaf: u32,
     /// Whether the page's key has been pushed to the eviction inbox.
@@ -67,8 +73,8 @@ pub(crate) struct Linked<T> {
 unsafe impl<T: Send + Sync> Sync for Linked<T> {}
 
 const _: () = assert!(
-    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) == 16,
-    "the header of `page` must fill the first cache line of `Linked`"
+    cfg!(any(loom, shuttle)) || std::mem::offset_of!(Linked<u64>, page) + Page::<u64>::place_of(0) == 64,
+    "the slots must start the second cache line of `Linked`"
 );
 
 /// Packs a pointer's tag and address into a page word.
@@ -104,11 +110,25 @@ fn named<T>(word: u64) -> *mut Linked<T> {
 }
 
 impl<T> Linked<T> {
-    /// Allocates an unlinked page with `reserved` slot reservations for the caller.
+    /// The memory of one page, in bytes.
+    pub(crate) const BYTES: u64 = AlignedBox::<Self>::LAYOUT.size() as u64;
+
+    /// Creates an unlinked page with `reserved` slot reservations for the caller, in the memory of `spare` if any.
     ///
     /// The reference count already includes the index and the handle that [`Linked::link`] returns.
-    pub(crate) fn boxed(key: PageKey, birth: u64, reserved: u32, kind: Kind) -> AlignedBox<Self> {
-        let linked = AlignedBox::<Self>::allocate();
+    pub(crate) fn boxed(
+        key: PageKey,
+        birth: u64,
+        reserved: u32,
+        spare: Option<AlignedBox<Self>>,
+    ) -> AlignedBox<Self> {
+        let linked = match spare {
+            Some(spare) => {
+                spare.alive.with_mut(|_| ());
+                spare.into_memory()
+            }
+            None => AlignedBox::<Self>::allocate(),
+        };
         let fields = linked.as_ptr();
         let pointer = fields.expose_provenance() as u64;
         assert!(
@@ -124,23 +144,30 @@ impl<T> Linked<T> {
                 unsafe { place.write($value) };
             }};
         }
-        write!(refs, AtomicU64::new(BIAS + 1));
+        write!(refs, AtomicU32::new(BIAS + 1));
         write!(key, key);
         write!(birth, birth);
         write!(rank, AtomicU64::new(birth));
-        write!(overflows, AtomicI32::new(0));
-        write!(truncations, AtomicU32::new(0));
+        write!(truncations, Truncations::default());
+        write!(summary, Summary::default());
         write!(grants, AtomicU32::new(0));
         write!(leaf, 0);
+        write!(index_id, 0);
         write!(announced, AtomicBool::new(false));
         write!(adopted, AtomicBool::new(false));
         write!(alive, UnsafeCell::new(()));
         // SAFETY: `fields` points to an allocation for `Self`, so the field is in bounds.
         let page = unsafe { &raw mut (*fields).page };
         // SAFETY: `page` is valid for writes, and the allocation is not shared yet.
-        unsafe { Page::write(page, reserved, kind) };
+        unsafe { Page::write(page, reserved, Kind::Refillable) };
         // SAFETY: all fields have been written.
         unsafe { AlignedBox::from_raw(linked) }
+    }
+
+    /// Prefetches the header, the count of readers and `slot`.
+    #[inline]
+    pub(crate) fn prefetch(&self, slot: u32) {
+        bring_near(ptr::from_ref(self), slot);
     }
 
     /// Returns a non-zero number that identifies the word in which the page was linked.
@@ -174,7 +201,7 @@ impl<T> Linked<T> {
         // Relaxed: only the initial value for the CAS loop.
         let mut found = word.load(Ordering::Relaxed);
         while names(found, page) {
-            // AcqRel: pairs with the Release in `Counted::drop`, so the accesses of readers that have left
+            // AcqRel: pairs with the Release in `Counted::leave`, so the accesses of readers that have left
             // happen before the page is freed. Also publishes the page's removals to a search that misses it.
             match step!(
                 "index.unlink_page",
@@ -183,7 +210,7 @@ impl<T> Linked<T> {
                 Ok(_) => {
                     // SAFETY: only the thread that wins the CAS releases the index's references. `self` is
                     // borrowed from a `Counted` or `Owned`, so the page outlives this call.
-                    unsafe { release(page, BIAS - (found & READERS)) };
+                    drop(unsafe { release(page, BIAS - low(found & READERS)) });
                     return true;
                 }
                 Err(now) => found = now,
@@ -193,32 +220,36 @@ impl<T> Linked<T> {
     }
 }
 
-/// Prefetches the header and one slot of the page that the page word `found` points to, if any.
+/// Prefetches the header, the count of readers and one slot of `page`, which may be null.
 ///
 /// A read-modify-write stalls until its cache line arrives. Without the prefetch, the slot would be fetched
 /// only after the header.
 #[inline]
-fn bring_near<T>(found: u64, slot: u32) {
-    let page = named::<T>(found);
+fn bring_near<T>(page: *const Linked<T>, slot: u32) {
     near::fetch(page);
-    near::fetch(page.wrapping_byte_add(std::mem::offset_of!(Linked<T>, page) + Page::<T>::place_of(slot)));
+    for place in [Page::<T>::place_of_pins(), Page::<T>::place_of(slot)] {
+        near::fetch(page.wrapping_byte_add(std::mem::offset_of!(Linked<T>, page) + place));
+    }
 }
 
-/// Releases `count` references, and frees the page if they were the last.
+/// Releases `count` references, and returns the page if they were the last.
 ///
 /// # Safety
 /// The caller must own the references, and must not use the page afterwards unless it holds another.
-unsafe fn release<T>(page: NonNull<Linked<T>>, count: u64) {
+unsafe fn release<T>(page: NonNull<Linked<T>>, count: u32) -> Option<AlignedBox<Linked<T>>> {
     // SAFETY: the caller's references keep the page alive until they are released.
     let refs = unsafe { &(*page.as_ptr()).refs };
     // Release: pairs with the Acquire below, so this holder's accesses happen before the page is freed.
-    if step!("index.release", refs.fetch_sub(count, Ordering::Release)) == count {
-        // Acquire: orders all other holders' accesses before the deallocation.
-        refs.load(Ordering::Acquire);
-        // SAFETY: no references remain, and the page came from a box.
-        let linked = unsafe { AlignedBox::from_raw(page) };
-        linked.alive.with_mut(|_| ());
+    if step!("index.release", refs.fetch_sub(count, Ordering::Release)) != count {
+        return None;
     }
+
+    // Acquire: orders all other holders' accesses before the deallocation.
+    refs.load(Ordering::Acquire);
+    // SAFETY: no references remain, and the page came from a box.
+    let linked = unsafe { AlignedBox::from_raw(page) };
+    linked.alive.with_mut(|_| ());
+    Some(linked)
 }
 
 /// A handle that keeps a page alive for one operation, through the reader count in its page word.
@@ -231,7 +262,7 @@ pub(crate) struct Counted<'a, T> {
 impl<'a, T> Counted<'a, T> {
     /// Returns a handle to the page that `word` points to, if any.
     ///
-    /// If the leaf may have been reused, the caller must check the page's key.
+    /// If the leaf may have been reused, the caller must check the page's key and index.
     #[inline]
     pub(super) fn enter(word: &'a AtomicU64) -> Option<Self> {
         // Relaxed: only the initial value for the CAS loop.
@@ -243,7 +274,7 @@ impl<'a, T> Counted<'a, T> {
     pub(super) fn enter_to_read(word: &'a AtomicU64, slot: u32) -> Option<Self> {
         // Relaxed: as in `enter`.
         let found = word.load(Ordering::Relaxed);
-        bring_near::<T>(found, slot);
+        bring_near(named::<T>(found), slot);
         Self::enter_from(word, found)
     }
 
@@ -294,11 +325,19 @@ impl<'a, T> Counted<'a, T> {
     pub(crate) fn is_counted(&self) -> bool {
         self.word.is_some()
     }
-}
 
-impl<T> Drop for Counted<'_, T> {
+    /// Drops the handle, and returns the page instead of freeing it if no other handle or index has it.
+    pub(crate) fn into_last(self) -> Option<AlignedBox<Linked<T>>> {
+        // SAFETY: the handle is not dropped or used again.
+        unsafe { ManuallyDrop::new(self).leave() }
+    }
+
+    /// Ends the hold on the page, and returns the page if that was the last.
+    ///
+    /// # Safety
+    /// The handle must not be used afterwards.
     #[inline]
-    fn drop(&mut self) {
+    unsafe fn leave(&self) -> Option<AlignedBox<Linked<T>>> {
         self.alive.with(|_| ());
         if let Some(word) = self.word {
             // Relaxed: only the initial value for the CAS loop.
@@ -310,13 +349,21 @@ impl<T> Drop for Counted<'_, T> {
                     "index.count_out",
                     word.compare_exchange_weak(found, found - 1, Ordering::Release, Ordering::Relaxed)
                 ) {
-                    Ok(_) => return,
+                    Ok(_) => return None,
                     Err(now) => found = now,
                 }
             }
         }
         // SAFETY: this reader owns a reference. Either it took one, or unlinking converted its count to one.
-        unsafe { release(self.page, 1) };
+        unsafe { release(self.page, 1) }
+    }
+}
+
+impl<T> Drop for Counted<'_, T> {
+    #[inline]
+    fn drop(&mut self) {
+        // SAFETY: the handle is being dropped.
+        drop(unsafe { self.leave() });
     }
 }
 
@@ -330,7 +377,7 @@ impl<T> Deref for Counted<'_, T> {
     }
 }
 
-/// An owned reference to a page. An inserter holds one for its current page.
+/// An owned reference to a page. An inserter or a reader holds one for its current page.
 pub(crate) struct Owned<T>(NonNull<Linked<T>>);
 
 // SAFETY: sending the handle shares the page, and `Page<T>` is `Send + Sync` under these bounds. Any thread
@@ -368,6 +415,6 @@ impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
         self.alive.with(|_| ());
         // SAFETY: this handle owns one reference and is not used again.
-        unsafe { release(self.0, 1) };
+        drop(unsafe { release(self.0, 1) });
     }
 }

@@ -12,7 +12,7 @@
 //! linked for the whole walk. A lookup misses only if the page was absent at some point during the call.
 //!
 //! *Memory.* A page is freed once it is unlinked and no longer held. Nodes are pooled, and freed only with
-//! the index. The pools grow to the peak number of nodes in use, plus about a quarter.
+//! the last index that shares them. The pools grow to the peak number of nodes in use, plus about a quarter.
 //!
 //! # Structure
 //! The index is a tree of nodes, each with 64 atomic child words. A word of 0 is empty.
@@ -42,12 +42,13 @@
 //!    clear the parent's word by CAS. The winner increments the generation and returns the node to the pool.
 //!
 //! Linking a child transfers the caller's reservation in the parent to the child, and the thread that unlinks
-//! the child releases it. A linked page therefore keeps its leaf and all heads above it linked.
+//! the child releases it. A linked page therefore keeps its leaf and all heads above it linked, so a thread that
+//! keeps a page open can enter its leaf without a search.
 //!
 //! A node word holds the child's generation as well as its pool number, so entering or unlinking through a
 //! stale word fails. Readers do not enter nodes. Node memory stays valid as long as the index, so a reader
-//! can safely traverse a node that has been reused. If it then finds no page, or a page with another key, it
-//! reports a miss. This is correct because the node must have been empty at some point during the call.
+//! can safely traverse a node that has been reused. If it then finds no page, or a page of another key or index,
+//! it reports a miss. This is correct because the node must have been empty at some point during the call.
 //!
 //! # Page protocol
 //! Pages use split reference counting. A page word holds the page's address and a *reader count*, and the
@@ -100,6 +101,8 @@
 //! - Fewer than 8,192 threads may be exchanging their count in one page word for a reference at once.
 //! - Generations wrap. A stale node word can match again if a thread holds it while the node is reused 2^32
 //!   times.
+//! - Index IDs wrap after 2^32 indexes have shared a pool. A lookup through a reused leaf could then find the page of
+//!   a much older index.
 //! - A walk that spans more than two ledgers scans all heads.
 //! - The first three levels have 65,536 paths. With more heads than that, a scan of one ledger visits about
 //!   one in 4,096 of them.
@@ -107,7 +110,7 @@
 use std::fmt;
 
 use folio_sync::atomic::{AtomicPtr, AtomicU64, Ordering};
-use folio_sync::step;
+use folio_sync::{Arc, step};
 
 mod aligned;
 #[cfg(all(test, not(any(loom, shuttle))))]
@@ -122,6 +125,8 @@ mod open;
 mod pool;
 mod regions;
 mod search;
+mod shared;
+mod spares;
 #[cfg(all(test, not(any(loom, shuttle))))]
 mod tests;
 mod walk;
@@ -130,13 +135,14 @@ pub(crate) use aligned::AlignedBox;
 pub(crate) use key::PageKey;
 pub(crate) use linked::{Counted, Linked, Owned};
 pub(crate) use open::Opened;
-pub(crate) use pool::{Pool, Pooled};
+pub(crate) use pool::{Pool, Pooled, halves, high, low};
 pub(crate) use search::Direction;
+pub(crate) use shared::{NODE_BYTES, SharedNodes, Usage};
+pub(crate) use spares::Spares;
 
 use crate::size::HINT_BITS;
 use key::Path;
 use node::{Closed, Node, NodeRef, ROOT, WORDS};
-use pool::{high, low};
 
 /// The result of [`Index::link`].
 pub(crate) enum Link<'a, T> {
@@ -150,8 +156,9 @@ pub(crate) enum Link<'a, T> {
 pub(crate) struct Index<T> {
     /// The first level of the trie. Each word is 0 or points to a head.
     root: [AtomicU64; WORDS],
-    heads: Pool<Node>,
-    leaves: Pool<Node>,
+    nodes: Arc<SharedNodes>,
+    /// Distinguishes the pages of this index from those of the others that share `nodes`.
+    id: u32,
     /// The leaves to try first. See [`hint`].
     hints: [AtomicPtr<Node>; 1 << HINT_BITS],
     /// Marks the index as the owner of the pages that its page words point to.
@@ -159,19 +166,33 @@ pub(crate) struct Index<T> {
 }
 
 impl<T> Index<T> {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(nodes: Arc<SharedNodes>) -> Self {
         Self {
             root: std::array::from_fn(|_| AtomicU64::new(0)),
-            heads: Pool::new(),
-            leaves: Pool::new(),
+            id: nodes.new_index_id(),
+            nodes,
             hints: std::array::from_fn(|_| AtomicPtr::new(std::ptr::null_mut())),
             pages: std::marker::PhantomData,
         }
     }
 
-    /// Returns the number of bytes allocated for nodes, including unused ones.
+    /// Returns the number of bytes allocated for nodes, including unused ones and those of other indexes.
     pub(crate) fn bytes(&self) -> usize {
-        self.heads.bytes() + self.leaves.bytes()
+        self.nodes.heads.bytes() + self.nodes.leaves.bytes()
+    }
+
+    /// Counts overflow pages that the caller has appended to a page in which it has a reservation.
+    #[inline]
+    pub(crate) fn count_overflow_pages(&self, pages: u32) {
+        if pages != 0 {
+            self.nodes.count_pages(pages.into());
+        }
+    }
+
+    /// Returns an unlinked node to its pool.
+    fn free_node(&self, pool: &Pool<Node>, node: NodeRef) {
+        Node::put(pool, node);
+        self.nodes.count_nodes(-1);
     }
 
     /// Returns the page for `key`, if one is linked.
@@ -179,7 +200,7 @@ impl<T> Index<T> {
     pub(crate) fn find(&self, key: PageKey) -> Option<Counted<'_, T>> {
         let head = self.head(key)?;
         let leaf = self.leaf(head, key.leaf_at())?;
-        Self::page(leaf, key)
+        self.page(leaf, key)
     }
 
     /// Returns the page for `key` like [`find`](Self::find), and prefetches its header and `slot`.
@@ -187,7 +208,18 @@ impl<T> Index<T> {
     pub(crate) fn find_to_read(&self, key: PageKey, slot: u32) -> Option<Counted<'_, T>> {
         let head = self.head(key)?;
         let leaf = self.leaf(head, key.leaf_at())?;
-        Counted::enter_to_read(leaf.page_word(key.page_at()), slot).filter(|page| page.key == key)
+        Counted::enter_to_read(leaf.page_word(key.page_at()), slot).filter(|page| self.is_page(page, key))
+    }
+
+    /// Returns the page for `key` like [`find`](Self::find). It skips the search if `neighbour` has the same leaf.
+    ///
+    /// The caller must have a reservation in `neighbour`, which keeps that leaf linked.
+    #[inline]
+    pub(crate) fn find_near(&self, neighbour: Option<&Linked<T>>, key: PageKey) -> Option<Counted<'_, T>> {
+        match neighbour {
+            Some(page) if page.key.shares_leaf(key) => self.page(self.nodes.leaves.get(page.leaf), key),
+            _ => self.find(key),
+        }
     }
 
     /// Returns the page that is now linked at a [location](Linked::location), if any. The location 0 is empty.
@@ -195,7 +227,7 @@ impl<T> Index<T> {
         if location == 0 {
             return None;
         }
-        Counted::enter(self.leaves.get(high(location)).page_word(low(location) as usize))
+        Counted::enter(self.nodes.leaves.get(high(location)).page_word(low(location) as usize))
     }
 
     /// Returns the head of the region that contains `key`, if one is linked.
@@ -207,7 +239,7 @@ impl<T> Index<T> {
         loop {
             // Acquire: pairs with the CAS that linked the node, so the node is initialized.
             let head = NodeRef::of(step!("index.read_node", word.load(Ordering::Acquire)))?;
-            let head = self.heads.get(head.number());
+            let head = self.nodes.heads.get(head.number());
             if head.key() == region {
                 return Some(head);
             }
@@ -220,26 +252,48 @@ impl<T> Index<T> {
     fn leaf(&self, head: &Node, at: usize) -> Option<&Node> {
         // Acquire: as in `head`.
         let leaf = NodeRef::of(step!("index.read_node", head.words[at].load(Ordering::Acquire)))?;
-        Some(self.leaves.get(leaf.number()))
+        Some(self.nodes.leaves.get(leaf.number()))
     }
 
     /// Returns the page for `key`, if it is linked in `leaf`.
     #[inline]
-    fn page(leaf: &Node, key: PageKey) -> Option<Counted<'_, T>> {
-        // The leaf may have been reused and point to a page with a different key.
-        Counted::enter(leaf.page_word(key.page_at())).filter(|page| page.key == key)
+    fn page<'a>(&self, leaf: &'a Node, key: PageKey) -> Option<Counted<'a, T>> {
+        Counted::enter(leaf.page_word(key.page_at())).filter(|page| self.is_page(page, key))
+    }
+
+    /// Checks a page that was found through a leaf, which may have been reused for other keys or by another index.
+    #[inline]
+    fn is_page(&self, page: &Linked<T>, key: PageKey) -> bool {
+        page.key == key && page.index_id == self.id
     }
 
     /// Links `fresh`, or returns the existing page if one is already linked for its key.
-    pub(crate) fn link(&self, mut fresh: AlignedBox<Linked<T>>) -> Link<'_, T> {
+    ///
+    /// `neighbour` is as in [`find_near`](Self::find_near).
+    pub(crate) fn link(
+        &self,
+        neighbour: Option<&Linked<T>>,
+        mut fresh: AlignedBox<Linked<T>>,
+    ) -> Link<'_, T> {
         let key = fresh.key;
-        let leaf = self.enter_leaf(key);
-        let word = self.leaves.get(leaf.number()).page_word(key.page_at());
-        fresh.leaf = leaf.number();
+        let leaf = match neighbour {
+            Some(page) if page.key.shares_leaf(key) => {
+                self.nodes.leaves.get(page.leaf).enter_again();
+                page.leaf
+            }
+            _ => self.enter_leaf(key).number(),
+        };
+
+        let word = self.nodes.leaves.get(leaf).page_word(key.page_at());
+        fresh.leaf = leaf;
+        fresh.index_id = self.id;
         loop {
             match Linked::link(fresh, word) {
                 // The reservation in the leaf passes to the page.
-                Ok(owned) => return Link::Linked(owned),
+                Ok(owned) => {
+                    self.nodes.count_pages(1);
+                    return Link::Linked(owned);
+                }
                 Err(back) => fresh = back,
             }
             // No key check is needed: the reservation prevents the leaf from being reused.
@@ -256,10 +310,12 @@ impl<T> Index<T> {
     pub(crate) fn unlink(&self, page: &Linked<T>) -> bool {
         // If the page is already unlinked, the leaf may have been reused, but its word cannot point to this
         // page.
-        let leaf = self.leaves.get(page.leaf);
+        let leaf = self.nodes.leaves.get(page.leaf);
         let unlinked = page.unlink(leaf.page_word(page.key.page_at()));
         if unlinked {
-            self.leave_leaf_number(page.leaf);
+            // A sealed page gains no more overflow pages.
+            self.nodes.count_pages(-1 - i64::from(page.page.overflow_pages()));
+            self.leave_leaf(page.leaf);
         }
         unlinked
     }
@@ -268,12 +324,20 @@ impl<T> Index<T> {
     fn enter_leaf(&self, key: PageKey) -> NodeRef {
         let head = self.enter_head(key);
         let at = key.leaf_at();
-        let word = &self.heads.get(head.number()).words[at];
+        let word = &self.nodes.heads.get(head.number()).words[at];
         let unlink = |leaf| self.unlink_leaf(leaf, head.number(), at);
         loop {
-            match enter_or_link(word, &self.leaves, head.number(), at, (key.ledger, key.region()), unlink) {
+            match enter_or_link(
+                word,
+                &self.nodes.leaves,
+                head.number(),
+                at,
+                (key.ledger, key.region()),
+                unlink,
+            ) {
                 Some(Entered::Linked(leaf)) => {
-                    self.set_hint(key, self.leaves.get(leaf.number()));
+                    self.nodes.count_nodes(1);
+                    self.set_hint(key, self.nodes.leaves.get(leaf.number()));
                     return leaf;
                 }
                 Some(Entered::Found(leaf)) => {
@@ -294,13 +358,16 @@ impl<T> Index<T> {
         loop {
             let word = self.head_word(parent, at);
             let unlink = |head| self.unlink_head(head, parent, at);
-            match enter_or_link(word, &self.heads, parent, at, region, unlink) {
+            match enter_or_link(word, &self.nodes.heads, parent, at, region, unlink) {
                 // The reservation in the parent passes to the new head.
-                Some(Entered::Linked(head)) => return head,
+                Some(Entered::Linked(head)) => {
+                    self.nodes.count_nodes(1);
+                    return head;
+                }
                 Some(Entered::Found(head)) => {
                     // The child that was just entered keeps the parent linked.
                     self.leave_head(parent);
-                    if self.heads.get(head.number()).key() == region {
+                    if self.nodes.heads.get(head.number()).key() == region {
                         return head;
                     }
                     (parent, at) = (head.number(), path.next());
@@ -312,16 +379,12 @@ impl<T> Index<T> {
 
     /// Returns word `at` of the head `parent`, or of the root if `parent` is `ROOT`.
     fn head_word(&self, parent: u32, at: usize) -> &AtomicU64 {
-        if parent == ROOT { &self.root[at] } else { &self.heads.get(parent).words[at] }
+        if parent == ROOT { &self.root[at] } else { &self.nodes.heads.get(parent).words[at] }
     }
 
     /// Releases one reservation in `leaf`, and unlinks the leaf if that seals it.
-    fn leave_leaf(&self, leaf: NodeRef) {
-        self.leave_leaf_number(leaf.number());
-    }
-
-    fn leave_leaf_number(&self, number: u32) {
-        let leaf = self.leaves.get(number);
+    fn leave_leaf(&self, number: u32) {
+        let leaf = self.nodes.leaves.get(number);
         let (head, at) = leaf.place();
         // The location is read first, while the caller's reservation still prevents reuse.
         if let Some(sealed) = leaf.leave(number) {
@@ -331,8 +394,8 @@ impl<T> Index<T> {
 
     /// Unlinks a sealed leaf and returns it to the pool, unless another thread already unlinked it.
     fn unlink_leaf(&self, leaf: NodeRef, head: u32, at: usize) {
-        if unlink_node(&self.heads.get(head).words[at], leaf) {
-            Node::put(&self.leaves, leaf);
+        if unlink_node(&self.nodes.heads.get(head).words[at], leaf) {
+            self.free_node(&self.nodes.leaves, leaf);
             self.leave_head(head);
         }
     }
@@ -340,13 +403,13 @@ impl<T> Index<T> {
     /// Releases one reservation in a head. If that seals the head, unlinks it and repeats for its parent.
     fn leave_head(&self, mut number: u32) {
         while number != ROOT {
-            let head = self.heads.get(number);
+            let head = self.nodes.heads.get(number);
             let (parent, at) = head.place();
             let Some(sealed) = head.leave(number) else { return };
             if !unlink_node(self.head_word(parent, at), sealed) {
                 return;
             }
-            Node::put(&self.heads, sealed);
+            self.free_node(&self.nodes.heads, sealed);
             number = parent;
         }
     }
@@ -354,7 +417,7 @@ impl<T> Index<T> {
     /// Unlinks a sealed head and returns it to the pool, unless another thread already unlinked it.
     fn unlink_head(&self, head: NodeRef, parent: u32, at: usize) {
         if unlink_node(self.head_word(parent, at), head) {
-            Node::put(&self.heads, head);
+            self.free_node(&self.nodes.heads, head);
             self.leave_head(parent);
         }
     }

@@ -146,6 +146,12 @@ impl Node {
         }
     }
 
+    /// Adds a reservation to a node that one of the caller's children or reservations keeps linked.
+    pub(super) fn enter_again(&self) {
+        // Relaxed: only counts. The caller acquired the node when it first reached it.
+        step!("index.enter_again", self.life.fetch_add(1, Ordering::Relaxed));
+    }
+
     /// Releases a reservation held by the caller or by a child that it unlinked.
     ///
     /// Returns a reference to the node if this call sealed it. The caller must then unlink it.

@@ -13,9 +13,11 @@ pub(crate) enum Opened<T> {
 impl<T> Index<T> {
     /// Returns the page for `key` with `reserved` reservations.
     ///
-    /// `create` allocates a page that has these reservations. `unlink` must unlink the sealed page that it gets.
+    /// `neighbour` is as in [`find_near`](Self::find_near). `create` allocates a page that has these reservations.
+    /// `unlink` must unlink the sealed page that it gets.
     pub(crate) fn open(
         &self,
+        neighbour: Option<&Linked<T>>,
         key: PageKey,
         reserved: u32,
         create: impl Fn() -> AlignedBox<Linked<T>>,
@@ -23,10 +25,10 @@ impl<T> Index<T> {
     ) -> Opened<T> {
         let mut unused = None;
         loop {
-            let found = if let Some(found) = self.find(key) {
+            let found = if let Some(found) = self.find_near(neighbour, key) {
                 found
             } else {
-                match self.link(unused.take().unwrap_or_else(&create)) {
+                match self.link(neighbour, unused.take().unwrap_or_else(&create)) {
                     Link::Linked(made) => return Opened::Created(made),
                     Link::Found(found, fresh) => {
                         unused = Some(fresh);

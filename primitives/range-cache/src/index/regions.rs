@@ -95,7 +95,7 @@ impl<T> Index<T> {
     fn scan_word(&self, word: &AtomicU64, found: &mut Regions) -> Option<&Node> {
         // Acquire: pairs with the CAS that linked the node, so the node is initialized.
         let head = NodeRef::of(step!("index.collect_node", word.load(Ordering::Acquire)))?;
-        let head = self.heads.get(head.number());
+        let head = self.nodes.heads.get(head.number());
         found.add(head.key());
         Some(head)
     }

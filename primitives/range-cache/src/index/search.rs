@@ -67,7 +67,7 @@ impl<T> Index<T> {
                 // Relaxed: an empty word is a valid miss, and `page` reads a non-empty one again with
                 // Acquire.
                 .filter(|page_at| leaf.page_word(*page_at).load(Ordering::Relaxed) != 0)
-                .find_map(|page_at| visit(&Self::page(leaf, PageKey::at(region, leaf_at, page_at))?))
+                .find_map(|page_at| visit(&self.page(leaf, PageKey::at(region, leaf_at, page_at))?))
         })
     }
 }

@@ -4,7 +4,6 @@ use folio_sync::atomic::AtomicU32;
 use folio_sync::{Arc, OnceLock};
 
 use super::*;
-use crate::page::Kind;
 use crate::range::{Position, Span};
 
 /// The number of entry IDs in a region.
@@ -12,7 +11,7 @@ const REGION: i64 = 131_072;
 
 /// Links an empty page for `position`, with one slot reserved.
 fn link<T>(index: &Index<T>, position: Position) -> Owned<T> {
-    match index.link(Linked::boxed(PageKey::of(position).0, 0, 1, Kind::Refillable)) {
+    match index.link(None, Linked::boxed(PageKey::of(position).0, 0, 1, None)) {
         Link::Linked(page) => page,
         Link::Found(..) => panic!("the page for {position:?} is already linked"),
     }
@@ -38,7 +37,7 @@ fn has_no_heads(index: &Index<()>) -> bool {
 #[test]
 fn walk_visits_each_region_once_and_in_order() {
     for regions in [31, 32, 33, 64, 100] {
-        let index = Index::new();
+        let index = Index::new(Arc::default());
         let positions: Vec<_> = (0..regions).map(|n| (n / 50, n % 50 * REGION)).collect();
         for position in &positions {
             link(&index, *position);
@@ -49,7 +48,7 @@ fn walk_visits_each_region_once_and_in_order() {
 
 #[test]
 fn walk_of_one_ledger_finds_the_regions_below_the_shared_levels_of_its_lanes() {
-    let index = Index::new();
+    let index = Index::new(Arc::default());
     let positions = |ledger| (-100..100).map(move |region| (ledger, region * REGION));
     for position in (1..4).flat_map(positions) {
         link(&index, position);
@@ -59,7 +58,7 @@ fn walk_of_one_ledger_finds_the_regions_below_the_shared_levels_of_its_lanes() {
 
 #[test]
 fn walk_crosses_a_region_boundary() {
-    let index = Index::new();
+    let index = Index::new(Arc::default());
     let positions = [(1, REGION - 64), (1, REGION)];
     for position in positions {
         link(&index, position);
@@ -69,7 +68,7 @@ fn walk_crosses_a_region_boundary() {
 
 #[test]
 fn bytes_counts_heads_and_leaves() {
-    let index = Index::<()>::new();
+    let index = Index::<()>::new(Arc::default());
     assert_eq!(index.bytes(), 0);
     link(&index, (1, 0));
     assert_eq!(index.bytes(), 2 * size_of::<Node>());
@@ -79,7 +78,7 @@ fn bytes_counts_heads_and_leaves() {
 
 #[test]
 fn nodes_are_reused_after_their_pages_are_unlinked() {
-    let index = Index::new();
+    let index = Index::new(Arc::default());
     let bytes = [1, 2, 3].map(|ledger| {
         // There are more regions than root words, so some heads are children of other heads.
         let pages: Vec<_> = (0..100).map(|region| link(&index, (ledger, region * REGION))).collect();
@@ -94,23 +93,23 @@ fn nodes_are_reused_after_their_pages_are_unlinked() {
 
 #[test]
 fn duplicate_link_releases_its_reservation() {
-    let index = Index::new();
+    let index = Index::new(Arc::default());
     let page = link(&index, (1, 0));
-    assert!(matches!(index.link(Linked::boxed(page.key, 1, 1, Kind::Refillable)), Link::Found(..)));
+    assert!(matches!(index.link(None, Linked::boxed(page.key, 1, 1, None)), Link::Found(..)));
     unlink(&index, &page);
     assert!(has_no_heads(&index));
 }
 
 #[test]
 fn link_replaces_a_sealed_head() {
-    let index = Index::<()>::new();
+    let index = Index::<()>::new(Arc::default());
     let key = PageKey::of((1, 0)).0;
     let head = index.enter_head(key).number();
     // Seal the head without unlinking it, as a stalled thread would.
-    assert!(index.heads.get(head).leave(head).is_some());
+    assert!(index.nodes.heads.get(head).leave(head).is_some());
     link(&index, (1, 0));
     assert!(index.find(key).is_some());
-    assert_eq!(index.heads.bytes(), size_of::<Node>());
+    assert_eq!(index.nodes.heads.bytes(), size_of::<Node>());
 }
 
 #[test]
@@ -131,8 +130,7 @@ fn sealed_or_reused_node_cannot_be_entered() {
 #[cfg_attr(miri, ignore = "too slow")]
 fn reader_count_does_not_overflow_into_the_page_address() {
     let word = AtomicU64::new(0);
-    let page =
-        Linked::<()>::link(Linked::boxed(PageKey::of((1, 0)).0, 0, 1, Kind::Refillable), &word).ok().unwrap();
+    let page = Linked::<()>::link(Linked::boxed(PageKey::of((1, 0)).0, 0, 1, None), &word).ok().unwrap();
     let idle = word.load(Ordering::Relaxed);
     let mut readers = vec![Counted::<()>::enter(&word)];
     assert_eq!(word.load(Ordering::Relaxed), idle + 1, "the first reader is counted in the word");
@@ -145,7 +143,7 @@ fn reader_count_does_not_overflow_into_the_page_address() {
 
 #[test]
 fn dropping_the_index_drops_the_values_of_linked_pages() {
-    let (index, value) = (Index::new(), Arc::new(()));
+    let (index, value) = (Index::new(Arc::default()), Arc::new(()));
     link(&index, (1, 0)).page.insert(0, Arc::clone(&value)).unwrap();
     assert_eq!(Arc::strong_count(&value), 2);
     drop(index);

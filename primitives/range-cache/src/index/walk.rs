@@ -44,7 +44,7 @@ impl<T> Index<T> {
                     continue;
                 }
                 let key = PageKey::at(region, leaf_at, page_at);
-                if let Some(page) = Self::page(leaf, key) {
+                if let Some(page) = self.page(leaf, key) {
                     visit(&page, span.slots(key));
                 }
             }

@@ -8,7 +8,6 @@ use super::Inserter;
 use crate::entry::Entry;
 use crate::error::{NotInserted, Reason};
 use crate::index::PageKey;
-use crate::page::Values;
 use crate::range::Position;
 use crate::size::PAGE_SLOTS;
 
@@ -20,7 +19,8 @@ impl<V, W> Inserter<V, W> {
     }
 
     /// Inserts one entry, and evicts what exceeds the budget.
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call would copy the value and the result through the stack")]
     pub(super) fn insert_and_trim(
         &mut self,
         position: Position,
@@ -33,7 +33,7 @@ impl<V, W> Inserter<V, W> {
 
         // An entry that credit pays for adds no weight, so there is nothing to trim. It also fits in the
         // budget, because a resize leaves no credit above that.
-        if let Some((linked, _)) = &self.current
+        if let Some(linked) = &self.current
             && linked.key == key
             && (weight != 0 || self.registration.core.budget.admits(0))
             && let Some(appending) = linked.page.claim_next(slot, weight)
@@ -60,24 +60,21 @@ impl<V, W> Inserter<V, W> {
         }
 
         let (key, slot) = PageKey::of(position);
-        self.enter(key, 1);
+        if let Err(reason) = self.enter(key) {
+            return Err(NotInserted { position, value, reason });
+        }
         self.renew();
 
         let core = &self.registration.core;
         let generation = self.timestamp();
-        let Some((linked, left)) = &mut self.current else { unreachable!("`enter` sets the current page") };
+        let linked = self.page();
         let is_paid = weight != 0 && linked.page.spend_credit(weight);
         if !is_paid && !core.force_charge(weight) {
             return Err(NotInserted { position, value, reason: Reason::OverBudget });
         }
 
-        if let Some(appending) = linked.page.claim_append(slot, 0) {
-            appending.fill(Entry::new(value, weight, expected_reads, generation));
-            linked.page.prefetch(slot + 2);
-        } else {
-            *left -= 1;
-            core.insert_charged(linked, slot, Entry::new(value, weight, expected_reads, generation))?;
-        }
+        core.place(linked, slot, Entry::new(value, weight, expected_reads, generation))?;
+        linked.page.prefetch(slot + 2);
 
         // A new overflow page can exceed the limit on pages.
         if !is_paid || linked.page.has_overflow() {
@@ -105,41 +102,9 @@ impl<V, W> Inserter<V, W> {
         self.registration.core.ranking().generations.timestamp()
     }
 
-    /// Checks that the budget admits an entry of `weight` in a batch, and returns its sum with `pending`.
-    #[inline]
-    pub(super) fn admit(&self, pending: u64, weight: u64) -> Result<u64, Reason> {
-        if !self.registration.core.budget.admits(weight) {
-            return Err(Reason::TooLarge);
-        }
-        pending.checked_add(weight).ok_or(Reason::OverBudget)
-    }
-
-    /// Charges `total` for the `values` of a batch, which belong in the current page.
-    ///
-    /// If the cache's weight would overflow, moves the values to `refused` and returns `false`.
-    pub(super) fn charge_batch(
-        &mut self,
-        values: &mut Values<Entry<V>>,
-        total: u64,
-        refused: &mut Vec<NotInserted<V>>,
-    ) -> bool {
-        let core = &self.registration.core;
-        self.renew();
-        if core.force_charge(total) {
-            self.credit = total;
-            return true;
-        }
-
-        values.take_each(u64::MAX, |slot, entry| {
-            let position = self.page().key.position(slot);
-            refused.push(NotInserted { position, value: entry.value, reason: Reason::OverBudget });
-        });
-        false
-    }
-
     /// Moves the current page to the back of the eviction order if it is empty.
     #[inline]
-    fn renew(&self) {
+    pub(super) fn renew(&self) {
         let linked = self.page();
         if linked.page.present(u64::MAX) == 0 {
             self.registration.core.renew(linked);
@@ -152,7 +117,7 @@ impl<V, W> Inserter<V, W> {
         let core = &self.registration.core;
         if core.must_trim() {
             self.charged = self.charged.saturating_sub(core.revoke_credit(self.page()));
-            core.trim(newest, core.budget.trim_batch().saturating_sub(weight));
+            core.trim(newest, core.budget.trim_batch().saturating_sub(weight), core.budget.inserters() - 1);
         }
     }
 }

@@ -1,9 +1,12 @@
 //! A page's reservation count and sealed bit, its credit, and the state of its [appends](super::append).
 
+use std::ops::Range;
+
 use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::step;
 
 use super::Page;
+use crate::bits::between;
 
 /// Set once the page is sealed. All later reservations fail.
 const SEALED: u64 = 1 << 31;
@@ -11,16 +14,20 @@ const SEALED: u64 = 1 << 31;
 /// The bits that count claimed slots and unused reservations.
 const COUNT: u64 = SEALED - 1;
 
-/// The bits that hold the slot of the latest append plus one, or 0 before the first append.
+/// The bits that hold the last slot of the latest append plus one, or 0 before the first append.
 const END: u64 = 0x7F << END_SHIFT;
 const END_SHIFT: u32 = 32;
 
 /// Set once the page takes no more appends.
 const CLOSED: u64 = 1 << 39;
 
+/// The bits that hold the first slot of the latest append.
+const START: u64 = 0x3F << START_SHIFT;
+const START_SHIFT: u32 = 40;
+
 /// The bits that hold the page's credit.
 const CREDIT: u64 = u64::MAX << CREDIT_SHIFT;
-const CREDIT_SHIFT: u32 = 40;
+const CREDIT_SHIFT: u32 = 46;
 
 /// Whether an operation sealed the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +42,12 @@ pub enum Fate {
 /// The error returned when a reservation fails because the page is sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sealed;
+
+/// Returns the slot after the latest append of the word `life`.
+#[inline]
+fn end(life: u64) -> u32 {
+    ((life & END) >> END_SHIFT) as u32
+}
 
 /// The count of claimed slots plus unused reservations, the `SEALED` bit, and the state of appends.
 ///
@@ -91,22 +104,24 @@ impl Life {
         self.0.load(Ordering::Relaxed) & SEALED != 0
     }
 
-    /// Takes a reservation, makes `slot` the latest append and spends `cost` of the credit, all in one step.
+    /// Reserves `slots`, makes them the latest append and spends `cost` of the credit, all in one step.
     ///
-    /// Returns `false` unless the page is open, has the credit, and its latest append ends at `end`.
+    /// Returns `false` unless the page is open, has the credit, and `follows` accepts the end of its latest append.
     #[inline]
-    pub(super) fn append(&self, end: u32, slot: u32, cost: u64) -> bool {
-        let expected = u64::from(end) << END_SHIFT;
-        let added = u64::from(slot + 1 - end) << END_SHIFT | 1;
+    pub(super) fn append(&self, slots: Range<u32>, cost: u64, follows: impl Fn(u32) -> bool) -> bool {
+        let added = u64::from(slots.start) << START_SHIFT
+            | u64::from(slots.end) << END_SHIFT
+            | u64::from(slots.end - slots.start);
         let claim = |life: u64| {
-            let is_possible = life & (SEALED | CLOSED | END) == expected && life >> CREDIT_SHIFT >= cost;
-            is_possible.then(|| life - (cost << CREDIT_SHIFT) + added)
+            let is_possible =
+                life & (SEALED | CLOSED) == 0 && follows(end(life)) && life >> CREDIT_SHIFT >= cost;
+            is_possible.then(|| (life & !(START | END)) - (cost << CREDIT_SHIFT) + added)
         };
         // AcqRel: publishes the earlier appends to `close`, and pairs with the Release in `add_credit`.
         step!("page.claim_append", self.0.fetch_update(Ordering::AcqRel, Ordering::Relaxed, claim)).is_ok()
     }
 
-    /// Makes all later appends fail. Returns the mask of the latest append's slot, which may be unpublished.
+    /// Makes all later appends fail. Returns the mask of the latest append's slots, which may be unpublished.
     #[inline]
     pub(super) fn close(&self) -> u64 {
         let close = |life: u64| (life & CLOSED == 0).then_some(life | CLOSED);
@@ -114,7 +129,15 @@ impl Life {
         // failure ordering applies.
         let (Ok(life) | Err(life)) =
             step!("page.close", self.0.fetch_update(Ordering::Acquire, Ordering::Acquire, close));
-        ((life & END) >> END_SHIFT).checked_sub(1).map_or(0, |slot| 1 << slot)
+
+        let first = ((life & START) >> START_SHIFT) as u32;
+        end(life).checked_sub(1).map_or(0, |last| between(first, last))
+    }
+
+    #[inline]
+    pub(super) fn is_closed(&self) -> bool {
+        // Relaxed: an insert closes the page before it publishes, so a thread that has seen its value sees the bit.
+        self.0.load(Ordering::Relaxed) & CLOSED != 0
     }
 }
 

@@ -4,8 +4,8 @@
 //! position in a log: its [`Owner`] decides what the slots represent.
 //!
 //! # Guarantees
-//! *Progress.* No operation waits for another thread. Inserts and removals take a bounded number of steps,
-//! except for reclamation (see below), which retries only when a reader has arrived or left.
+//! *Progress.* No operation waits for another thread. An insert or a removal retries only when another one has
+//! changed the page, and reclamation (see below) only when a reader has arrived or left.
 //!
 //! *Exactly once.* Each value is removed by exactly one of any racing removers, and is dropped once.
 //!
@@ -28,10 +28,10 @@
 //! | won | 1 | 0 | 0 | The value is removed, and one thread is responsible for it. |
 //! | retired | 1 | 0 | 1 | The value is removed, and awaits reclamation. |
 //!
-//! 1. **Free to claimed.** An inserter sets the `claimed` bit with `fetch_or`. If the bit was clear, the
+//! 1. **Free to claimed.** An inserter sets the `claimed` bit by compare-and-set. If the bit was clear, the
 //!    inserter owns the slot, and its reservation passes to the slot.
 //! 2. **Claimed to present.** The inserter writes the value and publishes it by setting the `present` bit.
-//! 3. **Present to won.** The remover whose `fetch_and` clears the `present` bit wins the value.
+//! 3. **Present to won.** The remover whose compare-and-set clears the `present` bit wins the value.
 //! 4. **Won to free or retired.** The remover checks `pins`. If the page is unpinned, it moves the value out
 //!    and frees the slot. Otherwise it sets the `retired` bit and attempts reclamation.
 //!
@@ -50,9 +50,8 @@
 //!
 //! A cache's own pages are *refillable*. Before such a page retires a slot, it sets the slot's bit in a
 //! fourth bitmap, `held`, and clears `claimed`. Reclamation then clears `held`. An inserter that claims a
-//! held slot stores its value in an overflow page. The pages of a self-trimming cache are also *appendable*:
-//! they have a shorter protocol for inserts in ascending order, which `append.rs` describes. Their inserts and
-//! removals retry a compare-and-set, and `life` also orders them.
+//! held slot stores its value in an overflow page. A cache also has a shorter protocol for inserts in ascending
+//! order, which `append.rs` describes.
 //!
 //! # Memory ordering
 //! `life` (the reservation count and sealed bit) is a single word that is changed only by read-modify-writes
@@ -76,8 +75,8 @@
 //!   present or moved out.
 //! - Removal also pairs with [`Page::present`], so a search that finds the slot empty sees the inserts that
 //!   preceded the removal.
-//! - Reads and removals start with a load (`Acquire` and `Relaxed`, respectively) and return early if no
-//!   requested slot is present. That is a valid result as of the load.
+//! - Reads and removals start with a load (`Acquire`) and return early if no requested slot is present. That is
+//!   a valid result as of the load.
 //!
 //! `pins`:
 //!
@@ -145,6 +144,7 @@ mod reclaim;
 mod run;
 mod values;
 
+pub(crate) use append::Appending;
 pub use life::{Fate, Sealed};
 pub(crate) use overflow::Reclaimed;
 pub use values::Values;
@@ -180,8 +180,6 @@ pub(crate) enum Kind {
     Plain,
     /// A retired slot is held instead of claimed. Such a page needs the `list_` methods.
     Refillable,
-    /// A refillable page that also takes [appends](append).
-    Appendable,
 }
 
 /// An array of 64 slots that supports concurrent inserts, reads and removals.
@@ -193,20 +191,20 @@ pub struct Page<T> {
     overflow: AtomicPtr<Self>,
     /// The count of claimed slots and unused reservations, and the sealed bit.
     life: Life,
-    /// The number of active readers.
-    pins: AtomicU32,
-    /// Immutable.
-    kind: Kind,
     /// Slots whose first value was [appended](append). Their bits in `claimed` and `present` are inverted.
     appended: AtomicU64,
     /// Slots whose values are visible. Set by the claiming inserter and cleared by the winning remover.
     present: AtomicU64,
-    /// Slots whose values were removed while the page was pinned and have not been moved out yet.
-    retired: AtomicU64,
     /// The values. Each is written by the inserter that claimed the slot, read by pinned readers that saw it
     /// present, and moved out by the thread that won it.
     slots: [UnsafeCell<MaybeUninit<T>>; SLOTS],
-    /// Slots that still store a removed value. Readers do not need it, so it is not in their cache line.
+    /// The number of active readers. It follows the slots, so that readers write to no line that appends write to.
+    pins: AtomicU32,
+    /// Immutable.
+    kind: Kind,
+    /// Slots whose values were removed while the page was pinned and have not been moved out yet.
+    retired: AtomicU64,
+    /// Slots that still store a removed value.
     held: AtomicU64,
     /// Slots that are in use, from an inserter's claim until the value is moved out or held.
     claimed: AtomicU64,
@@ -277,6 +275,12 @@ impl<T> Page<T> {
     #[inline]
     pub(crate) const fn place_of(slot: u32) -> usize {
         std::mem::offset_of!(Self, slots) + slot as usize * size_of::<UnsafeCell<MaybeUninit<T>>>()
+    }
+
+    /// Returns the byte offset of the count that a reader increments.
+    #[inline]
+    pub(crate) const fn place_of_pins() -> usize {
+        std::mem::offset_of!(Self, pins)
     }
 
     /// Prefetches the start of `slot`, which may lie beyond the page.
@@ -362,16 +366,6 @@ impl<T> Page<T> {
         }
     }
 
-    /// Claims the unclaimed slots in `mask`, which may be held, and returns their mask.
-    #[inline]
-    fn claim(&self, mask: u64) -> u64 {
-        if self.kind == Kind::Appendable {
-            return self.close_and_claim(mask);
-        }
-        // Acquire: pairs with the Release in `unclaim`, so the previous value has been moved out or is held.
-        mask & !step!("page.claim", self.claimed.fetch_or(mask, Ordering::Acquire))
-    }
-
     /// Writes the value of a slot that this caller has claimed.
     #[inline]
     fn fill(&self, slot: u32, value: T) {
@@ -385,19 +379,14 @@ impl<T> Page<T> {
     /// Makes the slots in `mask` visible to readers. The caller must have claimed and filled them.
     #[inline]
     fn publish(&self, mask: u64) {
-        // Release: publishes the values to the Acquire in `read` and `remove`. The bits may be inverted.
+        // Release: publishes the values to the Acquire in `bitmaps`. The bits may be inverted.
         step!("page.publish", self.present.fetch_xor(mask, Ordering::Release));
     }
 
     /// Returns the subset of `mask` whose slots hold a visible value.
     #[inline]
     pub fn present(&self, mask: u64) -> u64 {
-        if self.kind == Kind::Appendable {
-            return self.bitmaps().visible() & mask;
-        }
-        // Acquire: pairs with the Release in `publish`, so the insert happens before the caller acts on the
-        // result.
-        self.present.load(Ordering::Acquire) & mask
+        self.bitmaps().visible() & mask
     }
 
     /// Calls `visit` for each value in `mask`, in slot order, and returns the mask of the visited slots.
@@ -441,23 +430,11 @@ impl<T> Page<T> {
     /// Panics if `removed` is not empty. A panic in `owner` propagates after the values have been removed.
     pub fn remove(&self, mask: u64, owner: &impl Owner<T>, removed: &mut Values<T>) -> u64 {
         assert!(removed.mask() == 0, "`removed` must be empty");
-        let won = if self.kind == Kind::Appendable { self.hide_appendable(mask) } else { self.hide(mask) };
+        let won = self.hide(mask);
         if won != 0 {
             self.let_go(won, owner, removed);
         }
         won
-    }
-
-    /// Hides the visible slots in `mask` from new readers, and returns the mask of those that this call won.
-    #[inline]
-    fn hide(&self, mask: u64) -> u64 {
-        // Relaxed: a miss accesses no value and is a valid result as of this load.
-        if self.present.load(Ordering::Relaxed) & mask == 0 {
-            return 0;
-        }
-        // AcqRel: pairs with the Release in `publish`, so the values are written before they are moved out.
-        // Also publishes the remover's earlier inserts to a thread that finds the slots empty in `present`.
-        step!("page.remove", self.present.fetch_and(!mask, Ordering::AcqRel)) & mask
     }
 }
 

@@ -246,12 +246,9 @@ fn insert_racing_the_seal_of_a_full_page() {
 fn two_reservations_racing_a_seal() {
     stepwise("page: two reservations racing a seal").check(|| {
         let owner = TestPage::new(&[0], 0);
-        let others = [1, 2].map(|slot| spawn(&owner, move |owner| owner.reserve_and_insert(slot, slot)));
+        let others = [(); 2].map(|()| spawn(&owner, |owner| owner.page.reserve(1).is_ok()));
         assert_eq!(owner.remove(1), 1);
-        for other in others {
-            other.join().unwrap();
-        }
-        owner.close(0);
+        owner.close(others.into_iter().map(|other| u32::from(other.join().unwrap())).sum());
     });
 }
 

@@ -95,15 +95,16 @@ fn empty_buffer<T>(buffers: &mut Vec<Values<T>>) -> &mut Values<T> {
 pub(crate) struct Vacant<'a, T> {
     page: &'a Page<T>,
     slot: u32,
-    appended: bool,
+    /// The number of overflow pages that claiming the slot has appended.
+    appended: u32,
 }
 
 impl<T> Vacant<'_, T> {
     /// Stores and publishes `value`, consuming one of the caller's reservations.
     ///
-    /// Returns `true` if claiming the slot appended an overflow page.
+    /// Returns the number of overflow pages that claiming the slot appended.
     #[inline]
-    pub(crate) fn fill(self, value: T) -> bool {
+    pub(crate) fn fill(self, value: T) -> u32 {
         self.page.fill(self.slot, value);
         self.page.publish(1 << self.slot);
         self.appended
@@ -196,6 +197,11 @@ impl<T> Page<T> {
         self.next().is_some()
     }
 
+    #[inline]
+    pub(crate) fn overflow_pages(&self) -> u32 {
+        self.list().skip(1).map(|_| 1).sum()
+    }
+
     /// Returns this page and all that follow it.
     #[inline]
     pub(super) fn list(&self) -> impl Iterator<Item = &Self> {
@@ -229,21 +235,22 @@ impl<T> Page<T> {
         }
     }
 
-    /// Returns the first page of the list in which none of the slots in `won` is held, and whether this call
-    /// appended a page.
+    /// Returns the first page of the list in which none of the slots in `won` is held, and the number of pages
+    /// that this call appended.
     ///
     /// The caller must have claimed these slots in `self`, and must fill them in the returned page.
     #[inline]
-    fn vacancy(&self, won: u64) -> (&Self, bool) {
-        if self.held(won) == 0 { (self, false) } else { self.overflow_vacancy(won) }
+    fn vacancy(&self, won: u64) -> (&Self, u32) {
+        if self.held(won) == 0 { (self, 0) } else { self.overflow_vacancy(won) }
     }
 
     #[cold]
-    fn overflow_vacancy(&self, won: u64) -> (&Self, bool) {
-        let (mut page, mut appended) = (self, false);
+    fn overflow_vacancy(&self, won: u64) -> (&Self, u32) {
+        let mut page = self;
+        let mut appended = 0;
         loop {
             match page.next() {
-                None => appended = page.append(),
+                None => appended += u32::from(page.append()),
                 Some(next) if next.held(won) != 0 => page = next,
                 Some(next) => {
                     next.reserve(won.count_ones()).expect("an overflow page has a permanent reservation");
@@ -265,8 +272,8 @@ impl<T> Page<T> {
 
     /// Inserts `values` like [`insert_all`](Self::insert_all), but into an overflow page if a slot is held.
     ///
-    /// Also returns whether it appended a page.
-    pub(crate) fn list_insert_all(&self, values: &mut Values<T>) -> (u64, bool) {
+    /// Also returns the number of pages that it appended.
+    pub(crate) fn list_insert_all(&self, values: &mut Values<T>) -> (u64, u32) {
         let won = self.claim(values.mask());
         let (page, appended) = self.vacancy(won);
         (page.fill_all(won, values), appended)

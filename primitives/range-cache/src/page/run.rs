@@ -5,12 +5,14 @@ use super::{Owner, Page, Reclaimed, Values};
 impl<T> Page<T> {
     /// Maps up to `max` consecutive values of the list through `collect`, starting at `first`, into `out`.
     ///
-    /// The values are a snapshot, as in [`list_read`](Self::list_read).
+    /// Stops before the first value that `fits` refuses. The values are a snapshot, as in
+    /// [`list_read`](Self::list_read).
     #[inline]
     pub(crate) fn list_collect_run<R>(
         &self,
         first: u32,
         max: usize,
+        mut fits: impl FnMut(&T) -> bool,
         mut collect: impl FnMut(&T) -> R,
         out: &mut Vec<R>,
         owner: &impl Owner<T>,
@@ -20,16 +22,18 @@ impl<T> Page<T> {
         let seen = self.readable(u64::MAX);
         if self.has_overflow() {
             drop(inside);
-            self.collect_overflow_run(first, max, collect, out, owner);
+            self.collect_overflow_run(first, max, fits, collect, out, owner);
             return;
         }
 
         let count = (seen >> first).trailing_ones().min(u32::try_from(max).unwrap_or(u32::MAX));
-        out.reserve(count as usize);
+        // SAFETY: `inside` pinned the page before these slots were seen present.
+        let is_refused = |slot: &u32| unsafe { !self.visit(*slot, &mut |_, value| fits(value)) };
+        let end = (first..first + count).find(is_refused).unwrap_or(first + count);
+        out.reserve((end - first) as usize);
 
         // SAFETY: `inside` pinned the page before the slots from `first` to `end` were seen present.
         let mut get = |slot| unsafe { self.visit(slot, &mut |_, value| collect(value)) };
-        let end = first + count;
         let mut slot = first;
 
         // Copying a value that a call has just written stalls the processor. Four values share one stall.
@@ -49,13 +53,14 @@ impl<T> Page<T> {
         &self,
         first: u32,
         max: usize,
+        mut fits: impl FnMut(&T) -> bool,
         mut collect: impl FnMut(&T) -> R,
         out: &mut Vec<R>,
         owner: &impl Owner<T>,
     ) {
         let mut next = first;
         let visit = |slot, value: &T| {
-            if slot == next && ((slot - first) as usize) < max {
+            if slot == next && ((slot - first) as usize) < max && fits(value) {
                 out.push(collect(value));
                 next += 1;
             }

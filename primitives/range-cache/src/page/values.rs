@@ -2,11 +2,12 @@
 
 use std::fmt;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 
 use folio_sync::unwind;
 
 use super::SLOTS;
-use crate::bits::{Bits, Runs};
+use crate::bits::{Runs, between};
 
 /// An inline buffer of up to one page of values, indexed by slot.
 ///
@@ -54,6 +55,43 @@ impl<T> Values<T> {
         self.mask |= mask;
     }
 
+    /// Stores the results of `next` in consecutive slots from `first`, until it returns `None` or the slots end.
+    ///
+    /// The buffer must be empty. Returns the slot after the last one that it has filled.
+    #[inline]
+    pub(crate) fn put_run(&mut self, first: u32, mut next: impl FnMut() -> Option<T>) -> u32 {
+        /// Adds the filled slots to the mask once, even if `next` panics.
+        struct Run<'a> {
+            mask: &'a mut u64,
+            slots: Range<u32>,
+        }
+
+        impl Drop for Run<'_> {
+            #[inline]
+            fn drop(&mut self) {
+                if !self.slots.is_empty() {
+                    *self.mask = between(self.slots.start, self.slots.end - 1);
+                }
+            }
+        }
+
+        assert!(self.mask == 0, "the buffer must be empty");
+        let mut run = Run { mask: &mut self.mask, slots: first..first };
+        for place in &mut self.values[first as usize..] {
+            let Some(value) = next() else { break };
+            place.write(value);
+            run.slots.end += 1;
+        }
+        run.slots.end
+    }
+
+    /// Returns the value in `slot`, if there is one.
+    #[inline]
+    pub(crate) fn get(&self, slot: u32) -> Option<&T> {
+        // SAFETY: the slot's bit is set, so it is initialized.
+        (self.mask >> slot & 1 != 0).then(|| unsafe { self.values[slot as usize].assume_init_ref() })
+    }
+
     /// Removes and returns the value in `slot`, or returns `None` if the slot is empty or out of range.
     #[inline]
     pub fn take(&mut self, slot: u32) -> Option<T> {
@@ -70,9 +108,11 @@ impl<T> Values<T> {
     pub(crate) fn take_each(&mut self, mask: u64, mut receive: impl FnMut(u32, T)) {
         let taken = self.mask & mask;
         self.mask &= !mask;
-        for slot in Bits(taken) {
-            // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
-            receive(slot, unsafe { self.values[slot as usize].assume_init_read() });
+        for slots in Runs(taken) {
+            for slot in slots {
+                // SAFETY: the slot's bit was set, so it is initialized. Clearing the bit prevents a second read.
+                receive(slot, unsafe { self.values[slot as usize].assume_init_read() });
+            }
         }
     }
 

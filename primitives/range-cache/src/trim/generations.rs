@@ -30,8 +30,8 @@ pub(super) struct Hand {
 
 #[derive(Default)]
 pub(crate) struct Generations {
-    /// The generation of new entries. Every insert reads it.
-    current: AtomicU64,
+    /// The generation of new entries. Every insert reads it, so it shares no cache line with what a trim writes.
+    current: CachePadded<AtomicU64>,
     /// The cache's weight at the start of the current generation, minus the weight removed since. It wraps.
     ///
     /// The cache's weight exceeds this by what the generation has added, so inserts need no second counter.

@@ -13,6 +13,7 @@ use crate::page::Reclaimed;
 use crate::size::PAGE_SLOTS;
 
 mod budget;
+mod runs;
 
 type Page = Owned<Entry<Tracked<()>>>;
 
@@ -129,18 +130,6 @@ fn renewing_a_page_that_has_just_moved_leaves_one_key() {
 #[test]
 fn unlinking_a_page_that_has_just_moved_leaves_no_key() {
     check_after_move("unlink after a move", |fixture| fixture.release(&fixture.page), 2);
-}
-
-#[test]
-fn counting_an_overflow_page_races_with_unlinking() {
-    Model::new("trim: overflow count against unlink").few_executions("the race is on a single word").check(
-        || {
-            let fixture = Fixture::new(1);
-            let counts = |fixture: &Fixture| fixture.ranking().overflowed(&fixture.page);
-            race(&fixture, counts, |fixture| fixture.release(&fixture.page));
-            assert_eq!(fixture.ranking().overflows.load(Ordering::Relaxed), 0);
-        },
-    );
 }
 
 #[test]

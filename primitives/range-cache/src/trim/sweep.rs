@@ -6,7 +6,8 @@ use folio_sync::step;
 use super::Ranked;
 use super::generations::Hand;
 use crate::core::{Core, Removed};
-use crate::index::PageKey;
+use crate::entry::Entry;
+use crate::index::{Linked, PageKey};
 use crate::page::Reclaimed;
 use crate::range::Position;
 
@@ -32,6 +33,12 @@ enum End {
 enum Limit {
     Pages,
     Weight,
+}
+
+/// The entries of a page that a sweep evicts next.
+struct Victims {
+    slots: u64,
+    covers_excess: bool,
 }
 
 pub(super) struct Trim<'a, V> {
@@ -66,6 +73,8 @@ impl<'a, V> Trim<'a, V> {
             return trim.evicted;
         }
 
+        core.ranking().filling.begin_evicting();
+
         loop {
             // A page that the hand has passed must not gain due entries. They would outlive the entries that
             // follow them in the next page, and leave a gap in the log.
@@ -93,9 +102,11 @@ impl<'a, V> Trim<'a, V> {
 
     /// Evicts the entries of generations up to `due`, from the pages at and after the hand.
     fn sweep(&mut self, due: u64) -> End {
+        // A sweep for pages must not follow those that it moves to the back.
+        let end_rank = if self.limit == Limit::Pages { self.core.budget.births() } else { u64::MAX };
         let end = self.core.ranking().search(self.hand.rank, |ranked| {
             // This page and all later ones were ranked after the due entries had been inserted.
-            if ranked.generation > due {
+            if ranked.generation > due || ranked.rank >= end_rank {
                 return Some(End::NothingDue);
             }
 
@@ -108,7 +119,8 @@ impl<'a, V> Trim<'a, V> {
     /// Evicts the due entries of one page. Returns `None` if the sweep must continue with the next page.
     fn sweep_page(&mut self, Ranked { rank, key, .. }: Ranked, due: u64) -> Option<End> {
         // Relaxed: a stale rank only changes the order of eviction.
-        let page = self.core.index.find(key).filter(|page| page.rank.load(Ordering::Relaxed) <= rank)?;
+        let page =
+            self.core.index.find_to_read(key, 0).filter(|page| page.rank.load(Ordering::Relaxed) <= rank)?;
         let spared = match self.goal.spared.map(PageKey::of) {
             Some((newest_page, newest_slot)) if newest_page == key => 1 << newest_slot,
             _ => 0,
@@ -118,19 +130,23 @@ impl<'a, V> Trim<'a, V> {
             self.excess = self.measure_excess();
         }
 
+        let end = self.evict_from(&page, !spared, due);
+
+        // A handle keeps this page open. Each sweep for pages starts at the front, and would have to pass it again.
+        if self.limit == Limit::Pages && !page.page.is_sealed() {
+            self.core.renew(&page);
+        }
+        if let Some(freed) = page.into_last() {
+            self.core.spares.put(freed);
+        }
+        end
+    }
+
+    /// Evicts the due entries in `slots` of a page, like [`sweep_page`](Self::sweep_page).
+    fn evict_from(&mut self, page: &Linked<Entry<V>>, slots: u64, due: u64) -> Option<End> {
         loop {
-            let excess = self.excess;
-            let mut freed = 0_u64;
-            let mut kept = 0;
-            let seen = self.core.read(&page, !spared, |slot, entry| {
-                if freed < excess && entry.generation() <= due {
-                    freed += entry.weight;
-                } else {
-                    kept |= 1 << slot;
-                }
-            });
-            let victims = seen & !kept;
-            self.evicted.add(step!("trim.evict", self.core.remove(&page, victims, &mut Reclaimed::new())));
+            let Victims { slots: victims, covers_excess } = self.choose(page, slots, due);
+            self.evicted.add(step!("trim.evict", self.core.remove(page, victims, &mut Reclaimed::new())));
 
             self.excess = self.measure_excess();
             if self.excess == 0 {
@@ -139,19 +155,40 @@ impl<'a, V> Trim<'a, V> {
 
             // If the victims covered the excess, the page may have more due entries. They are needed because
             // another thread has removed victims first, or has added to the excess.
-            if freed < excess {
+            if !covers_excess {
                 return None;
             }
         }
     }
 
+    /// Chooses the lowest due entries in `slots` of a page, until they cover the excess.
+    fn choose(&self, page: &Linked<Entry<V>>, slots: u64, due: u64) -> Victims {
+        // Loading the slots first makes the checks below at least as recent as each of their entries.
+        let visible = page.page.present(slots);
+        if page.page.has_only_appends() && page.summary.is_within(visible, self.excess, due) {
+            return Victims { slots: visible, covers_excess: false };
+        }
+
+        let excess = self.excess;
+        let mut freed = 0_u64;
+        let mut kept = 0;
+        let seen = self.core.read(page, slots, |slot, entry| {
+            if freed < excess && entry.generation() <= due {
+                freed += entry.weight;
+            } else {
+                kept |= 1 << slot;
+            }
+        });
+        Victims { slots: seen & !kept, covers_excess: freed >= excess }
+    }
+
     /// Returns how much weight must still be evicted. While there are too many pages, that is all of it.
     fn measure_excess(&self) -> u64 {
         if self.limit == Limit::Pages {
-            return if self.core.has_too_many_pages() { u64::MAX } else { 0 };
+            return if self.core.budget.space().has_too_many_pages { u64::MAX } else { 0 };
         }
 
-        let target = self.core.budget.limit().saturating_sub(self.goal.slack);
+        let target = self.core.budget.space().max_weight.saturating_sub(self.goal.slack);
         let quota = self.goal.quota.saturating_sub(self.evicted.weight);
         self.core.weight().saturating_sub(target).min(quota)
     }

@@ -34,7 +34,7 @@ fn insert(linked: &Owned<Entry<u8>>, slot: u32, term: u8) {
 #[test]
 fn read_that_counts_a_truncation_misses_the_entries_before_it() {
     model("read that counts a truncation", || {
-        let core = Core::new(Arc::new(Budget::new(&EvictionOptions::default())));
+        let core = Core::new(Arc::new(Budget::new::<()>(&EvictionOptions::default())));
         let [low, high] = [0, 1].map(|number| core.open(PageKey { ledger: 1, number }, 2));
         insert(&low, LAST_SLOT, 1);
         let from = low.key.position(LAST_SLOT);

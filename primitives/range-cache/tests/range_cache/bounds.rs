@@ -52,7 +52,9 @@ fn thousands_of_inserters_leave_most_of_the_budget_to_entries() {
     assert!(queue.charged_weight() < 180_000 + (64 << 20) / 2, "{}", queue.charged_weight());
     assert_eq!(queue.refused(), 0);
     drop(inserters);
-    assert_eq!(queue.charged_weight(), 180_000);
+    assert_eq!(caches.iter().map(RangeCache::weight).sum::<u64>(), 180_000);
+    drop(caches);
+    assert_eq!(queue.charged_weight(), 0);
 }
 
 #[test]

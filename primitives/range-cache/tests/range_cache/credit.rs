@@ -41,6 +41,9 @@ fn idle_inserters_with_one_entry_each_leave_the_whole_budget_to_entries() {
 #[test]
 fn eviction_takes_back_the_credit_of_inserters_that_were_busy() {
     let cache = RangeCache::with_budget(BUDGET);
+    // Only a cache that is already full leaves the credit to its sweeps.
+    (0..12_000).for_each(|id| cache.put((-1, id), entry()).unwrap());
+    cache.remove_range((-1, 10_000)..);
     let mut idle = idle_inserters(&cache, 40, 200);
     assert!(credit(&cache) > 0);
 
@@ -174,4 +177,24 @@ fn stalled_removal_leaves_no_credit_in_an_unlinked_page() {
         let _stalled = stop.stopped();
         assert_eq!(cache.weight(), 0);
     });
+}
+
+#[test]
+fn inserters_that_fill_the_budget_evict_nothing_for_their_credit() {
+    let cache = RangeCache::with_budget(100_000);
+    let mut inserters: Vec<_> = (0..10).map(|_| cache.inserter()).collect();
+
+    // A cache that was full once must behave the same after it has been emptied.
+    for _filling in 0..3 {
+        for id in 0..100 {
+            (0..).zip(&mut inserters).for_each(|(log, inserter)| inserter.put((log, id), entry()).unwrap());
+            assert_eq!(cache.len(), 10 * (usize::try_from(id).unwrap() + 1));
+        }
+
+        for id in 100..200 {
+            (0..).zip(&mut inserters).for_each(|(log, inserter)| inserter.put((log, id), entry()).unwrap());
+        }
+        assert!(credit(&cache) > 0, "a full cache grants credit again");
+        cache.clear();
+    }
 }

@@ -20,7 +20,13 @@ mod expected_reads;
 mod faulty_value;
 mod history_checker;
 mod linearizability;
+// See `properties`.
+#[cfg(not(tsan))]
+mod log_properties;
+mod log_reader;
+mod log_writer;
 mod many_logs;
+mod overhead;
 // These tests are single-threaded, and ThreadSanitizer cannot see the locks inside proptest.
 #[cfg(not(tsan))]
 mod properties;

@@ -39,9 +39,8 @@ fn one_page_too_many_evicts_only_the_oldest_page() {
 
     // A cache with one entry in each log shows how many pages fit.
     let probe = RangeCache::with_budget(4 << 20);
-    (0..5_000).for_each(|log| probe.put((log, 0), Arc::clone(&payload)).unwrap());
-    let logs = i64::try_from(probe.len()).unwrap();
-    assert!(logs < 5_000);
+    let evicts = |log: &i64| probe.put((*log, 0), Arc::clone(&payload)).is_ok() && !probe.contains((0, 0));
+    let logs = (0..5_000).find(evicts).unwrap();
 
     // Three quarters of the budget are two generations, and every page has entries of both.
     let cache = RangeCache::with_budget(4 << 20);
@@ -115,6 +114,29 @@ fn logs_have_no_gaps_through_truncations_and_resizes() {
             let cached = cache.range((log, i64::MIN)..(log, *next));
             let first = cached.first().map_or(*next, |((_, entry), _)| *entry);
             assert_eq!(first.abs_diff(*next), cached.len() as u64, "seed {seed}: {cached:?}");
+        }
+    }
+}
+
+#[test]
+fn entries_stay_until_three_eighths_of_the_budget_have_followed_them() {
+    const BUDGET: usize = 1 << 20;
+    const BYTES: usize = 256;
+    let payload = Arc::new(vec![0; BYTES]);
+
+    for (logs, run) in [(2, 1), (7, 1), (16, 1), (100, 1), (100, 4), (16, 32)] {
+        let cache = RangeCache::with_budget(BUDGET as u64);
+        let mut writers: Vec<_> = (0..logs).map(|log| cache.writer(log)).collect();
+        let mut appended = Vec::new();
+
+        for first in (0..).step_by(run).take(4 * BUDGET / BYTES / run / writers.len()) {
+            for (log, writer) in (0..).zip(&mut writers) {
+                writer.append(first, vec![Arc::clone(&payload); run]).unwrap();
+                appended.extend((first.cast_signed()..).take(run).map(|index| (log, index)));
+
+                let oldest = appended[appended.len().saturating_sub(BUDGET / 8 * 3 / BYTES)];
+                assert!(cache.contains(oldest), "{logs} logs with runs of {run} have lost {oldest:?}");
+            }
         }
     }
 }

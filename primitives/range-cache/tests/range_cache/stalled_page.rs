@@ -2,9 +2,9 @@
 
 use std::thread;
 
-use crate::common::{Fixture, at, rejection, removed};
+use crate::common::{Fixture, Value, at, rejection, removed};
 use crate::stall_support::{POSITION, assert_others_make_progress, fixture, run_stalled, try_insert};
-use folio_range_cache::Reason;
+use folio_range_cache::{Inserter, Reason};
 use folio_sync::test_util::pause::{Stop, When};
 
 /// Creates a fixture with an entry at `POSITION`.
@@ -53,20 +53,44 @@ fn assert_present(fixture: &Fixture) {
     assert!(fixture.cache.contains(POSITION));
 }
 
+/// Creates a fixture whose page takes no append at `POSITION`, because `holder` has inserted after it.
+fn after_an_append() -> (Fixture, Inserter<Value>) {
+    let fixture = fixture();
+    let mut holder = fixture.cache.inserter();
+    let later = (POSITION.0, POSITION.1 + 20);
+    holder.put(later, fixture.value(later, 0)).unwrap();
+    assert!(fixture.cache.remove(later));
+    (fixture, holder)
+}
+
+/// Like [`run_stalled`] for an insert, both where it appends and where it cannot.
+fn run_stalled_insert([append, other]: [&'static str; 2], when: When, while_stalled: impl Fn(&Fixture)) {
+    run_stalled(append, when, fixture(), insert, &while_stalled);
+
+    let (fixture, holder) = after_an_append();
+    let insert = |fixture: &Fixture| {
+        insert(fixture);
+        drop(holder);
+    };
+    run_stalled(other, when, fixture, insert, while_stalled);
+}
+
 /// Free to claimed. Other inserts succeed before the claim, and are `Busy` after it.
 #[test]
 fn inserter_stalled_at_claim() {
-    run_stalled("page.claim", When::Before, fixture(), insert, assert_free);
-    run_stalled("page.claim", When::After, fixture(), insert, assert_busy);
+    const STEPS: [&str; 2] = ["page.claim_append", "page.claim"];
+    run_stalled_insert(STEPS, When::Before, assert_free);
+    run_stalled_insert(STEPS, When::After, assert_busy);
     // Another inserter can win the slot during the stall.
-    run_stalled("page.claim", When::Before, fixture(), insert, |fixture| fixture.put(POSITION, 1));
+    run_stalled_insert(STEPS, When::Before, |fixture| fixture.put(POSITION, 1));
 }
 
 /// Claimed to present. Once published, the entry can be read and removed although its inserter is stalled.
 #[test]
 fn inserter_stalled_at_publish() {
-    run_stalled("page.publish", When::Before, fixture(), insert, assert_busy);
-    run_stalled("page.publish", When::After, fixture(), insert, |fixture| {
+    const STEPS: [&str; 2] = ["page.publish_append", "page.publish"];
+    run_stalled_insert(STEPS, When::Before, assert_busy);
+    run_stalled_insert(STEPS, When::After, |fixture| {
         assert_present(fixture);
         assert_eq!(removed(fixture.cache.clear()), (1, 1));
         assert_free(fixture);

@@ -10,7 +10,7 @@ use super::key::FURTHER;
 use super::node::{Node, NodeRef, ROOT};
 use super::pool::{Pool, high};
 use super::{AlignedBox, Index, Link, Linked, Opened, Owned, PageKey, Path};
-use crate::page::{Fate, Kind, Owner, Reclaimed, Values};
+use crate::page::{Fate, Owner, Reclaimed, Values};
 use crate::size::PAGE_SLOTS;
 
 mod nodes;
@@ -31,7 +31,7 @@ const fn key(number: i64) -> PageKey {
 
 /// Creates an unlinked page with its sentinel value and one reservation for the caller.
 fn page(key: PageKey) -> AlignedBox<Linked<Tracked<u32>>> {
-    let page = Linked::boxed(key, 0, 1, Kind::Refillable);
+    let page = Linked::boxed(key, 0, 1, None);
     page.page.insert(SENTINEL, Tracked::new(0)).unwrap();
     page
 }
@@ -56,13 +56,13 @@ impl Owner<Tracked<u32>> for Unlinker<'_> {
 
 impl TestCache {
     fn new() -> Arc<Self> {
-        Arc::new(Self(Index::new()))
+        Arc::new(Self(Index::new(Arc::default())))
     }
 
     /// Finds or creates the page for `key`, and returns it with one reservation.
     fn open(&self, key: PageKey) -> Owned<Tracked<u32>> {
         let (Opened::Created(opened) | Opened::Found(opened, _)) =
-            self.0.open(key, 1, || page(key), |sealed| self.settle(sealed, Fate::Sealed));
+            self.0.open(None, key, 1, || page(key), |sealed| self.settle(sealed, Fate::Sealed));
         assert_eq!(opened.key, key, "found a page with the wrong key");
         opened
     }
@@ -155,15 +155,15 @@ impl TestCache {
         let mut further = children(&root, ROOT, 0);
         while let Some((head, place)) = further.pop() {
             heads.push(head.number());
-            let words = check(&self.0.heads, head, place);
+            let words = check(&self.0.nodes.heads, head, place);
             further.extend(children(&words[FURTHER..], head.number(), FURTHER));
             for (leaf, place) in children(&words[..FURTHER], head.number(), 0) {
                 leaves.push(leaf.number());
-                let words = check(&self.0.leaves, leaf, place);
+                let words = check(&self.0.nodes.leaves, leaf, place);
                 pages += words.iter().filter(|word| **word != 0).count();
             }
         }
-        for (pool, mut linked) in [(&self.0.heads, heads), (&self.0.leaves, leaves)] {
+        for (pool, mut linked) in [(&self.0.nodes.heads, heads), (&self.0.nodes.leaves, leaves)] {
             let (unused, used) = pool.unused();
             for node in unused.iter().map(|number| pool.get(*number)) {
                 let (_, sealed, count) = node.state();

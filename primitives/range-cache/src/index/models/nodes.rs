@@ -51,7 +51,9 @@ fn inserter_enters_nodes_that_have_just_been_linked() {
             let flag = Arc::clone(&linked);
             let follows = spawn(&cache, move |cache| {
                 if flag.load(Ordering::Relaxed) {
-                    let Link::Linked(page) = cache.0.link(page(NEIGHBOUR)) else { panic!("the page is new") };
+                    let Link::Linked(page) = cache.0.link(None, page(NEIGHBOUR)) else {
+                        panic!("the page is new")
+                    };
                     cache.close(&page);
                 }
             });
@@ -98,7 +100,7 @@ fn leaf_seal_racing_an_insert() {
 /// Seals the leaf of `TARGET` without unlinking it. Returns the leaf, its head's number and its word index.
 fn sealed_leaf(cache: &TestCache) -> (NodeRef, u32, usize) {
     let page = cache.open(TARGET);
-    let leaf = cache.0.leaves.get(page.leaf);
+    let leaf = cache.0.nodes.leaves.get(page.leaf);
     assert_eq!(page.page.give_back(1), Fate::Sealed);
     assert!(page.unlink(leaf.page_word(TARGET.page_at())));
     let (head, at) = leaf.place();
@@ -113,7 +115,7 @@ fn two_inserters_help_unlink_a_sealed_leaf() {
         let (leaf, head, at) = sealed_leaf(&cache);
         let helpers = [TARGET, NEIGHBOUR].map(|key| {
             let fresh = page(key);
-            spawn(&cache, move |cache| assert!(matches!(cache.0.link(fresh), Link::Linked(_))))
+            spawn(&cache, move |cache| assert!(matches!(cache.0.link(None, fresh), Link::Linked(_))))
         });
         cache.0.unlink_leaf(leaf, head, at);
         join(helpers);
@@ -135,11 +137,11 @@ fn failed_attempt_to_enter_a_sealed_leaf_unlinks_it() {
         let seals = spawn(&cache, move |cache| cache.0.unlink_leaf(leaf, head, at));
         let entered = cache.0.enter_head(TARGET);
         assert_eq!(entered.number(), head);
-        let word = &cache.0.heads.get(head).words[at];
+        let word = &cache.0.nodes.heads.get(head).words[at];
         let unlink = |leaf| cache.0.unlink_leaf(leaf, head, at);
-        match enter_or_link(word, &cache.0.leaves, head, at, (TARGET.ledger, TARGET.region()), unlink) {
+        match enter_or_link(word, &cache.0.nodes.leaves, head, at, (TARGET.ledger, TARGET.region()), unlink) {
             None => cache.0.leave_head(head),
-            Some(Entered::Linked(fresh)) => cache.0.leave_leaf(fresh),
+            Some(Entered::Linked(fresh)) => cache.0.leave_leaf(fresh.number()),
             Some(Entered::Found(_)) => panic!("a sealed leaf was entered"),
         }
         assert_ne!(word.load(Ordering::Relaxed), leaf.0, "the sealed leaf is still linked");
@@ -222,17 +224,17 @@ fn newer_generation_implies_a_changed_parent_word() {
     Model::new("newer generation implies a changed parent word").at_every_step().check(|| {
         let (cache, anchor) = with_open_pages([OTHER_LEAF, OTHER_REGION_AND_LEAF]);
         let page = cache.open(TARGET);
-        let leaf = cache.0.leaves.get(page.leaf);
+        let leaf = cache.0.nodes.leaves.get(page.leaf);
         let (head, at) = leaf.place();
-        let word = &cache.0.heads.get(head).words[at];
+        let word = &cache.0.nodes.heads.get(head).words[at];
         let node = NodeRef::of(word.load(Ordering::Relaxed)).unwrap();
         let reuses = spawn(&cache, move |cache| {
             cache.close(&page);
             drop(page);
-            assert!(matches!(cache.0.link(self::page(OTHER_REGION)), Link::Linked(_)));
+            assert!(matches!(cache.0.link(None, self::page(OTHER_REGION)), Link::Linked(_)));
         });
         match leaf.enter(node) {
-            Ok(()) => cache.0.leave_leaf(node),
+            Ok(()) => cache.0.leave_leaf(node.number()),
             Err(Closed::Stale) => assert_ne!(word.load(Ordering::Relaxed), node.0, "stale parent word"),
             Err(Closed::Sealed) => {}
         }
@@ -270,7 +272,7 @@ fn head_without_leaves_keeps_its_child_head_reachable() {
         let traverses = spawn(&cache, move |cache| {
             assert!(cache.has(below), "the lookup missed a linked page");
             let anchor = PageKey { number: below.number + 1, ..below };
-            assert!(matches!(cache.0.link(page(anchor)), Link::Linked(_)));
+            assert!(matches!(cache.0.link(None, page(anchor)), Link::Linked(_)));
         });
         cache.close(&upper);
         traverses.join().unwrap();
@@ -310,15 +312,15 @@ fn inserter_helps_unlink_a_sealed_head() {
         let (cache, upper) = with_open_pages([above]);
         let (head, parent, at) = {
             let page = cache.open(below);
-            let leaf = cache.0.leaves.get(page.leaf);
+            let leaf = cache.0.nodes.leaves.get(page.leaf);
             assert_eq!(page.page.give_back(1), Fate::Sealed);
             assert!(page.unlink(leaf.page_word(below.page_at())));
             let (head, at) = leaf.place();
             let leaf = leaf.leave(page.leaf).unwrap();
-            assert!(unlink_node(&cache.0.heads.get(head).words[at], leaf));
-            Node::put(&cache.0.leaves, leaf);
-            let (parent, at) = cache.0.heads.get(head).place();
-            (cache.0.heads.get(head).leave(head).unwrap(), parent, at)
+            assert!(unlink_node(&cache.0.nodes.heads.get(head).words[at], leaf));
+            Node::put(&cache.0.nodes.leaves, leaf);
+            let (parent, at) = cache.0.nodes.heads.get(head).place();
+            (cache.0.nodes.heads.get(head).leave(head).unwrap(), parent, at)
         };
         let opens = spawn(&cache, move |cache| drop(cache.open(further)));
         cache.0.unlink_head(head, parent, at);
@@ -367,6 +369,50 @@ fn head_reuse_racing_an_insert() {
         assert_eq!(cache.audit(), 2);
         cache.close(&page);
         cache.close(&cache.0.find(below).expect("the insert should be visible"));
+        cache.assert_empty();
+    });
+}
+
+/// The new page's reservation must keep the leaf linked after the neighbour is gone, whichever thread links it.
+#[test]
+fn inserter_that_links_beside_its_page_races_with_another() {
+    Model::new("inserter links beside its page").at_every_step().check(|| {
+        let (cache, [neighbour]) = with_open_pages([NEIGHBOUR]);
+        let inserts = spawn(&cache, |cache| assert!(cache.insert(TARGET, 0, 7)));
+
+        let unlink = |sealed: &_| cache.settle(sealed, Fate::Sealed);
+        let (Opened::Created(near) | Opened::Found(near, _)) =
+            cache.0.open(Some(&neighbour), TARGET, 1, || page(TARGET), unlink);
+        cache.close(&neighbour);
+        inserts.join().unwrap();
+
+        assert_eq!((cache.get(TARGET, 0), cache.audit()), (Some(7), 1));
+        assert_eq!(cache.remove(TARGET, 1), 1);
+        cache.close(&near);
+        cache.assert_empty();
+        let usage = cache.0.nodes.usage();
+        assert_eq!((usage.pages, usage.nodes), (0, 0));
+    });
+}
+
+#[test]
+fn leaf_reuse_by_another_index_racing_a_lookup() {
+    model("leaf reuse by another index racing a lookup", || {
+        let (cache, anchor) = with_open_pages([OTHER_LEAF]);
+        let other = TestCache(Index::new(Arc::clone(&cache.0.nodes)));
+        let other_anchor = other.open(OTHER_LEAF);
+        let page = cache.open(TARGET);
+        let reads =
+            spawn(&cache, |cache| assert_eq!(cache.get(TARGET, 0), None, "that is another cache's value"));
+
+        cache.close(&page);
+        assert!(other.insert(TARGET, 0, 7));
+        assert_eq!(other.0.find(TARGET).unwrap().leaf, page.leaf, "the leaf should be reused");
+        reads.join().unwrap();
+
+        assert_eq!(other.remove(TARGET, 1), 1);
+        other.close(&other_anchor);
+        cache.close_all(anchor);
         cache.assert_empty();
     });
 }

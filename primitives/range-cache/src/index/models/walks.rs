@@ -139,7 +139,7 @@ fn walk_racing_new_heads() {
         let [above, below] = colliding_keys();
         let opens = spawn(&cache, move |cache| {
             for key in [above, below] {
-                assert!(matches!(cache.0.link(page(key)), Link::Linked(_)));
+                assert!(matches!(cache.0.link(None, page(key)), Link::Linked(_)));
             }
         });
         let visited = cache.page_keys(Span::ALL);

@@ -1,15 +1,17 @@
 //! Loom models of appends that race with each other, with other inserts, with reads and with removals.
 
+use std::ops::Range;
+
 use folio_sync::Arc;
 use folio_sync::test_util::model;
 
 use super::{ALL, TestPage, item, spawn, stepwise};
-use crate::page::Kind;
+use crate::page::{Kind, Values};
 
 impl TestPage {
     /// Creates an empty, appendable page with one reservation, which keeps it open.
     fn appendable() -> Arc<Self> {
-        Self::create(&[], 1, Kind::Appendable)
+        Self::create(&[], 1, Kind::Refillable)
     }
 
     /// Appends a value through `claim_append`. Returns `false` if that is not possible.
@@ -17,6 +19,17 @@ impl TestPage {
         let Some(appending) = self.page.claim_append(slot, 0) else { return false };
         appending.fill(item(id));
         self.events().inserted.push(id);
+        true
+    }
+
+    /// Appends a run of values, whose IDs are their slots. Returns `false` if that is not possible.
+    fn append_run(&self, slots: Range<u32>) -> bool {
+        let mut values = Values::new();
+        slots.clone().for_each(|slot| values.put(slot, item(slot)));
+        let Some(appending) = self.page.claim_all(&values) else { return false };
+
+        appending.fill_all(&mut values);
+        self.events().inserted.extend(slots);
         true
     }
 
@@ -43,6 +56,34 @@ fn append_and_insert_race_for_one_slot() {
             other => panic!("exactly one thread must get the first slot: {other:?}"),
         };
         owner.list_close(expected, 1);
+    });
+}
+
+/// A thread that closes the page must find exactly the slots of an unpublished run claimed.
+#[test]
+fn run_and_insert_race_for_the_slots_around_its_start() {
+    stepwise("run and insert race for the slots around its start").check(|| {
+        let owner = TestPage::appendable();
+        let appender = spawn(&owner, |owner| owner.append_run(1..3));
+        assert!(owner.reserve_and_insert(0, 10), "the slot before the run is free");
+        let inserted = owner.reserve_and_insert(1, 11);
+
+        assert_ne!(appender.join().unwrap(), inserted, "exactly one thread must get the slot");
+        owner.list_close(if inserted { &[10, 11] } else { &[10, 1, 2] }, 1);
+    });
+}
+
+#[test]
+fn run_is_read_and_removed_whole_or_not_at_all() {
+    stepwise("run is read and removed whole or not at all").check(|| {
+        let owner = TestPage::appendable();
+        let reader = spawn(&owner, |owner| {
+            assert!(matches!(*owner.read(ALL), [] | [0, 1]));
+            assert!(matches!(owner.remove(ALL), 0 | 0b11));
+        });
+        assert!(owner.append_run(0..2));
+        reader.join().unwrap();
+        owner.close(1);
     });
 }
 
@@ -84,7 +125,7 @@ fn read_is_a_snapshot_of_appends_and_removals() {
         });
 
         let mut seen = Vec::new();
-        owner.page.list_collect_run(0, 2, |value| value.get().id, &mut seen, &*owner);
+        owner.page.list_collect_run(0, 2, |_| true, |value| value.get().id, &mut seen, &*owner);
         assert!(matches!(*seen, [] | [0] | [0, 1]), "{seen:?} is not a run");
         assert_ne!(owner.page.present(ALL), 0, "the page is never empty");
         writer.join().unwrap();

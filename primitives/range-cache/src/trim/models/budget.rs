@@ -41,7 +41,7 @@ fn check(name: &'static str, weight: u64, rival: fn(&Core<()>)) {
         let writer = thread::spawn(move || (other.insert(RACED, (), weight, 0).unwrap(), other));
         rival(&core);
         if let (Inserted::MustTrim, _) = writer.join().unwrap() {
-            core.trim(RACED, 0);
+            core.trim(RACED, 0, 0);
         }
         assert!(!core.is_over_budget(), "the cache is over budget and no insert is in progress");
     });
