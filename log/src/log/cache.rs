@@ -18,6 +18,8 @@ use super::read::Collector;
 
 /// The maximum number of entries in one read of the cache, which cannot stop at a number of bytes.
 const MAX_READ_ENTRIES: u64 = 256;
+/// The number of entries from which an append gains by creating a writer. Each log would retain a page with its own.
+const MIN_WRITER_ENTRIES: u64 = 8;
 /// The payload bytes of a log that are cached without a read in between.
 const MAX_UNREAD_BYTES: usize = 4 << 20;
 
@@ -71,9 +73,16 @@ impl Cache {
         }
 
         run.unread_bytes += bytes;
-        for (index, payload) in indexes.zip(append.payloads.slices(0)) {
-            // An entry that is not cached is read from the disk.
-            let _cached = self.entries.put(run.position(index), payload);
+        let payloads = append.payloads.slices(0);
+
+        // An entry that is not cached is read from the disk.
+        if indexes.end - indexes.start >= MIN_WRITER_ENTRIES {
+            let first = indexes.start - run.indexes.start;
+            let _cached = self.entries.writer(run.key.cast_unsigned()).append(first, payloads);
+        } else {
+            for (index, payload) in indexes.zip(payloads) {
+                let _cached = self.entries.put(run.position(index), payload);
+            }
         }
     }
 

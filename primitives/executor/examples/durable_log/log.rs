@@ -16,13 +16,13 @@ use std::thread;
 
 use folio_completer::InlineCompleter;
 use folio_executor::{BatchingExecutor, Handler};
-use folio_range_cache::RangeCache;
+use folio_range_cache::{LogWriter, RangeCache};
 
 pub(crate) const ENTRY_BYTES: usize = 64;
 const ENTRIES_PER_READ: usize = 50;
 
-/// The cache's keys are `(ledger, entry)`, and this log is a single ledger.
-const LEDGER: i64 = 0;
+/// The ID of this log in the cache, which could hold many.
+const LOG_ID: u8 = 0;
 
 /// A stored entry. Reads clone it out of the cache, so it is reference-counted.
 pub(crate) type Entry = Arc<[u8]>;
@@ -57,8 +57,10 @@ pub(crate) fn open(directory: &Path) -> io::Result<(BatchingExecutor<Append>, Ar
         statistics: Statistics::default(),
     });
 
+    let tail = reader.cache.writer(LOG_ID.into());
+    let writer = Writer { file, tail, batch: Vec::new(), status: Ok(()), reader: Arc::clone(&reader) };
+
     // The bound makes producers wait when the disk is slower than they are.
-    let writer = Writer { file, batch: Vec::new(), status: Ok(()), reader: Arc::clone(&reader) };
     let executor = BatchingExecutor::handled_by(writer).max_queued(512).spawn()?;
     Ok((executor, reader))
 }
@@ -66,6 +68,7 @@ pub(crate) fn open(directory: &Path) -> io::Result<(BatchingExecutor<Append>, Ar
 /// The writing half. The executor never calls it concurrently, so it needs no lock.
 struct Writer {
     file: File,
+    tail: LogWriter<Entry>,
     batch: Vec<Append>,
     status: Result<(), io::ErrorKind>,
     reader: Arc<Reader>,
@@ -100,11 +103,8 @@ impl Writer {
         // Release: publishes the written entries; pairs with the Acquire in `read_file`.
         let first = self.reader.confirmed.fetch_add(self.batch.len() as u64, Ordering::Release);
 
-        let mut tail = self.reader.cache.inserter();
-        for (id, append) in (first..).zip(&self.batch) {
-            // An entry that the cache rejects or evicts is read from the file.
-            let _ = tail.put((LEDGER, id.cast_signed()), Entry::from(append.entry));
-        }
+        // An entry that the cache rejects or evicts is read from the file.
+        let _ = self.tail.append(first, self.batch.iter().map(|append| Entry::from(append.entry)));
         Ok(())
     }
 }
@@ -124,7 +124,7 @@ impl Reader {
     ///
     /// The callback usually runs before this returns, and may start the next read.
     pub(crate) fn read(&self, first: u64, callback: impl FnOnce(io::Result<Vec<Entry>>) + Send + 'static) {
-        let cached = self.cache.contiguous((LEDGER, first.cast_signed()), ENTRIES_PER_READ);
+        let cached = self.cache.contiguous((LOG_ID.into(), first.cast_signed()), ENTRIES_PER_READ);
         self.statistics.reads.fetch_add(1, Ordering::Relaxed);
         self.statistics.cache_hits.fetch_add(cached.len(), Ordering::Relaxed);
 
