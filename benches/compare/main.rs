@@ -96,6 +96,12 @@ fn cache(adapter: &mut Adapter) {
     bench("get", &[IN_ARC, TREE, DASH_MAP, "quick_cache"]);
     bench("budget of 1 MiB, 1 KiB entries", &[INSERTER, PUT, "quick_cache"]);
     bench("logs in 16 MiB, 1 KiB entries", &["1 log", "1,000 logs"]);
+    for logs in ["1 log", "1,000 logs"] {
+        for (run, load) in [(32, "static payloads"), (32, "two followers"), (1, "two followers")] {
+            let block = format!("runs of {run}, {logs}, {load}");
+            adapter.bench(&mut group, &block, Clock::Cpu, &["LogWriter and LogReader", DEQUE]);
+        }
+    }
     adapter.bench(&mut group, "one log: insert beside four readers", Clock::Wall, &[INSERTER, DEQUE]);
 }
 

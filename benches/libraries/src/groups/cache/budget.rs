@@ -111,7 +111,8 @@ fn case<C: Budgeted>(name: &str, bytes: usize, budget: u64) -> Case {
         let (operations, start) = (effort.scale(OPERATIONS), Mark::now());
         append(operations);
         let sample = sample_between(start, Mark::now(), operations);
-        assert!((budget / 10 * 9..=budget).contains(&cache.weight()), "the cache should be at its budget");
+        // The pages of small entries take a part of the budget.
+        assert!((budget / 4 * 3..=budget).contains(&cache.weight()), "the cache should be at its budget");
         sample
     })
 }

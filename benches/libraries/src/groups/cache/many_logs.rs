@@ -69,8 +69,9 @@ fn case(name: &str, logs: usize, bytes: usize) -> Case {
         state.append(operations, &data);
         let sample = sample_between(start, Mark::now(), operations);
 
+        // The pages of small entries take a part of the budget.
         let weight = state.cache.weight();
-        assert!((BUDGET / 10 * 9..=BUDGET).contains(&weight), "the cache should be at its budget");
+        assert!((BUDGET / 4 * 3..=BUDGET).contains(&weight), "the cache should be at its budget");
         sample
     })
 }

@@ -24,7 +24,9 @@ mod deque;
 mod entry;
 mod evict_cycle;
 mod floor;
+mod followers;
 mod get;
+mod logs;
 mod many_logs;
 mod maps;
 mod memory;
@@ -33,6 +35,7 @@ mod ours;
 mod peers;
 mod queue;
 mod read;
+mod runs;
 mod tail;
 mod tested;
 
@@ -96,6 +99,8 @@ pub fn group() -> Group {
     blocks.extend(budget::blocks());
     blocks.extend(one_log::blocks());
     blocks.extend(many_logs::blocks());
+    blocks.extend(runs::blocks());
+    blocks.extend(followers::blocks());
     blocks.push(memory::block());
     Group { name: "cache", blocks, targets: targets() }
 }
@@ -205,6 +210,8 @@ fn targets() -> Vec<Target> {
     targets.extend(budget::targets());
     targets.extend(one_log::targets());
     targets.extend(many_logs::targets());
+    targets.extend(runs::targets());
+    targets.extend(followers::targets());
     targets.extend(memory::targets());
     targets
 }

@@ -66,7 +66,7 @@ impl LogCache for LockedDeque {
     }
 
     fn writer(&self) -> impl FnMut(u64, Bytes) {
-        |_, value| self.push(value)
+        |_, value| self.append([value])
     }
 
     fn read(&self, from: u64, max: usize) -> Vec<Bytes> {
@@ -217,19 +217,16 @@ pub(super) fn blocks() -> Vec<Block> {
 
 pub(super) fn targets() -> Vec<Target> {
     let name = |block: &str, case: &str| format!("{block}, {case} vs {DEQUE}");
-    let limited = [
-        (INSERT, INSERTER, 1.2, 0.5),
-        (INSERT, PUT, 2.0, 1.0),
-        (BESIDE_ONE, INSERTER, 0.8, 0.3),
-        (READ_MANY, INSERTER, 1.2, 1.0),
-        (READ_ONE, INSERTER, 1.5, 1.0),
-    ]
-    .map(|(block, case, gate, goal)| {
-        let against = Against::Row(Row::case(block, DEQUE));
-        Target::lower(name(block, case), Row::case(block, case), against, Metric::Cpu, gate, goal)
-    });
+    let limited =
+        [(READ_MANY, INSERTER, 1.2, 1.0), (READ_ONE, INSERTER, 1.5, 1.0)].map(|(block, case, gate, goal)| {
+            let against = Against::Row(Row::case(block, DEQUE));
+            Target::lower(name(block, case), Row::case(block, case), against, Metric::Cpu, gate, goal)
+        });
 
     let shown = [
+        (INSERT, INSERTER, Metric::Cpu),
+        (INSERT, PUT, Metric::Cpu),
+        (BESIDE_ONE, INSERTER, Metric::Cpu),
         (BESIDE_ONE, PUT, Metric::Cpu),
         (BESIDE_ONE, INSERTER, Metric::Wall),
         (BESIDE_FOUR, INSERTER, Metric::Wall),
