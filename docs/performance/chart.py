@@ -77,7 +77,7 @@ def read_groups(page: str) -> dict[str, list[Bar]]:
     lanes = find_row(page, "Lanes: geometric mean of the eight settings", "Fastest channel")
     calls = find_row(page, "1, 16, 512 callers", "tokio's `mpsc`")
     streaming = find_row(page, "1, 8, 64 streaming tasks with senders", "crossfire")
-    alone = find_row(page, "Insert through an inserter", "Locked deque")
+    alone = find_row(page, "Runs of 32 static payloads: 1 log, 1,000 logs", "Locked deques")
     contended = find_row(page, "Inserter beside four readers, wall time", "Locked deque")
     budget = find_row(page, "`with_budget` insert: 1 MiB of 1 KiB entries, 16 MiB of 128 B", "quick_cache")
     completion = find_row(page, "Inline completion", "Boxed call")
@@ -92,7 +92,7 @@ def read_groups(page: str) -> dict[str, list[Bar]]:
             block_bar("Executor: submit from threads, with lanes", "the fastest channel", lanes),
             block_bar("Executor: calls from async tasks", "tokio's mpsc", calls),
             block_bar("Executor: submit from async tasks", "crossfire", streaming),
-            block_bar("Range cache: inserter, no readers", "RwLock<VecDeque>", alone),
+            block_bar("Range cache: append runs, no readers", "RwLock<VecDeque>", alone),
             block_bar("Range cache: inserter, four readers (wall time)", "RwLock<VecDeque>", contended),
             block_bar("Range cache: inserter with a size limit", "quick_cache", budget),
             block_bar("Completer: complete inline", "a boxed callback", completion),
