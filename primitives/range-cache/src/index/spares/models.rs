@@ -14,18 +14,19 @@ fn spare_page_is_reused_once_and_after_its_last_access() {
     Model::new("spare page is reused once").few_executions("the race is on a single word").check(|| {
         let spares = Arc::new(Spares::<()>::new());
         let other = Arc::clone(&spares);
-        let evictor = thread::spawn(move || {
-            // Loom tracks the write of a slot, which reusing the page then drops.
-            let page = Linked::boxed(KEY, 0, 1, None);
-            page.page.insert(0, ()).unwrap();
-            other.put(page);
-            other
+        let inserter = thread::spawn(move || {
+            let taken = other.take();
+            let is_reused = taken.is_some();
+            assert_eq!(Linked::boxed(KEY, 1, 0, taken).birth, 1);
+            (is_reused, other)
         });
 
-        let taken = spares.take();
-        let is_reused = taken.is_some();
-        assert_eq!(Linked::boxed(KEY, 1, 0, taken).birth, 1);
-        evictor.join().unwrap();
+        // Loom tracks the write of a slot, which reusing the page then drops.
+        let page = Linked::boxed(KEY, 0, 1, None);
+        page.page.insert(0, ()).unwrap();
+        spares.put(page);
+
+        let (is_reused, _other) = inserter.join().unwrap();
         assert_ne!(spares.take().is_some(), is_reused);
     });
 }
