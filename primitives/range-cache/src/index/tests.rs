@@ -143,7 +143,8 @@ fn reader_count_does_not_overflow_into_the_page_address() {
 
 #[test]
 fn dropping_the_index_drops_the_values_of_linked_pages() {
-    let (index, value) = (Index::new(Arc::default()), Arc::new(()));
+    let index = Index::new(Arc::default());
+    let value = Arc::new(());
     link(&index, (1, 0)).page.insert(0, Arc::clone(&value)).unwrap();
     assert_eq!(Arc::strong_count(&value), 2);
     drop(index);
