@@ -8,6 +8,7 @@ mod blocking;
 mod changes;
 mod closing;
 mod damage;
+mod directories;
 mod followers;
 mod hooked;
 mod last_writes;

@@ -1,18 +1,19 @@
 //! The file system abstraction used by the file store, and its operating system implementation.
 
+mod location;
 #[doc(hidden)]
 pub(crate) mod opening;
 #[doc(hidden)]
 pub(crate) mod platform;
+mod real;
 #[cfg(feature = "test-util")]
 mod sim;
 
-use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 
-pub(crate) use opening::{create_directory, reject_non_regular_file, retry_while_locked};
+pub(crate) use opening::create_directory;
+pub use real::{RealDirectory, RealFile, RealLock};
 #[cfg(feature = "test-util")]
 pub use sim::{Crash, Op, SimDirectory};
 
@@ -182,221 +183,4 @@ pub enum Hold {
     Alone,
     /// A lock shared with other readers. It does not create the lock file.
     Shared,
-}
-
-/// A [`Directory`] on the operating system's file system.
-#[derive(Clone, Debug)]
-pub struct RealDirectory(PathBuf);
-
-impl RealDirectory {
-    /// Creates a handle to the existing directory at `path`.
-    ///
-    /// If the directory is new, the caller must sync its parent to make it durable.
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self(path.into())
-    }
-
-    /// Returns the directory's path.
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Directory for RealDirectory {
-    type File = RealFile;
-    type Lock = RealLock;
-
-    fn open(&self, name: &str, mode: Mode) -> io::Result<RealFile> {
-        let mut options = OpenOptions::new();
-        options.read(true);
-        match mode {
-            Mode::Read => &mut options,
-            Mode::Write => options.write(true),
-            Mode::Create => options.write(true).create(true).truncate(true),
-        };
-        let path = self.0.join(name);
-        reject_non_regular_file(&path)?;
-        options.open(path).map(RealFile)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn open_direct(&self, name: &str) -> io::Result<RealFile> {
-        let file = self.open(name, Mode::Write)?;
-        platform::bypass_cache(&file.0)?;
-        Ok(file)
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.0)? {
-            // Skip names that are not valid UTF-8, which the store never creates.
-            names.extend(entry?.file_name().into_string());
-        }
-        Ok(names)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        std::fs::remove_file(self.0.join(name))
-    }
-
-    #[cfg(target_os = "linux")]
-    fn remove_gradually(&self, name: &str) -> io::Result<()> {
-        // Shrinking the target of a link would destroy a file that the directory does not own.
-        let path = self.0.join(name);
-        let is_large =
-            |found: std::fs::Metadata| found.is_file() && found.len() > platform::SHRINK_STEP_BYTES;
-        let file = path.symlink_metadata().is_ok_and(is_large).then(|| self.open(name, Mode::Write));
-        self.remove(name)?;
-
-        // A power loss must not bring the file back incomplete. After an error, closing it frees the rest.
-        if let Some(Ok(RealFile(file))) = file {
-            let _freed = self.sync().and_then(|()| platform::shrink_unlinked(&file));
-        }
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        platform::sync_directory(&self.0)
-    }
-
-    fn lock(&self, name: &str, mode: Hold) -> io::Result<RealLock> {
-        let path = self.0.join(name);
-        reject_non_regular_file(&path)?;
-        let file = match mode {
-            Hold::Alone => OpenOptions::new().write(true).create(true).truncate(false).open(path)?,
-            Hold::Shared => File::open(path)?,
-        };
-        let locked = retry_while_locked(
-            || match mode {
-                Hold::Alone => file.try_lock(),
-                Hold::Shared => file.try_lock_shared(),
-            },
-            |locked| matches!(locked, Err(TryLockError::WouldBlock)),
-        );
-        match locked {
-            Ok(()) => Ok(RealLock { _file: file }),
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
-    }
-
-    fn place(&self) -> String {
-        self.0.display().to_string()
-    }
-}
-
-/// An open file in a [`RealDirectory`].
-#[derive(Debug)]
-pub struct RealFile(File);
-
-impl RealFile {
-    #[doc(hidden)]
-    pub fn new(file: File) -> Self {
-        Self(file)
-    }
-
-    /// Hints that reads through this handle need no read-ahead, and that their pages will not be used again.
-    ///
-    /// Read-ahead would occupy the disk for long, and cache the active segment in [large units](StoreFile::drop_cache).
-    #[doc(hidden)]
-    pub fn advise_single_pass(&self) {
-        platform::advise_single_pass(&self.0);
-    }
-
-    /// Sets the file's length, and makes all of it durable, including its modification time.
-    #[doc(hidden)]
-    pub fn finish(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)?;
-        platform::sync_all(&self.0)
-    }
-}
-
-/// The size of each write when filling a file with zeros.
-const ZERO_FILL_BYTES: usize = 1 << 20;
-
-impl StoreFile for RealFile {
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        platform::write_all_at(&self.0, bytes, offset)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn write_vectored_at(&self, offset: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        platform::write_all_vectored_at(&self.0, slices, offset)
-    }
-
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        platform::read_exact_at(&self.0, buffer, offset)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn read_cached_at(&self, offset: u64, buffer: &mut [u8]) -> bool {
-        let length = buffer.len();
-        let flags = rustix::io::ReadWriteFlags::NOWAIT;
-        rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(length)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn read_ahead(&self, range: Range<u64>) {
-        platform::advise(&self.0, range, rustix::fs::Advice::WillNeed);
-    }
-
-    #[cfg(target_os = "linux")]
-    fn start_writeback(&self, range: Range<u64>) {
-        // Linux starts writing the dirty pages of the range, and does not drop those that are being written.
-        self.drop_cached_range(range);
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        platform::sync_data(&self.0)
-    }
-
-    fn preallocate(&self, bytes: u64) -> io::Result<()> {
-        // Reserve the space instead of writing zeros where possible. This is equally safe, because unwritten
-        // space reads as zeros. It makes the median commit slower, but avoids the long stalls that
-        // zero-filling the next segment can cause in concurrent commits.
-        #[cfg(target_os = "linux")]
-        if platform::allocate(&self.0, bytes)? {
-            return Ok(());
-        }
-        let zeros = vec![0; ZERO_FILL_BYTES];
-        let mut offset = 0;
-        while offset < bytes {
-            let chunk_len =
-                usize::try_from(bytes - offset).map_or(ZERO_FILL_BYTES, |rest| rest.min(ZERO_FILL_BYTES));
-            platform::write_all_at(&self.0, &zeros[..chunk_len], offset)?;
-            offset += chunk_len as u64;
-            // Sync periodically, so that syncs of other files do not wait for the whole fill to be flushed.
-            if offset.is_multiple_of(8 * ZERO_FILL_BYTES as u64) {
-                platform::sync_data(&self.0)?;
-            }
-        }
-        self.0.set_len(bytes)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn fill_holes(&self) {
-        // A write to a hole reports any lack of space itself.
-        let _allocated = self.size().and_then(|bytes| platform::allocate(&self.0, bytes));
-    }
-
-    fn size(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
-    }
-
-    #[cfg(target_os = "linux")]
-    fn drop_cache(&self) {
-        let _only_a_hint = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
-    }
-
-    #[cfg(target_os = "linux")]
-    fn drop_cached_range(&self, range: Range<u64>) {
-        platform::advise(&self.0, range, rustix::fs::Advice::DontNeed);
-    }
-}
-
-/// A guard that holds the lock of a [`RealDirectory`] until it is dropped.
-#[derive(Debug)]
-pub struct RealLock {
-    /// Closing this file releases the lock.
-    _file: File,
 }
