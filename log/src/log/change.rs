@@ -90,12 +90,12 @@ impl Change {
         self.edits.iter().any(|edit| edit.operation.kind == Kind::Append)
     }
 
-    pub(crate) fn has_value(&self) -> bool {
-        self.edits.iter().any(|edit| edit.operation.kind == Kind::SetValue)
+    pub(crate) fn has_removal(&self) -> bool {
+        self.edits.iter().any(|edit| edit.operation.kind.is_removal())
     }
 
     pub(crate) fn is_only_value(&self) -> bool {
-        self.edits.len() == 1 && self.has_value()
+        matches!(&self.edits[..], [edit] if edit.operation.kind == Kind::SetValue)
     }
 
     /// Returns the edits that must be written.

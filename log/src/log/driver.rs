@@ -243,7 +243,7 @@ impl Core {
             let edits = group.iter().flat_map(Change::effective_edits).collect();
             match self.guarded(writer, |writer| writer.commit(edits, Some(&self.cache))) {
                 // Fewer changes may fit, and a truncation must not fail because of an append.
-                Err(StoreError::Full) if group.len() > 1 => {
+                Err(StoreError::Full | StoreError::TooManyFiles) if group.len() > 1 => {
                     self.control.lock().queue.halve(&mut group);
                 }
                 result => break result,
@@ -253,7 +253,14 @@ impl Core {
         let mut control = self.control.lock();
         match result {
             Ok(()) => control.queue.succeed(&group, &self.registry),
-            Err(error) => control.queue.fail(&mut group, &error, &self.registry),
+            Err(error) => {
+                if self.stopped.get().is_some() {
+                    control.queue.take_all(&mut group);
+                } else if error != StoreError::Dropped {
+                    control.queue.take_doomed_appends(&mut group);
+                }
+                control.queue.fail(&mut group, &error, &self.registry);
+            }
         }
         let waiter = control.queue.take_first_waker();
         drop(control);

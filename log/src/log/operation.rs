@@ -25,6 +25,10 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) const ALL: [Self; 6] =
         [Self::Append, Self::Move, Self::TruncateFront, Self::TruncateBack, Self::SetValue, Self::Delete];
+
+    pub(crate) fn is_removal(self) -> bool {
+        matches!(self, Self::TruncateFront | Self::TruncateBack | Self::Delete)
+    }
 }
 
 #[derive(Clone)]

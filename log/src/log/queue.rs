@@ -100,35 +100,57 @@ impl Queue {
         }
     }
 
-    /// Sets the error of a group that was not stored, and plans the queued changes without it.
-    ///
-    /// The queued changes that would fail in the same way join the group, so that a long queue is not planned again
-    /// for each of them.
-    pub(crate) fn fail(&mut self, group: &mut Vec<Change>, error: &StoreError, registry: &Registry) {
-        // No plan depends on a value.
-        if !group.iter().all(Change::is_only_value) {
-            let refused = &group[0];
-            let fails_too = |change: &Change| match error {
-                StoreError::Full if refused.has_append() => {
-                    change.has_append() && change.queued_bytes >= refused.queued_bytes / 2
-                }
-                StoreError::Full if refused.has_value() => change.has_value(),
-                _ => true,
-            };
-            let failing;
-            (failing, self.changes) = self.changes.drain(..).partition(fails_too);
-            group.extend(failing);
+    /// Moves all queued changes to `group`, because the store has stopped.
+    pub(crate) fn take_all(&mut self, group: &mut Vec<Change>) {
+        group.extend(self.changes.drain(..));
+    }
 
-            group.iter().for_each(forget_plan);
-            self.replan();
+    /// Moves the queued appends to `group` that need at least as much space as its only change, which has found none.
+    ///
+    /// Otherwise a long queue would be planned again for each of them. Appends after a removal may find space, and stay.
+    pub(crate) fn take_doomed_appends(&mut self, group: &mut Vec<Change>) {
+        let [refused] = group.as_slice() else { return };
+        if !refused.has_append() {
+            return;
         }
 
-        for change in group {
+        let refused_bytes = refused.queued_bytes;
+        let is_doomed = |change: &Change| change.has_append() && change.queued_bytes >= refused_bytes;
+        let mut retained = Vec::new();
+        while let Some(change) = self.changes.pop_front() {
+            if is_doomed(&change) {
+                group.push(change);
+                continue;
+            }
+
+            let may_free_space = change.has_removal();
+            retained.push(change);
+            if may_free_space {
+                break;
+            }
+        }
+        for change in retained.into_iter().rev() {
+            self.changes.push_front(change);
+        }
+    }
+
+    /// Sets the error of a group that was not stored, and plans the queued changes without it.
+    pub(crate) fn fail(&mut self, group: &mut [Change], error: &StoreError, registry: &Registry) {
+        for change in &mut *group {
             // A flush does not report the errors of other changes.
             if !change.edits.is_empty() {
                 change.set_error(error.clone().into());
             }
             self.release(change, registry, |_| {});
+        }
+
+        // No plan depends on a value, or on another log's changes that have failed.
+        let planned = || group.iter().filter(|change| !change.is_only_value());
+        let has_dependents =
+            planned().flat_map(|change| &change.edits).any(|edit| edit.log.state.lock().pending_edits > 0);
+        planned().for_each(forget_plan);
+        if has_dependents {
+            self.replan();
         }
     }
 

@@ -8,7 +8,7 @@ use folio_log::storage::StoreError;
 use folio_log::storage::layer::{Op, SimDirectory};
 use folio_log::{Log, LogError, LogStore, WriteBatch, wait};
 
-use crate::hooked::Hooked;
+use crate::hooked::{Hooked, Stall};
 use crate::support::{contents, copy_of, is_pending, open, payloads, small};
 
 /// Joins the entries from `start` on.
@@ -98,6 +98,85 @@ fn full_disk_refuses_queued_appends_at_once_and_stores_the_values_between_them()
         wait(value).unwrap();
     }
     assert!(directory.inner.count(Op::Preallocate) - attempts < 200);
+}
+
+/// Returns a stalled store on a disk that has no space for another append to its log, or for a long name.
+fn stalled_full_store() -> (Log, Stall) {
+    let (directory, store) = Hooked::open_store(small());
+    let log = wait(store.log("log")).unwrap();
+    wait(log.set_value("vote 1")).unwrap();
+    wait(wait(store.log("stalled")).unwrap().set_value("")).unwrap();
+
+    directory.inner.set_room(Some(300 << 10));
+    while log.blocking_append([0; 5_000]).is_ok() {}
+    directory.inner.set_room(Some(directory.inner.used()));
+    (log, directory.stall(&store))
+}
+
+fn is_full<T>(result: &Result<T, LogError>) -> bool {
+    matches!(result, Err(LogError::Store(StoreError::Full)))
+}
+
+#[test]
+fn refused_truncation_of_a_new_log_fails_alone() {
+    let (log, stall) = stalled_full_store();
+    let store = log.store();
+    let new_logs: Vec<_> = (0..200).map(|n| wait(store.log(&format!("{n:<500}"))).unwrap()).collect();
+
+    let truncations: Vec<_> = new_logs.iter().map(|new| new.truncate_front(1)).collect();
+    let vote = log.set_value("vote 2");
+    let truncation = log.truncate_front(1);
+    drop(stall);
+
+    assert!(truncations.into_iter().map(wait).any(|result| is_full(&result)));
+    wait(vote).unwrap();
+    wait(truncation).unwrap();
+}
+
+#[test]
+fn refused_batch_of_values_does_not_fail_a_vote() {
+    let (log, stall) = stalled_full_store();
+    let mut batch = WriteBatch::new();
+    for name in ["a", "b", "c"] {
+        batch.set_value(&wait(log.store().log(name)).unwrap(), [0; 8_000]);
+    }
+
+    let values = batch.commit();
+    let vote = log.set_value("vote 2");
+    drop(stall);
+
+    assert!(is_full(&wait(values)));
+    wait(vote).unwrap();
+}
+
+#[test]
+fn queued_append_can_use_what_an_earlier_queued_truncation_frees() {
+    let (log, stall) = stalled_full_store();
+    let end = log.indexes().end;
+
+    let refused = log.append([1; 15_000]);
+    let truncation = log.truncate_front(end);
+    let append = log.append([2; 15_000]);
+    drop(stall);
+
+    assert!(is_full(&wait(refused)));
+    wait(truncation).unwrap();
+    assert_eq!(wait(append).unwrap(), end);
+}
+
+#[test]
+fn append_without_a_file_descriptor_fails_alone() {
+    let (directory, store) = Hooked::open_store(LogStore::builder());
+    let log = wait(store.log("log")).unwrap();
+
+    let stall = directory.stall(&store);
+    directory.inner.set_open_files(Some(1));
+    let append = log.append(vec![0; 1 << 20]);
+    let truncation = log.truncate_front(7);
+    drop(stall);
+
+    assert!(matches!(wait(append), Err(LogError::Store(StoreError::TooManyFiles))));
+    wait(truncation).unwrap();
 }
 
 #[test]
