@@ -93,26 +93,19 @@ impl Fetch {
         Ok(self.collector)
     }
 
-    /// Checks the entries, which it reads into `buffer` instead of collecting them.
-    pub(crate) fn verify(mut self, files: &Files, buffer: &mut Vec<u8>) -> Result<(), StoreError> {
+    /// Reads the remaining entries without retaining them, and returns the first error.
+    pub(crate) fn verify(mut self, files: &Files) -> Result<(), StoreError> {
         while !self.is_finished() {
-            self.advance(|piece, _| piece.verify_chunk(files, buffer))?;
+            self.step(files, Access::Blocking)?;
+            self.collector.entries.clear();
         }
         Ok(())
     }
 
-    /// Reads the next entries that are close together.
+    /// Reads the next entries that are close together. After an error, the fetch is at the entry that has failed.
     fn step(&mut self, files: &Files, access: Access) -> Result<(), StoreError> {
-        self.advance(|piece, collector| piece.read_chunk(files, access, collector))
-    }
-
-    /// Lets `read` consume entries of the first piece. After an error, the fetch is at the entry that has failed.
-    fn advance(
-        &mut self,
-        read: impl FnOnce(&mut Piece, &mut Collector) -> io::Result<Option<Location>>,
-    ) -> Result<(), StoreError> {
         let piece = self.pieces.front_mut().expect("an unfinished fetch has a piece");
-        let (what, offset) = match read(piece, &mut self.collector) {
+        let (what, offset) = match piece.read_chunk(files, access, &mut self.collector) {
             Ok(None) => {
                 if piece.indexes.is_empty() {
                     self.pieces.pop_front();
@@ -196,32 +189,6 @@ impl Piece {
 
             collector.push(LogEntry { index: self.indexes.start, payload });
             self.locations.pop_front();
-            self.indexes.start += 1;
-        }
-        Ok(None)
-    }
-
-    /// Like [`read_chunk`](Self::read_chunk), without the cost of a buffer that entries can share.
-    fn verify_chunk(&mut self, files: &Files, buffer: &mut Vec<u8>) -> io::Result<Option<Location>> {
-        if self.locations.is_empty() {
-            self.read_rows(files, Access::Blocking)?;
-        }
-
-        let first = self.locations[0];
-        if first.end() > self.segment.size {
-            return Ok(Some(first));
-        }
-
-        let count = self.neighbours(usize::MAX);
-        let length = to_usize(self.locations[count - 1].end() - u64::from(first.offset));
-        buffer.resize(length.max(buffer.len()), 0);
-        read_padded(&files.get(self.segment.number)?, first.offset.into(), &mut buffer[..length])?;
-
-        for location in self.locations.drain(..count) {
-            let payload = &buffer[(location.offset - first.offset) as usize..][..location.length as usize];
-            if crc32fast::hash(payload) != location.checksum {
-                return Ok(Some(location));
-            }
             self.indexes.start += 1;
         }
         Ok(None)

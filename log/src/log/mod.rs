@@ -34,6 +34,7 @@ mod report;
 mod spans;
 mod store;
 mod unsynced;
+mod window;
 mod writer;
 
 use std::fmt;

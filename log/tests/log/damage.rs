@@ -223,7 +223,11 @@ fn read_error_in_an_entry_stops_only_its_log_and_cuts_nothing() {
     let mut confined = 0;
     for reads in 0..30 {
         let directory = copy_of(&original);
-        directory.fail(Op::Read, reads, std::io::ErrorKind::Other);
+
+        // The open reads an entry a second time before it gives up.
+        for after in [reads, reads + 1] {
+            directory.fail(Op::Read, after, std::io::ErrorKind::Other);
+        }
         if let Ok(store) = small().open_in(directory)
             && store.recovery().damages.len() == 1
         {
@@ -232,7 +236,7 @@ fn read_error_in_an_entry_stops_only_its_log_and_cuts_nothing() {
             assert_eq!([remains(&store, 0, "a"), remains(&store, 1, "b")], [(ENTRIES, true); 2]);
         }
     }
-    assert!(confined >= 4, "{confined}");
+    assert!(confined >= 2, "{confined}");
 }
 
 #[test]

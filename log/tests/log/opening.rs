@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::layer::{Directory, Op, SimDirectory};
 use folio_log::storage::{FileOptions, FileStorage, LogStorage, OpenError, Seed, ask};
 use folio_log::{LogError, LogStore, WriteBatch, wait};
 
-use crate::support::{contents, edit, fill, locate, open, payloads, small};
+use crate::support::{contents, edit, fill, flip, locate, open, payload, payloads, small};
 
 #[test]
 fn file_stores_and_stores_of_logs_refuse_each_other() {
@@ -65,6 +65,29 @@ fn interrupted_creation_leaves_a_new_store() {
             break;
         }
     }
+}
+
+#[test]
+fn logs_that_took_turns_are_verified_with_large_reads() {
+    let directory = SimDirectory::new();
+    let store = LogStore::builder().open_in(directory.clone()).unwrap();
+    let logs: Vec<_> = (0..200).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+    for turn in 0..300 {
+        let mut batch = WriteBatch::new();
+        for (term, log) in (0..).zip(&logs) {
+            batch.append_all(log, [payload(term, turn)]);
+        }
+        batch.blocking_commit().unwrap();
+    }
+    drop((logs, store));
+    flip(&directory, &payload(107, 100));
+
+    let reads = directory.count(Op::Read);
+    let store = LogStore::builder().open_in(directory.clone()).unwrap();
+    assert!(directory.count(Op::Read) - reads < 400, "{}", directory.count(Op::Read) - reads);
+
+    let [damage] = &store.recovery().damages[..] else { panic!("{:?}", store.recovery()) };
+    assert_eq!((damage.log(), damage.index()), (Some("107"), Some(100)));
 }
 
 /// Returns the path of a store in `format`, as [`write_fixture`] left it.

@@ -1,41 +1,30 @@
-//! Reading the records of a segment in order, through a buffer.
+//! Finding and decoding the records of a segment.
 
 use std::io;
 
-use crate::log::files::{AnyFile, read_padded};
+use crate::log::files::AnyFile;
 use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, end_mark};
 use crate::log::format::segment::Segment;
 use crate::log::format::{to_usize, watermark};
+use crate::log::window::Window;
 
-const WINDOW_BYTES: u64 = 64 << 10;
+/// The size of the pieces in which a search reads the segment.
+const SEARCH_BYTES: u64 = 64 << 10;
 
 pub(super) struct Scanner {
-    file: AnyFile,
+    window: Window,
     salt: u64,
     size: u64,
-    window: Vec<u8>,
-    window_offset: u64,
 }
 
 impl Scanner {
     pub(super) fn new(file: &AnyFile, segment: &Segment) -> Self {
-        Self {
-            file: file.clone(),
-            salt: segment.salt,
-            size: segment.size,
-            window: Vec::new(),
-            window_offset: 0,
-        }
+        Self { window: Window::new(file.clone(), segment.size), salt: segment.salt, size: segment.size }
     }
 
     /// Returns `length` bytes from `offset`, with zeros past the end of the file.
     pub(super) fn bytes(&mut self, offset: u64, length: u64) -> io::Result<&[u8]> {
-        if offset < self.window_offset || offset + length > self.window_offset + self.window.len() as u64 {
-            self.window.resize(to_usize(WINDOW_BYTES.min(self.size.saturating_sub(offset)).max(length)), 0);
-            self.window_offset = offset;
-            read_padded(&self.file, offset, &mut self.window)?;
-        }
-        Ok(&self.window[to_usize(offset - self.window_offset)..][..to_usize(length)])
+        self.window.bytes(offset, length)
     }
 
     /// Returns the header of the record at `offset`, if either copy is intact.
@@ -98,7 +87,7 @@ impl Scanner {
         offset += ALIGN;
 
         while offset < self.size {
-            let length = WINDOW_BYTES.min(self.size - offset);
+            let length = SEARCH_BYTES.min(self.size - offset);
             let (words, _) = self.bytes(offset, length)?.as_chunks();
             let Some(position) = words.iter().position(|word| *word == salt) else {
                 offset += length;

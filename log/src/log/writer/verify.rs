@@ -1,5 +1,7 @@
 //! Verifying the entries of whole segments, on several threads if there are many.
 
+mod sweep;
+
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::panic::resume_unwind;
@@ -7,23 +9,42 @@ use std::panic::resume_unwind;
 use folio_sync::thread::Builder;
 use folio_sync::{Arc, Mutex};
 
+use self::sweep::Sweep;
 use super::Writer;
 use crate::log::TARGET;
 use crate::log::fetch::Fetch;
 use crate::log::files::Files;
+use crate::log::format::segment::Segment;
 use crate::log::registry::SharedLog;
+use crate::log::spans::Span;
 use crate::storage::{Damage, StoreError};
 
 /// Starting a thread is worthwhile for this many bytes of entries.
 const BYTES_PER_THREAD: u64 = 8 << 20;
 /// More threads would only wait for the disk or for the memory.
 const MAX_THREADS: usize = 4;
+/// The number of entries in a task, whose locations are all in memory.
+const MAX_TASK_ENTRIES: u64 = 1 << 19;
 
-/// The entries of one log in one segment.
-struct Task {
-    segment: u64,
+/// Consecutive entries of one span.
+#[derive(Clone)]
+struct Run {
     log: Arc<SharedLog>,
     indexes: Range<u64>,
+}
+
+/// The runs that one sweep of a segment verifies.
+struct Task {
+    segment: Arc<Segment>,
+    runs: Vec<Run>,
+    entry_count: u64,
+}
+
+struct Failure {
+    /// The number of the run's file.
+    segment: u64,
+    run: Run,
+    error: StoreError,
 }
 
 impl Writer {
@@ -62,15 +83,15 @@ impl Writer {
         let selected = self.segments().filter(|used| numbers.contains(&used.segment.number));
         let bytes = selected.map(|used| used.segment.live_bytes()).sum();
         let mut failures = run_in_parallel(self.tasks(numbers), &self.files, thread_count(bytes));
-        failures.sort_by_key(|(task, _)| task.indexes.start);
+        failures.sort_by_key(|failure| failure.run.indexes.start);
 
         let mut errors = BTreeMap::new();
         let mut damaged = HashSet::new();
-        for (task, error) in failures {
+        for Failure { segment, run, error } in failures {
             if matches!(error, StoreError::Damaged(_)) {
-                damaged.insert(task.segment);
+                damaged.insert(segment);
             }
-            errors.entry(task.log.name.clone()).or_insert(error);
+            errors.entry(run.log.name.clone()).or_insert(error);
         }
 
         for used in self.sealed.iter_mut().chain([&mut self.active.used]) {
@@ -80,19 +101,31 @@ impl Writer {
     }
 
     fn tasks(&self, numbers: &HashSet<u64>) -> Vec<Task> {
-        let mut tasks = Vec::new();
+        let mut tasks = BTreeMap::<u64, Vec<Task>>::new();
         for log in self.registry.all() {
             for span in log.state.lock().contents.spans.iter() {
-                let segment = span.segment.number;
-                if numbers.contains(&segment) {
-                    tasks.push(Task { segment, log: Arc::clone(&log), indexes: span.indexes.clone() });
+                if numbers.contains(&span.segment.number) {
+                    add_span(tasks.entry(span.segment.number).or_default(), &log, span);
                 }
             }
         }
+        tasks.into_values().flatten().collect()
+    }
+}
 
-        // Logs share the pages of a segment, which this order reads from the disk only once.
-        tasks.sort_by_key(|task| task.segment);
-        tasks
+/// Adds the entries of a span to the `tasks` of its segment.
+fn add_span(tasks: &mut Vec<Task>, log: &Arc<SharedLog>, span: &Span) {
+    let mut start = span.indexes.start;
+    while start < span.indexes.end {
+        if tasks.last().is_none_or(|task| task.entry_count == MAX_TASK_ENTRIES) {
+            tasks.push(Task { segment: Arc::clone(&span.segment), runs: Vec::new(), entry_count: 0 });
+        }
+
+        let task = tasks.last_mut().expect("a task with room was just added");
+        let count = (span.indexes.end - start).min(MAX_TASK_ENTRIES - task.entry_count);
+        task.runs.push(Run { log: Arc::clone(log), indexes: start..start + count });
+        task.entry_count += count;
+        start += count;
     }
 }
 
@@ -103,18 +136,21 @@ fn thread_count(bytes: u64) -> usize {
     }
 }
 
-/// Returns the tasks that fail. The calling thread is one of the `threads`.
-fn run_in_parallel(tasks: Vec<Task>, files: &Arc<Files>, threads: usize) -> Vec<(Task, StoreError)> {
+/// Returns the runs that fail. The calling thread is one of the `threads`.
+fn run_in_parallel(tasks: Vec<Task>, files: &Arc<Files>, threads: usize) -> Vec<Failure> {
     let tasks = Arc::new(Mutex::new(tasks.into_iter()));
     let files = Arc::clone(files);
     let work = move || {
         let mut failures = Vec::new();
-        let mut buffer = Vec::new();
+        let mut sweep = Sweep::default();
         for task in std::iter::from_fn(|| tasks.lock().next()) {
-            let Task { log, indexes, .. } = &task;
-            let fetch = Fetch::new(&log.name, &log.state.lock().contents.spans, indexes, usize::MAX);
-            if let Err(error) = fetch.verify(&files, &mut buffer) {
-                failures.push((task, error));
+            // Only a read of the run itself tells which of its entries is the first to fail, and why.
+            for run in sweep.doubtful_runs(&task, &files) {
+                let Run { log, indexes } = run;
+                let fetch = Fetch::new(&log.name, &log.state.lock().contents.spans, indexes, usize::MAX);
+                if let Err(error) = fetch.verify(&files) {
+                    failures.push(Failure { segment: task.segment.number, run: run.clone(), error });
+                }
             }
         }
         failures
