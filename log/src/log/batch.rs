@@ -6,7 +6,7 @@ use folio_sync::Arc;
 
 use super::Log;
 use super::admission::submit_when_ready;
-use super::change::{Change, Edit, Reply};
+use super::change::{Change, Completion, Edit, Reply};
 use super::driver::Core;
 use super::error::LogError;
 use super::operation::{Kind, Payloads};
@@ -49,6 +49,7 @@ pub struct WriteBatch {
     /// Keeps the edited logs open until their edits are queued.
     logs: Vec<Log>,
     weight: usize,
+    completion: Completion,
     /// The first error of a call, which the commit reports.
     error: Option<LogError>,
 }
@@ -94,7 +95,15 @@ impl WriteBatch {
         self.add(log, Kind::Delete, None, Ok(Payloads::default()))
     }
 
-    /// Starts the changes, and leaves the batch empty. The future completes once they are synced.
+    /// Makes the next commit complete without a sync, like the changes of [`Log::without_sync`].
+    ///
+    /// Without this call, a batch is synced whichever handles its logs are given by.
+    pub fn without_sync(&mut self) -> &mut Self {
+        self.completion = Completion::Written;
+        self
+    }
+
+    /// Starts the changes, and resets the batch to a new one. The future completes once they are synced.
     ///
     /// Beside the errors of the changes, it fails with [`Invalid`](StoreError::Invalid) if the logs are in
     /// different stores.
@@ -132,12 +141,12 @@ impl WriteBatch {
 
     /// Empties the batch. Completes `promise` instead of returning a change if there is nothing to queue.
     fn take_change(&mut self, promise: Promise<(), LogError>) -> Option<(Vec<Log>, Change)> {
-        let Self { edits, logs, error, .. } = std::mem::take(self);
+        let Self { edits, logs, completion, error, .. } = std::mem::take(self);
         if error.is_some() || edits.is_empty() {
             promise.complete(error.map_or(Ok(()), Err));
             return None;
         }
-        Some((logs, Change::new(edits.into(), Reply::Done(promise))))
+        Some((logs, Change::new(edits.into(), completion, Reply::Done(promise))))
     }
 
     fn add(

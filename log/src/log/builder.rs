@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use folio_sync::Arc;
 
@@ -24,12 +25,12 @@ use crate::storage::{METADATA_FILE, OpenError};
 /// The options of a [`LogStore`].
 #[derive(Clone, Debug)]
 #[must_use]
-#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub struct LogStoreBuilder {
     cache_bytes: u64,
     max_queued_bytes: usize,
-    segment_bytes: u32,
-    verified_bytes: u64,
+    pub(super) segment_bytes: u32,
+    pub(super) sync_interval: Duration,
+    pub(super) verified_bytes: u64,
 }
 
 impl LogStoreBuilder {
@@ -38,6 +39,7 @@ impl LogStoreBuilder {
             cache_bytes: 32 << 20,
             max_queued_bytes: 256 << 20,
             segment_bytes: 64 << 20,
+            sync_interval: Duration::from_secs(1),
             verified_bytes: u64::MAX,
         }
     }
@@ -68,6 +70,14 @@ impl LogStoreBuilder {
     /// must be at least 73 bytes short of a quarter.
     pub fn segment_bytes(mut self, bytes: u32) -> Self {
         self.segment_bytes = bytes;
+        self
+    }
+
+    /// Sets the time after which the store starts to sync a change that has [skipped its sync](crate::Log::without_sync).
+    ///
+    /// The store can sync sooner, for example when it starts or frees a file. Defaults to 1 second.
+    pub fn sync_interval(mut self, interval: Duration) -> Self {
+        self.sync_interval = interval;
         self
     }
 
@@ -127,9 +137,12 @@ impl LogStoreBuilder {
     }
 
     fn open_locked(self, directory: &AnyDirectory, lock: Box<dyn Send>) -> Result<LogStore, LogError> {
-        let (writer, recovery) = opening::open(directory, self.segment_bytes, self.verified_bytes)?;
+        let (writer, recovery) = opening::open(directory, &self)?;
         if let Some(cut) = &recovery.cut {
             tracing::warn!(target: TARGET, path = directory.place(), ?cut, "truncated an interrupted write");
+        }
+        if recovery.may_lack_unsynced_changes {
+            tracing::warn!(target: TARGET, path = directory.place(), "the last unsynced changes may be lost");
         }
         if let Some(first) = recovery.damages.first() {
             tracing::error!(target: TARGET, path = directory.place(), %first, "the store is damaged");

@@ -56,7 +56,7 @@ impl Cache {
         Self { entries: RangeCache::with_budget(bytes), next_key: AtomicI64::new(0) }
     }
 
-    /// Adds the entries of a synced append to its log's `run`.
+    /// Adds the entries of a stored append to its log's `run`.
     pub(crate) fn insert(&self, run: &mut CachedRun, append: &Operation) {
         let indexes = append.entry_indexes();
         if run.indexes.is_empty() || run.indexes.end != indexes.start {

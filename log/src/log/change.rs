@@ -65,9 +65,19 @@ pub(crate) enum Reply {
     Done(Promise<(), LogError>),
 }
 
+/// When a change succeeds.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Completion {
+    #[default]
+    Synced,
+    /// Once the operating system has it.
+    Written,
+}
+
 pub(crate) struct Change {
     /// The edits of each log are adjacent. A flush has none.
     pub(crate) edits: Edits,
+    pub(crate) completion: Completion,
     /// The bytes that the change counts towards the limit on queued changes.
     pub(crate) queued_bytes: usize,
     /// The position of the change in the queue.
@@ -78,12 +88,12 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    pub(crate) fn new(mut edits: Edits, reply: Reply) -> Self {
+    pub(crate) fn new(mut edits: Edits, completion: Completion, reply: Reply) -> Self {
         edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
 
         let payload_weight: usize = edits.iter().map(|edit| edit.operation.payloads.weight()).sum();
         let queued_bytes = payload_weight + edits.len().max(1) * EDIT_OVERHEAD;
-        Self { edits, queued_bytes, ticket: 0, error: None, reply }
+        Self { edits, completion, queued_bytes, ticket: 0, error: None, reply }
     }
 
     pub(crate) fn has_append(&self) -> bool {

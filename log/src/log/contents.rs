@@ -1,4 +1,4 @@
-//! The synced state of a log, which commits and recovery change through the same operations.
+//! The stored state of a log, which commits and recovery change through the same operations.
 
 use std::ops::Range;
 
@@ -43,7 +43,7 @@ impl Contents {
         }
     }
 
-    /// Applies a synced operation that is valid for the log's indexes.
+    /// Applies a stored operation that is valid for the log's indexes.
     pub(crate) fn apply(&mut self, operation: &Operation, place: &Place<'_>) {
         self.indexes = operation.indexes_after(&self.indexes);
         self.last_record = Some(place.record);

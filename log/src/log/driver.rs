@@ -222,7 +222,8 @@ impl Core {
 
     /// Makes the writer idle. Returns `true` if the store's thread has work that it may not know of.
     fn put_back(&self, mut writer: Box<Writer>) -> bool {
-        let maintenance_at = writer.next_maintenance(&self.clock);
+        let is_running = self.stopped.get().is_none();
+        let maintenance_at = if is_running { writer.next_maintenance(&self.clock) } else { None };
         let mut control = self.control.lock();
         control.idle_writer = Some(writer);
 
@@ -241,7 +242,8 @@ impl Core {
 
         let result = loop {
             let edits = group.iter().flat_map(Change::effective_edits).collect();
-            match self.guarded(writer, |writer| writer.commit(edits, Some(&self.cache))) {
+            match self.guarded(writer, |writer| writer.commit(edits, group[0].completion, Some(&self.cache)))
+            {
                 // Fewer changes may fit, and a truncation must not fail because of an append.
                 Err(StoreError::Full | StoreError::TooManyFiles) if group.len() > 1 => {
                     self.control.lock().queue.halve(&mut group);
@@ -259,7 +261,7 @@ impl Core {
                 } else if error != StoreError::Dropped {
                     control.queue.take_doomed_appends(&mut group);
                 }
-                control.queue.fail(&mut group, &error, &self.registry);
+                control.queue.fail(&mut group, &error, writer.has_unsynced_changes(), &self.registry);
             }
         }
         let waiter = control.queue.take_first_waker();
@@ -295,7 +297,6 @@ impl Core {
         work: impl FnOnce(&mut Writer) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         if let Some(error) = self.stopped.get() {
-            writer.cancel_maintenance();
             return Err(error.clone());
         }
 

@@ -68,6 +68,19 @@ impl Fetch {
         Self { name: name.into(), pieces, collector: Collector::new(max_bytes) }
     }
 
+    /// Plans to read entries like [`new`](Self::new), from the rows of a sealed segment that start at `first_row`.
+    pub(crate) fn from_table(
+        name: &str,
+        segment: &Arc<Segment>,
+        first_row: u64,
+        indexes: Range<u64>,
+        max_bytes: usize,
+    ) -> Self {
+        let piece =
+            Piece { segment: Arc::clone(segment), indexes, locations: VecDeque::new(), next_row: first_row };
+        Self { name: name.into(), pieces: [piece].into(), collector: Collector::new(max_bytes) }
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.pieces.is_empty() || self.collector.is_full()
     }

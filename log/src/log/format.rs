@@ -1,9 +1,9 @@
-//! Write-ahead log format 3.
+//! Write-ahead log format 4.
 //!
 //! | File | Contents |
 //! |---|---|
 //! | `wal-00000001`, … | A [`segment`], or a free file |
-//! | `wal-head` | The [`head`], which says how far the newest segment is synced |
+//! | `wal-head` | The [`head`], which names the newest segment, and says how far it is synced |
 //! | `wal-creating` | Empty. The store is being created or migrated, and its other `wal-` files mean nothing yet. |
 //! | `wal-migrated` | Empty. The files of format 1 have been copied, and are yet to be removed. |
 //! | `wal-cut` | The [`cut`] of the store in format 1, until an open has reported it |
@@ -11,8 +11,9 @@
 //! A segment starts with a [`snapshot`] of all logs, and each commit adds one [`record`]. The newest segment thus
 //! describes the whole store, and the others only hold entries.
 //!
-//! Format 2 has no [`watermark`], and at most one end mark after a record. Its segments are read as they are, and the
-//! first commit starts a new one.
+//! Segments of formats 2 and 3 are read as they are, and the first commit starts a new one. They have no
+//! [lineage](segment::Lineage), each of their records follows a sync, and records can move entries. Format 2 also has no
+//! [`watermark`], and at most one end mark after a record.
 //!
 //! Integers of a fixed size are little-endian, and checksums are CRC-32.
 
@@ -25,7 +26,7 @@ pub(crate) mod watermark;
 
 use bytes::{Buf, BufMut};
 
-pub(crate) const VERSION: u32 = 3;
+pub(crate) const VERSION: u32 = 4;
 /// The oldest format that is read without a migration.
 const OLDEST_VERSION: u32 = 2;
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"FOLIOWAL");

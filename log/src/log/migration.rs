@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use folio_sync::Arc;
 
-use super::change::Edit;
+use super::change::{Completion, Edit};
 use super::error::LogError;
 use super::files::AnyDirectory;
 use super::loss::{Cause, Loss};
@@ -211,7 +211,7 @@ impl Output<'_> {
     }
 
     fn flush(&mut self) -> Result<(), StoreError> {
-        self.writer.commit(self.edits.iter().collect(), None)?;
+        self.writer.commit(self.edits.iter().collect(), Completion::Synced, None)?;
         self.edits.clear();
         self.bytes = 0;
         Ok(())

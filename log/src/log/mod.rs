@@ -2,7 +2,7 @@
 //!
 //! All logs of a store share one sequence of segment files ([`format`](mod@format)). A call copies its payloads into
 //! a [`change`], which waits in the store's [`queue`]. The [`driver`] hands the waiting changes to the [`writer`],
-//! which stores them as one record, syncs once, and applies them to the [`contents`] of their logs. [`recovery`]
+//! which stores them as one record, syncs at most once, and applies them to the [`contents`] of their logs. [`recovery`]
 //! applies the same records after a restart.
 //!
 //! A [`read`] looks at its log once, under the log's lock. It then takes the entries from the [`cache`], or
@@ -46,7 +46,7 @@ use folio_sync::Arc;
 
 pub use self::batch::WriteBatch;
 pub use self::builder::LogStoreBuilder;
-use self::change::{Change, Edit, Edits, Reply};
+use self::change::{Change, Completion, Edit, Edits, Reply};
 use self::driver::Core;
 pub use self::error::LogError;
 pub use self::follower::Follower;
@@ -88,7 +88,8 @@ const TARGET: &str = "folio_ledger::log";
 /// # Changes
 /// A change starts when its method is called, and changes apply in the order of the calls. Its future
 /// completes once it is synced to disk, and only then do reads see it, except for
-/// [`read_unsynced`](Self::read_unsynced). Concurrent changes share syncs.
+/// [`read_unsynced`](Self::read_unsynced). Concurrent changes share syncs, and a change can also
+/// [skip its sync](Self::without_sync).
 ///
 /// A failed change does not stop later ones. If you append without waiting for earlier changes, use
 /// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Put other changes
@@ -109,7 +110,7 @@ const TARGET: &str = "folio_ledger::log";
 /// Dropping the last handle of a store blocks until its changes have completed, and releases its directory.
 /// [`LogStore::close`] does the same without blocking, and while other handles remain.
 #[derive(Clone)]
-pub struct Log(Arc<OpenLog>);
+pub struct Log(Arc<OpenLog>, Completion);
 
 impl Log {
     /// Opens the log in the directory `path`, and creates both if necessary. Blocks during recovery.
@@ -130,6 +131,32 @@ impl Log {
     /// Returns the log's store, for example to [close](LogStore::close) it.
     pub fn store(&self) -> LogStore {
         LogStore(Arc::clone(&self.0.store))
+    }
+
+    /// Returns a handle to the same log, whose changes do not wait for a sync.
+    ///
+    /// Such a change succeeds once the operating system has it. Reads and followers then see it, and it survives a killed
+    /// process. It is synced within the [`sync_interval`](LogStoreBuilder::sync_interval), or sooner by a
+    /// [`flush`](Self::flush), a close, or any later change of the store that waits for a sync.
+    ///
+    /// A power loss leaves a prefix of the store's changes, which includes all that were synced. The next open
+    /// [reports](Recovery::may_lack_unsynced_changes) that the later ones may be lost. Do not use this for a vote, or for
+    /// an entry that a Raft node is about to acknowledge.
+    ///
+    /// ```
+    /// # let directory = tempfile::tempdir()?;
+    /// let log = folio_log::Log::open(directory.path())?;
+    /// for row in ["a", "b", "c"] {
+    ///     log.without_sync().blocking_append(row)?;
+    /// }
+    /// log.blocking_append("commit")?; // syncs all four
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// Changes apply in order, so one without a sync still waits for any sync that has started before it.
+    #[must_use = "this handle is not changed"]
+    pub fn without_sync(&self) -> Self {
+        Self(Arc::clone(&self.0), Completion::Written)
     }
 
     /// Returns the indexes of the entries. The range ends at the index of the next append.
@@ -200,7 +227,7 @@ impl Log {
         let (promise, answer) = Promise::new();
         match self.append_edit(None, entries) {
             Ok(edit) => {
-                let change = Change::new([edit].into(), Reply::Indexes(promise));
+                let change = Change::new([edit].into(), self.1, Reply::Indexes(promise));
                 admission::submit_when_ready(self.0.core(), change).await;
             }
             Err(error) => promise.complete(Err(error)),
@@ -208,7 +235,7 @@ impl Log {
         answer
     }
 
-    /// Appends like [`append`](Self::append), and blocks until the entry is durable.
+    /// Appends like [`append`](Self::append), and blocks until that has succeeded or failed.
     ///
     /// If the store is idle, this thread writes and syncs the entry itself. That is faster than
     /// [`wait`](crate::wait()), which leaves both to the store's thread.
@@ -260,10 +287,12 @@ impl Log {
         self.submit(edit, Reply::Done, Core::submit)
     }
 
-    /// Waits until all earlier changes have succeeded or failed. It does not report their errors.
+    /// Waits until all earlier changes of the store have failed or are synced. It does not report their errors.
+    ///
+    /// It fails if changes that have succeeded [without a sync](Self::without_sync) cannot be synced.
     pub fn flush(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
-        self.0.core().submit(Change::new(Edits::new(), Reply::Done(promise)));
+        self.0.core().submit(Change::new(Edits::new(), Completion::Synced, Reply::Done(promise)));
         answer
     }
 
@@ -373,7 +402,7 @@ impl Log {
     ) -> Answer<T, LogError> {
         let (promise, answer) = Promise::new();
         match edit {
-            Ok(edit) => submit(self.0.core(), Change::new([edit].into(), reply(promise))),
+            Ok(edit) => submit(self.0.core(), Change::new([edit].into(), self.1, reply(promise))),
             Err(error) => promise.complete(Err(error)),
         }
         answer

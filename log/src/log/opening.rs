@@ -7,6 +7,7 @@ use std::io;
 
 use folio_sync::Arc;
 
+use super::builder::LogStoreBuilder;
 use super::error::LogError;
 use super::files::{AnyDirectory, Files};
 use super::format::{CREATING_FILE, CUT_FILE, HEAD_FILE, MIGRATED_FILE, cut, file_name, file_number};
@@ -63,15 +64,14 @@ fn io_error(error: io::Error) -> LogError {
 /// Returns the writer of the store in `directory`, and what its recovery has found.
 pub(crate) fn open(
     directory: &AnyDirectory,
-    segment_bytes: u32,
-    verified_bytes: u64,
+    options: &LogStoreBuilder,
 ) -> Result<(Box<Writer>, Recovery), LogError> {
     // A killed process may have created or removed files without making that durable.
     directory.sync().map_err(io_error)?;
 
     let mut listing = Listing::read(directory).map_err(io_error)?;
     if !listing.has_store() {
-        create(directory, listing, segment_bytes)?;
+        create(directory, listing, options)?;
         listing = Listing::read(directory).map_err(io_error)?;
     }
 
@@ -90,10 +90,10 @@ pub(crate) fn open(
 
     let files = Arc::new(Files::new(directory.clone()));
     let recovered = recovery::recover(&files, &listing.numbers, &mut report)?;
-    let mut writer = Writer::new(files, segment_bytes, recovered);
+    let mut writer = Writer::new(files, options, recovered);
     writer.has_cut_file = listing.has_cut;
-    if verified_bytes > 0 {
-        writer.verify_newest(verified_bytes)?;
+    if options.verified_bytes > 0 {
+        writer.verify_newest(options.verified_bytes)?;
     }
 
     report.damages.extend(writer.registry.loss.lock().map(super::loss::Loss::to_damage));
@@ -119,7 +119,7 @@ pub(crate) fn open(
 }
 
 /// Creates a store, with the logs of the one in format 1 if the directory has that.
-fn create(directory: &AnyDirectory, listing: Listing, segment_bytes: u32) -> Result<(), LogError> {
+fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder) -> Result<(), LogError> {
     let has_old_files = !listing.old_files.is_empty();
     let old = if has_old_files { OldStore::open(directory)? } else { None };
     if old.is_none()
@@ -130,7 +130,7 @@ fn create(directory: &AnyDirectory, listing: Listing, segment_bytes: u32) -> Res
 
     create_marker(directory, CREATING_FILE).map_err(io_error)?;
     remove_unfinished_store(directory).map_err(io_error)?;
-    if let Err(error) = write_store(directory, old.as_ref(), segment_bytes) {
+    if let Err(error) = write_store(directory, old.as_ref(), options) {
         // The earlier release can then use the disk's space again. If this fails, the next open repeats it.
         let _removed = remove_unfinished_store(directory).and_then(|()| directory.remove(CREATING_FILE));
         return Err(match error {
@@ -151,11 +151,11 @@ fn create(directory: &AnyDirectory, listing: Listing, segment_bytes: u32) -> Res
 fn write_store(
     directory: &AnyDirectory,
     old: Option<&OldStore>,
-    segment_bytes: u32,
+    options: &LogStoreBuilder,
 ) -> Result<(), StoreError> {
     let files = Arc::new(Files::new(directory.clone()));
     let recovered = recovery::empty(&files);
-    let mut writer = Writer::new(files, segment_bytes, recovered);
+    let mut writer = Writer::new(files, options, recovered);
 
     writer.write_snapshot()?;
     if let Some(old) = old {

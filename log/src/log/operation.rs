@@ -14,7 +14,7 @@ use crate::storage::ENTRY_OVERHEAD;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Append = 1,
-    /// Stores existing entries again, so that their segment can be freed.
+    /// Stores existing entries again, so that their segment can be freed. Only formats 2 and 3 have this.
     Move = 2,
     TruncateFront = 3,
     TruncateBack = 4,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use super::change::Change;
+use super::change::{Change, Completion};
 use super::registry::{LogState, Registry};
 use super::unsynced::Unsynced;
 use crate::storage::StoreError;
@@ -67,13 +67,15 @@ impl Queue {
         self.changes.push_back(change);
     }
 
-    /// Removes the changes of the next commit: the first, and more up to `max_bytes`.
+    /// Removes the changes of the next commit: the first, and more up to `max_bytes`. The first decides about the sync.
     pub(crate) fn take_group(&mut self, max_bytes: usize) -> Vec<Change> {
+        // A change that needs no sync does not wait for that of a later one.
+        let syncs = self.changes.front().is_some_and(|first| first.completion == Completion::Synced);
         let mut bytes = 0;
         let fitting = self.changes.iter().take_while(|change| {
             let is_first = bytes == 0;
             bytes += change.queued_bytes;
-            is_first || bytes <= max_bytes
+            is_first || (bytes <= max_bytes && (syncs || change.completion == Completion::Written))
         });
 
         let count = fitting.take(self.max_group_changes).count();
@@ -135,10 +137,17 @@ impl Queue {
     }
 
     /// Sets the error of a group that was not stored, and plans the queued changes without it.
-    pub(crate) fn fail(&mut self, group: &mut [Change], error: &StoreError, registry: &Registry) {
+    ///
+    /// A flush does not report the errors of other changes, so it fails only if changes that succeeded are `unsynced`.
+    pub(crate) fn fail(
+        &mut self,
+        group: &mut [Change],
+        error: &StoreError,
+        unsynced: bool,
+        registry: &Registry,
+    ) {
         for change in &mut *group {
-            // A flush does not report the errors of other changes.
-            if !change.edits.is_empty() {
+            if unsynced || !change.edits.is_empty() {
                 change.set_error(error.clone().into());
             }
             self.release(change, registry, |_| {});
@@ -154,7 +163,7 @@ impl Queue {
         }
     }
 
-    /// Plans the queued changes again, from the synced states of their logs. No commit may be in progress.
+    /// Plans the queued changes again, from the stored states of their logs. No commit may be in progress.
     pub(crate) fn replan(&mut self) {
         self.changes.iter().for_each(forget_plan);
         self.changes.iter_mut().for_each(Change::plan);

@@ -1,24 +1,24 @@
 //! Recovery: finding the newest segment, replaying it, and deciding which logs are provably whole.
 
+mod newest;
 mod replay;
 mod scanner;
 
 use std::collections::BTreeMap;
-use std::io;
 
 use folio_sync::Arc;
 
+use self::newest::Newest;
 use self::replay::Replay;
-use self::scanner::Scanner;
 use super::files::Files;
-use super::format::head::{Head, HeadFile};
-use super::format::segment::{Header, SNAPSHOT_OFFSET, Segment};
-use super::format::snapshot::{self, Snapshot};
-use super::loss::{Cause, Loss};
+use super::format::head::{HeadFile, State};
+use super::format::segment::{Header, Segment};
+use super::format::snapshot::Snapshot;
 use super::registry::Registry;
 use super::report::Recovery;
 use super::writer::{ActiveSegment, FreeFile, FreeFiles, Recovered};
 use crate::storage::OpenError;
+use crate::storage::file::random_id;
 use crate::storage::layer::StoreFile;
 
 struct FoundFile {
@@ -34,7 +34,9 @@ pub(crate) fn empty(files: &Arc<Files>) -> Recovered {
         sealed: Vec::new(),
         free: FreeFiles::new(files, Vec::new(), 1),
         head: HeadFile::default(),
+        store_id: random_id(),
         last_sequence: 0,
+        has_unfinished_roll: false,
     }
 }
 
@@ -45,7 +47,7 @@ pub(crate) fn recover(
     report: &mut Recovery,
 ) -> Result<Recovered, OpenError> {
     let (head_file, head) = HeadFile::read(&files.directory)?;
-    report.was_interrupted = report.cut.is_some() || !head.is_some_and(|head| head.is_closed);
+    report.was_interrupted = report.cut.is_some() || !head.is_some_and(|head| head.state == State::Closed);
 
     let mut found = BTreeMap::new();
     for &number in numbers {
@@ -56,13 +58,17 @@ pub(crate) fn recover(
         file.fill_holes();
     }
 
-    let (mut active, mut snapshot) =
-        newest_segment(files, &found)?.unwrap_or_else(|| (ActiveSegment::none(), Snapshot::default()));
-    let loss = check_head(head, active.head());
+    let store_id = newest::store_id(&found)?.unwrap_or_else(random_id);
+    let Newest { mut active, mut snapshot, loss, has_unfinished_roll } = newest::find(files, &found, head)?;
+    report.may_lack_unsynced_changes = head.is_some_and(|head| head.state == State::Unsynced);
     if !active.is_retired {
-        let own_head = head.filter(|head| head.salt == active.head().salt);
+        let own_head = head.filter(|head| head.salt == active.used.segment.salt);
         Replay::new(&mut active, &mut snapshot, own_head)?.run(loss, report)?;
     }
+
+    // New records could fill a hole exactly, and so bring back the discarded ones after it.
+    let has_unfinished_roll = (has_unfinished_roll || report.may_lack_unsynced_changes) && !active.is_retired;
+    active.is_retired |= has_unfinished_roll;
 
     let Snapshot { loss: recorded_loss, mut sealed, logs } = snapshot;
     let headers = found.values().filter_map(|file| file.header);
@@ -72,7 +78,7 @@ pub(crate) fn recover(
     let named = sealed.iter().map(|used| used.segment.number).chain(head.map(|head| head.number));
     let next_number = named.chain(numbers.iter().copied()).max().unwrap_or(0) + 1;
 
-    found.remove(&active.head().number);
+    found.remove(&active.used.segment.number);
     sealed.retain(|used| used.segment.live_bytes() > 0);
     for used in &mut sealed {
         let Segment { number, salt, size, .. } = *used.segment;
@@ -88,35 +94,8 @@ pub(crate) fn recover(
         sealed,
         free: FreeFiles::new(files, free, next_number),
         head: head_file,
+        store_id,
         last_sequence: last_sequence.unwrap_or(0),
+        has_unfinished_roll,
     })
-}
-
-/// Returns the newest segment with an intact snapshot. Any newer one was still being started, or is damaged.
-fn newest_segment(
-    files: &Files,
-    found: &BTreeMap<u64, FoundFile>,
-) -> io::Result<Option<(ActiveSegment, Snapshot)>> {
-    let mut headers: Vec<_> =
-        found.iter().filter_map(|(&number, file)| Some((number, file.header?))).collect();
-    headers.sort_by_key(|(_, header)| header.sequence);
-
-    for (number, Header { sequence, salt, size }) in headers.into_iter().rev() {
-        let file = files.get(number)?;
-        let segment = Segment::new(number, salt, size);
-        if let Some((header, summary)) = Scanner::new(&file, &segment).summary(SNAPSHOT_OFFSET)?
-            && let Some(snapshot) = snapshot::decode(summary)
-        {
-            return Ok(Some((ActiveSegment::new(segment, file, sequence, header), snapshot)));
-        }
-    }
-    Ok(None)
-}
-
-/// Returns a loss unless `head` proves that no segment with commits is newer than `newest`.
-fn check_head(head: Option<Head>, newest: Head) -> Option<Loss> {
-    let Some(head) = head else { return Some(Loss::without_segment(Cause::Head)) };
-
-    let is_newest = head.salt == newest.salt || head.sequence < newest.sequence;
-    (!is_newest).then_some(Loss { cause: Cause::NewestSegment, number: head.number, offset: 0 })
 }

@@ -11,7 +11,7 @@ use crate::storage::{Cut, Damage};
 pub struct Recovery {
     /// The incomplete write that was removed from the end of the store, if there was one.
     ///
-    /// Normally a crash has interrupted that write, and none of its changes had succeeded. However, damage to the
+    /// Normally a crash has interrupted that write, and none of its changes had been synced. However, damage to the
     /// last write before a power loss can look the same. A Raft node can guard against that by not voting until it
     /// has caught up with a leader.
     ///
@@ -21,6 +21,11 @@ pub struct Recovery {
     pub cut_logs: Vec<String>,
     /// Whether the store's last user did not close it, because it crashed or the store failed.
     pub was_interrupted: bool,
+    /// Whether that user had made changes [without a sync](crate::Log::without_sync), the last of which may be lost.
+    ///
+    /// Only a power loss or a failed sync loses them, but the store cannot tell those from a killed process. A change
+    /// that is lost without a trace causes no [`cut`](Self::cut).
+    pub may_lack_unsynced_changes: bool,
     /// The damage of each log that must be [salvaged](crate::LogStore::salvage) or deleted before it can be opened.
     ///
     /// An item without a [log](Damage::log) means that whole logs may be missing.

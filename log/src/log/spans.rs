@@ -12,9 +12,6 @@ use super::format::segment::{Location, ROW_BYTES, Segment};
 use super::format::to_usize;
 use super::operation::Operation;
 
-/// An upper bound on the space that an entry takes beside its payload: its row, and its digest twice.
-pub(crate) const STORED_ENTRY_OVERHEAD: u64 = ROW_BYTES + 2 * 9;
-
 #[derive(Clone)]
 pub(crate) enum Locations {
     Memory(VecDeque<Location>),
@@ -56,8 +53,9 @@ impl Span {
         self.indexes.end - self.indexes.start
     }
 
+    /// Returns the space that the entries take in a packed segment.
     pub(crate) fn weight(&self) -> u64 {
-        self.payload_bytes + self.count() * STORED_ENTRY_OVERHEAD
+        self.payload_bytes + self.count() * ROW_BYTES
     }
 
     pub(crate) fn is_measured(&self) -> bool {
@@ -77,6 +75,24 @@ impl Span {
         self.indexes = indexes;
         self.payload_bytes = payload_bytes;
         self.segment.reweigh(before, self.weight());
+    }
+
+    /// Adds the entries of the `next` span, if both are in the newest segment or have consecutive rows.
+    fn try_join(&mut self, next: &mut Self) -> bool {
+        let table_bytes = self.count() * ROW_BYTES;
+        match (&mut self.locations, &mut next.locations) {
+            (Locations::Memory(earlier), Locations::Memory(later)) => earlier.append(later),
+            (
+                Locations::Table { offset, is_measured },
+                Locations::Table { offset: next_offset, is_measured: is_next_measured },
+            ) if Arc::ptr_eq(&self.segment, &next.segment) && *offset + table_bytes == *next_offset => {
+                *is_measured &= *is_next_measured;
+            }
+            _ => return false,
+        }
+
+        self.resize(self.indexes.start..next.indexes.end, self.payload_bytes + next.payload_bytes);
+        true
     }
 
     /// Removes the entries outside `retained`, which must overlap the span.
@@ -128,11 +144,6 @@ impl Spans {
         self.0.range(self.position(index)..)
     }
 
-    /// Returns the spans before the one with `index`, from the newest to the oldest.
-    pub(crate) fn before(&self, index: u64) -> impl Iterator<Item = &Span> {
-        self.0.range(..self.position(index)).rev()
-    }
-
     /// Adds the entries of an append, which are stored at `offset` in the newest segment.
     pub(crate) fn append(&mut self, operation: &Operation, segment: &Arc<Segment>, offset: u64) {
         if let Some(last) = self.0.back_mut()
@@ -178,6 +189,27 @@ impl Spans {
         self.insert(start, span);
     }
 
+    /// Points what remains of a sealed span to its copy in `target`, whose rows start at `first_row`.
+    ///
+    /// The span had these `indexes` in the segment `source`. Truncations may have shortened or removed it since.
+    pub(crate) fn relocate(
+        &mut self,
+        source: &Arc<Segment>,
+        indexes: &Range<u64>,
+        target: &Arc<Segment>,
+        first_row: u64,
+    ) {
+        let position = self.position(indexes.start);
+        let remains = |span: &&Span| Arc::ptr_eq(&span.segment, source) && span.indexes.start < indexes.end;
+        let Some(span) = self.0.get(position).filter(remains) else { return };
+
+        let offset = first_row + (span.indexes.start - indexes.start) * ROW_BYTES;
+        let locations = Locations::Table { offset, is_measured: span.is_measured() };
+        let copy = Span::new(target, span.indexes.clone(), span.payload_bytes, locations);
+        self.0.remove(position);
+        self.insert(position, copy);
+    }
+
     fn position(&self, index: u64) -> usize {
         self.0.partition_point(|span| span.indexes.end <= index)
     }
@@ -197,18 +229,10 @@ impl Spans {
         position + 1
     }
 
-    /// Inserts a span, or extends the one before it if both are in the newest segment.
+    /// Inserts a span, or extends the one before it if their locations can be joined.
     fn insert(&mut self, position: usize, mut span: Span) {
-        if let Some(previous) = position.checked_sub(1).map(|before| &mut self.0[before])
-            && let Locations::Memory(earlier) = &mut previous.locations
-            && let Locations::Memory(later) = &mut span.locations
-        {
-            earlier.append(later);
-            previous.resize(
-                previous.indexes.start..span.indexes.end,
-                previous.payload_bytes + span.payload_bytes,
-            );
-        } else {
+        let is_joined = position.checked_sub(1).is_some_and(|before| self.0[before].try_join(&mut span));
+        if !is_joined {
             self.0.insert(position, span);
         }
     }

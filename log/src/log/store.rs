@@ -7,6 +7,7 @@ use folio_sync::Arc;
 
 use super::Log;
 use super::builder::LogStoreBuilder;
+use super::change::Completion;
 use super::error::LogError;
 use super::handle::{OpenLog, OpenStore};
 use super::limits::check_name;
@@ -138,7 +139,7 @@ impl LogStore {
         answer
     }
 
-    /// Finishes the changes that have started, and releases the directory, even if other handles remain.
+    /// Finishes and syncs the changes that have started, and releases the directory, even if other handles remain.
     ///
     /// Their later changes and reads, and waiting followers, fail with [`Shut`](StoreError::Shut).
     ///
@@ -152,7 +153,7 @@ impl LogStore {
     }
 
     fn handle(&self, name: &str) -> Log {
-        Log(Arc::new(OpenLog::new(&self.0, name)))
+        Log(Arc::new(OpenLog::new(&self.0, name)), Completion::Synced)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The state that a log will have once its queued changes are synced.
+//! The state that a log will have once its queued changes are stored.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use super::read::LogEntry;
 /// The number of appends for which an idle log retains space.
 const IDLE_CAPACITY: usize = 4;
 
-/// The entries before the first queued append are synced, and no queued change removes them.
+/// The entries before the first queued append are stored, and no queued change removes them.
 #[derive(Default)]
 pub(crate) struct Unsynced {
     pub(crate) indexes: Range<u64>,
@@ -49,7 +49,7 @@ impl Unsynced {
         }
     }
 
-    /// Forgets the appends up to `ticket`, which are synced.
+    /// Forgets the appends up to `ticket`, which are stored.
     pub(crate) fn retire(&mut self, ticket: u64) {
         self.appends.drain(..self.appends.partition_point(|append| append.ticket <= ticket));
         if self.appends.is_empty() {

@@ -1,4 +1,4 @@
-//! The writer, which stores each group of changes as one record with one sync.
+//! The writer, which stores each group of changes as one record, with at most one sync.
 //!
 //! It also starts new segments ([`roll`]), chooses their sizes ([`space`]), and frees old ones ([`maintain`],
 //! [`compact`]). After an error of the kind [`Failed`](StoreError::Failed), it must not be used again.
@@ -8,13 +8,17 @@ mod backoff;
 mod compact;
 mod free_files;
 mod maintain;
+mod merge;
+mod reserves;
 mod roll;
 mod salvage;
+mod schedule;
 mod space;
 mod verify;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use folio_sync::Arc;
 use folio_sync::unwind::for_each_contained;
@@ -22,15 +26,16 @@ use folio_sync::unwind::for_each_contained;
 pub(crate) use self::active::ActiveSegment;
 use self::compact::Compaction;
 pub(crate) use self::free_files::{FreeFile, FreeFiles};
-use self::maintain::Schedule;
 use self::roll::Losses;
+use self::schedule::Schedule;
 use self::space::{Demand, Purpose};
 use super::TARGET;
+use super::builder::LogStoreBuilder;
 use super::cache::Cache;
-use super::change::Edit;
+use super::change::{Completion, Edit};
 use super::contents::Place;
 use super::files::Files;
-use super::format::head::HeadFile;
+use super::format::head::{HeadFile, State};
 use super::format::record::{Header, encode_section};
 use super::format::segment::ROW_BYTES;
 use super::format::snapshot::{self, UsedSegment};
@@ -49,21 +54,27 @@ pub(crate) struct Writer {
     pub(crate) files: Arc<Files>,
     pub(crate) registry: Arc<Registry>,
     max_segment_bytes: u64,
+    sync_interval: Duration,
+    store_id: u64,
     active: ActiveSegment,
     /// From the oldest to the newest.
     sealed: Vec<UsedSegment>,
     free: FreeFiles,
     head: HeadFile,
-    /// Whether the synced head names the active segment, and says that it is open. No commit may precede that.
+    /// What the head must say about the records after the synced ones.
+    head_state: State,
+    /// Whether the synced head names the active segment, and has that state. No commit may precede that.
     is_head_current: bool,
+    /// Whether changes have succeeded that are not synced.
+    has_unsynced_changes: bool,
     /// Whether the [cut](super::format::cut) of a migration is yet to be erased, as a torn record would be.
     pub(crate) has_cut_file: bool,
     /// The highest sequence number that any file may have.
     last_sequence: u64,
     /// About how many bytes all logs take in a snapshot.
     logs_snapshot_bytes: u64,
-    /// The size of the file that appends leave free for compaction.
-    compaction_reserve: u64,
+    /// An upper bound on the live bytes of each sealed segment.
+    max_sealed_live_bytes: u64,
     /// The logs that may have spans that are not measured.
     truncated: BTreeMap<Box<str>, Arc<SharedLog>>,
     /// The logs whose spans the disk has failed to measure. They return to `truncated` after a delay.
@@ -79,7 +90,10 @@ pub(crate) struct Recovered {
     pub(crate) sealed: Vec<UsedSegment>,
     pub(crate) free: FreeFiles,
     pub(crate) head: HeadFile,
+    pub(crate) store_id: u64,
     pub(crate) last_sequence: u64,
+    /// Whether the active segment is retired although it is not damaged.
+    pub(crate) has_unfinished_roll: bool,
 }
 
 /// Converts the error of a write, which can be retried if only space or file descriptors were lacking.
@@ -87,9 +101,16 @@ pub(crate) fn write_error(context: &'static str) -> impl Fn(io::Error) -> StoreE
     move |error| capacity_error(&error).unwrap_or_else(|| StoreError::failed(context, &error))
 }
 
+/// Converts the error of a sync, which is final, because a later sync could succeed although this one has lost data.
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn sync_error(error: io::Error) -> StoreError {
+    StoreError::failed("could not sync a file", &error)
+}
+
 impl Writer {
-    pub(crate) fn new(files: Arc<Files>, max_segment_bytes: u32, recovered: Recovered) -> Box<Self> {
-        let Recovered { registry, active, sealed, free, head, last_sequence } = recovered;
+    pub(crate) fn new(files: Arc<Files>, options: &LogStoreBuilder, recovered: Recovered) -> Box<Self> {
+        let Recovered { registry, active, sealed, free, head, store_id, last_sequence, has_unfinished_roll } =
+            recovered;
         let mut logs_snapshot_bytes = 0;
         let mut truncated = BTreeMap::new();
         for log in registry.all() {
@@ -103,22 +124,27 @@ impl Writer {
         let mut writer = Box::new(Self {
             files,
             registry: Arc::new(registry),
-            max_segment_bytes: max_segment_bytes.into(),
+            max_segment_bytes: options.segment_bytes.into(),
+            sync_interval: options.sync_interval,
+            store_id,
             active,
             sealed,
             free,
             head,
+            head_state: State::Open,
             is_head_current: false,
+            has_unsynced_changes: false,
             has_cut_file: false,
             last_sequence,
             logs_snapshot_bytes,
-            compaction_reserve: 0,
+            max_sealed_live_bytes: 0,
             truncated,
             unmeasurable: BTreeMap::new(),
             compaction: Compaction::default(),
             schedule: Schedule::new(),
         });
-        writer.adopt_compaction_reserve();
+        writer.schedule.has_unfinished_roll = has_unfinished_roll;
+        writer.note_sealed_segments();
         writer
     }
 
@@ -129,35 +155,47 @@ impl Writer {
         to_usize(worthwhile.min(MAX_GROUP_BYTES).min(self.max_segment_bytes / 4))
     }
 
+    pub(crate) fn has_unsynced_changes(&self) -> bool {
+        self.has_unsynced_changes
+    }
+
     /// Stores `edits` atomically, applies them to their logs, and adds the appended entries to `cache`.
     ///
     /// After [`Full`](StoreError::Full) or [`TooManyFiles`](StoreError::TooManyFiles), none is stored.
-    pub(crate) fn commit(&mut self, mut edits: Vec<&Edit>, cache: Option<&Cache>) -> Result<(), StoreError> {
+    pub(crate) fn commit(
+        &mut self,
+        mut edits: Vec<&Edit>,
+        completion: Completion,
+        cache: Option<&Cache>,
+    ) -> Result<(), StoreError> {
         // Even a truncation without an effect must not succeed while a refused append can still reappear.
         self.active.ensure_end_marks()?;
         if edits.is_empty() {
-            return Ok(());
+            // An unsynced change may be the reason why this one has no effect.
+            return if completion == Completion::Synced { self.sync_changes() } else { Ok(()) };
+        }
+
+        if completion == Completion::Written && self.head_state != State::Unsynced {
+            self.head_state = State::Unsynced;
+            self.is_head_current = false;
         }
 
         edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
-
-        // One step releases unused segments, and one compacts each segment, including the active one. More would only
-        // undo the failed attempts, each of which can start a segment on a copy-on-write file system.
-        let mut steps_left = self.sealed.len() + 2;
-        loop {
-            match self.try_commit(&edits, cache) {
-                Err(StoreError::Full) if steps_left == 0 => {
-                    self.compaction.is_stuck = true;
-                    return Err(StoreError::Full);
-                }
-                Err(StoreError::Full) if self.reclaim_for_full_disk()? => steps_left -= 1,
-                result => return result,
+        match self.try_commit(&edits, completion, cache) {
+            Err(StoreError::Full) => {
+                self.retry_on_full_disk(|writer| writer.try_commit(&edits, completion, cache))
             }
+            result => result,
         }
     }
 
     /// Commits edits that are sorted by log.
-    fn try_commit(&mut self, edits: &[&Edit], cache: Option<&Cache>) -> Result<(), StoreError> {
+    fn try_commit(
+        &mut self,
+        edits: &[&Edit],
+        completion: Completion,
+        cache: Option<&Cache>,
+    ) -> Result<(), StoreError> {
         let (mut summary, mut header, demand) = summarize(edits);
         self.ensure_reserves(demand)?;
         if !self.active.can_take(demand.bytes) {
@@ -168,17 +206,38 @@ impl Writer {
         }
         self.ensure_head_is_current()?;
 
+        self.active.raise_watermark(self.head_state)?;
         let record = self.active.append(header, &summary, edits)?;
-        if demand.purpose == Purpose::Move {
-            self.active.compacted_bytes += header.record_bytes();
-        }
-        if let Err(error) = self.head.note(self.active.head()) {
-            tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
+        self.schedule.note_commit(demand, self.active.end - self.active.synced);
+        match completion {
+            Completion::Synced => {
+                self.active.prefill(header.record_bytes());
+                self.sync_active_segment()?;
+            }
+            Completion::Written => {
+                self.has_unsynced_changes = true;
+                self.active.start_writeback();
+            }
         }
 
         self.apply(edits, record, record + header.payload_start(), cache);
-        self.schedule.note_commit(demand);
         self.prepare_next_file(demand);
+        Ok(())
+    }
+
+    /// Syncs the changes that have succeeded without a sync, if there are any.
+    pub(super) fn sync_changes(&mut self) -> Result<(), StoreError> {
+        if self.has_unsynced_changes { self.sync_active_segment() } else { Ok(()) }
+    }
+
+    fn sync_active_segment(&mut self) -> Result<(), StoreError> {
+        self.active.sync()?;
+        self.has_unsynced_changes = false;
+
+        self.schedule.note_sync();
+        if let Err(error) = self.head.note(self.active.head(self.head_state)) {
+            tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
+        }
         Ok(())
     }
 
@@ -187,19 +246,23 @@ impl Writer {
     /// A damaged store stays as it is until its first change. A torn record stays at least until the open has returned,
     /// so that the next open reports it if this one fails or is killed.
     pub(crate) fn start(&mut self, report: &Recovery) -> Result<(), StoreError> {
-        if report.cut.is_some() {
-            // A caller whose log does not open may never look at the report.
-            self.active.is_retired |= !report.damages.is_empty();
-            return Ok(());
+        if report.cut.is_none() && !self.active.is_retired {
+            return self.ensure_head_is_current();
         }
-        if self.active.is_retired { Ok(()) } else { self.ensure_head_is_current() }
+
+        // A caller whose log does not open may never look at the report.
+        if !report.damages.is_empty() {
+            self.active.is_retired = true;
+            self.schedule.has_unfinished_roll = false;
+        }
+        Ok(())
     }
 
     fn ensure_head_is_current(&mut self) -> Result<(), StoreError> {
-        if self.is_head_current { Ok(()) } else { self.persist_head(false) }
+        if self.is_head_current { Ok(()) } else { self.persist_head(self.head_state) }
     }
 
-    fn persist_head(&mut self, is_closed: bool) -> Result<(), StoreError> {
+    fn persist_head(&mut self, state: State) -> Result<(), StoreError> {
         if self.has_cut_file {
             let directory = &self.files.directory;
             let failed = write_error("could not erase the incomplete write");
@@ -211,16 +274,16 @@ impl Writer {
         // Recovery expects end marks after the offset in the head.
         self.active.ensure_end_marks()?;
 
-        let mut head = self.active.head();
-        head.is_closed = is_closed;
+        // A head whose write fails can reach the disk all the same.
+        self.is_head_current = false;
         self.head
-            .persist(&self.files.directory, head)
+            .persist(&self.files.directory, self.active.head(state))
             .map_err(write_error("could not record the last sync"))?;
-        self.is_head_current = !is_closed;
+        self.is_head_current = state == self.head_state;
         Ok(())
     }
 
-    /// Makes a synced record visible. It is at the offset `record`, and its payloads start at `payloads`.
+    /// Makes a written record visible. It is at the offset `record`, and its payloads start at `payloads`.
     fn apply(&mut self, edits: &[&Edit], record: u64, payloads: u64, cache: Option<&Cache>) {
         let mut place = Place { segment: &self.active.used.segment, record, payloads };
         let mut wakers = Vec::new();
@@ -244,9 +307,9 @@ impl Writer {
                 if kind == Kind::Delete {
                     self.registry.note_deletion(&log.name);
                 }
-                if !matches!(kind, Kind::Append | Kind::SetValue) {
+                if kind.is_removal() {
                     self.truncated.insert(log.name.clone(), Arc::clone(log));
-                    self.schedule.has_removals |= kind != Kind::Move;
+                    self.compaction.is_stuck = false;
                 }
             }
 
@@ -274,12 +337,15 @@ fn summarize(edits: &[&Edit]) -> (Vec<u8>, Header, Demand) {
             demand.bytes += operation.entry_count() * ROW_BYTES;
             match operation.kind {
                 Kind::Append => demand.purpose = Purpose::Append,
-                Kind::Move => demand.purpose = Purpose::Move,
                 Kind::SetValue => value_bytes = operation.payloads.bytes.len(),
-                Kind::TruncateFront | Kind::TruncateBack | Kind::Delete => {}
+                Kind::Move | Kind::TruncateFront | Kind::TruncateBack | Kind::Delete => {}
             }
         }
 
+        // A deletion works on a full disk, even that of a log which was never stored.
+        if edits.last().is_some_and(|edit| edit.operation.kind == Kind::Delete) {
+            continue;
+        }
         demand.snapshot_growth += value_bytes.saturating_sub(contents.value.len()) as u64;
         if !contents.is_stored() {
             demand.snapshot_growth += log.name.len() as u64 + 2 * snapshot::ITEM_BYTES;

@@ -18,12 +18,19 @@ pub(crate) struct Hooked<T> {
     hook: Arc<Mutex<Option<Hook>>>,
     syncs: Arc<AtomicU64>,
     max_write_bytes: Arc<AtomicUsize>,
+    torn_text: Arc<Mutex<Option<&'static str>>>,
 }
 
 impl<T> Hooked<T> {
     fn new(inner: T) -> Self {
         let max_write_bytes = Arc::new(AtomicUsize::new(usize::MAX));
-        Self { inner, hook: Arc::default(), syncs: Arc::default(), max_write_bytes }
+        Self {
+            inner,
+            hook: Arc::default(),
+            syncs: Arc::default(),
+            max_write_bytes,
+            torn_text: Arc::default(),
+        }
     }
 }
 
@@ -83,6 +90,11 @@ impl Hooked<SimDirectory> {
         self.max_write_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Makes the writes that contain `text` fail as on a full disk, after they have stored their first half.
+    pub(crate) fn tear_writes_of(&self, text: &'static str) {
+        *self.torn_text.lock() = Some(text);
+    }
+
     /// Appends to `log` until an append syncs on this thread, and calls `hook` within that sync.
     ///
     /// Returns that append's result. An earlier one may find that the store's thread has not parked yet.
@@ -127,6 +139,7 @@ impl<D: Directory> Directory for Hooked<D> {
             hook: Arc::clone(&self.hook),
             syncs: Arc::clone(&self.syncs),
             max_write_bytes: Arc::clone(&self.max_write_bytes),
+            torn_text: Arc::clone(&self.torn_text),
         })
     }
 
@@ -150,6 +163,12 @@ impl<D: Directory> Directory for Hooked<D> {
 impl<F: StoreFile> StoreFile for Hooked<F> {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if bytes.len() > self.max_write_bytes.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        if let Some(text) = *self.torn_text.lock()
+            && bytes.windows(text.len()).any(|window| window == text.as_bytes())
+        {
+            self.inner.write_at(offset, &bytes[..bytes.len() / 2])?;
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.inner.write_at(offset, bytes)

@@ -1,6 +1,6 @@
 //! The writes just before a power loss, which the head does not cover: telling a torn write from damage.
 
-use folio_log::storage::layer::SimDirectory;
+use folio_log::storage::layer::{Directory, SimDirectory};
 use folio_log::{WriteBatch, wait};
 use folio_test_support::quick_or_long;
 
@@ -159,8 +159,8 @@ fn erased_last_write_at_the_end_of_a_page_is_reported() {
 
 /// Returns the offset of the watermark in a `segment`.
 fn watermark_position(segment: &[u8]) -> usize {
-    let summary_bytes = u32::from_le_bytes(segment[88..92].try_into().unwrap()) as usize;
-    (128 + 2 * summary_bytes).next_multiple_of(16)
+    let summary_bytes = u32::from_le_bytes(segment[120..124].try_into().unwrap()) as usize;
+    (160 + 2 * summary_bytes).next_multiple_of(16)
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn head_of_an_earlier_close_hides_no_erased_write() {
 }
 
 #[test]
-fn torn_snapshot_and_a_torn_write_after_it_are_no_damage() {
+fn segment_that_the_head_does_not_name_yet_is_passed_over() {
     let original = SimDirectory::new();
     let log = open(small(), &original);
     fill(&log, 1, 0..100);
@@ -207,23 +207,22 @@ fn torn_snapshot_and_a_torn_write_after_it_are_no_damage() {
     let large = "starts a segment".repeat(1_000);
     log.blocking_append(large.clone()).unwrap();
 
-    // The first power loss leaves the snapshot without its watermark and end marks.
+    // The power loss leaves the snapshot without its watermark and end marks.
     let directory = copy_of(&original);
     directory.put("wal-head", head);
     let (file, _) = locate(&directory, &large);
     let position = watermark_position(&directory.bytes(&file));
     edit(&directory, &file, |bytes| bytes[position..].fill(0));
+    let unnamed = directory.bytes(&file);
 
-    drop(open(small(), &directory));
     let log = open(small(), &directory);
-    let before = copy_of(&directory);
-    wait(log.set_value("torn vote")).unwrap();
+    assert!(log.store().recovery().cut.is_none());
+    fill(&log, 2, 100..101);
+    drop(log);
+    assert_eq!(contents(&open(small(), &directory)), [payloads(1, 0..100), payloads(2, 100..101)].concat());
 
-    // The second one stores only the start of the next record.
-    let start = position + 16..locate(&directory, "torn vote").1;
-    edit(&before, &file, |bytes| bytes[start.clone()].copy_from_slice(&directory.bytes(&file)[start]));
-
-    let log = open(small(), &before);
-    assert_eq!(log.store().recovery().cut_logs, ["log"]);
-    assert_eq!((contents(&log), log.value()), (payloads(1, 0..100), "".into()));
+    // Nor does it stand in for a later segment.
+    directory.remove(&locate(&directory, &payload(2, 100)).0).unwrap();
+    directory.put("wal-00000099", unnamed);
+    damage_of(wait(small().open_in(directory).unwrap().log("log")));
 }

@@ -13,6 +13,7 @@ mod followers;
 mod hooked;
 mod last_writes;
 mod migration;
+mod mixing;
 mod opening;
 mod pipelining;
 // Too slow under the sanitizers, and these histories run no unsafe code but the cache's.
@@ -23,3 +24,4 @@ mod settling;
 #[cfg(not(any(asan, tsan)))]
 mod space;
 mod support;
+mod without_sync;

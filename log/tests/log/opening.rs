@@ -3,8 +3,9 @@
 use std::fs;
 
 use folio_log::storage::layer::{Directory, Op, SimDirectory};
-use folio_log::storage::{FileOptions, FileStorage, LogStorage, OpenError, Seed, ask};
+use folio_log::storage::{FileOptions, FileStorage, LogStorage, OpenError, Seed, StoreError, ask};
 use folio_log::{LogError, LogStore, WriteBatch, wait};
+use folio_test_support::quick_or_long;
 
 use crate::support::{contents, edit, fill, flip, locate, open, payload, payloads, small};
 
@@ -43,13 +44,13 @@ fn newer_format_is_refused() {
     let directory = SimDirectory::new();
     fill(&open(small(), &directory), 1, 0..3);
     edit(&directory, "wal-head", |bytes| {
-        bytes[8] = 4;
+        bytes[8] = 5;
         let checksum = crc32fast::hash(&bytes[..64]);
         bytes[64..68].copy_from_slice(&checksum.to_le_bytes());
     });
 
     let opened = small().open_in(directory);
-    assert!(matches!(opened, Err(LogError::Open(OpenError::Format { found: 4, supported: 3, .. }))));
+    assert!(matches!(opened, Err(LogError::Open(OpenError::Format { found: 5, supported: 4, .. }))));
 }
 
 #[test]
@@ -90,12 +91,15 @@ fn logs_that_took_turns_are_verified_with_large_reads() {
     assert_eq!((damage.log(), damage.index()), (Some("107"), Some(100)));
 }
 
+/// The stores of earlier formats. In the last, records of the newest segment have moved entries.
+const OLD_FIXTURES: [&str; 3] = ["2", "3", "3-moved"];
+
 /// Returns the path of a store in `format`, as [`write_fixture`] left it.
-fn fixture_path(format: u32) -> String {
+fn fixture_path(format: &str) -> String {
     format!("{}/tests/log/format-{format}", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn fixture(format: u32) -> SimDirectory {
+fn fixture(format: &str) -> SimDirectory {
     let directory = SimDirectory::new();
     for file in fs::read_dir(fixture_path(format)).unwrap().map(Result::unwrap) {
         directory.put(file.file_name().to_str().unwrap(), fs::read(file.path()).unwrap());
@@ -104,33 +108,65 @@ fn fixture(format: u32) -> SimDirectory {
 }
 
 #[test]
-fn stores_in_formats_2_and_3_open_whole() {
-    for format in [2, 3] {
+fn stores_in_formats_2_to_4_open_whole() {
+    for format in OLD_FIXTURES.into_iter().chain(["4"]) {
         check_fixture(fixture(format));
     }
 }
 
 #[test]
-fn store_in_format_2_opens_whole_wherever_its_first_commit_is_interrupted() {
-    for number in 0.. {
-        let directory = fixture(2);
-        directory.power_off_after(number / 4);
-        let voted = small()
-            .open_in(directory.clone())
-            .and_then(|store| wait(wait(store.log("empty"))?.set_value("vote 3")));
-        directory.crash(&mut Seed::new(number));
+fn store_in_format_2_or_3_opens_whole_wherever_its_first_commit_is_interrupted() {
+    for (format, is_disk_full) in
+        OLD_FIXTURES.into_iter().flat_map(|format| [(format, false), (format, true)])
+    {
+        for number in 0.. {
+            let directory = fixture(format);
+            if is_disk_full {
+                // The fixtures lack the two files that their releases reserve.
+                directory.put("wal-00000091", vec![0; 12 << 10]);
+                directory.put("wal-00000092", vec![0; 12 << 10]);
+                directory.set_room(Some(directory.used()));
+            }
 
-        let store = check_fixture(directory);
-        if voted.is_ok() {
-            assert_eq!(wait(store.log("empty")).unwrap().value(), "vote 3");
-            break;
+            directory.power_off_after(number / quick_or_long(1, 4));
+            let voted = small()
+                .open_in(directory.clone())
+                .and_then(|store| wait(wait(store.log("log"))?.set_value("vote 2")));
+            directory.crash(&mut Seed::new(number));
+            assert!(!matches!(voted, Err(LogError::Store(StoreError::Full))));
+
+            directory.set_room(None);
+            check_fixture(directory);
+            if voted.is_ok() {
+                break;
+            }
         }
     }
 }
 
 #[test]
-fn torn_write_in_formats_2_and_3_is_a_cut() {
-    for format in [2, 3] {
+fn stores_in_formats_2_and_3_are_compacted() {
+    for format in ["2", "3"] {
+        let directory = fixture(format);
+        let log = open(small().cache_bytes(0), &directory);
+        wait(log.truncate_front(100)).unwrap();
+
+        directory.set_room(Some(directory.used() + 50_000));
+        let filler = wait(log.store().log("filler")).unwrap();
+        while filler.blocking_append([0; 1_000]).is_ok() {}
+
+        assert!(directory.bytes("wal-00000003") != fixture(format).bytes("wal-00000003"));
+        drop((log, filler));
+        assert_eq!(
+            contents(&open(small(), &directory)),
+            [payloads(1, 100..195), payloads(2, 195..198)].concat()
+        );
+    }
+}
+
+#[test]
+fn torn_write_in_formats_2_to_4_is_a_cut() {
+    for format in ["2", "3", "4"] {
         let directory = fixture(format);
         let (file, offset) = locate(&directory, "vote 2");
         let end = (offset + "vote 2".len()).next_multiple_of(8);
@@ -157,19 +193,31 @@ fn check_fixture(directory: SimDirectory) -> LogStore {
 #[ignore = "writes a fixture; never run it again for a released format"]
 fn write_fixture() {
     let directory = SimDirectory::new();
-    let store = small().open_in(directory.clone()).unwrap();
+    let options = small().segment_bytes(32 << 10);
+    let store = options.clone().open_in(directory.clone()).unwrap();
     let [log, empty, deleted] = ["log", "empty", "deleted"].map(|name| wait(store.log(name)).unwrap());
     wait(empty.truncate_front(500)).unwrap();
     wait(log.set_value("vote 1")).unwrap();
-    fill(&deleted, 1, 0..1);
-    fill(&log, 1, 0..200);
+
+    // The close packs these entries into a segment of their own.
+    for index in 0..100 {
+        fill(&log, 1, index..index + 1);
+        deleted.blocking_append([1; 3_000]).unwrap();
+    }
+    wait(deleted.truncate_front(100)).unwrap();
+    wait(store.close()).unwrap();
+
+    let store = options.open_in(directory.clone()).unwrap();
+    let [log, deleted] = ["log", "deleted"].map(|name| wait(store.log(name)).unwrap());
+    fill(&log, 1, 100..190);
+    fill(&log.without_sync(), 1, 190..200);
 
     let mut batch = WriteBatch::new();
     batch.truncate_back(&log, 195).append_all(&log, payloads(2, 195..198)).set_value(&log, "vote 2");
-    batch.truncate_front(&log, 9).delete(&deleted).blocking_commit().unwrap();
+    batch.truncate_front(&log, 9).delete(&deleted).without_sync().blocking_commit().unwrap();
 
     // The store is still open. Its free files are left out.
-    let path = fixture_path(3);
+    let path = fixture_path("4");
     fs::create_dir(&path).unwrap();
     for file in directory.list().unwrap() {
         let bytes = directory.bytes(&file);

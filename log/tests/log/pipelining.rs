@@ -1,6 +1,5 @@
 //! Changes that wait in the queue: sharing syncs, reading them early, and waiting for room.
 
-use std::io::ErrorKind;
 use std::pin::pin;
 use std::thread;
 
@@ -126,11 +125,13 @@ fn refused_truncation_of_a_new_log_fails_alone() {
     let truncations: Vec<_> = new_logs.iter().map(|new| new.truncate_front(1)).collect();
     let vote = log.set_value("vote 2");
     let truncation = log.truncate_front(1);
+    let deletion = store.delete(&"x".repeat(512));
     drop(stall);
 
     assert!(truncations.into_iter().map(wait).any(|result| is_full(&result)));
-    wait(vote).unwrap();
-    wait(truncation).unwrap();
+    for answer in [vote, truncation, deletion] {
+        wait(answer).unwrap();
+    }
 }
 
 #[test]
@@ -181,20 +182,18 @@ fn append_without_a_file_descriptor_fails_alone() {
 
 #[test]
 fn append_that_is_refused_after_a_partial_write_does_not_reappear() {
-    let directory = SimDirectory::new();
-    let log = open(small(), &directory);
+    let (directory, store) = Hooked::open_store(small().segment_bytes(32 << 10));
+    let log = wait(store.log("log")).unwrap();
+    directory.tear_writes_of("refused");
 
     // Most of a write that enters a new page is padding, so its first half can hold the whole record.
-    let mut refusals = 0;
-    for _ in 0..80 {
-        directory.fail(Op::Write, 0, ErrorKind::StorageFull);
-        let result = log.blocking_append([1; 100]);
-        refusals += u32::from(matches!(result, Err(LogError::Store(StoreError::Full))));
+    for count in 0..300 {
+        let refusing = if count % 2 == 0 { log.clone() } else { log.without_sync() };
+        assert!(is_full(&refusing.blocking_append(format!("{:<100}", "refused"))));
 
-        assert_eq!(open(small(), &copy_of(&directory)).indexes(), log.indexes());
-        log.blocking_append([2; 100]).unwrap();
+        assert_eq!(open(small(), &copy_of(&directory.inner)).indexes(), 0..count);
+        log.without_sync().blocking_append([2; 100]).unwrap();
     }
-    assert!(refusals > 60, "{refusals}");
 }
 
 #[test]

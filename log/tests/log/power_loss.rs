@@ -1,8 +1,11 @@
 //! Pipelined batches to several logs, through power losses, kills, I/O errors and full disks, against a model.
 //!
+//! Half of the runs also make changes without a sync. Each history ends with a check of the store's [`space`].
+//!
 //! The store's threads are real, so a seed fixes the changes and the faults, but not exactly where they meet.
 
 mod model;
+mod space;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -20,6 +23,12 @@ struct Simulation<'a> {
     seed: Seed,
     directory: SimDirectory,
     model: Model,
+    /// The states before the batches that have succeeded without a sync, to which a power loss may return.
+    unsynced_states: Vec<Model>,
+    /// Whether the power has failed since the store was last checked.
+    has_lost_power: bool,
+    /// The share of the batches that skip their sync, in thousandths.
+    unsynced_share: u64,
     /// The batches that failed with the store. Any prefix of them may be stored.
     interrupted: Vec<Batch>,
     /// Whether a write can find the disk full although its space was allocated.
@@ -30,10 +39,12 @@ struct Simulation<'a> {
 impl Simulation<'_> {
     /// Opens the store, checks what has survived, and makes changes until it fails.
     fn run_until_crash(&mut self) {
+        let mut is_loss_reported = false;
         if self.seed.happens(300) {
             self.directory.power_off_after(self.seed.below(40));
-            let is_interrupted = small().open_in(self.directory.clone()).is_err();
-            self.count("interrupted open", is_interrupted);
+            let recovery = small().open_in(self.directory.clone()).map(|store| store.recovery().clone());
+            self.count("interrupted open", recovery.is_err());
+            is_loss_reported = recovery.is_ok_and(|recovery| recovery.may_lack_unsynced_changes);
             self.restart();
         }
 
@@ -41,12 +52,21 @@ impl Simulation<'_> {
         let store = small().cache_bytes(cache_bytes).open_in(self.directory.clone()).unwrap();
         assert_eq!(store.recovery().damages, [], "seed {}", self.number);
         self.count("reported cut", store.recovery().cut.is_some());
+        self.count(
+            "cut before intact records",
+            store.recovery().cut.as_ref().is_some_and(|cut| cut.records > 0),
+        );
         let logs: [Log; LOGS] = std::array::from_fn(|n| wait(store.log(&n.to_string())).unwrap());
-        self.check_recovered(&logs);
+        self.check_recovered(&logs, is_loss_reported || store.recovery().may_lack_unsynced_changes);
 
+        self.unsynced_share = [0, 0, 600, 970][pick(&mut self.seed, 4)];
         self.schedule_faults();
         while self.interrupted.is_empty() && self.seed.below(100) > 0 {
             self.run_batches(&logs);
+            if self.seed.happens(20) && wait(logs[0].flush()).is_ok() {
+                self.count("flush of unsynced batches", !self.unsynced_states.is_empty());
+                self.unsynced_states.clear();
+            }
         }
         drop((logs, store));
         self.restart();
@@ -69,15 +89,18 @@ impl Simulation<'_> {
     fn restart(&mut self) {
         if self.seed.happens(700) {
             let crash = self.directory.crash(&mut self.seed);
+            self.has_lost_power = true;
             self.count("power loss that lost data", crash != Crash::default());
         } else {
             self.directory.kill();
         }
     }
 
-    fn check_recovered(&mut self, logs: &[Log; LOGS]) {
+    fn check_recovered(&mut self, logs: &[Log; LOGS], is_loss_reported: bool) {
         let found = logs.each_ref().map(LogModel::of);
-        self.count("interrupted batch that was stored", found != self.model);
+        let has_lost_power = std::mem::take(&mut self.has_lost_power);
+        let is_earlier = std::mem::take(&mut self.unsynced_states).contains(&found) && found != self.model;
+        self.count("interrupted batch that was stored", found != self.model && !is_earlier);
 
         for batch in std::mem::take(&mut self.interrupted) {
             if found != self.model
@@ -85,6 +108,12 @@ impl Simulation<'_> {
             {
                 self.model = next;
             }
+        }
+        if is_earlier && found != self.model {
+            assert!(has_lost_power, "seed {}: a kill has lost batches", self.number);
+            assert!(is_loss_reported, "seed {}: batches are lost without a report", self.number);
+            self.count("lost unsynced batch", true);
+            self.model.clone_from(&found);
         }
         assert!(found == self.model, "seed {}: no prefix of the batches gives {logs:?}", self.number);
     }
@@ -94,7 +123,8 @@ impl Simulation<'_> {
         let mut planned = self.model.clone();
         let mut batches = Vec::new();
         for _ in 0..=self.seed.below(4) {
-            let batch = Batch::draw(&planned, &mut self.seed);
+            let mut batch = Batch::draw(&planned, &mut self.seed);
+            batch.skips_sync = self.seed.happens(self.unsynced_share);
             planned = batch.applied_to(&planned).unwrap_or(planned);
             batches.push(batch);
         }
@@ -127,7 +157,14 @@ impl Simulation<'_> {
 
     fn check_result(&mut self, batch: Batch, result: Result<(), LogError>) {
         match (result, batch.applied_to(&self.model)) {
-            (Ok(()), Some(next)) if self.interrupted.is_empty() => self.model = next,
+            (Ok(()), Some(next)) if self.interrupted.is_empty() => {
+                let previous = std::mem::replace(&mut self.model, next);
+                if batch.skips_sync {
+                    self.unsynced_states.push(previous);
+                } else {
+                    self.unsynced_states.clear();
+                }
+            }
             (Err(LogError::NotNext { .. } | LogError::Truncated { .. }), None) => {
                 self.count("invalid batch", true);
             }
@@ -149,6 +186,7 @@ fn successful_batches_survive_and_interrupted_ones_are_atomic() {
     let seeds =
         env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 24, 300), |seed| seed..seed + 1);
     let mut counts = BTreeMap::new();
+    let mut stores = Vec::new();
 
     for number in seeds.clone() {
         let mut simulation = Simulation {
@@ -156,23 +194,33 @@ fn successful_batches_survive_and_interrupted_ones_are_atomic() {
             seed: Seed::new(number),
             directory: SimDirectory::new(),
             model: Model::default(),
+            unsynced_states: Vec::new(),
+            has_lost_power: false,
+            unsynced_share: 0,
             interrupted: Vec::new(),
             has_write_faults: false,
             counts: &mut counts,
         };
-        if number % 2 == 1 {
-            simulation.directory.set_room(Some((100 + simulation.seed.below(200)) << 10));
-        }
+        let disk_bytes = (number % 2 == 1).then(|| (100 + simulation.seed.below(200)) << 10);
+        simulation.directory.set_room(disk_bytes);
         for _ in 0..20 {
             simulation.run_until_crash();
         }
+        stores.push(space::Subject::open(number, simulation.directory, disk_bytes));
     }
+
+    // The stores wait for their ticks side by side.
+    stores.iter().for_each(space::Subject::check_idle_size);
+    stores.iter().for_each(space::Subject::check_full_disk);
 
     println!("{counts:#?}");
     for kind in [
+        "cut before intact records",
+        "flush of unsynced batches",
         "interrupted batch that was stored",
         "interrupted open",
         "invalid batch",
+        "lost unsynced batch",
         "power loss that lost data",
         "refusal on a full disk",
         "reported cut",

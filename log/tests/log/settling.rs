@@ -10,7 +10,9 @@ use folio_log::{Log, LogError, LogStore, LogStoreBuilder, WriteBatch, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
 use crate::hooked::Hooked;
-use crate::support::{contents, copy_of, damage_of, fill, flip, open, payload, payloads, small};
+use crate::support::{
+    contents, copy_of, damage_of, fill, flip, flip_in_place, locate, open, payload, payloads, small,
+};
 
 const LONGER_THAN_A_TICK: Duration = Duration::from_millis(1_500);
 
@@ -117,7 +119,8 @@ fn compaction_continues_after_passing_errors() {
         // The store asks for less space after a single refusal.
         (Op::Preallocate, ErrorKind::StorageFull, 3, (0..6).step_by(1)),
         (Op::Open, ErrorKind::StorageFull, 1, (0..16).step_by(1)),
-        (Op::Read, ErrorKind::Other, FILES, (0..64).step_by(quick_or_long(8, 1))),
+        // Each failure can end a merge, and double the delay before the next.
+        (Op::Read, ErrorKind::Other, 2, (0..64).step_by(quick_or_long(8, 1))),
     ];
 
     // The stores wait for their ticks side by side.
@@ -192,7 +195,7 @@ fn power_loss_during_the_retry_of_a_write_loses_nothing() {
 }
 
 #[test]
-fn files_of_a_salvaged_log_are_compacted() {
+fn damaged_log_retains_only_its_damaged_file_until_it_is_salvaged() {
     let directory = SimDirectory::new();
     let store = tiny().open_in(directory.clone()).unwrap();
     let [slow, bulk] = ["slow", "bulk"].map(|name| wait(store.log(name)).unwrap());
@@ -201,17 +204,37 @@ fn files_of_a_salvaged_log_are_compacted() {
         append_copies(&bulk, &large_entry(index), 7);
     }
     drop((slow, bulk, store));
+    let (damaged_file, _) = locate(&directory, &payload(1, FILES - 2));
     flip(&directory, &payload(1, FILES - 2));
 
     let store = tiny().open_in(directory.clone()).unwrap();
     assert_eq!(damage_of(wait(store.log("slow"))).index(), Some(FILES - 2));
     wait(wait(store.log("bulk")).unwrap().truncate_front(7 * FILES)).unwrap();
-    wait_until_settled(&directory, u64::MAX);
-    assert!(directory.used() > 600_000);
+    wait_until_settled(&directory, 250_000);
+    assert!(!directory.bytes(&damaged_file).is_empty());
 
     assert_eq!(wait(store.salvage()).unwrap().logs.len(), 1);
-    wait_until_settled(&directory, 250_000);
     assert_eq!(contents(&wait(store.log("slow")).unwrap()), payloads(1, 0..FILES - 2));
+}
+
+#[test]
+fn entry_that_is_damaged_in_an_open_store_retains_only_its_file() {
+    let directory = SimDirectory::new();
+    let store = small().cache_bytes(0).open_in(directory.clone()).unwrap();
+    let [slow, busy] = ["slow", "busy"].map(|name| wait(store.log(name)).unwrap());
+
+    for index in 0..600 {
+        let mut batch = WriteBatch::new();
+        batch.append_all(&slow, [payload(1, index)]).append_all(&busy, [[0; 15_000]]);
+        batch.truncate_front(&busy, index).blocking_commit().unwrap();
+        if index == 3 {
+            flip_in_place(&directory, &payload(1, 3));
+        }
+    }
+
+    wait_until_settled(&directory, 600_000);
+    assert_eq!(damage_of(wait(slow.read(..))).index(), Some(3));
+    assert_eq!(wait(slow.read(4..)).unwrap().len(), 596);
 }
 
 /// A copy-on-write file system can allocate a file, and then lack the space to write it.

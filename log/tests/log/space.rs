@@ -8,14 +8,14 @@ use folio_test_support::{quick_or_long, wait_until};
 use crate::support::{contents, fill, open, payload, payloads, small};
 
 #[test]
-fn ten_entries_take_288_kibibytes() {
+fn ten_entries_take_292_kibibytes() {
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open(directory.path()).unwrap();
     fill(&log, 1, 0..10);
 
     // On Windows, the directory entry of an open file can have an outdated size.
     let paths = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
-    assert_eq!(paths.map(|path| path.metadata().unwrap().len()).sum::<u64>(), 288 << 10);
+    assert_eq!(paths.map(|path| path.metadata().unwrap().len()).sum::<u64>(), 292 << 10);
 }
 
 #[test]
@@ -194,6 +194,73 @@ fn deleting_one_of_five_interleaved_logs_frees_a_full_disk() {
     assert!(logs[0].indexes().end > count / 2, "{:?} after {count}", logs[0]);
     for log in &logs {
         assert_eq!(contents(log), payloads(1, log.indexes()));
+    }
+}
+
+/// Appends an entry of `entry_bytes` to each log in turn until the disk is full. Returns the payload bytes of all logs.
+fn fill_in_turn(logs: &[Log], entry_bytes: usize) -> u64 {
+    loop {
+        let mut batch = WriteBatch::new();
+        for log in logs {
+            batch.append_all(log, [vec![1; entry_bytes]]);
+        }
+        match batch.blocking_commit() {
+            Ok(()) => {}
+            Err(LogError::Store(StoreError::Full)) => break,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    logs.iter().map(|log| (log.indexes().end - log.indexes().start) * entry_bytes as u64).sum()
+}
+
+#[test]
+fn full_disk_can_be_filled_again_after_every_second_log_is_emptied() {
+    let disk_bytes = quick_or_long(6, 20) << 20;
+    for (count, entry_bytes, restarts) in [(10, 1_000, true), (100, 100, false), (100, 100, true)] {
+        let directory = disk_of(disk_bytes);
+        let open_logs = || {
+            let store = LogStore::builder().open_in(directory.clone()).unwrap();
+            (0..count).map(|n| wait(store.log(&n.to_string())).unwrap()).collect::<Vec<_>>()
+        };
+
+        let mut logs = open_logs();
+        let first = fill_in_turn(&logs, entry_bytes);
+        assert!(first > disk_bytes * 6 / 10, "{first} bytes of {count} logs");
+        for round in 0..4 {
+            for log in logs.iter().skip(round % 2).step_by(2) {
+                wait(log.truncate_front(log.indexes().end)).unwrap();
+            }
+            if restarts {
+                drop(logs);
+                logs = open_logs();
+            }
+
+            let stored = fill_in_turn(&logs, entry_bytes);
+            assert!(
+                stored > first * 9 / 10,
+                "{stored} bytes of {count} logs in round {round}, after {first}"
+            );
+        }
+    }
+}
+
+#[test]
+fn merge_that_frees_little_leaves_the_reserve_for_the_next() {
+    for disk_kibibytes in (900..1_100).step_by(quick_or_long(40, 4)) {
+        let store = small().open_in(disk_of(disk_kibibytes << 10)).unwrap();
+        let logs: Vec<_> = (0..8).map(|n| wait(store.log(&n.to_string())).unwrap()).collect();
+
+        // These make the files for snapshots larger than what the merge of a small segment frees.
+        for log in &logs {
+            wait(log.set_value([0; 1_500])).unwrap();
+        }
+        let first = fill_in_turn(&logs, 1_000);
+
+        for log in &logs[3..] {
+            wait(log.truncate_front(log.indexes().end)).unwrap();
+        }
+        let second = fill_in_turn(&logs[..1], 1_000) + fill_in_turn(&logs[1..], 1_000);
+        assert!(second > first * 8 / 10, "{second} bytes after {first}, in {disk_kibibytes} KiB");
     }
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 
-use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::layer::{Directory, Mode, SimDirectory, StoreFile};
 use folio_log::storage::{Damage, StoreError};
 use folio_log::{Log, LogError, LogStore, LogStoreBuilder, wait};
 
@@ -73,6 +73,13 @@ pub(crate) fn edit(directory: &SimDirectory, file: &str, change: impl FnOnce(&mu
 pub(crate) fn flip(directory: &SimDirectory, text: &str) {
     let (file, offset) = locate(directory, text);
     edit(directory, &file, |bytes| bytes[offset] ^= 1);
+}
+
+/// Like [`flip`], but an open store sees the damage too.
+pub(crate) fn flip_in_place(directory: &SimDirectory, text: &str) {
+    let (name, offset) = locate(directory, text);
+    let file = directory.open(&name, Mode::Write).unwrap();
+    file.write_at(offset as u64, &[text.as_bytes()[0] ^ 1]).and_then(|()| file.sync()).unwrap();
 }
 
 #[track_caller]

@@ -3,8 +3,8 @@
 //! A record is its [`Header`] twice, its *summary* twice, its payloads, and padding to a multiple of 8 bytes. The
 //! second copies tell which log a damaged byte belongs to, wherever it is.
 //!
-//! A record is written only after the one before it is synced. It thus proves that any damage before it is no torn
-//! write.
+//! A record says how far its segment was synced when it was written. It thus proves that any damage before that offset
+//! is no torn write. Unless changes have skipped their sync, that is the offset of the record itself.
 //!
 //! The rest of the last record's page is filled with [end marks](end_mark), which later records overwrite. Without
 //! them, records that a disk has erased would look like free space, or like the missing part of a torn write.
@@ -45,9 +45,18 @@ pub(crate) fn encode_end_marks(salt: u64, offsets: Range<u64>, out: &mut Vec<u8>
     }
 }
 
-/// Stored as the segment's salt, these fields with 32 bits each, and a checksum that also depends on the offset.
+/// Returns the [unsynced bytes](Header::unsynced_bytes) before a header that starts with `word`, if any can.
+pub(crate) fn decode_start(salt: u64, word: [u8; 8]) -> Option<u32> {
+    (u64::from_le_bytes(word) ^ salt).try_into().ok()
+}
+
+/// Stored as the segment's salt XOR the first field, the other fields with 32 bits each, and a checksum.
+///
+/// The checksum covers the salt itself and the other fields, and is stored XOR the offset XOR the first field.
 #[derive(Clone, Copy)]
 pub(crate) struct Header {
+    /// The size of the records just before this one that were not synced when it was written.
+    pub(crate) unsynced_bytes: u64,
     pub(crate) summary_bytes: u64,
     pub(crate) payload_bytes: u64,
     pub(crate) summary_checksum: u32,
@@ -56,6 +65,7 @@ pub(crate) struct Header {
 impl Header {
     pub(crate) fn new(summary: &[u8], payload_bytes: u64) -> Self {
         Self {
+            unsynced_bytes: 0,
             summary_bytes: summary.len() as u64,
             payload_bytes,
             summary_checksum: crc32fast::hash(summary),
@@ -78,7 +88,8 @@ impl Header {
         out.put_u32_le(to_u32(self.summary_bytes));
         out.put_u32_le(to_u32(self.payload_bytes));
         out.put_u32_le(self.summary_checksum);
-        out.put_u32_le(crc32fast::hash(&out[start..]) ^ to_u32(offset));
+        out.put_u32_le(crc32fast::hash(&out[start..]) ^ to_u32(offset ^ self.unsynced_bytes));
+        (&mut out[start..]).put_u64_le(salt ^ self.unsynced_bytes);
         out.extend_from_within(start..);
 
         out.put_slice(summary);
@@ -86,19 +97,20 @@ impl Header {
     }
 
     /// Decodes one copy of the header of the record at `offset`, unless it is damaged or stale.
-    pub(crate) fn decode(salt: u64, offset: u64, copy: &[u8]) -> Option<Self> {
-        let mut fields = copy;
-        if fields.get_u64_le() != salt {
-            return None;
-        }
+    pub(crate) fn decode(salt: u64, offset: u64, mut copy: [u8; HEADER_BYTES]) -> Option<Self> {
+        let start = copy.first_chunk_mut()?;
+        let unsynced_bytes = decode_start(salt, *start)?;
+        *start = salt.to_le_bytes();
 
+        let mut fields = &copy[8..];
         let header = Self {
+            unsynced_bytes: unsynced_bytes.into(),
             summary_bytes: fields.get_u32_le().into(),
             payload_bytes: fields.get_u32_le().into(),
             summary_checksum: fields.get_u32_le(),
         };
-        let checksum = crc32fast::hash(&copy[..HEADER_BYTES - 4]) ^ to_u32(offset);
-        (fields.get_u32_le() == checksum).then_some(header)
+        let checksum = crc32fast::hash(&copy[..HEADER_BYTES - 4]) ^ to_u32(offset) ^ unsynced_bytes;
+        (fields.get_u32_le() == checksum && header.unsynced_bytes <= offset).then_some(header)
     }
 }
 

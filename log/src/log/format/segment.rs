@@ -3,9 +3,11 @@
 //! A segment has two copies of its [`Header`], a record with a snapshot, and the records of its commits. When the
 //! next segment starts, it is *sealed*: a table with a row for each live entry is written to its end.
 //!
+//! Compaction writes *packed* segments, which have only the header, payloads and the table.
+//!
 //! A row has four 32-bit fields: the entry's offset, its length, its masked checksum, and the sum of the lengths in
-//! all earlier rows. The mask depends on the salt and on the row's offset, so a zeroed, stale or misplaced row
-//! fails the entry's checksum.
+//! all earlier rows. The mask depends on the [table's key](Segment::table_key) and on the row's offset, so a zeroed,
+//! stale or misplaced row fails the entry's checksum.
 
 use std::io;
 
@@ -14,9 +16,13 @@ use folio_sync::atomic::{AtomicU64, Ordering};
 
 use super::{MAGIC, PAGE_BYTES, decode_fields, encode_fields, to_u32};
 use crate::log::files::{AnyFile, read_padded};
+use crate::storage::file::random_id;
 
-const HEADER_BYTES: usize = 40;
-pub(crate) const SNAPSHOT_OFFSET: u64 = 2 * HEADER_BYTES as u64;
+const HEADER_BYTES: usize = 56;
+/// The size of a header without a lineage.
+const OLD_HEADER_BYTES: usize = 40;
+/// The offset of the snapshot in a new segment, or of the payloads in a packed one.
+pub(crate) const CONTENT_OFFSET: u64 = 2 * HEADER_BYTES as u64;
 pub(crate) const ROW_BYTES: u64 = 16;
 pub(crate) const MIN_SEGMENT_BYTES: u64 = 32 << 10;
 pub(crate) const MAX_SEGMENT_BYTES: u64 = (1 << 32) - PAGE_BYTES;
@@ -24,16 +30,28 @@ pub(crate) const MAX_SEGMENT_BYTES: u64 = (1 << 32) - PAGE_BYTES;
 /// The start of a segment: the magic number, these fields and their checksum, with 64 bits each.
 #[derive(Clone, Copy)]
 pub(crate) struct Header {
-    /// Counts the segments of the store. Files are reused, so their numbers have no order.
+    /// Counts the segments of the store, and is 0 in a packed one. Files are reused, so their numbers have no order.
     pub(crate) sequence: u64,
     /// A random number that tells this segment's records from earlier contents of the file, and from payloads.
     pub(crate) salt: u64,
     pub(crate) size: u64,
+    /// `None` in formats 2 and 3.
+    pub(crate) lineage: Option<Lineage>,
+}
+
+/// What ties a segment to the other files of its store.
+#[derive(Clone, Copy)]
+pub(crate) struct Lineage {
+    /// A random number, which copies of the store share.
+    pub(crate) store_id: u64,
+    /// The salt of the segment that the head named when this one was started, or 0.
+    pub(crate) predecessor: u64,
 }
 
 impl Header {
     pub(crate) fn encode(self) -> Vec<u8> {
-        encode_fields(&[MAGIC, self.sequence, self.salt, self.size]).repeat(2)
+        let Lineage { store_id, predecessor } = self.lineage.expect("only the current format is written");
+        encode_fields(&[MAGIC, self.sequence, self.salt, self.size, store_id, predecessor]).repeat(2)
     }
 
     /// Returns the first intact copy of the file's header, if any.
@@ -41,11 +59,29 @@ impl Header {
         let mut bytes = [0; 2 * HEADER_BYTES];
         read_padded(file, 0, &mut bytes)?;
 
-        Ok(bytes.chunks(HEADER_BYTES).find_map(|copy| match decode_fields(copy)? {
-            [MAGIC, sequence, salt, size @ ..=MAX_SEGMENT_BYTES] => Some(Self { sequence, salt, size }),
+        let current = bytes.chunks(HEADER_BYTES).find_map(|copy| match decode_fields(copy)? {
+            [MAGIC, sequence, salt, size @ ..=MAX_SEGMENT_BYTES, store_id, predecessor] => {
+                Some(Self { sequence, salt, size, lineage: Some(Lineage { store_id, predecessor }) })
+            }
             _ => None,
-        }))
+        });
+        let decode_old = |copy| match decode_fields(copy)? {
+            [MAGIC, sequence, salt, size @ ..=MAX_SEGMENT_BYTES] => {
+                Some(Self { sequence, salt, size, lineage: None })
+            }
+            _ => None,
+        };
+        Ok(current.or_else(|| bytes.chunks(OLD_HEADER_BYTES).find_map(decode_old)))
     }
+
+    pub(crate) fn snapshot_offset(self) -> u64 {
+        if self.lineage.is_some() { CONTENT_OFFSET } else { 2 * OLD_HEADER_BYTES as u64 }
+    }
+}
+
+/// Returns the size of a packed segment with entries of this weight.
+pub(crate) fn packed_size(live_bytes: u64) -> u64 {
+    (CONTENT_OFFSET + live_bytes).next_multiple_of(PAGE_BYTES)
 }
 
 /// The location and the checksum of an entry in its segment.
@@ -74,13 +110,22 @@ pub(crate) struct Segment {
     pub(crate) number: u64,
     pub(crate) salt: u64,
     pub(crate) size: u64,
+    /// A random number that is stored only in later snapshots.
+    ///
+    /// Two copies of a store can fill the same segment with different entries, but seal it with different keys.
+    pub(crate) table_key: u32,
     /// The weight of the spans in this segment. Only the writer uses it, so all orderings are Relaxed.
     live_bytes: AtomicU64,
 }
 
 impl Segment {
+    /// Returns a segment whose table is yet to be written.
     pub(crate) fn new(number: u64, salt: u64, size: u64) -> Self {
-        Self { number, salt, size, live_bytes: AtomicU64::new(0) }
+        Self::sealed(number, salt, size, to_u32(random_id() >> 32))
+    }
+
+    pub(crate) fn sealed(number: u64, salt: u64, size: u64, table_key: u32) -> Self {
+        Self { number, salt, size, table_key, live_bytes: AtomicU64::new(0) }
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {
@@ -112,6 +157,6 @@ impl Segment {
 
     /// Never returns 0, because a row of zeros would then describe an intact, empty entry.
     fn row_mask(&self, offset: u64) -> u32 {
-        to_u32((self.salt >> 32) ^ offset) | 1
+        (self.table_key ^ to_u32(offset)) | 1
     }
 }

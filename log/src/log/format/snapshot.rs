@@ -5,24 +5,28 @@
 //! | Item | Fields |
 //! |---|---|
 //! | Snapshot | The store's loss, the number of sealed segments, those from the oldest on, and then logs |
-//! | Segment | Its file number, its salt, its size, whether it is suspect |
+//! | Segment | Its file number, its salt, its size, the key of its table, whether it is suspect |
 //! | Log | Its name, its value, its loss, its first index, the number of spans |
 //! | Span | Its file number, the number of entries, their bytes, whether those are exact, the offset of its rows |
 //! | Loss | 0 for none; or its [`Cause`], a file number and an offset |
+//!
+//! In formats 2 and 3, the key is not stored, and is the upper half of the salt.
 
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use folio_sync::Arc;
 
-use super::segment::{MAX_SEGMENT_BYTES, ROW_BYTES, SNAPSHOT_OFFSET, Segment};
+use super::segment::{Header, MAX_SEGMENT_BYTES, ROW_BYTES, Segment};
 use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint};
 use crate::log::contents::Contents;
 use crate::log::loss::{Cause, Loss};
 use crate::log::spans::{Locations, Span};
 
-/// The usual size of a segment, of a span, or of a log without its name and value.
+/// The usual size of a span, or of a log without its name and value.
 pub(crate) const ITEM_BYTES: u64 = 20;
+/// The usual size of a segment.
+pub(crate) const SEGMENT_ITEM_BYTES: u64 = 24;
 
 #[derive(Default)]
 pub(crate) struct Snapshot {
@@ -37,13 +41,11 @@ pub(crate) struct UsedSegment {
     pub(crate) segment: Arc<Segment>,
     /// Whether damage was found in it. Each open then verifies its entries.
     pub(crate) is_suspect: bool,
-    /// The live bytes at which compacting it is known to gain nothing. This is not stored.
-    pub(crate) settled_bytes: u64,
 }
 
 impl UsedSegment {
     pub(crate) fn new(segment: Segment) -> Self {
-        Self { segment: Arc::new(segment), is_suspect: false, settled_bytes: 0 }
+        Self { segment: Arc::new(segment), is_suspect: false }
     }
 }
 
@@ -59,8 +61,9 @@ pub(crate) fn estimate_log(name: &str, contents: &Contents) -> u64 {
 pub(crate) fn encode_start(loss: Option<Loss>, sealed: &[&UsedSegment], out: &mut Vec<u8>) {
     encode_loss(loss, out);
     put_varint(out, sealed.len() as u64);
-    for UsedSegment { segment, is_suspect, .. } in sealed {
-        put_varints(out, [segment.number, segment.salt, segment.size, u64::from(*is_suspect)]);
+    for UsedSegment { segment, is_suspect } in sealed {
+        let Segment { number, salt, size, table_key, .. } = **segment;
+        put_varints(out, [number, salt, size, table_key.into(), u64::from(*is_suspect)]);
     }
 }
 
@@ -92,26 +95,34 @@ fn put_varints(out: &mut Vec<u8>, values: impl IntoIterator<Item = u64>) {
     }
 }
 
-/// Decodes a snapshot. Returns `None` if it is invalid.
-pub(crate) fn decode(mut summary: &[u8]) -> Option<Snapshot> {
+/// Decodes the snapshot of the segment with this `header`. Returns `None` if it is invalid.
+pub(crate) fn decode(header: Header, mut summary: &[u8]) -> Option<Snapshot> {
     let input = &mut summary;
     let mut snapshot = Snapshot::default();
     decode_loss(input, &mut snapshot.loss)?;
 
     for _ in 0..read_varint(input)? {
-        let segment = Segment::new(read_varint(input)?, read_varint(input)?, read_size(input)?);
+        let number = read_varint(input)?;
+        let salt = read_varint(input)?;
+        let size = read_size(input)?;
+        let table_key = if header.lineage.is_some() { read_varint(input)? } else { salt >> 32 };
+
+        let segment = Segment::sealed(number, salt, size, table_key.try_into().ok()?);
         snapshot.sealed.push(UsedSegment { is_suspect: read_bool(input)?, ..UsedSegment::new(segment) });
     }
 
     let segments = snapshot.sealed.iter().map(|used| (used.segment.number, &used.segment)).collect();
     while !input.is_empty() {
-        snapshot.logs.insert(read_string(input)?, decode_log(input, &segments)?);
+        let name = read_string(input)?;
+        let mut contents = decode_log(input, &segments)?;
+        contents.last_record = Some(header.snapshot_offset());
+        snapshot.logs.insert(name, contents);
     }
     Some(snapshot)
 }
 
 fn decode_log(input: &mut &[u8], segments: &HashMap<u64, &Arc<Segment>>) -> Option<Contents> {
-    let mut contents = Contents { last_record: Some(SNAPSHOT_OFFSET), ..Contents::default() };
+    let mut contents = Contents::default();
     let value_bytes = read_varint(input)?.try_into().ok()?;
     contents.value = Bytes::copy_from_slice(input.split_off(..value_bytes)?);
     decode_loss(input, &mut contents.loss)?;

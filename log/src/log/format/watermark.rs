@@ -5,21 +5,21 @@
 //!
 //! Each update makes that sync write one more page, so a record stores its offset only if it is the first in its page,
 //! or the first since the open. Within the page, the [end marks](super::record::end_mark) show how far records reach.
+//! They cannot show that once changes skip their sync, so then the first record after each sync stores its offset.
 //!
 //! The watermark is the offset and a checksum, with 32 bits each. It is stored twice, so that a torn write or a flipped
 //! bit leaves one copy, in the payload of the snapshot's record. In a segment of format 2, that record has no payload.
 
 use super::record::{ALIGN, Header};
-use super::segment::SNAPSHOT_OFFSET;
 
 /// The size of both copies. They are aligned to it, and thus lie in one sector.
 pub(crate) const STORED_BYTES: u64 = 16;
 /// The size of a snapshot's payload, which has room for that alignment.
 pub(crate) const PAYLOAD_BYTES: u64 = STORED_BYTES + ALIGN;
 
-/// Returns where the watermark is stored in the segment with this `snapshot`, or `None` in format 2.
-pub(crate) fn position(snapshot: Header) -> Option<u64> {
-    let payload = SNAPSHOT_OFFSET + snapshot.payload_start();
+/// Returns where the watermark is stored in a segment with this `snapshot` at `offset`, or `None` in format 2.
+pub(crate) fn position(offset: u64, snapshot: Header) -> Option<u64> {
+    let payload = offset + snapshot.payload_start();
     (snapshot.payload_bytes == PAYLOAD_BYTES).then(|| payload.next_multiple_of(STORED_BYTES))
 }
 

@@ -1,11 +1,14 @@
 //! Replaying the records of the newest segment onto its snapshot.
 //!
-//! A record is known to be synced if the head or the watermark says so, or if another record follows it. An unreadable
-//! record leaves a *gap* if it is synced, or if erased records may follow it. Any other is a torn write, and is cut
-//! off. An erased record leaves no trace, so a missing end mark is reported as a cut too.
+//! A record is known to be synced if the head, the watermark or a later record says so. Any other is verified whole,
+//! and the first that fails is cut off with all after it, because a power loss can store unsynced writes in any order.
+//! An erased record leaves no trace, so a missing end mark is reported as a cut too.
+//!
+//! An unreadable record leaves a *gap* instead if it is synced, or if erased records that were synced may follow it.
 //!
 //! After a gap, a log is whole only if its next record refers to its last one before the gap.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
@@ -13,9 +16,8 @@ use folio_sync::Arc;
 
 use super::scanner::Scanner;
 use crate::log::contents::{Contents, Place};
-use crate::log::format::head::Head;
-use crate::log::format::record::{Header, Section, decode_sections};
-use crate::log::format::segment::SNAPSHOT_OFFSET;
+use crate::log::format::head::{Head, State};
+use crate::log::format::record::{ALIGN, Header, Section, decode_sections};
 use crate::log::format::snapshot::Snapshot;
 use crate::log::format::{file_name, page_end, to_usize};
 use crate::log::loss::{Cause, Loss};
@@ -25,22 +27,43 @@ use crate::log::writer::ActiveSegment;
 use crate::storage::Cut;
 use crate::storage::layer::StoreFile;
 
+/// The size up to which unsynced records are written again with one call.
+const REWRITE_BYTES: usize = 1 << 20;
+
 pub(super) struct Replay<'a> {
     active: &'a mut ActiveSegment,
     snapshot: &'a mut Snapshot,
     scanner: Scanner,
     /// The offset up to which the head or the watermark says that the segment is synced, or 0.
     synced: u64,
+    /// The same offset, raised by what the records so far say.
+    proven: u64,
+    /// The start of the applied records that are not known to be synced.
+    unproven_start: u64,
+    /// Whether changes have skipped their sync, so that a power loss can have left holes.
+    has_unsynced: bool,
     has_intact_watermark: bool,
     is_closed: bool,
     last_gap: Option<Loss>,
-    /// The offset of the last record that was applied.
-    last_record: u64,
 }
 
 struct Commit {
     header: Header,
     sections: Vec<Section>,
+}
+
+/// What follows the last record that was applied.
+#[derive(Default)]
+struct Discarded {
+    /// The number of readable records after the first unusable one.
+    records: u64,
+    logs: BTreeSet<String>,
+}
+
+impl Discarded {
+    fn add_logs(&mut self, commit: Commit) {
+        self.logs.extend(commit.sections.into_iter().map(|section| section.name));
+    }
 }
 
 impl<'a> Replay<'a> {
@@ -56,22 +79,25 @@ impl<'a> Replay<'a> {
             None => None,
         };
 
+        let synced = head.map(|head| head.synced).max(watermark).unwrap_or(0);
         Ok(Self {
             scanner,
-            active,
-            snapshot,
-            synced: head.map(|head| head.synced).max(watermark).unwrap_or(0),
+            synced,
+            proven: synced,
+            unproven_start: active.end,
+            has_unsynced: head.is_some_and(|head| head.state == State::Unsynced),
             has_intact_watermark: watermark.is_some(),
             // Damage can bring back the head of an earlier close.
-            is_closed: head.is_some_and(|head| head.is_closed && watermark < Some(head.synced)),
+            is_closed: head.is_some_and(|head| head.state == State::Closed && watermark < Some(head.synced)),
             last_gap: None,
-            last_record: SNAPSHOT_OFFSET,
+            active,
+            snapshot,
         })
     }
 
-    /// Applies all records, and makes the last one durable. `later_loss` concerns changes after them.
+    /// Applies all records, and makes them durable. `later_loss` concerns changes after them.
     pub(super) fn run(mut self, later_loss: Option<Loss>, report: &mut Recovery) -> io::Result<()> {
-        let torn = self.apply_records()?;
+        let discarded = self.apply_records()?;
         let end = self.active.end;
         let lacks_mark = self.active.has_room_for_record() && !self.scanner.has_end_mark(end)?;
 
@@ -81,11 +107,11 @@ impl<'a> Replay<'a> {
             !self.is_closed && (is_short || (lacks_mark && self.may_hide_records(end)?));
         if end < self.synced || may_have_had_more {
             self.last_gap = Some(self.gap_at(end));
-        } else if self.scanner.has_trace(end)? || (lacks_mark && !self.is_closed) {
-            report.cut = Some(Cut::new(file_name(self.active.used.segment.number), end, 0));
-            report.cut_logs =
-                torn.into_iter().flat_map(|torn| torn.sections).map(|section| section.name).collect();
+        } else if self.scanner.has_trace(end)? || discarded.records > 0 || (lacks_mark && !self.is_closed) {
+            report.cut = Some(Cut::new(file_name(self.active.used.segment.number), end, discarded.records));
+            report.cut_logs = discarded.logs.into_iter().collect();
         }
+        report.may_lack_unsynced_changes |= self.has_unsynced && !self.is_closed;
 
         self.snapshot.logs.retain(|_, contents| contents.is_stored());
         for contents in self.snapshot.logs.values_mut() {
@@ -100,7 +126,7 @@ impl<'a> Replay<'a> {
         // The writer renews the end marks even if they look intact, because a failed sync may have left them only in
         // the cache. A damaged store stays as it is, so that its files can be restored.
         self.active.needs_end_marks = !self.active.is_retired && self.active.has_room_for_record();
-        self.persist_last_record()
+        self.persist_records()
     }
 
     /// Returns `true` if confirmed records may have followed the unusable one at `end`.
@@ -113,32 +139,72 @@ impl<'a> Replay<'a> {
         if self.synced == 0 {
             return Ok(false);
         }
+        // Holes are no sign of damage then, and each sync but the last has raised the watermark.
+        if self.has_unsynced {
+            return Ok(!self.has_intact_watermark);
+        }
 
         // A confirmed record that starts in a later page would have raised the watermark.
         Ok(!self.has_intact_watermark || !self.scanner.is_last_before(end, page_end(self.synced))?)
     }
 
-    /// Applies the records up to the end of the segment. Returns the torn one after them, if its summary is intact.
-    fn apply_records(&mut self) -> io::Result<Option<Commit>> {
+    /// Applies the records up to the end of the segment, or up to the first hole after the synced ones.
+    fn apply_records(&mut self) -> io::Result<Discarded> {
         loop {
             let offset = self.active.end;
-            let commit = self.read_commit(offset)?;
-            let is_usable = match &commit {
-                Some(commit) => self.is_synced(offset, commit.header)? || self.is_intact(offset, commit)?,
-                None => false,
+            let commit = match self.read_commit(offset)? {
+                Some(commit) if self.is_usable(offset, &commit)? => {
+                    self.apply(offset, commit)?;
+                    continue;
+                }
+                None if self.is_closed && offset == self.synced => return Ok(Discarded::default()),
+                unusable => unusable,
             };
 
-            let is_known_end = self.is_closed && offset == self.synced && commit.is_none();
-            let next = if is_usable || is_known_end { None } else { self.scanner.find_after(offset)? };
-            match (commit, next) {
-                (Some(commit), _) if is_usable || next.is_some() => self.apply(offset, commit)?,
-                (None, Some(next)) => {
-                    self.last_gap = Some(self.gap_at(offset));
-                    self.active.end = next;
+            let mut discarded = self.search_for_proof(offset)?;
+            if offset >= self.proven {
+                if let Some(torn) = commit {
+                    discarded.add_logs(torn);
                 }
-                (torn, _) => return Ok(torn),
+                return Ok(discarded);
+            }
+
+            if let Some(commit) = commit {
+                // The verification of entries reports its damage.
+                self.apply(offset, commit)?;
+            } else if let Some((next, _)) = self.scanner.find_from(offset + ALIGN)? {
+                self.last_gap = Some(self.gap_at(offset));
+                self.active.end = next;
+                self.unproven_start = next;
+            } else {
+                return Ok(Discarded::default());
             }
         }
+    }
+
+    /// Reads the records after `offset` until one proves that the record there was synced, and returns the others.
+    fn search_for_proof(&mut self, offset: u64) -> io::Result<Discarded> {
+        let mut discarded = Discarded::default();
+        let mut position = offset + ALIGN;
+
+        while offset >= self.proven
+            && let Some((later, header)) = self.scanner.find_from(position)?
+        {
+            self.note_header(later, header);
+            if let Some(commit) = self.read_commit(later)? {
+                discarded.records += 1;
+                discarded.add_logs(commit);
+            }
+            position = later + header.record_bytes();
+        }
+        Ok(discarded)
+    }
+
+    fn note_header(&mut self, offset: u64, header: Header) {
+        self.proven = self.proven.max(offset - header.unsynced_bytes);
+
+        // Damage can bring back a head from before the first such change.
+        self.has_unsynced |= header.unsynced_bytes > 0 && offset > self.synced;
     }
 
     fn read_commit(&mut self, offset: u64) -> io::Result<Option<Commit>> {
@@ -148,8 +214,15 @@ impl<'a> Replay<'a> {
         }))
     }
 
-    fn is_synced(&mut self, offset: u64, header: Header) -> io::Result<bool> {
-        Ok(offset < self.synced || self.scanner.has_trace(offset + header.record_bytes())?)
+    /// Returns `true` if the record at `offset` is known to be synced, or else is whole.
+    fn is_usable(&mut self, offset: u64, commit: &Commit) -> io::Result<bool> {
+        self.note_header(offset, commit.header);
+
+        let end = offset + commit.header.record_bytes();
+        if offset >= self.proven && self.scanner.follows_sync(end)? {
+            self.proven = end;
+        }
+        Ok(offset < self.proven || self.is_intact(offset, commit)?)
     }
 
     fn is_intact(&mut self, offset: u64, Commit { header, sections }: &Commit) -> io::Result<bool> {
@@ -194,48 +267,49 @@ impl<'a> Replay<'a> {
             }
         }
 
-        self.last_record = offset;
         self.active.end = offset + header.record_bytes();
+        if offset < self.proven {
+            self.unproven_start = self.active.end;
+        }
         Ok(())
     }
 
-    fn persist_last_record(&mut self) -> io::Result<()> {
-        let header = self.scanner.header(self.last_record)?.ok_or_else(changed_during_recovery)?;
-        let is_synced = self.is_synced(self.last_record, header)?
-            || self.last_gap.is_some_and(|gap| gap.offset > self.last_record);
-
-        if !is_synced {
-            self.rewrite_last_record()?;
-            if self.last_record == SNAPSHOT_OFFSET {
-                // The checksum of a snapshot does not cover the watermark, which may thus be missing.
-                self.active.write_watermark(0)?;
-            }
+    /// Makes the applied records durable, because the caller is about to see them.
+    fn persist_records(&mut self) -> io::Result<()> {
+        let ends_at_gap = self.last_gap.is_some_and(|gap| gap.offset == self.active.end);
+        if self.unproven_start < self.active.end && !ends_at_gap {
+            self.rewrite_unproven_records()?;
             self.active.file().sync()?;
         }
+        self.active.synced = self.active.end;
 
         // Reading ahead has cached the rest in large units, which would slow down small syncs.
         self.active.file().drop_cached_range(self.active.end..self.active.used.segment.size);
         Ok(())
     }
 
-    /// Writes the last record again. After a failed sync, its pages can count as clean although the disk lacks them.
-    fn rewrite_last_record(&mut self) -> io::Result<()> {
-        let offset = self.last_record;
-        let start = if offset == SNAPSHOT_OFFSET { 0 } else { offset };
-        let length = self.active.end - start;
+    /// Writes the records again. After a failed sync, their pages can count as clean although the disk lacks them.
+    fn rewrite_unproven_records(&mut self) -> io::Result<()> {
+        let mut offset = self.unproven_start;
+        let mut buffer = Vec::new();
 
-        // The kernel can also drop such pages at any time, so verify the very bytes that are written.
-        self.scanner.bytes(start, length)?;
-        let is_intact = if offset == SNAPSHOT_OFFSET {
-            self.scanner.summary(offset)?.is_some()
-        } else {
+        while offset < self.active.end {
+            let header = self.scanner.header(offset)?.ok_or_else(changed_during_recovery)?;
+
+            // The kernel can also drop such pages at any time, so verify the very bytes that are written.
+            buffer.extend_from_slice(self.scanner.bytes(offset, header.record_bytes())?);
             let commit = self.read_commit(offset)?.ok_or_else(changed_during_recovery)?;
-            self.is_intact(offset, &commit)?
-        };
-        if !is_intact {
-            return Err(changed_during_recovery());
+            if !self.is_intact(offset, &commit)? {
+                return Err(changed_during_recovery());
+            }
+
+            offset += header.record_bytes();
+            if buffer.len() >= REWRITE_BYTES || offset == self.active.end {
+                self.active.file().write_at(offset - buffer.len() as u64, &buffer)?;
+                buffer.clear();
+            }
         }
-        self.active.file().write_at(start, self.scanner.bytes(start, length)?)
+        Ok(())
     }
 
     fn gap_at(&self, offset: u64) -> Loss {

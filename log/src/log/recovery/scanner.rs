@@ -3,13 +3,15 @@
 use std::io;
 
 use crate::log::files::AnyFile;
-use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, end_mark};
+use crate::log::format::record::{
+    ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, decode_start, end_mark,
+};
 use crate::log::format::segment::Segment;
 use crate::log::format::{to_usize, watermark};
 use crate::log::window::Window;
 
-/// The size of the pieces in which a search reads the segment.
-const SEARCH_BYTES: u64 = 64 << 10;
+/// The size of the pieces that a search looks at. They are far smaller than the window, so that few cause a read.
+const SEARCH_BYTES: u64 = 4 << 10;
 
 pub(super) struct Scanner {
     window: Window,
@@ -30,8 +32,8 @@ impl Scanner {
     /// Returns the header of the record at `offset`, if either copy is intact.
     pub(super) fn header(&mut self, offset: u64) -> io::Result<Option<Header>> {
         let Self { salt, size, .. } = *self;
-        let mut copies = self.bytes(offset, HEADERS_BYTES)?.chunks(HEADER_BYTES);
-        let header = copies.find_map(|copy| Header::decode(salt, offset, copy));
+        let (copies, _) = self.bytes(offset, HEADERS_BYTES)?.as_chunks();
+        let header = copies.iter().find_map(|&copy| Header::decode(salt, offset, copy));
         Ok(header.filter(|header| offset + header.record_bytes() <= size))
     }
 
@@ -47,8 +49,19 @@ impl Scanner {
 
     /// Returns `true` if a record was begun at `offset`, however damaged it is.
     pub(super) fn has_trace(&mut self, offset: u64) -> io::Result<bool> {
-        let salt = self.salt.to_le_bytes();
-        Ok(self.bytes(offset, HEADERS_BYTES)?.chunks(HEADER_BYTES).any(|copy| copy.starts_with(&salt)))
+        Ok(self.starts(offset)?.iter().any(Option::is_some))
+    }
+
+    /// Returns `true` if a record was begun at `offset` after all earlier ones were synced, however damaged it is.
+    pub(super) fn follows_sync(&mut self, offset: u64) -> io::Result<bool> {
+        Ok(self.starts(offset)?.contains(&Some(0)))
+    }
+
+    /// Decodes the start of both copies of the header at `offset`.
+    fn starts(&mut self, offset: u64) -> io::Result<[Option<u32>; 2]> {
+        let salt = self.salt;
+        let (words, _) = self.bytes(offset, HEADERS_BYTES)?.as_chunks();
+        Ok([words[0], words[HEADER_BYTES / 8]].map(|word| decode_start(salt, word)))
     }
 
     pub(super) fn has_end_mark(&mut self, offset: u64) -> io::Result<bool> {
@@ -81,22 +94,20 @@ impl Scanner {
         Ok(false)
     }
 
-    /// Returns the offset of the first intact header after `offset`.
-    pub(super) fn find_after(&mut self, mut offset: u64) -> io::Result<Option<u64>> {
-        let salt = self.salt.to_le_bytes();
-        offset += ALIGN;
-
+    /// Returns the first intact header from `offset` on, and its offset.
+    pub(super) fn find_from(&mut self, mut offset: u64) -> io::Result<Option<(u64, Header)>> {
+        let salt = self.salt;
         while offset < self.size {
             let length = SEARCH_BYTES.min(self.size - offset);
             let (words, _) = self.bytes(offset, length)?.as_chunks();
-            let Some(position) = words.iter().position(|word| *word == salt) else {
+            let Some(position) = words.iter().position(|&word| decode_start(salt, word).is_some()) else {
                 offset += length;
                 continue;
             };
 
             offset += position as u64 * ALIGN;
-            if self.header(offset)?.is_some() {
-                return Ok(Some(offset));
+            if let Some(header) = self.header(offset)? {
+                return Ok(Some((offset, header)));
             }
             offset += ALIGN;
         }

@@ -2,19 +2,24 @@
 
 use std::io;
 
-use super::write_error;
+use super::{sync_error, write_error};
 use crate::log::change::Edit;
 use crate::log::files::AnyFile;
-use crate::log::format::head::Head;
-use crate::log::format::record::{ALIGN, END_MARK_BYTES, HEADERS_BYTES, Header, encode_end_marks};
-use crate::log::format::segment::{ROW_BYTES, SNAPSHOT_OFFSET, Segment};
+use crate::log::format::head::{Head, State};
+use crate::log::format::record::{
+    ALIGN, END_MARK_BYTES, HEADERS_BYTES, Header, decode_start, encode_end_marks,
+};
+use crate::log::format::segment::{self, ROW_BYTES, Segment};
 use crate::log::format::snapshot::UsedSegment;
-use crate::log::format::{PAGE_BYTES, page_end, to_usize, watermark};
+use crate::log::format::{PAGE_BYTES, VERSION, page_end, to_usize, watermark};
 use crate::storage::StoreError;
 use crate::storage::layer::StoreFile;
 
 /// A large record is written in pieces of this size, so that the disk stores one while the next is copied.
 const PIECE_BYTES: u64 = 256 << 10;
+
+/// Unsynced records are moved to the disk in pieces of this size, so that their sync has little left to do.
+const WRITEBACK_BYTES: u64 = 1 << 20;
 
 /// Zeros are written ahead of records below this size. For larger ones, writing twice costs more than it saves.
 const MAX_PREFILLED_RECORD_BYTES: u64 = 32 << 10;
@@ -30,10 +35,14 @@ pub(crate) struct ActiveSegment {
     /// `None` in a store that has no intact segment.
     file: Option<AnyFile>,
     sequence: u64,
-    /// The offset after the last record. All records are synced.
+    /// Whether the segment has the current format. No record is added to any other.
+    is_current_format: bool,
+    /// The offset after the last record.
     pub(crate) end: u64,
-    /// How much of `end` is the snapshot, or records of moved entries that this process has written.
-    pub(super) compacted_bytes: u64,
+    /// The offset up to which the records are synced.
+    pub(crate) synced: u64,
+    /// The offset up to which the writeback of unsynced records has been started.
+    writeback_end: u64,
     /// The number of entries in the segment, each of which needs space for its row.
     pub(crate) entry_count: u64,
     /// Set if no record may follow, because the segment is damaged, or because its successor may exist.
@@ -42,8 +51,8 @@ pub(crate) struct ActiveSegment {
     pub(super) written_end: u64,
     /// Where the watermark is stored, or `None` in a segment of format 2.
     pub(crate) watermark_position: Option<u64>,
-    /// The offset of the last record that this process has appended.
-    last_appended: Option<u64>,
+    /// The last watermark that this process has written for a record.
+    watermark: Option<u64>,
     /// Set while the disk may lack the end marks, or have a refused or torn record in their place.
     pub(crate) needs_end_marks: bool,
     buffer: Vec<u8>,
@@ -51,15 +60,16 @@ pub(crate) struct ActiveSegment {
 
 impl ActiveSegment {
     /// Returns a segment that ends after its `snapshot`.
-    pub(crate) fn new(segment: Segment, file: AnyFile, sequence: u64, snapshot: Header) -> Self {
-        let end = SNAPSHOT_OFFSET + snapshot.record_bytes();
+    pub(crate) fn new(segment: Segment, file: AnyFile, header: segment::Header, snapshot: Header) -> Self {
+        let end = header.snapshot_offset() + snapshot.record_bytes();
         Self {
             used: UsedSegment::new(segment),
             file: Some(file),
-            sequence,
+            sequence: header.sequence,
+            is_current_format: header.lineage.is_some(),
             end,
-            compacted_bytes: end,
-            watermark_position: watermark::position(snapshot),
+            synced: end,
+            watermark_position: watermark::position(header.snapshot_offset(), snapshot),
             is_retired: false,
             ..Self::none()
         }
@@ -71,13 +81,15 @@ impl ActiveSegment {
             used: UsedSegment::new(Segment::new(0, 0, 0)),
             file: None,
             sequence: 0,
+            is_current_format: false,
             end: 0,
-            compacted_bytes: 0,
+            synced: 0,
+            writeback_end: 0,
             entry_count: 0,
             is_retired: true,
             written_end: 0,
             watermark_position: None,
-            last_appended: None,
+            watermark: None,
             needs_end_marks: false,
             buffer: Vec::new(),
         }
@@ -92,37 +104,44 @@ impl ActiveSegment {
         if self.is_retired { 0 } else { self.size().saturating_sub(self.end + self.entry_count * ROW_BYTES) }
     }
 
-    /// Returns `true` if records other than moves take less than an eighth of the segment.
-    pub(super) fn has_mostly_moves(&self) -> bool {
-        self.end.saturating_sub(self.compacted_bytes) < self.size() / 8
-    }
-
     /// Returns `true` if a record can follow that takes `bytes` with its rows.
     pub(super) fn can_take(&self, bytes: u64) -> bool {
-        self.watermark_position.is_some() && self.remaining_bytes() >= bytes
+        self.is_current_format && self.remaining_bytes() >= bytes
     }
 
-    pub(crate) fn head(&self) -> Head {
+    pub(super) fn head(&self, state: State) -> Head {
         let Segment { number, salt, .. } = *self.used.segment;
-        Head { number, sequence: self.sequence, salt, synced: self.end, is_closed: false }
+        Head { format: VERSION, number, sequence: self.sequence, salt, synced: self.synced, state }
     }
 
     pub(crate) fn file(&self) -> &AnyFile {
         self.file.as_ref().expect("a segment with space or entries has a file")
     }
 
-    /// Syncs the file. Any error is final, because a later sync could succeed although this one has lost data.
-    pub(super) fn sync(&self) -> Result<(), StoreError> {
-        self.file().sync().map_err(|error| StoreError::failed("could not sync a file", &error))
+    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
+        self.file().sync().map_err(sync_error)?;
+        self.synced = self.end;
+        Ok(())
     }
 
-    /// Writes and syncs a record with the payloads of `edits`, and returns its offset.
+    /// Raises the watermark for the next record, if that is the first after a sync and the head's `state` requires it.
+    pub(super) fn raise_watermark(&mut self, state: State) -> Result<(), StoreError> {
+        let is_in_new_page = self.watermark.is_none_or(|last| self.end >= page_end(last));
+        if self.synced == self.end && (is_in_new_page || state == State::Unsynced) {
+            self.write_watermark(self.end).map_err(write_error("could not write to a file"))?;
+            self.watermark = Some(self.end);
+        }
+        Ok(())
+    }
+
+    /// Writes a record with the payloads of `edits`, without a sync, and returns its offset.
     pub(super) fn append(
         &mut self,
-        header: Header,
+        mut header: Header,
         summary: &[u8],
         edits: &[&Edit],
     ) -> Result<u64, StoreError> {
+        header.unsynced_bytes = self.end - self.synced;
         if let Err(error) =
             self.write(header, summary, edits).map_err(write_error("could not write to a file"))
         {
@@ -138,18 +157,25 @@ impl ActiveSegment {
         }
 
         let offset = self.end;
-        self.prefill(header.record_bytes());
-        self.sync()?;
-        self.last_appended = Some(offset);
         self.end += header.record_bytes();
         self.entry_count += edits.iter().map(|edit| edit.operation.entry_count()).sum::<u64>();
         Ok(offset)
     }
 
+    /// Starts moving the full pages of unsynced records to the disk, once there are enough.
+    pub(super) fn start_writeback(&mut self) {
+        let start = self.writeback_end.max(self.synced);
+        if self.end >= start + WRITEBACK_BYTES {
+            self.writeback_end = self.end - self.end % PAGE_BYTES;
+            self.file().start_writeback(start..self.writeback_end);
+        }
+    }
+
     /// Returns `false` if a failed write has not stored its start, so that nothing needs to be erased.
     fn may_have_next_header(&self) -> bool {
         let mut start = [0; 8];
-        self.file().read_at(self.end, &mut start).is_err() || start == self.used.segment.salt.to_le_bytes()
+        self.file().read_at(self.end, &mut start).is_err()
+            || decode_start(self.used.segment.salt, start).is_some()
     }
 
     /// Makes the end marks durable, which erases the start of any refused or torn record.
@@ -187,16 +213,12 @@ impl ActiveSegment {
     }
 
     /// Sets the watermark to `synced`, unless the segment has format 2.
-    pub(crate) fn write_watermark(&self, synced: u64) -> io::Result<()> {
+    pub(super) fn write_watermark(&self, synced: u64) -> io::Result<()> {
         let Some(position) = self.watermark_position else { return Ok(()) };
         self.file().write_at(position, watermark::encode(self.used.segment.salt, synced).as_flattened())
     }
 
     fn write(&mut self, header: Header, summary: &[u8], edits: &[&Edit]) -> io::Result<()> {
-        if self.last_appended.is_none_or(|last| self.end >= page_end(last)) {
-            self.write_watermark(self.end)?;
-        }
-
         let mut buffer = std::mem::take(&mut self.buffer);
         let mut offset = self.end;
         buffer.clear();
@@ -241,12 +263,12 @@ impl ActiveSegment {
         Ok(())
     }
 
-    /// Writes zeros ahead of a small record that has reached new blocks.
+    /// Writes zeros ahead of the last record, if that is small and has reached new blocks.
     ///
     /// The first write to a preallocated block changes the file's extents, which a sync must also persist. That can
     /// double the time of a small commit. The zeros make one such change serve many commits.
-    fn prefill(&mut self, record_bytes: u64) {
-        let mut offset = (self.end + record_bytes + END_MARK_BYTES).next_multiple_of(PAGE_BYTES);
+    pub(super) fn prefill(&mut self, record_bytes: u64) {
+        let mut offset = (self.end + END_MARK_BYTES).next_multiple_of(PAGE_BYTES);
         if offset <= self.written_end || record_bytes >= MAX_PREFILLED_RECORD_BYTES {
             return;
         }

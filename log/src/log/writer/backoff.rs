@@ -1,4 +1,4 @@
-//! The delay before the writer repeats its own reads after a failure.
+//! The delay before the writer repeats its own reads or a merge after a failure.
 
 /// The first delay, in ticks.
 const MIN_TICKS: u32 = 2;

@@ -1,17 +1,17 @@
 //! The files that hold no live data: allocating, reusing and removing them.
 //!
-//! The smallest files that satisfy the [`Reserves`] are *reserved*, and the others are *spare*. A spare file is
-//! worth retaining for a while, because syncs to blocks that were written before are faster.
+//! Up to three files are [reserved](super::reserves), and the others are *spare*. A spare file is worth retaining for a
+//! while, because syncs to blocks that were written before are faster.
 
 use std::io;
 use std::ops::RangeInclusive;
 
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Mutex, MutexGuard};
 
-use super::space::Reserves;
+use super::reserves::{Reserve, Reserves, Slot};
 use super::write_error;
 use crate::log::TARGET;
-use crate::log::files::Files;
+use crate::log::files::{AnyFile, Files};
 use crate::log::format::segment::MAX_SEGMENT_BYTES;
 use crate::log::format::{PAGE_BYTES, file_name};
 use crate::storage::file::capacity_error;
@@ -51,8 +51,10 @@ struct Shared {
 }
 
 struct List {
+    /// The file in each [`Slot`].
+    reserved: [Option<FreeFile>; 3],
     /// In the order of their sizes.
-    free: Vec<FreeFile>,
+    spares: Vec<FreeFile>,
     /// The numbers of the files that have yet to be removed.
     unwanted: Vec<u64>,
     next_number: u64,
@@ -60,44 +62,40 @@ struct List {
 
 impl List {
     fn add(&mut self, file: FreeFile) {
-        self.free.insert(self.free.partition_point(|other| other.size <= file.size), file);
+        self.spares.insert(self.spares.partition_point(|other| other.size <= file.size), file);
     }
 
-    /// Returns the position of the file for each reserve. Larger reserves choose first.
-    ///
-    /// If none is large enough, the largest stands in, because it may be all that a truncation can use.
-    fn reserved(&self, reserves: Reserves) -> [Option<usize>; 3] {
-        let mut taken = [None; 3];
-        for (rank, size) in reserves.into_iter().enumerate().rev().filter(|&(_, size)| size > 0) {
-            let mut others = (0..self.free.len()).filter(|&at| !taken.contains(&Some(at)));
-            taken[rank] = others.clone().find(|&at| self.free[at].size >= size).or(others.next_back());
+    fn slot(&mut self, slot: Slot) -> &mut Option<FreeFile> {
+        &mut self.reserved[slot as usize]
+    }
+
+    /// Fills the empty slots with the spare files that fit them best, which may still be too small or too large.
+    fn reserve_spares(&mut self, reserves: Reserves) {
+        for Reserve { slot, size } in reserves {
+            if self.slot(slot).is_none() && !self.spares.is_empty() {
+                let position = self.spares.partition_point(|file| file.size < size);
+                let file = self.spares.remove(position.min(self.spares.len() - 1));
+                *self.slot(slot) = Some(file);
+            }
+
+            // After a merge, the freed files have the space that its reserve lacks. A later slot must not keep it.
+            if slot == Slot::Merge && self.slot(slot).is_none_or(|file| file.size < size) {
+                return;
+            }
         }
-        taken
     }
 
-    /// Returns the size of a reserve that no file satisfies.
-    fn missing(&self, reserves: Reserves) -> Option<u64> {
-        // A large file must not be counted for a small reserve, or the large one would be allocated again.
-        let mut sizes = self.free.iter().rev().map(|file| file.size);
-        reserves.into_iter().rev().find(|&size| sizes.next().unwrap_or(0) < size)
-    }
-
-    /// Returns the spare files, in the order of their sizes.
-    fn spares(&self, reserves: Reserves) -> impl DoubleEndedIterator<Item = FreeFile> {
-        let taken = self.reserved(reserves);
-        (0..self.free.len()).filter(move |&at| !taken.contains(&Some(at))).map(|at| self.free[at])
-    }
-
-    fn discard(&mut self, number: u64) {
-        self.free.retain(|file| file.number != number);
-        self.unwanted.push(number);
+    /// Takes the smallest spare file that has one of `sizes`.
+    fn take_spare(&mut self, sizes: RangeInclusive<u64>) -> Option<FreeFile> {
+        let position = self.spares.iter().position(|file| sizes.contains(&file.size))?;
+        Some(self.spares.remove(position))
     }
 }
 
 impl FreeFiles {
-    pub(crate) fn new(files: &Arc<Files>, mut free: Vec<FreeFile>, next_number: u64) -> Self {
-        free.sort_by_key(|file| file.size);
-        let list = Mutex::new(List { free, unwanted: Vec::new(), next_number });
+    pub(crate) fn new(files: &Arc<Files>, mut spares: Vec<FreeFile>, next_number: u64) -> Self {
+        spares.sort_by_key(|file| file.size);
+        let list = Mutex::new(List { reserved: [None; 3], spares, unwanted: Vec::new(), next_number });
         let shared = Arc::new(Shared { files: Arc::clone(files), list, work: Mutex::new(()) });
         Self { background: IoPool::new("folio-files", Arc::clone(&shared)), shared }
     }
@@ -108,63 +106,90 @@ impl FreeFiles {
 
     /// Marks a file for removal by the next [`trim`](Self::trim).
     pub(super) fn discard(&self, number: u64) {
-        self.shared.list.lock().discard(number);
+        self.shared.list.lock().unwanted.push(number);
     }
 
-    pub(super) fn largest_spare(&self, reserves: Reserves) -> u64 {
-        self.shared.list.lock().spares(reserves).next_back().map_or(0, |file| file.size)
-    }
-
-    /// Takes the smallest spare file that has one of `sizes`.
-    pub(super) fn take(&self, sizes: RangeInclusive<u64>, reserves: Reserves) -> Option<FreeFile> {
+    /// Locks the list, in which no file is spare that a reserve lacks.
+    fn list(&self, reserves: Reserves) -> MutexGuard<'_, List> {
         let mut list = self.shared.list.lock();
-        let taken = list.spares(reserves).find(|file| sizes.contains(&file.size))?;
-        list.free.retain(|file| file.number != taken.number);
-        Some(taken)
+        list.reserve_spares(reserves);
+        list
     }
 
-    /// Allocates the reserves that are missing. On a full disk, first frees what the `present` reserves do not need.
-    pub(super) fn ensure(&self, reserves: Reserves, present: Reserves) -> Result<(), StoreError> {
-        match self.ensure_without_removals(reserves) {
-            Err(StoreError::Full) => {
-                self.remove_spares(present);
-                self.shrink_oversized(present)?;
-                self.ensure_without_removals(reserves)
+    /// Allocates what the `required` ones of all `reserves` lack. On a full disk, first frees what none of them needs.
+    pub(super) fn ensure(&self, required: &[Reserve], reserves: Reserves) -> Result<(), StoreError> {
+        self.retry_after_minimizing(reserves, || {
+            let files = self.list(reserves).reserved;
+            for &Reserve { slot, size } in required {
+                let file = files[slot as usize];
+                if file.map_or(0, |file| file.size) < size {
+                    let resized = self.shared.grow_or_allocate(file, size, with_headroom(size))?;
+                    *self.shared.list.lock().slot(slot) = Some(resized);
+                }
             }
-            ensured => ensured,
-        }
+            Ok(())
+        })
     }
 
-    pub(super) fn ensure_without_removals(&self, reserves: Reserves) -> Result<(), StoreError> {
-        loop {
-            let Some(size) = self.shared.list.lock().missing(reserves) else { return Ok(()) };
-            self.add(self.shared.allocate_reserve(size)?);
-        }
-    }
-
-    /// Returns a file of `desired` bytes. If the disk lacks the space, returns any with at least `needed` bytes.
-    pub(super) fn allocate_up_to(
+    /// Returns a file of about `desired` bytes. If the disk lacks the space, returns any with at least `needed` bytes.
+    pub(super) fn take_or_allocate(
         &self,
         needed: u64,
         desired: u64,
         reserves: Reserves,
     ) -> Result<FreeFile, StoreError> {
+        if let Some(file) = self.list(reserves).take_spare(needed.max(desired / 2)..=2 * desired) {
+            return Ok(file);
+        }
         match self.shared.allocate(desired, desired) {
             Err(StoreError::Full) => {}
             allocated => return allocated,
         }
-        if let Some(file) = self.take(needed..=2 * desired, reserves) {
+        if let Some(file) = self.list(reserves).take_spare(needed..=2 * desired) {
             return Ok(file);
         }
 
-        self.remove_spares(reserves);
-        self.shrink_oversized(reserves)?;
+        self.minimize(reserves)?;
         self.shared.allocate(needed, desired)
+    }
+
+    /// Returns a small file with at least `needed` bytes, and takes the reserve for merges only as a last resort.
+    pub(super) fn take_reserved(&self, needed: u64, reserves: Reserves) -> Result<FreeFile, StoreError> {
+        let take = |slot| self.list(reserves).slot(slot).take_if(|file| file.size >= needed);
+        if let Some(file) = take(Slot::SecondState).or_else(|| take(Slot::FirstState)) {
+            return Ok(file);
+        }
+
+        self.take_or_allocate(needed, needed, reserves).or_else(|error| take(Slot::Merge).ok_or(error))
+    }
+
+    /// Returns a file of exactly `size` bytes for a merge, from the space of its reserve if the disk has no other.
+    pub(super) fn allocate_for_merge(&self, size: u64, reserves: Reserves) -> Result<FreeFile, StoreError> {
+        match self.retry_after_minimizing(reserves, || self.shared.allocate(size, size)) {
+            Err(StoreError::Full) => {}
+            allocated => return allocated,
+        }
+
+        let reserve = self.list(reserves).slot(Slot::Merge).ok_or(StoreError::Full)?;
+        if reserve.size <= size {
+            let file = self.shared.grow_or_allocate(Some(reserve), size, size)?;
+            *self.shared.list.lock().slot(Slot::Merge) = None;
+            return Ok(file);
+        }
+
+        self.remove_reserved(Slot::Merge);
+        let file = self.shared.allocate(size, size)?;
+
+        // Another process must not take the rest during the merge.
+        let rest = reserve.size - size;
+        *self.shared.list.lock().slot(Slot::Merge) = self.shared.allocate(PAGE_BYTES, rest).ok();
+        Ok(file)
     }
 
     /// Allocates a file of `size` bytes in the background, unless a spare one will do.
     pub(super) fn prepare(&self, size: u64, reserves: Reserves) {
-        if self.largest_spare(reserves) < size / 2 {
+        let has_spare = self.list(reserves).spares.last().is_some_and(|file| file.size >= size / 2);
+        if !has_spare {
             self.run_in_background(move |shared| {
                 // The writer meets any error again when it needs the file.
                 if let Ok(file) = shared.allocate(size, size) {
@@ -176,13 +201,12 @@ impl FreeFiles {
 
     /// Removes the spare files in the background, except up to `count` that have one of `sizes`.
     pub(super) fn trim(&self, count: usize, sizes: RangeInclusive<u64>, reserves: Reserves) {
-        let mut list = self.shared.list.lock();
-        let mut retained = 0;
-        for file in list.spares(reserves).collect::<Vec<_>>() {
-            if retained < count && sizes.contains(&file.size) {
-                retained += 1;
+        let mut list = self.list(reserves);
+        for file in std::mem::take(&mut list.spares) {
+            if list.spares.len() < count && sizes.contains(&file.size) {
+                list.spares.push(file);
             } else {
-                list.discard(file.number);
+                list.unwanted.push(file.number);
             }
         }
 
@@ -193,38 +217,62 @@ impl FreeFiles {
         }
     }
 
-    /// Replaces the reserved files that are far larger than necessary.
+    /// Replaces the reserved files that are over half larger than necessary.
     pub(super) fn shrink_oversized(&self, reserves: Reserves) -> Result<(), StoreError> {
-        let list = self.shared.list.lock();
-        let files = list.reserved(reserves).map(|position| position.map(|at| list.free[at]));
-        drop(list);
-
-        for (file, size) in files.into_iter().zip(reserves) {
-            let Some(file) = file.filter(|file| file.size > 2 * size) else { continue };
+        for Reserve { slot, size } in reserves {
+            let max_size = (size / 2 * 3).next_multiple_of(PAGE_BYTES);
+            let file = *self.list(reserves).slot(slot);
+            let Some(file) = file.filter(|file| file.size > max_size) else { continue };
 
             // Another process can take the space of a removed file, so allocate first if possible.
-            let mut replacement = self.shared.allocate_reserve(size);
-            if matches!(replacement, Err(StoreError::Full)) {
-                self.discard(file.number);
-                self.finish_removals();
-                replacement = self.shared.allocate_reserve(size);
-            }
-            self.add(replacement?);
+            let allocate = || self.shared.allocate(size, with_headroom(size));
+            let replacement = match allocate() {
+                Err(StoreError::Full) => {
+                    self.remove_reserved(slot);
+                    allocate()?
+                }
+                allocated => allocated.inspect(|_| self.add(file))?,
+            };
+            *self.shared.list.lock().slot(slot) = Some(replacement);
         }
         Ok(())
     }
 
-    /// Removes the spare files, and waits until their space is free.
-    pub(super) fn remove_spares(&self, reserves: Reserves) {
+    /// Gives back all the space that the reserves do not need, and waits until it is free.
+    pub(super) fn minimize(&self, reserves: Reserves) -> Result<(), StoreError> {
+        self.remove_spares(reserves);
+        self.shrink_oversized(reserves)?;
+        self.remove_spares(reserves);
+        Ok(())
+    }
+
+    fn retry_after_minimizing<T>(
+        &self,
+        reserves: Reserves,
+        attempt: impl Fn() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        match attempt() {
+            Err(StoreError::Full) => self.minimize(reserves).and_then(|()| attempt()),
+            result => result,
+        }
+    }
+
+    fn remove_spares(&self, reserves: Reserves) {
         // An allocation in progress adds another one.
         drop(self.shared.work.lock());
 
-        let mut list = self.shared.list.lock();
-        for file in list.spares(reserves).collect::<Vec<_>>() {
-            list.discard(file.number);
-        }
+        let mut list = self.list(reserves);
+        let spares = std::mem::take(&mut list.spares);
+        list.unwanted.extend(spares.iter().map(|file| file.number));
         drop(list);
         self.finish_removals();
+    }
+
+    fn remove_reserved(&self, slot: Slot) {
+        let file = self.shared.list.lock().slot(slot).take();
+        if let Some(file) = file {
+            self.shared.remove(file.number);
+        }
     }
 
     fn finish_removals(&self) {
@@ -242,43 +290,51 @@ impl FreeFiles {
     }
 }
 
+/// Returns a little more than `size`, so that a reserve need not grow with every commit.
+fn with_headroom(size: u64) -> u64 {
+    size + size / 4
+}
+
 impl Shared {
-    /// Allocates a little more than `size` if possible, so that a reserve is not replaced whenever it grows.
-    fn allocate_reserve(&self, size: u64) -> Result<FreeFile, StoreError> {
-        self.allocate(size, size + size / 4)
+    /// Gives a reserved `file`, or else a new one, the sizes that [`allocate`](Self::allocate) would.
+    ///
+    /// A file that grows does not give up its space meanwhile, and keeps it after an error.
+    fn grow_or_allocate(
+        &self,
+        file: Option<FreeFile>,
+        needed: u64,
+        desired: u64,
+    ) -> Result<FreeFile, StoreError> {
+        let Some(FreeFile { number, .. }) = file else { return self.allocate(needed, desired) };
+        check_size(needed)?;
+
+        let grown = self.files.get(number).and_then(|file| preallocate(&file, needed, desired));
+        let size = grown.map_err(write_error("could not allocate a file"))?;
+        Ok(FreeFile { number, size, is_written: false, is_synced: false })
     }
 
     /// Creates a durable file of `desired` bytes. While the disk lacks the space, halves that down to `needed`.
     fn allocate(&self, needed: u64, desired: u64) -> Result<FreeFile, StoreError> {
-        if needed > MAX_SEGMENT_BYTES {
-            return Err(StoreError::Invalid(
-                "the names and values of the logs exceed what one store can hold",
-            ));
-        }
+        check_size(needed)?;
         let mut list = self.list.lock();
         let number = list.next_number;
         list.next_number += 1;
         drop(list);
 
-        let created = self.create(number, needed, desired.min(MAX_SEGMENT_BYTES));
+        let created = self.create(number, needed, desired);
         let size =
             created.inspect_err(|_| self.remove(number)).map_err(write_error("could not allocate a file"))?;
         Ok(FreeFile { number, size, is_written: false, is_synced: true })
     }
 
-    fn create(&self, number: u64, needed: u64, mut size: u64) -> io::Result<u64> {
+    fn create(&self, number: u64, needed: u64, desired: u64) -> io::Result<u64> {
         let file = self.files.open_uncached(number, Mode::Create)?;
-        while let Err(error) = file.preallocate(size.next_multiple_of(PAGE_BYTES)) {
-            if size <= needed || capacity_error(&error).is_none() {
-                return Err(error);
-            }
-            size = (size / 2).max(needed);
-        }
+        let size = preallocate(&file, needed, desired)?;
 
         file.sync()?;
         drop(file);
         self.files.directory.sync()?;
-        Ok(size.next_multiple_of(PAGE_BYTES))
+        Ok(size)
     }
 
     fn remove_unwanted(&self) {
@@ -299,4 +355,23 @@ impl Shared {
             tracing::warn!(target: TARGET, file = name, %error, "cannot remove a free file");
         }
     }
+}
+
+fn check_size(needed: u64) -> Result<(), StoreError> {
+    if needed > MAX_SEGMENT_BYTES {
+        return Err(StoreError::Invalid("the names and values of the logs exceed what one store can hold"));
+    }
+    Ok(())
+}
+
+/// Extends `file` to `desired` bytes, or to as few as `needed` if the disk lacks the space. Returns the size.
+fn preallocate(file: &AnyFile, needed: u64, desired: u64) -> io::Result<u64> {
+    let mut size = desired.min(MAX_SEGMENT_BYTES);
+    while let Err(error) = file.preallocate(size.next_multiple_of(PAGE_BYTES)) {
+        if size <= needed || capacity_error(&error).is_none() {
+            return Err(error);
+        }
+        size = (size / 2).max(needed);
+    }
+    Ok(size.next_multiple_of(PAGE_BYTES))
 }

@@ -1,13 +1,14 @@
 //! Sealing the active segment, and starting the next one with a snapshot.
 //!
-//! The table is synced before the snapshot that refers to it. Recovery uses the newest intact snapshot, so the old
-//! segment takes no further record once the new one may have been written.
+//! The table is synced before the snapshot that refers to it, and the snapshot before the head that names it. Once the
+//! head may name the new segment, the old one takes no further record. Until it does, no file is freed, because recovery
+//! would still start from the old segment.
 
 use folio_sync::Arc;
 
-use super::space::{Demand, Purpose};
+use super::space::Demand;
 use super::{ActiveSegment, FreeFile, Writer, write_error};
-use crate::log::format::segment::{self, ROW_BYTES, Row, SNAPSHOT_OFFSET, Segment};
+use crate::log::format::segment::{self, CONTENT_OFFSET, Lineage, ROW_BYTES, Row, Segment};
 use crate::log::format::{record, snapshot, to_usize, watermark};
 use crate::log::registry::SharedLog;
 use crate::log::spans::Locations;
@@ -23,17 +24,21 @@ pub(super) enum Losses {
 }
 
 impl Writer {
-    /// Stores the state of all logs in a new segment, and makes the head name it.
+    /// Stores the state of all logs in a new segment, in a store that is being created.
     pub(crate) fn write_snapshot(&mut self) -> Result<(), StoreError> {
-        self.free.ensure_without_removals(self.reserves(Purpose::Move, 0))?;
-        self.roll(Demand::NOTHING, Losses::Retain)?;
-        self.ensure_head_is_current()
+        let reserves = self.reserves(0);
+        self.free.ensure(&reserves, reserves)?;
+        self.roll(Demand::NOTHING, Losses::Retain)
     }
 
-    /// Starts a segment with space for `demand`.
+    /// Starts a segment with space for `demand`, and makes the head name it. Its snapshot installs any finished merge.
     pub(super) fn roll(&mut self, demand: Demand, losses: Losses) -> Result<(), StoreError> {
         self.active.ensure_end_marks()?;
-        self.release_unused_segments();
+        self.release_unused_segments()?;
+        let predecessor = self
+            .head
+            .confirm(&self.files.directory)
+            .map_err(write_error("could not record the last sync"))?;
 
         // The file comes first, so that the old segment can still take smaller records if the disk is full.
         let mut file = self.next_file(self.snapshot_record_bytes(0), demand)?;
@@ -41,37 +46,35 @@ impl Writer {
         self.schedule.has_unfinished_roll |= !self.active.is_retired;
         self.active.is_retired = true;
         self.seal(&logs).inspect_err(|_| self.free.add(file))?;
+        self.install_finished_merge();
 
         let summary = self.encode_snapshot(&logs, losses);
         let header = record::Header::new(&summary, watermark::PAYLOAD_BYTES);
-        let snapshot_end = SNAPSHOT_OFFSET + header.record_bytes();
+        let snapshot_end = CONTENT_OFFSET + header.record_bytes();
         if file.size < snapshot_end + demand.bytes {
             // The estimate was too low.
             self.free.add(file);
             file = self.next_file(snapshot_end, demand)?;
         }
 
-        let active = self.activate(file, header, &summary).inspect_err(|_| self.free.add(file))?;
-        let mut old = std::mem::replace(&mut self.active, active);
-
-        // Unless compaction alone has written and ended the segment, moving its entries again can free space.
-        if demand.purpose != Purpose::Move || !old.has_mostly_moves() {
-            old.used.settled_bytes = 0;
-        }
+        let lineage = Lineage { store_id: self.store_id, predecessor };
+        let active = self.activate(file, lineage, header, &summary).inspect_err(|_| self.free.add(file))?;
+        let old = std::mem::replace(&mut self.active, active);
         if old.size() > 0 {
             self.sealed.push(old.used);
         }
         for log in &logs {
             let last_record = &mut log.state.lock().contents.last_record;
-            *last_record = last_record.and(Some(SNAPSHOT_OFFSET));
+            *last_record = last_record.and(Some(CONTENT_OFFSET));
         }
 
-        self.is_head_current = false;
-        self.after_roll(demand);
-        Ok(())
+        self.note_sealed_segments();
+        self.schedule.note_roll();
+        self.persist_head(self.head_state)?;
+        self.after_roll(demand)
     }
 
-    /// Moves the locations of the active segment's entries from memory to a table at its end.
+    /// Moves the locations of the active segment's entries from memory to a table at its end, and syncs it.
     fn seal(&mut self, logs: &[Arc<SharedLog>]) -> Result<(), StoreError> {
         let segment = &self.active.used.segment;
         let start = segment.size - self.active.entry_count * ROW_BYTES;
@@ -92,10 +95,10 @@ impl Writer {
             }
         }
         if table.is_empty() {
-            return Ok(());
+            return self.sync_changes();
         }
         self.active.file().write_at(start, &table).map_err(write_error("could not write to a file"))?;
-        self.active.sync()?;
+        self.sync_active_segment()?;
 
         let mut offset = start;
         for log in logs {
@@ -131,6 +134,7 @@ impl Writer {
     fn activate(
         &mut self,
         free: FreeFile,
+        lineage: Lineage,
         header: record::Header,
         summary: &[u8],
     ) -> Result<ActiveSegment, StoreError> {
@@ -139,9 +143,9 @@ impl Writer {
 
         // A failed attempt may leave its header behind, so no number is used twice.
         self.last_sequence += 1;
-        let sequence = self.last_sequence;
         let salt = random_id();
-        let mut active = ActiveSegment::new(Segment::new(number, salt, size), file, sequence, header);
+        let start = segment::Header { sequence: self.last_sequence, salt, size, lineage: Some(lineage) };
+        let mut active = ActiveSegment::new(Segment::new(number, salt, size), file, start, header);
         if is_written {
             active.written_end = size;
         }
@@ -151,8 +155,8 @@ impl Writer {
             active.sync()?;
         }
 
-        let mut bytes = segment::Header { sequence, salt, size }.encode();
-        header.encode(salt, SNAPSHOT_OFFSET, summary, &mut bytes);
+        let mut bytes = start.encode();
+        header.encode(salt, CONTENT_OFFSET, summary, &mut bytes);
         bytes.resize(to_usize(active.end), 0);
         active.finish_write(0, &mut bytes);
 

@@ -20,6 +20,9 @@ pub(crate) type DamagedLog = (Arc<SharedLog>, Option<Damage>);
 impl Writer {
     /// Verifies all entries, and returns the logs that are damaged.
     pub(crate) fn find_damaged_logs(&mut self) -> Result<Vec<DamagedLog>, StoreError> {
+        // No timer runs while the cuts retire the active segment.
+        self.sync_changes()?;
+
         let numbers = self.segments().map(|used| used.segment.number).collect();
         let mut errors = self.verify(&numbers);
         let mut damaged = Vec::new();
@@ -71,7 +74,7 @@ impl Writer {
 
     /// Stores the logs without their marks.
     pub(crate) fn accept_losses(&mut self, report: &Salvage) -> Result<(), StoreError> {
-        // Compaction has skipped the damaged logs, including any whose missing file has been restored.
+        // A missing file that compaction has skipped may have been restored.
         self.reconsider_segments();
         self.schedule.needs_tick = true;
 
@@ -79,7 +82,6 @@ impl Writer {
             return Ok(());
         }
         self.roll(Demand::NOTHING, Losses::Accept)?;
-        self.ensure_head_is_current()?;
 
         self.registry.clear_loss();
         for log in self.registry.all() {
@@ -87,7 +89,6 @@ impl Writer {
             contents.loss = None;
             contents.damaged_entry = None;
         }
-        self.schedule.has_removals = true;
         Ok(())
     }
 }

@@ -26,8 +26,11 @@ enum Change {
     Delete,
 }
 
-/// Changes, each with the number of its log.
-pub(super) struct Batch(Vec<(usize, Change)>);
+pub(super) struct Batch {
+    /// Each with the number of its log.
+    changes: Vec<(usize, Change)>,
+    pub(super) skips_sync: bool,
+}
 
 pub(super) fn pick(seed: &mut Seed, count: usize) -> usize {
     usize::try_from(seed.below(count as u64)).unwrap()
@@ -96,22 +99,25 @@ impl Batch {
             model[number].apply(&change);
             changes.push((number, change));
         }
-        Self(changes)
+        Self { changes, skips_sync: false }
     }
 
     /// Returns the state after the batch, or `None` if it must be refused.
     pub(super) fn applied_to(&self, model: &Model) -> Option<Model> {
         let mut next = model.clone();
-        self.0.iter().all(|(number, change)| next[*number].apply(change)).then_some(next)
+        self.changes.iter().all(|(number, change)| next[*number].apply(change)).then_some(next)
     }
 
     pub(super) fn only_removes(&self) -> bool {
-        !self.0.iter().any(|(_, change)| matches!(change, Change::Append { .. } | Change::SetValue(_)))
+        !self.changes.iter().any(|(_, change)| matches!(change, Change::Append { .. } | Change::SetValue(_)))
     }
 
     pub(super) fn prepare(&self, logs: &[Log]) -> WriteBatch {
         let mut batch = WriteBatch::new();
-        for (number, change) in &self.0 {
+        if self.skips_sync {
+            batch.without_sync();
+        }
+        for (number, change) in &self.changes {
             let log = &logs[*number];
             match change {
                 Change::Append { index: None, entries } => batch.append_all(log, entries),
