@@ -40,8 +40,12 @@ pub(crate) fn end_mark(salt: u64, offset: u64) -> [u8; 8] {
 
 /// Encodes the end marks that fill `offsets`.
 pub(crate) fn encode_end_marks(salt: u64, offsets: Range<u64>, out: &mut Vec<u8>) {
-    for offset in offsets.step_by(to_usize(END_MARK_BYTES)) {
-        out.put_slice(&end_mark(salt, offset));
+    let start = out.len();
+    out.resize(start + to_usize(offsets.end.saturating_sub(offsets.start)), 0);
+
+    let (marks, _) = out[start..].as_chunks_mut();
+    for (mark, position) in marks.iter_mut().zip(0..) {
+        *mark = end_mark(salt, offsets.start + position * END_MARK_BYTES);
     }
 }
 

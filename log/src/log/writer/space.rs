@@ -16,6 +16,8 @@ const LIVE_SHARE: u64 = 8;
 /// Starting a segment takes several syncs, so it should hold the records of this many, up to [`MAX_BURST_BYTES`].
 const SYNCS_PER_SEGMENT: u64 = 48;
 const MAX_BURST_BYTES: u64 = 8 << 20;
+/// Sealing a segment syncs it, which should not happen more often than changes without a sync are synced anyway.
+const MIN_SYNCS_PER_SEGMENT: u64 = 2;
 /// However large commits are, a segment holds this many, so that little of it stays unused.
 const MIN_COMMITS_PER_SEGMENT: u64 = 3;
 /// A segment is at least this many times its snapshot, so that the work of snapshots follows the changes.
@@ -74,6 +76,7 @@ impl Writer {
 
         let bytes = (self.live_bytes() / LIVE_SHARE)
             .max((SYNCS_PER_SEGMENT * sync_bytes).min(MAX_BURST_BYTES))
+            .max(MIN_SYNCS_PER_SEGMENT * sync_bytes)
             .max(MIN_COMMITS_PER_SEGMENT * commit_bytes + snapshot_bytes)
             .clamp((self.max_segment_bytes / GROWTH_RANGE).max(MIN_SEGMENT_BYTES), self.max_segment_bytes);
         bytes.max(SNAPSHOT_SHARE * snapshot_bytes).min(MAX_SEGMENT_BYTES)
