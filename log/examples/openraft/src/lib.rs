@@ -1,19 +1,17 @@
 //! A replicated key-value store, built from [openraft] and [`folio_log`].
 //!
-//! [`RaftLog`] is the log storage, and works with any openraft application. A [`Node`] combines it with the key-value
-//! [`StateMachine`] and an in-process [`Network`]. A [`Client`] sends requests to the leader.
+//! A [`Node`] combines the log storage of [`folio_openraft`] with the key-value [`StateMachine`] and an in-process
+//! [`Network`]. A [`Client`] sends requests to the leader.
 
 mod client;
 mod network;
 mod node;
-mod raft_log;
 mod snapshots;
 mod state_machine;
 
 pub use client::Client;
 pub use network::Network;
 pub use node::Node;
-pub use raft_log::{RaftLog, Reader};
 pub use state_machine::{Put, StateMachine};
 
 /// The ID of a node.

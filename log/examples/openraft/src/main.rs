@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use folio_log::LogStore;
-use folio_openraft::{BoxError, Client, Network, Node, NodeId};
+use folio_openraft_example::{BoxError, Client, Network, Node, NodeId};
 use openraft::{Config, SnapshotPolicy};
 use tokio::task::spawn_blocking;
 

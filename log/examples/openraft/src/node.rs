@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use folio_log::LogStore;
+use folio_openraft::RaftLog;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, Raft, RaftMetrics, ReadPolicy};
 
 use crate::network::Endpoint;
-use crate::{BoxError, Network, NodeId, RaftLog, StateMachine, Types};
+use crate::{BoxError, Network, NodeId, StateMachine, Types};
 
 /// A running member of the cluster. Clones refer to the same node.
 #[derive(Clone)]

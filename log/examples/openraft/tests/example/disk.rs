@@ -8,13 +8,11 @@ use std::time::Duration;
 use std::{io, thread};
 
 use folio_log::storage::layer::{Directory, Hold, Mode, SimDirectory, StoreFile};
-use tokio::sync::{Mutex, MutexGuard};
 
 #[derive(Clone, Default)]
 pub struct Disk {
     sim: SimDirectory,
     sync_time: Duration,
-    sync_lock: Arc<Mutex<()>>,
     has_failed_write: Arc<AtomicBool>,
 }
 
@@ -26,11 +24,6 @@ pub struct File {
 impl Disk {
     pub fn new(sim: &SimDirectory, sync_time: Duration) -> Self {
         Self { sim: sim.clone(), sync_time, ..Self::default() }
-    }
-
-    /// Blocks the syncs of all files until the guard is dropped.
-    pub async fn stall_syncs(&self) -> MutexGuard<'_, ()> {
-        self.sync_lock.lock().await
     }
 
     /// Returns `true` if writing or syncing a file has failed.
@@ -79,10 +72,6 @@ impl StoreFile for File {
 
     fn sync(&self) -> io::Result<()> {
         thread::sleep(self.disk.sync_time);
-        // `blocking_lock` would panic when a test opens the store on the runtime's thread.
-        while self.disk.sync_lock.try_lock().is_err() {
-            thread::sleep(Duration::from_millis(1));
-        }
         self.disk.record(self.inner.sync())
     }
 

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::time::Duration;
 use std::{env, panic};
 
-use folio_openraft::Put;
+use folio_openraft_example::Put;
 use openraft::LogIdOptionExt;
 use tokio::time::{sleep, timeout};
 

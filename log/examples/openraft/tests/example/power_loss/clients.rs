@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use folio_openraft::{Client, Network, Put};
+use folio_openraft_example::{Client, Network, Put};
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::task::JoinSet;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use folio_log::storage::Seed;
 use folio_log::storage::layer::SimDirectory;
 use folio_log::{Log, LogError, LogStore};
-use folio_openraft::{Client, Network, Node, NodeId};
+use folio_openraft_example::{Client, Network, Node, NodeId};
 use openraft::{Config, SnapshotPolicy};
 use tokio::task::spawn_blocking;
 

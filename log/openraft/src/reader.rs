@@ -1,23 +1,28 @@
 //! Reads entries for replication and for the state machine.
 
-use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::{fmt, io};
 
-use folio_log::{Log, LogError};
+use folio_log::{Log, LogEntry, LogError};
 use openraft::type_config::alias::VoteOf;
-use openraft::{RaftLogReader, RaftTypeConfig};
+use openraft::{OptionalSend, RaftLogReader, RaftTypeConfig};
 
-use super::completions::Completions;
-use super::{MAX_BATCH_BYTES, Metadata, decode};
+use crate::completions::Completions;
+use crate::encoding::decode;
+use crate::error::with_context;
+use crate::metadata::Metadata;
 
-/// A reader of a [`RaftLog`](super::RaftLog). It sees entries as soon as they are queued, as openraft requires.
+/// The size at which a read for replication stops. openraft limits only the number of entries.
+const MAX_READ_BYTES: usize = 4 << 20;
+
+/// A reader of a [`RaftLog`](crate::RaftLog). It sees entries as soon as they are queued, as openraft requires.
 pub struct Reader<C: RaftTypeConfig> {
     log: Log,
     completions: Completions<C>,
 }
 
 impl<C: RaftTypeConfig> Reader<C> {
-    pub(super) fn new(log: Log, completions: Completions<C>) -> Self {
+    pub(crate) fn new(log: Log, completions: Completions<C>) -> Self {
         Self { log, completions }
     }
 
@@ -44,12 +49,23 @@ impl<C: RaftTypeConfig> Reader<C> {
             self.completions.drain().await?;
         }
 
-        entries.iter().map(|entry| decode(&entry.payload)).collect()
+        entries.iter().map(|entry| self.decode_entry(entry)).collect()
+    }
+
+    fn decode_entry(&self, entry: &LogEntry) -> io::Result<C::Entry> {
+        decode(&entry.payload)
+            .map_err(|error| with_context(&error, format_args!("decode entry {} of", entry.index), &self.log))
+    }
+}
+
+impl<C: RaftTypeConfig> fmt::Debug for Reader<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reader").field("log", &self.log).finish_non_exhaustive()
     }
 }
 
 impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Send>(
+    async fn try_get_log_entries<R: RangeBounds<u64> + OptionalSend>(
         &mut self,
         range: R,
     ) -> io::Result<Vec<C::Entry>> {
@@ -59,7 +75,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for Reader<C> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<C::Entry>> {
-        self.read(Bound::Included(start), Bound::Excluded(end), MAX_BATCH_BYTES).await
+        self.read(Bound::Included(start), Bound::Excluded(end), MAX_READ_BYTES).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {

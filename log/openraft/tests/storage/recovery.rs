@@ -2,12 +2,11 @@
 
 use folio_log::storage::Seed;
 use folio_log::storage::layer::SimDirectory;
-use folio_log::{Log, LogStore};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::type_config::alias::LogIdOf;
 use openraft::{LogIdOptionExt, RaftLogReader, Vote};
 
-use crate::{RaftLog, Types, entries, id, open, read_all};
+use crate::{RaftLog, Types, entries, id, open, open_simulated, read_all};
 
 #[tokio::test]
 async fn state_survives_reopening() {
@@ -81,9 +80,4 @@ async fn cut_power_at_each_operation(purged: LogIdOf<Types>, seed: &mut Seed) {
             break;
         }
     }
-}
-
-async fn open_simulated(disk: &SimDirectory) -> Log {
-    let store = LogStore::builder().open_in(disk.clone()).unwrap();
-    store.log("raft").await.unwrap()
 }

@@ -1,11 +1,11 @@
 //! Runs openraft's storage suite.
 
 use folio_log::LogStore;
-use folio_openraft::StateMachine;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
+use crate::state_machine::StateMachine;
 use crate::{RaftLog, Types};
 
 struct Builder;
@@ -15,8 +15,7 @@ impl StoreBuilder<Types, RaftLog, StateMachine, TempDir> for Builder {
         let directory = tempfile::tempdir().unwrap();
         let store = LogStore::open(directory.path()).unwrap();
         let storage = RaftLog::open(store.log("raft").await.unwrap()).unwrap();
-        let state_machine = StateMachine::open(store.log("snapshot").await.unwrap()).await.unwrap();
-        Ok((directory, storage, state_machine))
+        Ok((directory, storage, StateMachine::default()))
     }
 }
 

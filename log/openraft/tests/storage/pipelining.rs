@@ -1,20 +1,16 @@
 //! Appends that are in flight.
 
-use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
 use folio_log::LogStore;
 use folio_log::storage::layer::SimDirectory;
-use folio_openraft::Put;
-use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
-use openraft::type_config::TypeConfigExt;
-use openraft::type_config::alias::{EntryOf, OneshotReceiverOf};
-use openraft::{EntryPayload, RaftLogReader, Vote};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::{RaftLogReader, Vote};
 use tokio::time::timeout;
 
 use crate::disk::Disk;
-use crate::{RaftLog, Types, entries, id, read_all};
+use crate::{RaftLog, append, entries, id, read_all, sized_entries};
 
 /// How long a future that must not complete is watched.
 const GRACE: Duration = Duration::from_millis(50);
@@ -65,9 +61,7 @@ async fn failed_append_fails_later_writes_and_reads_of_its_entries() {
 
     // Only the large entry does not fit.
     disk.set_room(Some(disk.used() + (1 << 20)));
-    let mut large = entries(1, 3..4);
-    large[0].payload = EntryPayload::Normal(Put { key: String::new(), value: "x".repeat(4 << 20) });
-    let first = append(&mut storage, large).await;
+    let first = append(&mut storage, sized_entries(3..4, 4 << 20)).await;
     storage.save_committed(Some(id(1, 3))).await.unwrap();
     let second = append(&mut storage, entries(1, 4..5)).await;
 
@@ -76,14 +70,4 @@ async fn failed_append_fails_later_writes_and_reads_of_its_entries() {
     assert!(second.await.unwrap().is_err());
     assert_eq!((log.indexes(), log.value()), (0..3, value));
     assert!(storage.get_log_reader().await.try_get_log_entries(2..4).await.is_err());
-}
-
-/// Queues `entries`, and returns the receiver of the callback's result.
-async fn append(
-    storage: &mut RaftLog,
-    entries: Vec<EntryOf<Types>>,
-) -> OneshotReceiverOf<Types, io::Result<()>> {
-    let (sender, receiver) = Types::oneshot();
-    storage.append(entries, IOFlushed::signal(sender)).await.unwrap();
-    receiver
 }

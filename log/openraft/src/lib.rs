@@ -1,0 +1,114 @@
+//! Log storage for [openraft] 0.10, on the write-ahead logs of [`folio_log`].
+//!
+//! [`RaftLog`] works with any `RaftTypeConfig`, and on its runtime. The application supplies the state machine, its
+//! snapshots and the network.
+//!
+//! ```toml
+//! [dependencies]
+//! folio-log = { path = "../folio/log" } # not published yet
+//! folio-openraft = { path = "../folio/log/openraft" }
+//! openraft = { version = "0.10.2", default-features = false, features = ["serde", "tokio-rt"] }
+//! tempfile = "3"
+//! tokio = { version = "1", features = ["macros", "rt"] }
+//! ```
+//!
+//! ```
+//! use folio_log::LogStore;
+//! use folio_openraft::RaftLog;
+//! use openraft::storage::RaftLogStorage;
+//! use openraft::{RaftLogReader, Vote};
+//!
+//! openraft::declare_raft_types!(Types: D = String, R = ());
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let directory = tempfile::tempdir()?;
+//!     let store = LogStore::open(&directory)?; // blocks during recovery
+//!
+//!     // Each Raft group has its own log in the store.
+//!     let mut storage = RaftLog::<Types>::open(store.log("group-7").await?)?;
+//!
+//!     // An application passes the storage to `Raft::new`, and openraft makes calls like these.
+//!     storage.save_vote(&Vote::new(1, 3)).await?;
+//!     let mut reader = storage.get_log_reader().await;
+//!     assert_eq!(reader.read_vote().await?, Some(Vote::new(1, 3)));
+//!
+//!     // After `Raft::shutdown`, this releases the directory.
+//!     store.close().await?;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Guarantees
+//!
+//! Every write is an atomic [`WriteBatch`](folio_log::WriteBatch), and is synced before it is confirmed. If the store's
+//! queue is full, a write waits.
+//!
+//! | Call | Returns |
+//! |---|---|
+//! | `append` | once the entries are queued and readable; its callback completes after their sync |
+//! | `save_vote`, `truncate_after`, `purge` | after the sync |
+//! | `save_committed` | at once; the next write stores the ID |
+//!
+//! A leader thus replicates entries while it syncs them. After a failed append, no later write of the group is
+//! confirmed.
+//!
+//! # Many groups
+//!
+//! Give each group its own log in one [`LogStore`](folio_log::LogStore). The waiting writes of all groups share one
+//! sync. A group costs one task, and no thread or file. Its purges and refused entries do not affect other groups, but
+//! all share the store's queue and its disk, and an I/O error fails them all.
+//!
+//! # Your types
+//!
+//! Entries are encoded with serde as MessagePack, with the names of fields and variants. `flatten`, tagged and untagged
+//! enums, `skip_serializing_if` and `serde_json::Value` therefore work. A later release of your application can reorder
+//! fields, add variants, and add fields that have a default.
+//!
+//! - Each entry is decoded once before it is written, and is refused if that fails. An example is a `u128` in a
+//!   flattened struct.
+//! - That check cannot detect a different result. As in JSON, `Some(None)` and `Some(())` are read as `None`, and an
+//!   untagged enum is read as the first variant that matches.
+//! - serde treats a `Vec<u8>` as a list of numbers, which is slow, and takes two bytes for each number above 127. Use
+//!   `#[serde(with = "serde_bytes")]` or `bytes::Bytes` for binary data.
+//!
+//! # Limits
+//!
+//! - An encoded entry can have an eighth of the store's [`segment_bytes`](folio_log::LogStoreBuilder::segment_bytes),
+//!   which is 8 MiB by default. Use the same setting on all nodes. An append can have any number of entries.
+//! - openraft stops a node whose write fails. To reject an oversized or undecodable command before that, check it with
+//!   [`encoded_len`]. After a full disk or an I/O error, close the store and start the node again.
+//! - A node can restart with an older committed log ID. Call `Raft::wait_for_recovery` before it serves reads.
+//! - Damage to the last write before a power loss looks like a torn write, which
+//!   [`LogStore::recovery`](folio_log::LogStore::recovery) reports. A strict node does not vote after such a report
+//!   until it has caught up with a leader.
+//!
+//! # Format
+//!
+//! Each Raft entry is one entry of the log, at its Raft index, and is the MessagePack encoding of `C::Entry`. Structs
+//! are maps with field names, and variants are identified by name. A type that has a human-readable form, such as
+//! `IpAddr`, uses it. Every write also stores the log's value:
+//!
+//! | Bytes | Contents |
+//! |---|---|
+//! | 0 to 3 | `FRFT` |
+//! | 4 | The format version of the value and the entries, which is 1 |
+//! | From 5 | A MessagePack array of the vote, the committed log ID and the last purged log ID, each possibly nil |
+//!
+//! [`RaftLog::open`] refuses a log with another version, or with other data.
+
+mod completions;
+mod encoding;
+mod error;
+mod metadata;
+mod reader;
+mod storage;
+
+pub use encoding::encoded_len;
+pub use reader::Reader;
+pub use storage::RaftLog;
+
+/// Runs the README's example as a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
