@@ -20,6 +20,11 @@ pub use crate::storage::inbox::{Inbox, InboxLimits};
 pub use crate::storage::layer::opening::{
     create_directory, reject_non_regular_file, resolve, retry_while_locked,
 };
+#[cfg(not(any(loom, shuttle)))]
+pub use crate::storage::layer::{
+    location::Access,
+    real::{hold_directory, open_file},
+};
 pub use crate::storage::log::DEFAULT_MAX_ENTRY_BYTES;
 pub use crate::storage::table::{
     CloseCheck, ENTRY_OVERHEAD, LedgerGroup, LedgerRow, LedgerTable, MAX_GROUP_BYTES,

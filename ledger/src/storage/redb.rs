@@ -37,6 +37,7 @@ mod uninitialized;
 
 use std::fmt;
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -44,7 +45,8 @@ use bytes::Bytes;
 use error::{GuardedDatabase, RedbError, catch_redb_panic};
 use folio_log::unstable::platform::read_exact_at;
 use folio_log::unstable::{
-    Inbox, InboxLimits, Lease, peek_store_id, reject_non_regular_file, retry_while_locked,
+    Access, Inbox, InboxLimits, Lease, hold_directory, open_file, peek_store_id, reject_non_regular_file,
+    retry_while_locked,
 };
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
@@ -187,32 +189,39 @@ impl RedbMetadata {
     /// unsupported format or is damaged. Returns [`OpenError::MetadataMissing`] if `METADATA_FILE` is missing
     /// or empty in the directory of a paired log.
     pub fn open(path: impl Into<PathBuf>, options: &RedbOptions) -> Result<Self, OpenError> {
-        Self::open_path(path.into(), options)
+        Self::open_path(&path.into(), options)
     }
 
     /// Not generic, so that it is compiled once instead of in each calling crate.
-    fn open_path(path: PathBuf, options: &RedbOptions) -> Result<Self, OpenError> {
-        let (file_name, cache_bytes, display_path) =
-            (base_name(&path), options.cache_bytes, path.display().to_string());
-        let directory =
-            path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let directory = RealDirectory::new(directory);
-        let is_empty = match path.metadata() {
-            Ok(metadata) => {
-                metadata.is_file()
-                    && (metadata.len() == 0
-                        || File::open(&path)
-                            .and_then(|file| uninitialized::is_uninitialized(&file))
-                            .unwrap_or(false))
+    fn open_path(path: &Path, options: &RedbOptions) -> Result<Self, OpenError> {
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        Self::open_in(&RealDirectory::new(parent), path, options)
+    }
+
+    /// Opens the file at `path` through `directory`, which is its parent, or was before a move.
+    pub(crate) fn open_in(
+        directory: &RealDirectory,
+        path: &Path,
+        options: &RedbOptions,
+    ) -> Result<Self, OpenError> {
+        let with_path = |error: OpenError| error.with_path(path.display());
+        let file_name = base_name(path);
+        let file = DatabaseFile::new(directory, path).map_err(|error| with_path(error.into()))?;
+
+        let is_empty = match file.open(Access::Read) {
+            Ok(opened) => {
+                opened.metadata().is_ok_and(|found| found.len() == 0)
+                    || uninitialized::is_uninitialized(&opened).unwrap_or(false)
             }
-            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
         if is_empty && file_name == METADATA_FILE && peek_store_id(directory.clone()).is_some() {
-            return Err(OpenError::MetadataMissing { path: display_path });
+            return Err(OpenError::MetadataMissing { path: path.display().to_string() });
         }
-        let started =
-            Self::start(file_name, &directory, options, Box::new(move || open_database(&path, cache_bytes)));
-        started.map_err(|error| error.with_path(display_path))
+
+        let cache_bytes = options.cache_bytes;
+        let opener = Box::new(move || open_database(&file, cache_bytes));
+        Self::start(file_name, directory, options, opener).map_err(with_path)
     }
 
     fn start(
@@ -300,13 +309,31 @@ fn base_name(path: &Path) -> String {
     path.file_name().map_or(String::new(), |name| name.to_string_lossy().into())
 }
 
-fn open_database(path: &Path, cache_bytes: usize) -> Result<(GuardedDatabase, bool), OpenError> {
-    reject_non_regular_file(path)?;
+/// The place of the database, which is reopened after a failure. By then, its path may name another store's file.
+struct DatabaseFile {
+    directory: RealDirectory,
+    name: PathBuf,
+    _held: Option<Arc<File>>,
+}
+
+impl DatabaseFile {
+    fn new(directory: &RealDirectory, path: &Path) -> io::Result<Self> {
+        let name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?.into();
+        Ok(Self { directory: directory.clone(), name, _held: hold_directory(directory)? })
+    }
+
+    fn open(&self, access: Access) -> io::Result<File> {
+        open_file(&self.directory, &self.name, access)
+    }
+}
+
+fn open_database(file: &DatabaseFile, cache_bytes: usize) -> Result<(GuardedDatabase, bool), OpenError> {
     // Ignore errors here: opening the database reports any problem with the file.
-    drop(uninitialized::truncate_if_uninitialized(path));
-    let crashed = needs_recovery(path).unwrap_or(false);
-    let opened = open_database_with(&base_name(path), cache_bytes, |builder| {
-        builder.create_with_backend(HeadroomBackend::open(path)?)
+    drop(file.open(Access::Write).and_then(|file| uninitialized::truncate_if_uninitialized(&file)));
+    let crashed = file.open(Access::Read).and_then(|file| needs_recovery(&file)).unwrap_or(false);
+
+    let opened = open_database_with(&base_name(&file.name), cache_bytes, |builder| {
+        builder.create_with_backend(HeadroomBackend::new(file.open(Access::CreateIfMissing)?)?)
     });
     opened.map(|(database, repaired)| (database, repaired || crashed))
 }
@@ -314,9 +341,9 @@ fn open_database(path: &Path, cache_bytes: usize) -> Result<(GuardedDatabase, bo
 /// Reads the "recovery required" flag from redb's header.
 ///
 /// redb does not report a recovery if the file has a recorded allocator state.
-fn needs_recovery(path: &Path) -> std::io::Result<bool> {
+fn needs_recovery(file: &File) -> io::Result<bool> {
     let mut flags = [0];
-    read_exact_at(&File::open(path)?, &mut flags, 9)?;
+    read_exact_at(file, &mut flags, 9)?;
     Ok(flags[0] & 2 != 0)
 }
 

@@ -145,14 +145,15 @@ impl FactoryBuilder {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
             prepare(path, files.read_only)?;
 
-            let (log, report) =
-                FileStorage::open_tuned(RealDirectory::new(path), files, log_memory, allow_inline)?;
+            // One handle serves both stores, in case the directory is moved while the log is recovered.
+            let directory = RealDirectory::new(path);
+            let (log, report) = FileStorage::open_tuned(directory.clone(), files, log_memory, allow_inline)?;
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
             }
             tracing::info!(ledgers = report.ledgers, segments = report.segments, "recovered the log");
 
-            let metadata = RedbMetadata::open(path.join(METADATA_FILE), &metadata)?;
+            let metadata = RedbMetadata::open_in(&directory, &path.join(METADATA_FILE), &metadata)?;
             let backup = BackupSource::new(&log, &metadata);
             Ok((log, metadata, Some(backup)))
         })

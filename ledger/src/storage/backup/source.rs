@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::mpsc;
 use std::{fmt, io};
 
-use folio_log::unstable::{Lease, LeaseEnd, LogPinner, PinnedFile, PinnedLog, random_id};
+use folio_log::unstable::{Access, Lease, LeaseEnd, LogPinner, PinnedFile, PinnedLog, open_file, random_id};
 use folio_sync::{Arc, Mutex};
 
 use super::protocol::{
@@ -136,7 +136,7 @@ impl State {
     }
 
     fn describe(&self, file: &PinnedFile) -> io::Result<SourceFile> {
-        let found = self.log.directory().path().join(&file.name).metadata()?;
+        let found = open_file(self.log.directory(), file.name.as_ref(), Access::Read)?.metadata()?;
 
         // A generation tells the uses of a file apart, but a restored store continues its active segment with other
         // records than the original did. The modification time tells those apart.

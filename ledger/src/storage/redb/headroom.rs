@@ -2,10 +2,9 @@
 //!
 //! Acknowledging and deleting both need metadata commits, so commits have to succeed on a full disk.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::ops::Bound;
-use std::path::Path;
 
 use folio_log::unstable::platform;
 use redb::backends::FileBackend;
@@ -23,12 +22,10 @@ pub(super) struct HeadroomBackend {
 }
 
 impl HeadroomBackend {
-    pub(super) fn open(path: &Path) -> Result<Self, DatabaseError> {
-        let open = || {
-            let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-            io::Result::Ok((file.metadata()?.len(), file.try_clone()?, file))
-        };
-        let (len, clone, file) = open().map_err(StorageError::from)?;
+    pub(super) fn new(file: File) -> Result<Self, DatabaseError> {
+        let len = file.metadata().map_err(StorageError::from)?.len();
+        let clone = file.try_clone().map_err(StorageError::from)?;
+
         let headroom = Self { backend: FileBackend::new(clone)?, file, has_headroom: true };
         headroom.reserve(len);
         Ok(headroom)

@@ -89,6 +89,10 @@ fn open(path: &Path, disk: &Disk) -> RedbMetadata {
 }
 
 /// The directory entry of a new file is synced before any commit can complete.
+fn open_at(path: &Path) -> Result<(GuardedDatabase, bool), OpenError> {
+    open_database(&DatabaseFile::new(&RealDirectory::new(path.parent().unwrap()), path)?, 0)
+}
+
 #[test]
 fn the_name_of_the_file_is_synced_before_it_is_used() {
     let (_temp_dir, path) = temp_path();
@@ -96,7 +100,7 @@ fn the_name_of_the_file_is_synced_before_it_is_used() {
     let (observed, file) = (directory.clone(), path.clone());
     let open = move || {
         assert_eq!(observed.count(Op::SyncDirectory), 0, "the file must be created before the sync");
-        open_database(&file, 0)
+        open_at(&file)
     };
     let start =
         || RedbMetadata::start("name".into(), &directory, &RedbOptions::default(), Box::new(open.clone()));
@@ -104,7 +108,7 @@ fn the_name_of_the_file_is_synced_before_it_is_used() {
     assert_eq!(directory.count(Op::SyncDirectory), 1);
     let broken = SimDirectory::new();
     broken.fail(Op::SyncDirectory, 0, ErrorKind::Other);
-    let open = Box::new(move || open_database(&path, 0));
+    let open = Box::new(move || open_at(&path));
     let started = RedbMetadata::start("name".into(), &broken, &RedbOptions::default(), open);
     assert!(matches!(started, Err(OpenError::Io { .. })));
 }
@@ -362,4 +366,23 @@ fn partly_initialized_file_is_recreated() {
     let rejection = RedbMetadata::open(&path, &RedbOptions::default()).unwrap_err();
     assert!(matches!(rejection, OpenError::Damaged(_)), "{rejection}");
     assert!(std::fs::read(&path).unwrap() == damaged);
+}
+
+#[cfg(unix)]
+#[test]
+fn reopening_after_a_failure_follows_a_moved_directory() {
+    let temp = TempDir::new().unwrap();
+    let [data, old] = ["data", "old"].map(|name| temp.path().join(name));
+    std::fs::create_dir(&data).unwrap();
+    let store = RedbMetadata::open(data.join(METADATA_FILE), &RedbOptions::default()).unwrap();
+
+    std::fs::rename(&data, &old).unwrap();
+    std::fs::create_dir(&data).unwrap();
+    store.shared.close_failed(0);
+    let change = Change { key: "key".into(), expected: Expected::Any, value: Some("value".into()) };
+    ask(|done| store.commit(vec![change], done)).wait().unwrap();
+    drop(store);
+
+    assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
+    assert_eq!(RedbMetadata::check(old.join(METADATA_FILE)).unwrap().values, 1);
 }

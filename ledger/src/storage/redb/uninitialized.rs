@@ -3,9 +3,8 @@
 //! redb writes its magic number last and refuses to open a file without it. Such a file is safe to recreate
 //! if it has only zeros after the header, because it then holds no data.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::path::Path;
 
 use folio_log::unstable::platform::read_exact_at;
 
@@ -33,10 +32,9 @@ pub(super) fn is_uninitialized(file: &File) -> io::Result<bool> {
 }
 
 /// Truncates the file if its creation was interrupted, so that redb initializes it again.
-pub(super) fn truncate_if_uninitialized(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
+pub(super) fn truncate_if_uninitialized(file: &File) -> io::Result<()> {
     // A process that is still creating the file holds its lock.
-    if file.try_lock().is_ok() && is_uninitialized(&file)? {
+    if file.try_lock().is_ok() && is_uninitialized(file)? {
         file.set_len(0)?;
     }
     Ok(())

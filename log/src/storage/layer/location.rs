@@ -17,8 +17,8 @@ use std::sync::Weak;
 use folio_sync::{Arc, Mutex};
 
 /// How a file is opened.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
     Read,
     Write,
     /// For writing, and empty.

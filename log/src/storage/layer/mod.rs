@@ -1,11 +1,13 @@
 //! The file system abstraction used by the file store, and its operating system implementation.
 
-mod location;
+#[doc(hidden)]
+pub(crate) mod location;
 #[doc(hidden)]
 pub(crate) mod opening;
 #[doc(hidden)]
 pub(crate) mod platform;
-mod real;
+#[doc(hidden)]
+pub(crate) mod real;
 #[cfg(feature = "test-util")]
 mod sim;
 

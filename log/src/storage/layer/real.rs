@@ -49,6 +49,19 @@ impl RealDirectory {
     }
 }
 
+/// Makes `directory` and its clones follow a move for as long as the result exists, without locking it.
+pub fn hold_directory(directory: &RealDirectory) -> io::Result<Option<Arc<File>>> {
+    if cfg!(not(unix)) {
+        return Ok(None);
+    }
+    Ok(Some(directory.0.hold(directory.0.open_directory()?)))
+}
+
+/// Opens a regular file of `directory`, for a user that needs more than a [`StoreFile`].
+pub fn open_file(directory: &RealDirectory, name: &Path, access: Access) -> io::Result<File> {
+    directory.0.open(name, access)
+}
+
 fn lock_file(file: &File, mode: Hold) -> io::Result<()> {
     let locked = retry_while_locked(
         || match mode {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 use super::{Access, Location};
 use crate::storage::layer::opening::reject_non_regular_file;
@@ -11,7 +12,7 @@ impl Location {
         File::open(&self.path)
     }
 
-    pub(crate) fn open(&self, name: &str, access: Access) -> io::Result<File> {
+    pub(crate) fn open(&self, name: impl AsRef<Path>, access: Access) -> io::Result<File> {
         let path = self.path.join(name);
         reject_non_regular_file(&path)?;
 

@@ -15,17 +15,17 @@ impl Location {
     /// Calls `operation` with a directory, and the path of the file `name` from there.
     fn at<T>(
         &self,
-        name: &str,
+        name: impl AsRef<Path>,
         operation: impl Fn(BorrowedFd<'_>, &Path) -> rustix::io::Result<T>,
     ) -> io::Result<T> {
         let held = self.held.lock().iter().find_map(Weak::upgrade);
         Ok(retry_on_intr(|| match &held {
-            Some(directory) => operation(directory.as_fd(), Path::new(name)),
-            None => operation(CWD, &self.path.join(name)),
+            Some(directory) => operation(directory.as_fd(), name.as_ref()),
+            None => operation(CWD, &self.path.join(&name)),
         })?)
     }
 
-    fn open_with(&self, name: &str, flags: OFlags) -> io::Result<File> {
+    fn open_with(&self, name: &Path, flags: OFlags) -> io::Result<File> {
         let permissions = Mode::from_raw_mode(0o666);
         self.at(name, |base, path| openat(base, path, flags | OFlags::CLOEXEC, permissions)).map(File::from)
     }
@@ -35,16 +35,18 @@ impl Location {
         if self.path.as_os_str().is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        self.open_with(".", OFlags::RDONLY | OFlags::DIRECTORY)
+        self.open_with(Path::new("."), OFlags::RDONLY | OFlags::DIRECTORY)
     }
 
     /// Opens a regular file. Opening a FIFO could block forever, and locking a directory would succeed.
-    pub(crate) fn open(&self, name: &str, access: Access) -> io::Result<File> {
+    pub(crate) fn open(&self, name: impl AsRef<Path>, access: Access) -> io::Result<File> {
+        let name = name.as_ref();
+
         // Opening the file reports any other problem.
         if let Ok(found) = self.at(name, |base, path| statat(base, path, AtFlags::empty()))
             && !FileType::from_raw_mode(found.st_mode).is_file()
         {
-            return Err(io::Error::other(format!("{name} is not a regular file")));
+            return Err(io::Error::other(format!("{} is not a regular file", name.display())));
         }
 
         let flags = match access {
