@@ -26,6 +26,8 @@ mod inspect;
 mod large_entries;
 mod memory;
 mod memory_durability;
+#[cfg(not(any(tsan, asan)))]
+mod misplaced;
 mod open_files;
 mod opening;
 #[cfg(not(any(tsan, asan)))]

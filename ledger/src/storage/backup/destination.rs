@@ -4,7 +4,9 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use folio_log::unstable::{LOCK_FILE, MARKER_FILE, create_directory, is_ignored_file, platform, resolve};
+use folio_log::unstable::{
+    LOCK_FILE, MARKER_FILE, create_directory, is_ignored_file, is_log_file, platform, resolve,
+};
 
 use super::BackupError;
 use super::inventory::INVENTORY_FILE;
@@ -142,7 +144,9 @@ impl Destination {
     }
 
     fn check_location(&self) -> Result<(), BackupError> {
-        let is_store = |path: &&Path| path.join(METADATA_FILE).exists() && path.join(LOCK_FILE).exists();
+        // The lock file is no sign of a store, because it can be removed.
+        let has_log = |path: &Path| list(path).is_ok_and(|names| names.iter().any(|name| is_log_file(name)));
+        let is_store = |path: &&Path| path.join(METADATA_FILE).exists() && has_log(path);
         if let Some(store) = self.root.ancestors().find(is_store) {
             return Err(self.refuse(format!("it is within the data directory {}", store.display())));
         }
