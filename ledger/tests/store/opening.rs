@@ -1,8 +1,8 @@
 //! Tests of opening a `FileStorage`: locking, foreign directories and invalid options.
 
-use crate::support::{append, assert_entries, batch, create, open, read_only, small};
+use crate::support::{append, assert_entries, batch, create, last, open, read_only, small};
 use folio_ledger::storage::conformance::ask;
-use folio_ledger::storage::layer::{Directory, RealDirectory, SimDirectory};
+use folio_ledger::storage::layer::{Directory, Op, RealDirectory, SimDirectory};
 use folio_ledger::storage::{
     Durability, FileOptions, FileStorage, LogStorage, METADATA_FILE, OpenError, RedbMetadata, RedbOptions,
     StoreError,
@@ -114,4 +114,36 @@ fn folder_with_only_system_or_hidden_files_counts_as_empty() {
     let (_, report) = FileStorage::open(RealDirectory::new(temp.path()), small()).unwrap();
     assert_eq!(report.ledgers, 0);
     assert!(temp.path().join(".gitkeep").exists());
+}
+
+#[test]
+fn reads_of_a_reopening_do_not_depend_on_how_many_ledgers_took_turns() {
+    const ENTRIES: i64 = 100_000;
+
+    let options = FileOptions { segment_bytes: 4 << 20, ..FileOptions::default() };
+    let reopening_reads = |ledgers: i64| {
+        let directory = SimDirectory::new();
+        let (store, mut stepper, _) = FileStorage::open_stepped(directory.clone(), options.clone()).unwrap();
+        for ledger in 0..ledgers {
+            drop(ask(|done| store.create("g", ledger, 1, done)));
+        }
+        for turn in 0..ENTRIES {
+            drop(ask(|done| store.append(batch(turn % ledgers, 1, turn / ledgers, 1), done)));
+            if turn % 1_000 == 999 {
+                stepper.step();
+            }
+        }
+        directory.kill();
+        drop((store, stepper));
+
+        let before = directory.count(Op::Read);
+        let (store, _stepper, _) = FileStorage::open_stepped(directory.clone(), options.clone()).unwrap();
+        let reads = directory.count(Op::Read) - before;
+        assert_eq!(last(&store, ledgers - 1), ENTRIES / ledgers - 1);
+        reads
+    };
+
+    let alone = reopening_reads(1);
+    let in_turns = reopening_reads(1_000);
+    assert!(in_turns <= 2 * alone && in_turns < 100, "{in_turns} reads, against {alone} for one ledger");
 }
