@@ -28,6 +28,7 @@ mod memory;
 mod memory_durability;
 #[cfg(not(any(tsan, asan)))]
 mod misplaced;
+mod mixed_files;
 mod open_files;
 mod opening;
 #[cfg(not(any(tsan, asan)))]

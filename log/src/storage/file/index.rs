@@ -255,6 +255,12 @@ pub(crate) fn proves_successor(bytes: &[u8], generation: u64) -> bool {
     bytes.starts_with(&MAGIC) && decode(bytes, generation).is_some()
 }
 
+/// Returns the generation of the segment that an index file describes, or `None` if the file is invalid.
+pub(crate) fn generation_of(bytes: &[u8]) -> Option<u64> {
+    let generation = ByteReader(bytes.get(MAGIC.len()..)?).u64()?;
+    decode(bytes, generation).map(|_| generation)
+}
+
 /// Decodes an index file, and returns the runs and the offset at which the segment's records ended.
 ///
 /// Returns `None` if the file is invalid or belongs to another generation.

@@ -50,6 +50,8 @@
 //! appends a sync marker, because the only proof of the damage may be the shutdown marker or a record after
 //! the end of the log. Recovered data is synced before it becomes visible.
 //!
+//! A sealed segment that contradicts the newer ones is reported as damage too (`mixing`).
+//!
 //! # Events
 //!
 //! The targets of tracing events start with `folio_ledger`, because this is the store of managed ledgers, and their
@@ -91,6 +93,7 @@ mod locations;
 mod lookup;
 #[doc(hidden)]
 mod memory_limits;
+mod mixing;
 mod opening;
 mod options;
 mod pacer;

@@ -10,6 +10,7 @@ use super::files::SegmentFiles;
 use super::index::{self, SegmentIndex};
 use super::listing::{Listing, SegmentScan, UsedSegment, adopted_slots};
 use super::locations::{LocationIndex, RunLocation};
+use super::mixing;
 use super::options::{Cut, OpenError, OpenReport};
 use super::record::{DecodeError, HEADER_BYTES, MARKER_SHUTDOWN, Record, RecordKind, matches_generation};
 use super::record_reader::RecordReader;
@@ -162,10 +163,7 @@ impl<F: StoreFile> RecoveredLog<F> {
                 log.free_segments.push((used.generation, Arc::clone(&used.segment)));
                 continue;
             }
-            let runs = match load_index(files, used) {
-                Some((runs, end)) => upgrade_index(files, used, runs, end)?,
-                None => log.scan_sealed(files, used)?,
-            };
+            let runs = log.load_sealed(files, used)?;
             log.index_segment(files, used, runs)?;
         }
         log.report_gaps(files)?;
@@ -255,6 +253,29 @@ impl<F: StoreFile> RecoveredLog<F> {
             synced_offset: DATA_OFFSET,
         });
         Ok(Some(runs))
+    }
+
+    /// Returns the runs of a sealed segment, and reports it if it does not fit the newer ones.
+    fn load_sealed<D: Directory<File = F>>(
+        &mut self,
+        files: &SegmentFiles<D>,
+        used: &UsedSegment,
+    ) -> io::Result<SegmentIndex> {
+        let (contradicts_index, runs) = match load_index(files, used) {
+            Some((runs, end)) => {
+                (mixing::is_older_than_index(files, used, &runs), upgrade_index(files, used, runs, end)?)
+            }
+            None => (mixing::has_foreign_index(files, used), self.scan_sealed(files, used)?),
+        };
+
+        // Other damage can explain a contradiction, and one report of a mix is enough.
+        if self.report.damages.is_empty()
+            && (contradicts_index || mixing::is_foreign(files, used, &runs, &self.table, &self.index))
+        {
+            let what = "files of different stores or copies are mixed, as seen";
+            self.report.damages.push(segment_damage(&used.segment, 0, what));
+        }
+        Ok(runs)
     }
 
     /// Scans a sealed segment that has no usable index file, and returns its runs.

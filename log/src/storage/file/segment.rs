@@ -149,6 +149,12 @@ pub(crate) fn next_generation(last: u64) -> io::Result<u64> {
     })
 }
 
+/// Returns `true` if one log can have both generations, in this order.
+pub(crate) fn can_follow(earlier: u64, later: u64) -> bool {
+    let has_counter = (1 << RANDOM_BITS..1 << 63).contains(&later);
+    if has_counter { earlier >> RANDOM_BITS < later >> RANDOM_BITS } else { earlier < later }
+}
+
 pub(crate) fn encode_header(generation: u64, size: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
