@@ -18,7 +18,7 @@ use super::limits::Limits;
 use super::opening;
 use super::queue::Queue;
 use super::store::LogStore;
-use crate::storage::file::LOCK_FILE;
+use crate::storage::file::lock_directory;
 use crate::storage::layer::{Directory, Hold, RealDirectory, create_directory};
 use crate::storage::{METADATA_FILE, OpenError};
 
@@ -27,7 +27,9 @@ use crate::storage::{METADATA_FILE, OpenError};
 #[must_use]
 pub struct LogStoreBuilder {
     cache_bytes: u64,
+    create_if_missing: bool,
     max_queued_bytes: usize,
+    pub(super) read_only: bool,
     pub(super) segment_bytes: u32,
     pub(super) sync_interval: Duration,
     pub(super) verified_bytes: u64,
@@ -37,7 +39,9 @@ impl LogStoreBuilder {
     pub(super) fn new() -> Self {
         Self {
             cache_bytes: 32 << 20,
+            create_if_missing: true,
             max_queued_bytes: 256 << 20,
+            read_only: false,
             segment_bytes: 64 << 20,
             sync_interval: Duration::from_secs(1),
             verified_bytes: u64::MAX,
@@ -49,6 +53,29 @@ impl LogStoreBuilder {
     /// After 4 MiB of appends without a read, a log is not cached until it is read again.
     pub fn cache_bytes(mut self, bytes: u64) -> Self {
         self.cache_bytes = bytes;
+        self
+    }
+
+    /// Sets whether opening creates a store that does not exist, and its directory. Defaults to `true`.
+    ///
+    /// With `false`, that fails with [`NotFound`](OpenError::NotFound). A Raft node that has run before should use this,
+    /// because with a wrong path or a missing mount it would start without its vote. See also [`Recovery::is_new`].
+    ///
+    /// [`Recovery::is_new`]: crate::Recovery::is_new
+    pub fn create_if_missing(mut self, create: bool) -> Self {
+        self.create_if_missing = create;
+        self
+    }
+
+    /// Sets whether the store is opened without changing any file, so that it can be on a read-only mount.
+    ///
+    /// The store must exist, and its changes fail with [`ReadOnly`](crate::storage::StoreError::ReadOnly). Readers share
+    /// a store with each other, but not with a writer: whichever comes second fails with [`Locked`](OpenError::Locked).
+    /// An incomplete write is reported and left out, but stays on the disk. Defaults to `false`.
+    ///
+    /// A store in format 1, which version 0.1.0 writes, fails to open, because only a migration can read it.
+    pub fn read_only(mut self, read_only: bool) -> Self {
+        self.read_only = read_only;
         self
     }
 
@@ -93,15 +120,16 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Opens the store in the directory `path`, and creates both if necessary. Blocks during recovery.
+    /// Opens the store in the directory `path`, and by default creates both if necessary. Blocks during recovery.
     ///
     /// # Errors
     /// Fails if an option is invalid, if the directory has other contents, or if the store is open elsewhere or
     /// inaccessible. Damage fails the opening of the logs that it may affect; see [`LogStore::recovery`].
     pub fn open(self, path: impl AsRef<Path>) -> Result<LogStore, LogError> {
         let path = path.as_ref();
-        create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
-
+        if self.may_create() {
+            create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
+        }
         self.open_in(RealDirectory::new(path))
     }
 
@@ -119,21 +147,29 @@ impl LogStoreBuilder {
         }
 
         let path = directory.place();
-        let files = directory.list().map_err(|error| OpenError::from(error).with_path(&path))?;
+        let files = match directory.list() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !self.may_create() => Vec::new(),
+            listed => listed.map_err(|error| OpenError::from(error).with_path(&path))?,
+        };
         if files.iter().any(|file| file == METADATA_FILE) {
             return Err(LogError::NotALogStore { path });
         }
 
-        let lock = match directory.lock(LOCK_FILE, Hold::Alone) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(OpenError::Locked { path }.into());
-            }
-            locked => locked.map_err(|error| OpenError::from(error).with_path(&path))?,
-        };
+        // This comes before the lock, which would leave a file in the wrong directory.
+        if !self.may_create() && !files.iter().any(|file| opening::is_own_file(file)) {
+            return Err(OpenError::NotFound { path }.into());
+        }
+
+        let hold = if self.read_only { Hold::Shared } else { Hold::Alone };
+        let lock = lock_directory(&directory, hold).map_err(|error| error.with_path(&path))?;
         self.open_locked(&AnyDirectory::new(directory), Box::new(lock)).map_err(|error| match error {
             LogError::Open(error) => error.with_path(path).into(),
             error => error,
         })
+    }
+
+    pub(super) fn may_create(&self) -> bool {
+        self.create_if_missing && !self.read_only
     }
 
     fn open_locked(self, directory: &AnyDirectory, lock: Box<dyn Send>) -> Result<LogStore, LogError> {

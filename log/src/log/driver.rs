@@ -106,7 +106,8 @@ impl Core {
         if !control.queue.admits(&change) {
             return refuse(control, change, LogError::Busy);
         }
-        let is_available = !control.is_writer_wanted && !control.is_contended && !control.is_closing;
+        let may_write = !control.is_closing && !self.files.is_read_only;
+        let is_available = may_write && !control.is_writer_wanted && !control.is_contended;
         let Some(mut writer) = control.idle_writer.take_if(|_| is_available) else {
             return self.enqueue(control, change);
         };
@@ -126,6 +127,15 @@ impl Core {
     pub(crate) fn enqueue(&self, mut control: MutexGuard<'_, Control>, change: Change) {
         if control.is_closing {
             return refuse(control, change, StoreError::Shut.into());
+        }
+        if self.files.is_read_only {
+            if !change.edits.is_empty() {
+                return refuse(control, change, StoreError::ReadOnly.into());
+            }
+
+            // A flush has nothing to wait for.
+            drop(control);
+            return change.complete();
         }
 
         let awaits_append = control.pairing.is_polling() && change.is_only_value();

@@ -120,12 +120,13 @@ impl<D: Directory + ?Sized> Directory for Locked<D> {
 /// A bounded set of open files, by number.
 pub(crate) struct Files {
     pub(crate) directory: AnyDirectory,
+    pub(crate) is_read_only: bool,
     open: Mutex<HashMap<u64, AnyFile>>,
 }
 
 impl Files {
-    pub(crate) fn new(directory: AnyDirectory) -> Self {
-        Self { directory, open: Mutex::default() }
+    pub(crate) fn new(directory: AnyDirectory, is_read_only: bool) -> Self {
+        Self { directory, is_read_only, open: Mutex::default() }
     }
 
     pub(crate) fn get_if_open(&self, number: u64) -> Option<AnyFile> {
@@ -136,7 +137,7 @@ impl Files {
         if let Some(file) = self.get_if_open(number) {
             return Ok(file);
         }
-        let file = self.open_uncached(number, Mode::Write)?;
+        let file = self.open_uncached(number, if self.is_read_only { Mode::Read } else { Mode::Write })?;
 
         let mut open = self.open.lock();
         let any = open.keys().next().copied().filter(|_| open.len() >= MAX_OPEN_FILES);

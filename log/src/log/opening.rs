@@ -57,6 +57,11 @@ impl Listing {
     }
 }
 
+/// Returns `true` for a name that only a store can have in its directory, in any format.
+pub(crate) fn is_own_file(name: &str) -> bool {
+    name == HEAD_FILE || file_number(name).is_some() || is_store_file(name)
+}
+
 fn io_error(error: io::Error) -> LogError {
     OpenError::from(error).into()
 }
@@ -67,11 +72,14 @@ pub(crate) fn open(
     options: &LogStoreBuilder,
 ) -> Result<(Box<Writer>, Recovery), LogError> {
     // A killed process may have created or removed files without making that durable.
-    directory.sync().map_err(io_error)?;
+    if !options.read_only {
+        directory.sync().map_err(io_error)?;
+    }
 
+    let mut report = Recovery::default();
     let mut listing = Listing::read(directory).map_err(io_error)?;
     if !listing.has_store() {
-        create(directory, listing, options)?;
+        report.is_new = create(directory, listing, options)?;
         listing = Listing::read(directory).map_err(io_error)?;
     }
 
@@ -83,12 +91,11 @@ pub(crate) fn open(
         return Err(io_error(io::Error::other(message)));
     }
 
-    let mut report = Recovery::default();
     if listing.has_cut {
         report.cut = Some(cut::read(directory).map_err(io_error)?);
     }
 
-    let files = Arc::new(Files::new(directory.clone()));
+    let files = Arc::new(Files::new(directory.clone(), options.read_only));
     let recovered = recovery::recover(&files, &listing.numbers, &mut report)?;
     let mut writer = Writer::new(files, options, recovered);
     writer.has_cut_file = listing.has_cut;
@@ -104,6 +111,9 @@ pub(crate) fn open(
         has_losses |= contents.loss.is_some();
     }
 
+    if options.read_only {
+        return Ok((writer, report));
+    }
     match writer.start(&report) {
         // Reads work without it, and the first commit tries again.
         Err(StoreError::Full) => {}
@@ -118,10 +128,18 @@ pub(crate) fn open(
     Ok((writer, report))
 }
 
-/// Creates a store, with the logs of the one in format 1 if the directory has that.
-fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder) -> Result<(), LogError> {
+/// Creates a store, with the logs of the one in format 1 if the directory has that. Returns `true` if not.
+fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder) -> Result<bool, LogError> {
     let has_old_files = !listing.old_files.is_empty();
     let old = if has_old_files { OldStore::open(directory)? } else { None };
+    if old.is_none() && !options.may_create() {
+        return Err(OpenError::NotFound { path: String::new() }.into());
+    }
+    if options.read_only {
+        let message =
+            "it has format 1, which only a migration can read; open it or a copy of it for writing once";
+        return Err(io_error(io::Error::new(io::ErrorKind::Unsupported, message)));
+    }
     if old.is_none()
         && let Some(file) = listing.foreign_file
     {
@@ -145,7 +163,8 @@ fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder)
     if has_old_files {
         create_marker(directory, MIGRATED_FILE).map_err(io_error)?;
     }
-    remove_durably(directory, [CREATING_FILE]).map_err(io_error)
+    remove_durably(directory, [CREATING_FILE]).map_err(io_error)?;
+    Ok(old.is_none())
 }
 
 fn write_store(
@@ -153,7 +172,7 @@ fn write_store(
     old: Option<&OldStore>,
     options: &LogStoreBuilder,
 ) -> Result<(), StoreError> {
-    let files = Arc::new(Files::new(directory.clone()));
+    let files = Arc::new(Files::new(directory.clone(), options.read_only));
     let recovered = recovery::empty(&files);
     let mut writer = Writer::new(files, options, recovered);
 

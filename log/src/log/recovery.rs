@@ -55,7 +55,9 @@ pub(crate) fn recover(
         found.insert(number, FoundFile { length: file.size()?, header: Header::read(&file)? });
 
         // A copy of a store can be sparse, and a full disk could then not be truncated.
-        file.fill_holes();
+        if !files.is_read_only {
+            file.fill_holes();
+        }
     }
 
     let store_id = newest::store_id(&found)?.unwrap_or_else(random_id);
@@ -63,7 +65,11 @@ pub(crate) fn recover(
     report.may_lack_unsynced_changes = head.is_some_and(|head| head.state == State::Unsynced);
     if !active.is_retired {
         let own_head = head.filter(|head| head.salt == active.used.segment.salt);
-        Replay::new(&mut active, &mut snapshot, own_head)?.run(loss, report)?;
+        let mut replay = Replay::new(&mut active, &mut snapshot, own_head)?;
+        replay.run(loss, report)?;
+        if !files.is_read_only {
+            replay.persist_records()?;
+        }
     }
 
     // New records could fill a hole exactly, and so bring back the discarded ones after it.

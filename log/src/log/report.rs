@@ -9,6 +9,8 @@ use crate::storage::{Cut, Damage};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Recovery {
+    /// Whether this open has created the store.
+    pub is_new: bool,
     /// The incomplete write that was removed from the end of the store, if there was one.
     ///
     /// Normally a crash has interrupted that write, and none of its changes had been synced. However, damage to the

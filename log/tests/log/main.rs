@@ -19,6 +19,7 @@ mod pipelining;
 // Too slow under the sanitizers, and these histories run no unsafe code but the cache's.
 #[cfg(not(any(asan, tsan)))]
 mod power_loss;
+mod read_only;
 #[cfg(not(any(asan, tsan)))]
 mod settling;
 #[cfg(not(any(asan, tsan)))]

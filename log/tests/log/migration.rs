@@ -155,3 +155,15 @@ fn damaged_store_retains_its_old_files_until_it_is_salvaged() {
     assert_eq!((contents(&log), log.value()), (payloads(1, 9..20), "vote 2".into()));
     assert!(directory.bytes(FIXTURE_FILE).is_empty());
 }
+
+#[test]
+fn store_in_format_1_exists_but_is_not_migrated_by_a_reader() {
+    let directory = fixture();
+    let message = small().read_only(true).open_in(directory.clone()).unwrap_err().to_string();
+    assert!(message.contains("it has format 1"), "{message}");
+    assert_eq!(directory.list().unwrap(), [FIXTURE_FILE]);
+
+    let store = small().create_if_missing(false).open_in(directory).unwrap();
+    assert!(!store.recovery().is_new);
+    check_fixture(&store);
+}

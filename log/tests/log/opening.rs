@@ -7,6 +7,7 @@ use folio_log::storage::{FileOptions, FileStorage, LogStorage, OpenError, Seed, 
 use folio_log::{LogError, LogStore, WriteBatch, wait};
 use folio_test_support::quick_or_long;
 
+use crate::read_only::changes;
 use crate::support::{contents, edit, fill, flip, locate, open, payload, payloads, small};
 
 #[test]
@@ -141,6 +142,17 @@ fn store_in_format_2_or_3_opens_whole_wherever_its_first_commit_is_interrupted()
                 break;
             }
         }
+    }
+}
+
+#[test]
+fn reader_leaves_stores_in_earlier_formats_as_they_are() {
+    for format in OLD_FIXTURES {
+        let directory = fixture(format);
+        let log = open(small().read_only(true), &directory);
+        assert_eq!(contents(&log), [payloads(1, 9..195), payloads(2, 195..198)].concat());
+        drop(log);
+        assert_eq!(changes(&directory), [0; 5]);
     }
 }
 

@@ -95,8 +95,8 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Applies all records, and makes them durable. `later_loss` concerns changes after them.
-    pub(super) fn run(mut self, later_loss: Option<Loss>, report: &mut Recovery) -> io::Result<()> {
+    /// Applies all records. `later_loss` concerns changes after them.
+    pub(super) fn run(&mut self, later_loss: Option<Loss>, report: &mut Recovery) -> io::Result<()> {
         let discarded = self.apply_records()?;
         let end = self.active.end;
         let lacks_mark = self.active.has_room_for_record() && !self.scanner.has_end_mark(end)?;
@@ -126,7 +126,8 @@ impl<'a> Replay<'a> {
         // The writer renews the end marks even if they look intact, because a failed sync may have left them only in
         // the cache. A damaged store stays as it is, so that its files can be restored.
         self.active.needs_end_marks = !self.active.is_retired && self.active.has_room_for_record();
-        self.persist_records()
+        self.active.synced = end;
+        Ok(())
     }
 
     /// Returns `true` if confirmed records may have followed the unusable one at `end`.
@@ -275,13 +276,12 @@ impl<'a> Replay<'a> {
     }
 
     /// Makes the applied records durable, because the caller is about to see them.
-    fn persist_records(&mut self) -> io::Result<()> {
+    pub(super) fn persist_records(&mut self) -> io::Result<()> {
         let ends_at_gap = self.last_gap.is_some_and(|gap| gap.offset == self.active.end);
         if self.unproven_start < self.active.end && !ends_at_gap {
             self.rewrite_unproven_records()?;
             self.active.file().sync()?;
         }
-        self.active.synced = self.active.end;
 
         // Reading ahead has cached the rest in large units, which would slow down small syncs.
         self.active.file().drop_cached_range(self.active.end..self.active.used.segment.size);

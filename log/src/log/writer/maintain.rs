@@ -25,6 +25,9 @@ const MAX_SPARE_FILES: usize = 8;
 impl Writer {
     /// Returns when [`maintain`](Self::maintain) is next due.
     pub(crate) fn next_maintenance(&mut self, clock: &impl Clock) -> Option<Instant> {
+        if self.files.is_read_only {
+            return None;
+        }
         let sync_delay = self.has_unsynced_changes.then_some(self.sync_interval);
         self.schedule.next_deadline(sync_delay, clock)
     }
@@ -101,6 +104,9 @@ impl Writer {
 
     /// Syncs all changes, gives back the space that takes little work, and records that no record follows.
     pub(crate) fn close(&mut self) -> Result<(), StoreError> {
+        if self.files.is_read_only {
+            return Ok(());
+        }
         self.sync_changes()?;
         self.schedule.forget_load();
         ignore_lack_of_space(self.finish_roll())?;

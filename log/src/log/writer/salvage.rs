@@ -20,6 +20,10 @@ pub(crate) type DamagedLog = (Arc<SharedLog>, Option<Damage>);
 impl Writer {
     /// Verifies all entries, and returns the logs that are damaged.
     pub(crate) fn find_damaged_logs(&mut self) -> Result<Vec<DamagedLog>, StoreError> {
+        if self.files.is_read_only {
+            return Err(StoreError::ReadOnly);
+        }
+
         // No timer runs while the cuts retire the active segment.
         self.sync_changes()?;
 

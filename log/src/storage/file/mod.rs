@@ -158,6 +158,7 @@ pub use direct_buffer::prepare_direct_writes;
 pub use inspect::{CheckedLog, LedgerReport, LogFindings};
 pub use listing::is_ignored_file;
 pub use memory_limits::MemoryLimits;
+pub(crate) use opening::lock_directory;
 pub use options::{Cut, FileOptions, OpenError, OpenReport};
 pub use pin::{LogPinner, PinnedFile, PinnedLog};
 pub(crate) use read_only::{ReadOnlyStore, is_store_file};

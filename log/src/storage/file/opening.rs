@@ -31,7 +31,7 @@ pub(super) fn open<D: Directory>(directory: D, options: FileOptions) -> Result<O
 /// Locks a store's directory.
 ///
 /// A reader needs no lock if the lock file is missing: a writer would have created it.
-pub(super) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
+pub(crate) fn lock_directory<D: Directory>(directory: &D, hold: Hold) -> Result<Option<D::Lock>, OpenError> {
     match directory.lock(LOCK_FILE, hold) {
         Ok(lock) => Ok(Some(lock)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
