@@ -105,8 +105,8 @@ pub use folio_log::storage::{ParsePositionError, Position, ask};
 #[cfg(not(any(loom, shuttle)))]
 #[doc(inline)]
 pub use folio_log::{
-    Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog, WriteBatch,
-    wait,
+    Follower, Log, LogEntry, LogError, LogStats, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog,
+    WriteBatch, wait,
 };
 pub use future::{AppendFuture, Promise, Promises};
 #[cfg(not(any(loom, shuttle)))]

@@ -57,7 +57,8 @@ mod wait;
 pub use future::Answer;
 #[cfg(not(any(loom, shuttle)))]
 pub use log::{
-    Follower, Log, LogEntry, LogError, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog, WriteBatch,
+    Follower, Log, LogEntry, LogError, LogStats, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog,
+    WriteBatch,
 };
 #[cfg(not(any(loom, shuttle)))]
 pub use wait::wait;

@@ -35,6 +35,11 @@ impl Edit {
         Arc::ptr_eq(&self.log, &other.log)
     }
 
+    /// Returns the bytes that the edit counts towards the limit on queued changes.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.operation.payloads.weight() + EDIT_OVERHEAD
+    }
+
     /// Checks the edit against a log with `indexes`, and advances those.
     fn resolve(&mut self, indexes: &mut Range<u64>) -> Result<(), LogError> {
         let Operation { kind, index, .. } = self.operation;
@@ -91,8 +96,7 @@ impl Change {
     pub(crate) fn new(mut edits: Edits, completion: Completion, reply: Reply) -> Self {
         edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
 
-        let payload_weight: usize = edits.iter().map(|edit| edit.operation.payloads.weight()).sum();
-        let queued_bytes = payload_weight + edits.len().max(1) * EDIT_OVERHEAD;
+        let queued_bytes = edits.iter().map(Edit::queued_bytes).sum::<usize>().max(EDIT_OVERHEAD);
         Self { edits, completion, queued_bytes, ticket: 0, error: None, reply }
     }
 

@@ -1,4 +1,4 @@
-//! The store's directory behind a trait object, and its open segments.
+//! The store's directory behind a trait object, and its open segments and their sizes.
 
 use std::collections::HashMap;
 use std::io;
@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use folio_sync::{Arc, Mutex, arc_dyn};
 
-use super::format::file_name;
+use super::format::{file_name, head};
 use crate::storage::layer::{Directory, Hold, Mode, StoreFile, is_too_many_files};
 
 const MAX_OPEN_FILES: usize = 128;
@@ -117,16 +117,31 @@ impl<D: Directory + ?Sized> Directory for Locked<D> {
     }
 }
 
-/// A bounded set of open files, by number.
+/// The numbered files, of which a bounded set is open.
 pub(crate) struct Files {
     pub(crate) directory: AnyDirectory,
     pub(crate) is_read_only: bool,
     open: Mutex<HashMap<u64, AnyFile>>,
+    sizes: Mutex<HashMap<u64, u64>>,
 }
 
 impl Files {
     pub(crate) fn new(directory: AnyDirectory, is_read_only: bool) -> Self {
-        Self { directory, is_read_only, open: Mutex::default() }
+        Self { directory, is_read_only, open: Mutex::default(), sizes: Mutex::default() }
+    }
+
+    /// Records the size of a file, or with `None` that it is removed.
+    pub(crate) fn note_size(&self, number: u64, size: Option<u64>) {
+        let mut sizes = self.sizes.lock();
+        match size {
+            Some(size) => sizes.insert(number, size),
+            None => sizes.remove(&number),
+        };
+    }
+
+    /// Returns the size of all files of the store.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        head::FILE_BYTES + self.sizes.lock().values().sum::<u64>()
     }
 
     pub(crate) fn get_if_open(&self, number: u64) -> Option<AnyFile> {

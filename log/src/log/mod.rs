@@ -32,6 +32,7 @@ mod recovery;
 mod registry;
 mod report;
 mod spans;
+mod stats;
 mod store;
 mod unsynced;
 mod window;
@@ -56,6 +57,7 @@ use self::operation::{Kind, Payloads};
 pub use self::read::LogEntry;
 use self::read::Request;
 pub use self::report::{Recovery, Salvage, SalvagedLog};
+pub use self::stats::LogStats;
 pub use self::store::LogStore;
 use crate::future::{Answer, Promise};
 use crate::wait::wait;
@@ -173,6 +175,11 @@ impl Log {
     /// Returns the stored value, which is empty if none was set.
     pub fn value(&self) -> Bytes {
         self.0.shared.state.lock().contents.value.clone()
+    }
+
+    /// Returns the log's sizes and syncs. This does no I/O.
+    pub fn stats(&self) -> LogStats {
+        stats::of_log(&self.0.shared)
     }
 
     /// Appends a copy of `entry`, and returns its index.

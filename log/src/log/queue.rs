@@ -33,6 +33,10 @@ impl Queue {
         self.changes.is_empty()
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn take_ticket(&mut self) -> u64 {
         self.next_ticket += 1;
         self.next_ticket
@@ -58,7 +62,7 @@ impl Queue {
 
     pub(crate) fn push(&mut self, mut change: Change) {
         for edit in &change.edits {
-            edit.log.state.lock().pending_edits += 1;
+            edit.log.state.lock().queued_bytes += edit.queued_bytes();
         }
         self.bytes += change.queued_bytes;
 
@@ -156,7 +160,7 @@ impl Queue {
         // No plan depends on a value, or on another log's changes that have failed.
         let planned = || group.iter().filter(|change| !change.is_only_value());
         let has_dependents =
-            planned().flat_map(|change| &change.edits).any(|edit| edit.log.state.lock().pending_edits > 0);
+            planned().flat_map(|change| &change.edits).any(|edit| edit.log.state.lock().queued_bytes > 0);
         planned().for_each(forget_plan);
         if has_dependents {
             self.replan();
@@ -175,7 +179,7 @@ impl Queue {
         for edit in &change.edits {
             registry.release(&edit.log, |state| {
                 update(state);
-                state.pending_edits -= 1;
+                state.queued_bytes -= edit.queued_bytes();
             });
         }
     }

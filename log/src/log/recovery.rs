@@ -52,7 +52,9 @@ pub(crate) fn recover(
     let mut found = BTreeMap::new();
     for &number in numbers {
         let file = files.get(number)?;
-        found.insert(number, FoundFile { length: file.size()?, header: Header::read(&file)? });
+        let length = file.size()?;
+        files.note_size(number, Some(length));
+        found.insert(number, FoundFile { length, header: Header::read(&file)? });
 
         // A copy of a store can be sparse, and a full disk could then not be truncated.
         if !files.is_read_only {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use folio_sync::atomic::AtomicBool;
 use folio_sync::unwind::for_each_contained;
 use folio_sync::{Arc, Mutex};
 
@@ -9,12 +10,16 @@ use super::cache::CachedRun;
 use super::contents::Contents;
 use super::follower::Followers;
 use super::loss::Loss;
+use super::stats::SyncTotals;
 use super::unsynced::Unsynced;
 
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
 pub(crate) struct SharedLog {
     pub(crate) name: Box<str>,
     pub(crate) state: Mutex<LogState>,
+    pub(crate) syncs: SyncTotals,
+    /// Whether the next sync counts for this log. Only the writer uses it, so all orderings are Relaxed.
+    pub(crate) awaits_sync: AtomicBool,
 }
 
 #[derive(Default)]
@@ -26,20 +31,25 @@ pub(crate) struct LogState {
     pub(crate) cached: CachedRun,
     pub(crate) followers: Followers,
     pub(crate) handles: usize,
-    /// The number of edits that are queued or being written.
-    pub(crate) pending_edits: usize,
+    /// The size of the edits that are queued or being written. No edit has a size of 0.
+    pub(crate) queued_bytes: usize,
 }
 
 impl LogState {
     fn is_unused(&self) -> bool {
-        self.handles == 0 && self.pending_edits == 0 && !self.contents.is_stored()
+        self.handles == 0 && self.queued_bytes == 0 && !self.contents.is_stored()
     }
 }
 
 impl SharedLog {
     fn new(name: &str, contents: Contents) -> Arc<Self> {
         let state = LogState { unsynced: Unsynced::new(&contents), contents, ..LogState::default() };
-        Arc::new(Self { name: name.into(), state: Mutex::new(state) })
+        Arc::new(Self {
+            name: name.into(),
+            state: Mutex::new(state),
+            syncs: SyncTotals::default(),
+            awaits_sync: AtomicBool::new(false),
+        })
     }
 
     pub(crate) fn wake_followers(&self) {
@@ -54,6 +64,7 @@ pub(crate) struct Registry {
     pub(crate) loss: Mutex<Option<Loss>>,
     /// The logs that this process has deleted during such a loss, and which are thus known to be new.
     deleted: Mutex<BTreeSet<Box<str>>>,
+    pub(crate) syncs: SyncTotals,
 }
 
 impl Registry {
@@ -63,6 +74,7 @@ impl Registry {
             logs: Mutex::new(shared.map(|log| (log.name.clone(), log)).collect()),
             loss: Mutex::new(loss),
             deleted: Mutex::default(),
+            syncs: SyncTotals::default(),
         }
     }
 

@@ -12,6 +12,7 @@ use super::error::LogError;
 use super::handle::{OpenLog, OpenStore};
 use super::limits::check_name;
 use super::report::{Recovery, Salvage};
+use super::stats::{self, LogStats};
 use crate::future::{Answer, Promise};
 use crate::storage::StoreError;
 
@@ -55,6 +56,11 @@ impl LogStore {
         &self.0.recovery
     }
 
+    /// Returns the sizes and the syncs of the whole store. This does no I/O, but visits every log.
+    pub fn stats(&self) -> LogStats {
+        stats::of_store(&self.0.core)
+    }
+
     /// Opens the log with this name, or a new and empty one. Opening a log again returns the same log.
     ///
     /// A new log is stored with its first change.
@@ -69,8 +75,8 @@ impl LogStore {
 
         // The caller must see the changes of handles that it has dropped.
         let log = self.handle(name);
-        let has_pending_edits = log.0.shared.state.lock().pending_edits > 0;
-        if has_pending_edits {
+        let has_queued_edits = log.0.shared.state.lock().queued_bytes > 0;
+        if has_queued_edits {
             log.flush().await?;
         }
 

@@ -21,6 +21,8 @@ use std::io;
 use std::time::Duration;
 
 use folio_sync::Arc;
+use folio_sync::atomic::Ordering;
+use folio_sync::time::{Clock, SystemClock};
 use folio_sync::unwind::for_each_contained;
 
 pub(crate) use self::active::ActiveSegment;
@@ -67,6 +69,9 @@ pub(crate) struct Writer {
     is_head_current: bool,
     /// Whether changes have succeeded that are not synced.
     has_unsynced_changes: bool,
+    /// The logs with records that the next sync makes durable.
+    awaiting_sync: Vec<Arc<SharedLog>>,
+    clock: SystemClock,
     /// Whether the [cut](super::format::cut) of a migration is yet to be erased, as a torn record would be.
     pub(crate) has_cut_file: bool,
     /// The highest sequence number that any file may have.
@@ -134,6 +139,8 @@ impl Writer {
             head_state: State::Open,
             is_head_current: false,
             has_unsynced_changes: false,
+            awaiting_sync: Vec::new(),
+            clock: SystemClock::uncached(),
             has_cut_file: false,
             last_sequence,
             logs_snapshot_bytes,
@@ -144,6 +151,7 @@ impl Writer {
             schedule: Schedule::new(),
         });
         writer.schedule.has_unfinished_roll = has_unfinished_roll;
+        writer.measure_truncated_logs();
         writer.note_sealed_segments();
         writer
     }
@@ -209,6 +217,7 @@ impl Writer {
         self.active.raise_watermark(self.head_state)?;
         let record = self.active.append(header, &summary, edits)?;
         self.schedule.note_commit(demand, self.active.end - self.active.synced);
+        self.note_unsynced_logs(edits);
         match completion {
             Completion::Synced => {
                 self.active.prefill(header.record_bytes());
@@ -221,8 +230,18 @@ impl Writer {
         }
 
         self.apply(edits, record, record + header.payload_start(), cache);
+        self.measure_truncated_logs();
         self.prepare_next_file(demand);
         Ok(())
+    }
+
+    fn note_unsynced_logs(&mut self, edits: &[&Edit]) {
+        for Edit { log, .. } in edits {
+            if !log.awaits_sync.load(Ordering::Relaxed) {
+                log.awaits_sync.store(true, Ordering::Relaxed);
+                self.awaiting_sync.push(Arc::clone(log));
+            }
+        }
     }
 
     /// Syncs the changes that have succeeded without a sync, if there are any.
@@ -231,8 +250,18 @@ impl Writer {
     }
 
     fn sync_active_segment(&mut self) -> Result<(), StoreError> {
+        let start = self.clock.now();
         self.active.sync()?;
         self.has_unsynced_changes = false;
+
+        let duration = self.clock.now().since(start);
+        if !self.awaiting_sync.is_empty() {
+            self.registry.syncs.add(duration);
+        }
+        for log in self.awaiting_sync.drain(..) {
+            log.awaits_sync.store(false, Ordering::Relaxed);
+            log.syncs.add(duration);
+        }
 
         self.schedule.note_sync();
         if let Err(error) = self.head.note(self.active.head(self.head_state)) {

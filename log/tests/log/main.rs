@@ -24,5 +24,6 @@ mod read_only;
 mod settling;
 #[cfg(not(any(asan, tsan)))]
 mod space;
+mod stats;
 mod support;
 mod without_sync;

@@ -14,6 +14,7 @@ use crate::log::files::{AnyDirectory, AnyFile, read_padded};
 use crate::storage::OpenError;
 use crate::storage::layer::{Directory, Mode, StoreFile};
 
+pub(crate) const FILE_BYTES: u64 = 2 * PAGE_BYTES;
 const FIELD_COUNT: usize = 8;
 
 /// What may follow the synced records. The discriminant is stored.
@@ -158,7 +159,7 @@ impl HeadFile {
         }
 
         let file = directory.open(HEAD_FILE, Mode::Create)?;
-        file.preallocate(2 * PAGE_BYTES)?;
+        file.preallocate(FILE_BYTES)?;
         directory.sync()?;
         self.file = Some(file);
         Ok(())

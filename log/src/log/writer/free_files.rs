@@ -310,6 +310,7 @@ impl Shared {
 
         let grown = self.files.get(number).and_then(|file| preallocate(&file, needed, desired));
         let size = grown.map_err(write_error("could not allocate a file"))?;
+        self.files.note_size(number, Some(size));
         Ok(FreeFile { number, size, is_written: false, is_synced: false })
     }
 
@@ -324,6 +325,7 @@ impl Shared {
         let created = self.create(number, needed, desired);
         let size =
             created.inspect_err(|_| self.remove(number)).map_err(write_error("could not allocate a file"))?;
+        self.files.note_size(number, Some(size));
         Ok(FreeFile { number, size, is_written: false, is_synced: true })
     }
 
@@ -349,10 +351,11 @@ impl Shared {
 
         // The next open finds the file again.
         let name = file_name(number);
-        if let Err(error) = self.files.directory.remove_gradually(&name)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(target: TARGET, file = name, %error, "cannot remove a free file");
+        match self.files.directory.remove_gradually(&name) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(target: TARGET, file = name, %error, "cannot remove a free file");
+            }
+            _ => self.files.note_size(number, None),
         }
     }
 }

@@ -165,8 +165,9 @@ impl Writer {
         Ok(())
     }
 
-    fn measure_truncated_logs(&mut self) {
-        for (name, log) in std::mem::take(&mut self.truncated) {
+    /// Corrects the sizes of the spans that truncations have shortened.
+    pub(super) fn measure_truncated_logs(&mut self) {
+        while let Some((name, log)) = self.truncated.pop_first() {
             if !self.measure_spans(&log) {
                 self.unmeasurable.insert(name, log);
                 self.schedule.retry_later();

@@ -80,6 +80,7 @@ impl Writer {
     pub(crate) fn accept_losses(&mut self, report: &Salvage) -> Result<(), StoreError> {
         // A missing file that compaction has skipped may have been restored.
         self.reconsider_segments();
+        self.measure_truncated_logs();
         self.schedule.needs_tick = true;
 
         if report.is_empty() {
