@@ -162,10 +162,8 @@ impl LogStoreBuilder {
 
         let hold = if self.read_only { Hold::Shared } else { Hold::Alone };
         let lock = lock_directory(&directory, hold).map_err(|error| error.with_path(&path))?;
-        self.open_locked(&AnyDirectory::new(directory), Box::new(lock)).map_err(|error| match error {
-            LogError::Open(error) => error.with_path(path).into(),
-            error => error,
-        })
+        self.open_locked(&AnyDirectory::new(directory), Box::new(lock))
+            .map_err(|error| error.with_path(&path))
     }
 
     pub(super) fn may_create(&self) -> bool {

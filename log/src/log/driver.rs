@@ -26,7 +26,7 @@ use super::files::Files;
 use super::queue::Queue;
 use super::registry::Registry;
 use super::report::Salvage;
-use super::writer::Writer;
+use super::writer::{Pinned, Writer};
 use crate::future::Promise;
 use crate::storage::StoreError;
 
@@ -46,6 +46,12 @@ pub(crate) struct Core {
     clock: SystemClock,
 }
 
+/// Work that needs the writer, but is no change. The store's thread does it between two commits.
+pub(crate) enum Job {
+    Salvage(Promise<Salvage, LogError>),
+    Pin(Promise<Pinned, LogError>),
+}
+
 #[derive(Default)]
 pub(crate) struct Control {
     pub(crate) queue: Queue,
@@ -57,7 +63,7 @@ pub(crate) struct Control {
     is_contended: bool,
     pairing: Pairing,
     maintenance_at: Option<Instant>,
-    salvages: Vec<Promise<Salvage, LogError>>,
+    jobs: Vec<Job>,
     is_closing: bool,
     closers: Vec<Promise<(), LogError>>,
     /// Set once the directory is unlocked.
@@ -147,13 +153,16 @@ impl Core {
         }
     }
 
-    pub(crate) fn request_salvage(&self, promise: Promise<Salvage, LogError>) {
+    pub(crate) fn request(&self, job: Job) {
         let mut control = self.control.lock();
         if control.is_closing {
             drop(control);
-            return promise.complete(Err(StoreError::Shut.into()));
+            return match job {
+                Job::Salvage(promise) => promise.complete(Err(StoreError::Shut.into())),
+                Job::Pin(promise) => promise.complete(Err(StoreError::Shut.into())),
+            };
         }
-        control.salvages.push(promise);
+        control.jobs.push(job);
         drop(control);
         self.wake();
     }
@@ -178,20 +187,25 @@ impl Core {
     pub(crate) fn run(&self, lock: Box<dyn Send>) {
         loop {
             let (mut control, mut writer) = self.wait_for_work();
-            let salvages = std::mem::take(&mut control.salvages);
-            if control.is_closing && control.queue.is_empty() && salvages.is_empty() {
+            let jobs = std::mem::take(&mut control.jobs);
+            if control.is_closing && control.queue.is_empty() && jobs.is_empty() {
                 drop(control);
                 return self.close(writer, lock);
             }
 
             let is_maintenance_due = control.maintenance_at.is_some_and(|at| at <= self.clock.now());
             let mut last = self.commit_next(control, &mut writer);
-            if is_maintenance_due || !salvages.is_empty() {
+            if is_maintenance_due || !jobs.is_empty() {
                 last.take().into_iter().for_each(Change::complete);
             }
 
-            for promise in salvages {
-                promise.complete(self.salvage(&mut writer).map_err(Into::into));
+            for job in jobs {
+                match job {
+                    Job::Salvage(promise) => promise.complete(self.salvage(&mut writer).map_err(Into::into)),
+                    Job::Pin(promise) => {
+                        promise.complete(self.guarded(&mut writer, Writer::pin).map_err(Into::into));
+                    }
+                }
             }
             if is_maintenance_due
                 && let Err(error) = self.guarded(&mut writer, |writer| writer.maintain(self.clock.now()))
@@ -210,7 +224,7 @@ impl Core {
             let mut control = self.control.lock();
             let delay = control.maintenance_at.map(|at| at.since(self.clock.now()));
             let has_work = !control.queue.is_empty()
-                || !control.salvages.is_empty()
+                || !control.jobs.is_empty()
                 || control.is_closing
                 || delay.is_some_and(|delay| delay.is_zero());
 

@@ -65,6 +65,16 @@ pub enum LogError {
     Busy,
 }
 
+impl LogError {
+    /// Names the directory in an error of opening it.
+    pub(crate) fn with_path(self, path: &str) -> Self {
+        match self {
+            Self::Open(error) => error.with_path(path).into(),
+            error => error,
+        }
+    }
+}
+
 impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

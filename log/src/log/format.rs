@@ -5,6 +5,7 @@
 //! | `wal-00000001`, … | A [`segment`], or a free file |
 //! | `wal-head` | The [`head`], which names the newest segment, and says how far it is synced |
 //! | `wal-creating` | Empty. The store is being created or migrated, and its other `wal-` files mean nothing yet. |
+//! | `wal-copying` | Empty. The directory is a [backup](super::backup) that has not finished. |
 //! | `wal-migrated` | Empty. The files of format 1 have been copied, and are yet to be removed. |
 //! | `wal-cut` | The [`cut`] of the store in format 1, until an open has reported it |
 //!
@@ -33,6 +34,7 @@ pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"FOLIOWAL");
 
 pub(crate) const HEAD_FILE: &str = "wal-head";
 pub(crate) const CREATING_FILE: &str = "wal-creating";
+pub(crate) const COPYING_FILE: &str = "wal-copying";
 pub(crate) const MIGRATED_FILE: &str = "wal-migrated";
 pub(crate) const CUT_FILE: &str = "wal-cut";
 

@@ -9,6 +9,7 @@
 //! [`fetch`]es them from the segments that the log's [`spans`] name.
 
 mod admission;
+mod backup;
 mod batch;
 mod builder;
 mod cache;

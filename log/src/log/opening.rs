@@ -10,9 +10,12 @@ use folio_sync::Arc;
 use super::builder::LogStoreBuilder;
 use super::error::LogError;
 use super::files::{AnyDirectory, Files};
-use super::format::{CREATING_FILE, CUT_FILE, HEAD_FILE, MIGRATED_FILE, cut, file_name, file_number};
+use super::format::{
+    COPYING_FILE, CREATING_FILE, CUT_FILE, HEAD_FILE, MIGRATED_FILE, cut, file_name, file_number,
+};
 use super::migration::OldStore;
 use super::recovery;
+use super::registry::Registry;
 use super::report::Recovery;
 use super::writer::{Writer, write_error};
 use crate::storage::file::{LOCK_FILE, is_ignored_file, is_store_file};
@@ -26,6 +29,7 @@ struct Listing {
     numbers: Vec<u64>,
     has_head: bool,
     has_cut: bool,
+    is_copying: bool,
     is_creating: bool,
     is_migrated: bool,
     /// The files of a store in format 1.
@@ -41,6 +45,7 @@ impl Listing {
                 (_, Some(number)) => listing.numbers.push(number),
                 (HEAD_FILE, _) => listing.has_head = true,
                 (CUT_FILE, _) => listing.has_cut = true,
+                (COPYING_FILE, _) => listing.is_copying = true,
                 (CREATING_FILE, _) => listing.is_creating = true,
                 (MIGRATED_FILE, _) => listing.is_migrated = true,
                 _ if is_store_file(&name) => listing.old_files.push(name),
@@ -59,7 +64,7 @@ impl Listing {
 
 /// Returns `true` for a name that only a store can have in its directory, in any format.
 pub(crate) fn is_own_file(name: &str) -> bool {
-    name == HEAD_FILE || file_number(name).is_some() || is_store_file(name)
+    [HEAD_FILE, COPYING_FILE].contains(&name) || file_number(name).is_some() || is_store_file(name)
 }
 
 fn io_error(error: io::Error) -> LogError {
@@ -78,6 +83,11 @@ pub(crate) fn open(
 
     let mut report = Recovery::default();
     let mut listing = Listing::read(directory).map_err(io_error)?;
+    if listing.is_copying {
+        return Err(io_error(io::Error::other(
+            "it holds a backup that has not finished; make the backup again",
+        )));
+    }
     if !listing.has_store() {
         report.is_new = create(directory, listing, options)?;
         listing = Listing::read(directory).map_err(io_error)?;
@@ -95,22 +105,7 @@ pub(crate) fn open(
         report.cut = Some(cut::read(directory).map_err(io_error)?);
     }
 
-    let files = Arc::new(Files::new(directory.clone(), options.read_only));
-    let recovered = recovery::recover(&files, &listing.numbers, &mut report)?;
-    let mut writer = Writer::new(files, options, recovered);
-    writer.has_cut_file = listing.has_cut;
-    if options.verified_bytes > 0 {
-        writer.verify_newest(options.verified_bytes)?;
-    }
-
-    report.damages.extend(writer.registry.loss.lock().map(super::loss::Loss::to_damage));
-    let mut has_losses = !report.damages.is_empty();
-    for log in writer.registry.all() {
-        let contents = &log.state.lock().contents;
-        report.damages.extend(contents.damage(&log.name));
-        has_losses |= contents.loss.is_some();
-    }
-
+    let mut writer = recover(directory, &listing, options, &mut report)?;
     if options.read_only {
         return Ok((writer, report));
     }
@@ -121,11 +116,42 @@ pub(crate) fn open(
     }
 
     // The old files can have intact entries that were not copied, which only a salvage or a deletion may give up.
-    if listing.is_migrated && !has_losses {
+    if listing.is_migrated && !has_losses(&writer.registry) {
         remove_durably(directory, &listing.old_files).map_err(io_error)?;
         remove_durably(directory, [MIGRATED_FILE]).map_err(io_error)?;
     }
     Ok((writer, report))
+}
+
+/// Recovers a finished copy of a store although its marker is still there, and returns the report.
+pub(crate) fn verify(directory: &AnyDirectory, options: &LogStoreBuilder) -> Result<Recovery, LogError> {
+    let mut report = Recovery::default();
+    recover(directory, &Listing::read(directory).map_err(io_error)?, options, &mut report)?;
+    Ok(report)
+}
+
+/// Recovers and verifies the store, and adds its damage to `report`.
+fn recover(
+    directory: &AnyDirectory,
+    listing: &Listing,
+    options: &LogStoreBuilder,
+    report: &mut Recovery,
+) -> Result<Box<Writer>, LogError> {
+    let files = Arc::new(Files::new(directory.clone(), options.read_only));
+    let recovered = recovery::recover(&files, &listing.numbers, report)?;
+    let mut writer = Writer::new(files, options, recovered);
+    writer.has_cut_file = listing.has_cut;
+
+    if options.verified_bytes > 0 {
+        writer.verify_newest(options.verified_bytes)?;
+    }
+    report.damages = writer.registry.damages();
+    Ok(writer)
+}
+
+fn has_losses(registry: &Registry) -> bool {
+    registry.loss.lock().is_some()
+        || registry.all().iter().any(|log| log.state.lock().contents.loss.is_some())
 }
 
 /// Creates a store, with the logs of the one in format 1 if the directory has that. Returns `true` if not.
@@ -186,7 +212,7 @@ fn write_store(
     writer.close()
 }
 
-fn remove_unfinished_store(directory: &AnyDirectory) -> io::Result<()> {
+pub(crate) fn remove_unfinished_store(directory: &AnyDirectory) -> io::Result<()> {
     let listing = Listing::read(directory)?;
     let mut names: Vec<_> = listing.numbers.into_iter().map(file_name).collect();
     if listing.has_head {
@@ -198,12 +224,15 @@ fn remove_unfinished_store(directory: &AnyDirectory) -> io::Result<()> {
     remove_durably(directory, names)
 }
 
-fn create_marker(directory: &AnyDirectory, name: &str) -> io::Result<()> {
+pub(crate) fn create_marker(directory: &AnyDirectory, name: &str) -> io::Result<()> {
     directory.open(name, Mode::Create)?;
     directory.sync()
 }
 
-fn remove_durably(directory: &AnyDirectory, names: impl IntoIterator<Item: AsRef<str>>) -> io::Result<()> {
+pub(crate) fn remove_durably(
+    directory: &AnyDirectory,
+    names: impl IntoIterator<Item: AsRef<str>>,
+) -> io::Result<()> {
     for name in names {
         directory.remove(name.as_ref())?;
     }

@@ -12,6 +12,7 @@ use super::follower::Followers;
 use super::loss::Loss;
 use super::stats::SyncTotals;
 use super::unsynced::Unsynced;
+use crate::storage::Damage;
 
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
 pub(crate) struct SharedLog {
@@ -111,6 +112,15 @@ impl Registry {
     pub(crate) fn loss_of_unknown(&self, name: &str) -> Option<Loss> {
         let loss = *self.loss.lock();
         loss.filter(|_| !self.deleted.lock().contains(name))
+    }
+
+    /// Returns the store's loss, if any, and the damage of each log that has some.
+    pub(crate) fn damages(&self) -> Vec<Damage> {
+        let mut damages = Vec::from_iter(self.loss.lock().map(Loss::to_damage));
+        for log in self.all() {
+            damages.extend(log.state.lock().contents.damage(&log.name));
+        }
+        damages
     }
 
     pub(crate) fn note_deletion(&self, name: &str) {

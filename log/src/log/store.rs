@@ -4,17 +4,24 @@ use std::fmt;
 use std::path::Path;
 
 use folio_sync::Arc;
+use folio_sync::thread::Builder;
 
 use super::Log;
+use super::backup;
 use super::builder::LogStoreBuilder;
-use super::change::Completion;
+use super::change::{Change, Completion, Edits, Reply};
+use super::driver::{Core, Job};
 use super::error::LogError;
 use super::handle::{OpenLog, OpenStore};
 use super::limits::check_name;
 use super::report::{Recovery, Salvage};
 use super::stats::{self, LogStats};
 use crate::future::{Answer, Promise};
-use crate::storage::StoreError;
+use crate::storage::layer::{Directory, RealDirectory, create_directory};
+use crate::storage::{OpenError, StoreError};
+use crate::wait::wait;
+
+type CopyStore = Box<dyn FnOnce(&Core) -> Result<(), LogError> + Send>;
 
 /// A directory of [`Log`]s that share its files, its syncs and one cache.
 ///
@@ -141,7 +148,58 @@ impl LogStore {
     /// Fails if a file cannot be read or written. After an error or a crash, the logs may be salvaged all the same.
     pub fn salvage(&self) -> Answer<Salvage, LogError> {
         let (promise, answer) = Promise::new();
-        self.0.core.request_salvage(promise);
+        self.0.core.request(Job::Salvage(promise));
+        answer
+    }
+
+    /// Copies the store to the new or empty directory `path`, while its logs can still be changed.
+    ///
+    /// The copy is one state of all logs, with every change that has succeeded or started before this call. The future
+    /// completes once the copy is synced and all its entries are verified. It is then a store like any other. Until
+    /// their turn comes, the copied files are not freed, even if their entries are truncated.
+    ///
+    /// ```
+    /// use folio_log::{Log, wait};
+    ///
+    /// # let root = tempfile::tempdir()?;
+    /// # let [data, backup] = ["data", "backup"].map(|name| root.path().join(name));
+    /// let log = Log::open(data)?;
+    /// log.blocking_append("entry")?;
+    /// wait(log.store().backup(&backup))?;
+    /// assert_eq!(Log::open(backup)?.indexes(), 0..1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if a log is [damaged](StoreError::Damaged), or if the store is closed or dropped before the end. A problem
+    /// with the destination is a [`LogError::Open`]. An unfinished backup does not open, and can be made again.
+    pub fn backup(&self, path: impl AsRef<Path>) -> Answer<(), LogError> {
+        let path = path.as_ref().to_owned();
+        self.start_backup(Box::new(move |core| {
+            create_directory(&path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
+            backup::run(core, RealDirectory::new(path))
+        }))
+    }
+
+    /// Like [`backup`](Self::backup), to an existing directory of any file system.
+    pub fn backup_in(&self, directory: impl Directory) -> Answer<(), LogError> {
+        self.start_backup(Box::new(move |core| backup::run(core, directory)))
+    }
+
+    /// Runs `copy` on a new thread, once the changes that have started are finished.
+    fn start_backup(&self, copy: CopyStore) -> Answer<(), LogError> {
+        let core = Arc::clone(&self.0.core);
+        let (flush, flushed) = Promise::new();
+        core.submit(Change::new(Edits::new(), Completion::Synced, Reply::Done(flush)));
+
+        // The promise is shared, because a thread that cannot be started drops its closure.
+        let (promise, answer) = Promise::new();
+        let promise = Arc::new(promise);
+        let own_promise = Arc::clone(&promise);
+        let run = move || own_promise.offer(wait(flushed).and_then(|()| copy(&core)));
+        if let Err(error) = Builder::new().name("folio-log-backup".to_owned()).spawn(run) {
+            promise.offer(Err(StoreError::read_failed("could not start a thread", &error).into()));
+        }
         answer
     }
 

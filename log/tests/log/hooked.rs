@@ -22,7 +22,7 @@ pub(crate) struct Hooked<T> {
 }
 
 impl<T> Hooked<T> {
-    fn new(inner: T) -> Self {
+    pub(crate) fn new(inner: T) -> Self {
         let max_write_bytes = Arc::new(AtomicUsize::new(usize::MAX));
         Self {
             inner,
@@ -53,6 +53,11 @@ impl Hooked<SimDirectory> {
     ///
     /// The change in progress is an empty value of the log `stalled`, which counts 320 bytes.
     pub(crate) fn stall(&self, store: &LogStore) -> Stall {
+        self.stall_sync_of(|| drop(wait(store.log("stalled")).unwrap().set_value("")))
+    }
+
+    /// Holds up the first sync of a segment after `start`, until the result is dropped.
+    pub(crate) fn stall_sync_of(&self, start: impl FnOnce()) -> Stall {
         let is_stalled = Arc::new(AtomicBool::new(false));
         let own_flag = Arc::clone(&is_stalled);
         let hold = move || {
@@ -61,8 +66,8 @@ impl Hooked<SimDirectory> {
         };
         *self.hook.lock() = Some(arc_dyn!(hold => dyn Fn() + Send + Sync));
 
-        drop(wait(store.log("stalled")).unwrap().set_value(""));
-        wait_until("the writer syncs", || is_stalled.load(Ordering::Relaxed));
+        start();
+        wait_until("the sync starts", || is_stalled.load(Ordering::Relaxed));
         *self.hook.lock() = None;
         Stall(is_stalled)
     }

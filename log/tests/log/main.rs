@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests run on real threads")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod backup;
 mod batches;
 mod blocking;
 mod changes;

@@ -151,6 +151,11 @@ fn reader_leaves_stores_in_earlier_formats_as_they_are() {
         let directory = fixture(format);
         let log = open(small().read_only(true), &directory);
         assert_eq!(contents(&log), [payloads(1, 9..195), payloads(2, 195..198)].concat());
+
+        let backup = SimDirectory::new();
+        wait(log.store().backup_in(backup.clone())).unwrap();
+        check_fixture(backup);
+
         drop(log);
         assert_eq!(changes(&directory), [0; 5]);
     }
