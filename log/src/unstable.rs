@@ -4,6 +4,8 @@
 pub use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint, read_varint_i64};
 pub use crate::future::Promise;
 #[cfg(not(any(loom, shuttle)))]
+pub use crate::log::known_names;
+#[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::backup::{Lease, LeaseEnd, MARKER_FILE};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::file::{

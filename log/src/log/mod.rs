@@ -59,7 +59,7 @@ pub use self::read::LogEntry;
 use self::read::Request;
 pub use self::report::{Recovery, Salvage, SalvagedLog};
 pub use self::stats::LogStats;
-pub use self::store::LogStore;
+pub use self::store::{LogStore, known_names};
 use crate::future::{Answer, Promise};
 use crate::wait::wait;
 

@@ -118,9 +118,7 @@ impl LogStore {
         if let Some(loss) = *core.registry.loss.lock() {
             return Err(StoreError::Damaged(loss.to_damage()).into());
         }
-
-        let stored = core.registry.all().into_iter().filter(|log| log.state.lock().contents.is_stored());
-        Ok(stored.map(|log| log.name.to_string()).collect())
+        Ok(known_names(self))
     }
 
     /// Verifies every entry, and cuts each damaged log at its first damage, so that it can be opened again.
@@ -219,6 +217,13 @@ impl LogStore {
     fn handle(&self, name: &str) -> Log {
         Log(Arc::new(OpenLog::new(&self.0, name)), Completion::Synced)
     }
+}
+
+/// Returns the names of the stored logs in order, even if damage may have taken others.
+#[doc(hidden)]
+pub fn known_names(store: &LogStore) -> Vec<String> {
+    let stored = store.0.core.registry.all().into_iter().filter(|log| log.state.lock().contents.is_stored());
+    stored.map(|log| log.name.to_string()).collect()
 }
 
 impl fmt::Debug for LogStore {

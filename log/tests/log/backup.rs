@@ -77,7 +77,9 @@ fn files_are_not_reused_until_they_are_copied_and_are_freed_afterwards() {
     let mut backup = None;
     let stall = destination.stall_sync_of(|| backup = Some(store.backup_in(destination.clone())));
     (100..1_000).for_each(|index| step(&logs, index));
-    logs.iter().for_each(|log| wait(log.delete()).unwrap());
+    for log in &logs {
+        wait(log.delete()).unwrap();
+    }
     drop(stall);
 
     wait(backup.unwrap()).unwrap();

@@ -11,7 +11,7 @@ pub(crate) fn changes(directory: &SimDirectory) -> [u64; 5] {
     [Op::Write, Op::Sync, Op::SyncDirectory, Op::Preallocate, Op::Remove].map(|op| directory.count(op))
 }
 
-fn is_missing(opened: Result<LogStore, LogError>) -> bool {
+fn is_missing(opened: &Result<LogStore, LogError>) -> bool {
     matches!(opened, Err(LogError::Open(OpenError::NotFound { .. })))
 }
 
@@ -81,7 +81,7 @@ fn missing_store_is_not_created_on_request() {
         let path = root.path().join("data");
         let message = options.clone().open(&path).unwrap_err().to_string();
         assert_eq!(message, format!("there is no store in {}", path.display()));
-        assert!(is_missing(options.clone().open(&root)));
+        assert!(is_missing(&options.clone().open(&root)));
         assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
 
         assert!(LogStore::open(&path).unwrap().recovery().is_new);
@@ -100,7 +100,7 @@ fn store_is_missing_and_then_new_until_its_creation_has_finished() {
         }
         directory.crash(&mut Seed::new(number));
 
-        let exists = !is_missing(small().create_if_missing(false).open_in(directory.clone()));
+        let exists = !is_missing(&small().create_if_missing(false).open_in(directory.clone()));
         assert_eq!(small().open_in(directory).unwrap().recovery().is_new, !exists, "{number}");
         missing += u32::from(!exists);
     }

@@ -9,6 +9,7 @@
 #[allow(dead_code, reason = "the `serve` tests use the rest")]
 #[path = "../serve/http.rs"]
 mod http;
+mod inspect_logs;
 mod output;
 mod remote_perf;
 mod shell;

@@ -18,7 +18,7 @@ use folio_test_support::TempDir;
 const SMALL: [&str; 5] = ["key-shared-500x20", "--small", "--quiet", "--set", "broker.storage=memory"];
 
 /// Runs `folio` and returns its exit code, standard output and standard error.
-fn folio(arguments: &[&str]) -> (Option<i32>, String, String) {
+pub(crate) fn folio(arguments: &[&str]) -> (Option<i32>, String, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_folio")).args(arguments).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))

@@ -18,7 +18,6 @@ mod shell;
 mod sources;
 mod token;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -44,12 +43,6 @@ Exit codes:
   0  the command succeeded
   1  the command started, and then failed or found a fault; a command's own help has details
   2  the command could not start or could not write its output";
-
-const INSPECT_EXIT_CODES: &str = "\
-Exit codes:
-  0  the store is intact
-  1  the store is damaged, or its metadata does not match its log
-  2  the command could not read the store, for example because it is open";
 
 /// Run and manage the Folio log broker, publish and consume messages, benchmark a broker, and inspect or repair stores.
 #[derive(Debug, Parser)]
@@ -84,15 +77,9 @@ enum Command {
         #[command(subcommand)]
         command: perf::Perf,
     },
-    /// Check the integrity of a store, and list its ledgers and cursors.
-    #[command(after_help = INSPECT_EXIT_CODES)]
-    Inspect {
-        /// The store's directory. The store must not be open.
-        dir: PathBuf,
-        /// Print the result as a JSON object.
-        #[arg(long)]
-        json: bool,
-    },
+    /// Check the integrity of a store, and list its ledgers and cursors, or its write-ahead logs.
+    #[command(after_help = inspect::EXIT_CODES)]
+    Inspect(inspect::Inspect),
     /// Copy everything intact from a damaged store into a new one, or repair a cluster, and report what was lost.
     Repair(repair::Repair),
     /// Allow entries that `repair` rescued to be deleted without being consumed.
@@ -139,7 +126,7 @@ fn main() -> ExitCode {
         Command::Migrate(command) => command.run(&mut good).map_err(Failure::Begin),
         Command::Failback(command) => command.run(&mut good).map_err(Failure::Begin),
         Command::Perf { command } => command.run(&mut good),
-        Command::Inspect { dir, json } => inspect::run(&dir, json, &mut good),
+        Command::Inspect(command) => command.run(&mut good),
         Command::Release(command) => command.run(),
         Command::Repair(command) => command.run(&mut good),
         Command::Restore(command) => command.run(),
