@@ -1,11 +1,11 @@
 //! The blocks of the group, and their targets.
 
-use super::node;
 use super::okaywal::OkayWal;
 use super::ours::{Ours, on_tasks};
 use super::raft_engine::RaftEngine;
 use super::trial::{case, on_threads};
 use super::workload::Workload;
+use super::{interleaved, node, unsynced};
 use crate::runner::{Against, Block, Group, Metric, Row, Target};
 
 const OURS: &str = "Log";
@@ -48,8 +48,15 @@ const SETTINGS: [Setting; 3] = [
 ];
 
 pub(super) fn group() -> Group {
-    let blocks = SETTINGS.iter().map(block).chain(node::blocks()).collect();
-    let targets = SETTINGS.iter().flat_map(targets).chain(node::targets()).collect();
+    let mut blocks: Vec<_> = SETTINGS.iter().map(block).collect();
+    blocks.extend(node::blocks());
+    blocks.extend(unsynced::blocks());
+    blocks.push(interleaved::block());
+
+    let mut targets: Vec<_> = SETTINGS.iter().flat_map(targets).collect();
+    targets.extend(node::targets());
+    targets.extend(unsynced::targets());
+    targets.push(interleaved::target());
     Group { name: "wal", blocks, targets }
 }
 

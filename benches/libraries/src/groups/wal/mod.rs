@@ -1,7 +1,8 @@
 //! Benchmarks of `Log` against the write-ahead logs raft-engine and okaywal. They need the feature `wal-peers`.
 //!
 //! The blocks whose names start with `node:` time the writes, recovery and reads of one Raft node, and the module
-//! `node` describes their method. The rest of this page describes the other blocks, which vary the number of writers.
+//! `node` describes their method. So do `unsynced` and `interleaved` for their blocks. The rest of this page describes
+//! the blocks that vary the number of writers.
 //!
 //! # Operations
 //!
@@ -25,15 +26,21 @@
 #[cfg(feature = "wal-peers")]
 mod blocks;
 #[cfg(feature = "wal-peers")]
+mod interleaved;
+#[cfg(feature = "wal-peers")]
 mod node;
 #[cfg(feature = "wal-peers")]
 mod okaywal;
 #[cfg(feature = "wal-peers")]
 mod ours;
 #[cfg(feature = "wal-peers")]
+mod payload;
+#[cfg(feature = "wal-peers")]
 mod raft_engine;
 #[cfg(feature = "wal-peers")]
 mod trial;
+#[cfg(feature = "wal-peers")]
+mod unsynced;
 #[cfg(feature = "wal-peers")]
 mod workload;
 

@@ -76,6 +76,19 @@ pub(super) fn uncompressed_config(directory: &Path) -> Config {
     }
 }
 
+/// Adds entries to a `batch`. Each payload must start with its number.
+pub(super) fn add_entries(batch: &mut LogBatch, region: u64, payloads: impl IntoIterator<Item = Vec<u8>>) {
+    let entries: Vec<_> =
+        payloads.into_iter().map(|value| BytesValue { value, ..BytesValue::default() }).collect();
+    batch.add_entries::<Format>(region, &entries).expect("the batch should have space");
+}
+
+pub(super) fn last_payload(engine: &Engine, region: u64) -> Vec<u8> {
+    let index = engine.last_index(region).expect("the region should have entries");
+    let entry = engine.get_entry::<Format>(region, index).expect("the read should succeed");
+    entry.expect("the entry should exist").value
+}
+
 /// Converts an entry's zero-based number to its Raft index. Raft indexes start at 1.
 pub(super) fn raft_index(number: u64) -> u64 {
     number + 1

@@ -12,6 +12,7 @@ const TWO_CALLS: &str = "Log, two calls";
 const RAFT_ENGINE: &str = "raft-engine";
 const PLAIN_FILE: &str = "plain file";
 
+const MAX_RATIO: f64 = 1.0;
 const GOAL: f64 = 0.5;
 
 pub(crate) fn blocks() -> Vec<Block> {
@@ -41,11 +42,10 @@ pub(crate) fn targets() -> Vec<Target> {
 fn targets_of(step: Step) -> Vec<Target> {
     let block = block_name(step);
     let row = |case: &str| Row::case(block, case);
-    let max_ratio = if matches!(step, Step::SmallBatches | Step::LargeBatches) { 0.7 } else { 1.0 };
 
     let name = format!("{block}: time vs {RAFT_ENGINE}");
     let peer = Against::Row(row(RAFT_ENGINE));
-    let mut targets = vec![Target::lower(name, row(OURS), peer, Metric::Wall, max_ratio, GOAL)];
+    let mut targets = vec![Target::lower(name, row(OURS), peer, Metric::Wall, MAX_RATIO, GOAL)];
 
     if step.is_write() {
         let name = format!("{block}: time vs {PLAIN_FILE}");

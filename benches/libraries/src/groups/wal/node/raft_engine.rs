@@ -3,11 +3,10 @@
 use std::ops::Range;
 use std::path::Path;
 
-use protobuf::well_known_types::BytesValue;
 use raft_engine::{Command, Engine, LogBatch};
 
 use super::store::{HardState, Store};
-use crate::groups::wal::raft_engine::{Format, raft_index, uncompressed_config};
+use crate::groups::wal::raft_engine::{Format, add_entries, raft_index, uncompressed_config};
 
 const REGION: u64 = 1;
 const HARD_STATE_KEY: &[u8] = b"state";
@@ -26,10 +25,8 @@ impl Store for RaftEngine {
     }
 
     fn append(&mut self, payloads: impl Iterator<Item = Vec<u8>>, hard_state: Option<HardState>) {
-        let entries: Vec<_> = payloads.map(|value| BytesValue { value, ..BytesValue::default() }).collect();
-
         let mut batch = LogBatch::default();
-        batch.add_entries::<Format>(REGION, &entries).expect("the batch should have space");
+        add_entries(&mut batch, REGION, payloads);
         if let Some(hard_state) = hard_state {
             batch.put(REGION, HARD_STATE_KEY.into(), hard_state.into()).expect("the key is not reserved");
         }

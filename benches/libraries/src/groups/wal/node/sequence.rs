@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use super::store::{HardState, Store};
 use crate::fixtures::Folder;
+use crate::groups::wal::payload::numbered;
 use crate::runner::{Effort, Mark, Sample, sample_between};
 
 const SINGLE_ENTRY: Batch = Batch { entries: 1, entry_bytes: 128 };
@@ -161,7 +162,7 @@ impl<S: Store> Node<S> {
     fn append(&mut self, batch: Batch, hard_state: Option<HardState>) {
         let first = self.retained.end;
         let end = first + batch.entries;
-        self.store.append((first..end).map(|index| payload(index, batch.entry_bytes)), hard_state);
+        self.store.append((first..end).map(|index| numbered(index, batch.entry_bytes)), hard_state);
 
         self.retained.end = end;
         self.ends_by_size.insert(batch.entry_bytes, end);
@@ -199,7 +200,7 @@ impl<S: Store> Node<S> {
     fn verify_entry(&self, index: u64, stored: &[u8]) {
         let later_ends = self.ends_by_size.iter().filter(|&(_, &end)| index < end);
         let (&size, _) = later_ends.min_by_key(|&(_, &end)| end).expect("the entry was appended");
-        assert!(stored == payload(index, size), "entry {index} has the wrong payload");
+        assert!(stored == numbered(index, size), "entry {index} has the wrong payload");
     }
 }
 
@@ -208,14 +209,4 @@ fn time(count: u64, operation: impl FnMut(u64)) -> Sample {
     let start = Mark::now();
     (0..count).for_each(operation);
     sample_between(start, Mark::now(), count)
-}
-
-/// Returns `size` bytes that start with `index`, from which raft-engine takes the entry's Raft index.
-fn payload(index: u64, size: usize) -> Vec<u8> {
-    const FILLER: u8 = 7;
-
-    let mut payload = Vec::with_capacity(size);
-    payload.extend_from_slice(&index.to_le_bytes());
-    payload.resize(size, FILLER);
-    payload
 }
