@@ -36,7 +36,9 @@
 //!
 //! - **Open** one log with [`Log::open`], or many that share their syncs with [`LogStore::open`].
 //! - **Write** with [`Log::append`], [`Log::set_value`] and the truncations, or atomically with a [`WriteBatch`].
+//! - **Skip a sync** with [`Log::without_sync`], and catch up with [`Log::flush`].
 //! - **Read** with [`Log::read`], before the sync with [`Log::read_unsynced`], or at the tail with a [`Follower`].
+//! - **Operate** with [`LogStore::stats`], [`LogStore::backup`] and [`LogStoreBuilder::read_only`].
 //! - **After a crash or damage**, see [`LogStore::recovery`] and [`LogStore::salvage`].
 //! - **Test** against power losses with `storage::layer::SimDirectory`, which needs the feature `test-util`.
 #![forbid(unsafe_code)]

@@ -58,8 +58,9 @@ impl LogStoreBuilder {
 
     /// Sets whether opening creates a store that does not exist, and its directory. Defaults to `true`.
     ///
-    /// With `false`, that fails with [`NotFound`](OpenError::NotFound). A Raft node that has run before should use this,
-    /// because with a wrong path or a missing mount it would start without its vote. See also [`Recovery::is_new`].
+    /// With `false`, that fails with [`NotFound`](OpenError::NotFound). A Raft node that has run before should use
+    /// this, because with a wrong path or a missing mount it would start without its vote. See also
+    /// [`Recovery::is_new`].
     ///
     /// [`Recovery::is_new`]: crate::Recovery::is_new
     pub fn create_if_missing(mut self, create: bool) -> Self {
@@ -69,9 +70,10 @@ impl LogStoreBuilder {
 
     /// Sets whether the store is opened without changing any file, so that it can be on a read-only mount.
     ///
-    /// The store must exist, and its changes fail with [`ReadOnly`](crate::storage::StoreError::ReadOnly). Readers share
-    /// a store with each other, but not with a writer: whichever comes second fails with [`Locked`](OpenError::Locked).
-    /// An incomplete write is reported and left out, but stays on the disk. Defaults to `false`.
+    /// The store must exist, and its changes fail with [`ReadOnly`](crate::storage::StoreError::ReadOnly). Readers
+    /// share a store with each other, but not with a writer: whichever comes second fails with
+    /// [`Locked`](OpenError::Locked). An incomplete write is reported and left out, but stays on the disk. Defaults to
+    /// `false`.
     ///
     /// A store in format 1, which version 0.1.0 writes, fails to open, because only a migration can read it.
     pub fn read_only(mut self, read_only: bool) -> Self {
@@ -100,7 +102,8 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Sets the time after which the store starts to sync a change that has [skipped its sync](crate::Log::without_sync).
+    /// Sets the time after which the store starts to sync a change that has [skipped its
+    /// sync](crate::Log::without_sync).
     ///
     /// The store can sync sooner, for example when it starts or frees a file. Defaults to 1 second.
     pub fn sync_interval(mut self, interval: Duration) -> Self {

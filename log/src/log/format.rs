@@ -13,8 +13,8 @@
 //! describes the whole store, and the others only hold entries.
 //!
 //! Segments of formats 2 and 3 are read as they are, and the first commit starts a new one. They have no
-//! [lineage](segment::Lineage), each of their records follows a sync, and records can move entries. Format 2 also has no
-//! [`watermark`], and at most one end mark after a record.
+//! [lineage](segment::Lineage), each of their records follows a sync, and records can move entries. Format 2 also has
+//! no [`watermark`], and at most one end mark after a record.
 //!
 //! Integers of a fixed size are little-endian, and checksums are CRC-32.
 

@@ -2,8 +2,8 @@
 //!
 //! All logs of a store share one sequence of segment files ([`format`](mod@format)). A call copies its payloads into
 //! a [`change`], which waits in the store's [`queue`]. The [`driver`] hands the waiting changes to the [`writer`],
-//! which stores them as one record, syncs at most once, and applies them to the [`contents`] of their logs. [`recovery`]
-//! applies the same records after a restart.
+//! which stores them as one record, syncs at most once, and applies them to the [`contents`] of their logs.
+//! [`recovery`] applies the same records after a restart.
 //!
 //! A [`read`] looks at its log once, under the log's lock. It then takes the entries from the [`cache`], or
 //! [`fetch`]es them from the segments that the log's [`spans`] name.
@@ -138,13 +138,13 @@ impl Log {
 
     /// Returns a handle to the same log, whose changes do not wait for a sync.
     ///
-    /// Such a change succeeds once the operating system has it. Reads and followers then see it, and it survives a killed
-    /// process. It is synced within the [`sync_interval`](LogStoreBuilder::sync_interval), or sooner by a
+    /// Such a change succeeds once the operating system has it. Reads and followers then see it, and it survives a
+    /// killed process. It is synced within the [`sync_interval`](LogStoreBuilder::sync_interval), or sooner by a
     /// [`flush`](Self::flush), a close, or any later change of the store that waits for a sync.
     ///
     /// A power loss leaves a prefix of the store's changes, which includes all that were synced. The next open
-    /// [reports](Recovery::may_lack_unsynced_changes) that the later ones may be lost. Do not use this for a vote, or for
-    /// an entry that a Raft node is about to acknowledge.
+    /// [reports](Recovery::may_lack_unsynced_changes) that the later ones may be lost. Do not use this for a vote, or
+    /// for an entry that a Raft node is about to acknowledge.
     ///
     /// ```
     /// # let directory = tempfile::tempdir()?;

@@ -113,7 +113,8 @@ impl Queue {
 
     /// Moves the queued appends to `group` that need at least as much space as its only change, which has found none.
     ///
-    /// Otherwise a long queue would be planned again for each of them. Appends after a removal may find space, and stay.
+    /// Otherwise a long queue would be planned again for each of them. Appends after a removal may find space, and
+    /// stay.
     pub(crate) fn take_doomed_appends(&mut self, group: &mut Vec<Change>) {
         let [refused] = group.as_slice() else { return };
         if !refused.has_append() {

@@ -25,8 +25,8 @@ use crate::log::format::snapshot::UsedSegment;
 use crate::log::registry::SharedLog;
 use crate::storage::StoreError;
 
-/// The excess, in new segments, up to which nothing is merged. The segment that a merge seals and the one that it starts
-/// can each have two, and the oldest segment of a log that is truncated in order becomes free by itself.
+/// The excess, in new segments, up to which nothing is merged. The segment that a merge seals and the one that it
+/// starts can each have two, and the oldest segment of a log that is truncated in order becomes free by itself.
 const MAX_EXCESS_SEGMENTS: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -191,8 +191,8 @@ impl Writer {
         let (sparse, dense): (Vec<_>, Vec<_>) =
             segments.into_iter().partition(|segment| urgency.is_sparse(segment));
 
-        // A routine merge must take more than the segment that the last one has sealed, or it could repeat for ever. On a
-        // full disk, the target must not need a larger reserve.
+        // A routine merge must take more than the segment that the last one has sealed, or it could repeat for ever. On
+        // a full disk, the target must not need a larger reserve.
         let desired = self.desired_segment_bytes(Demand::NOTHING);
         let (min_bytes, capacity) = match urgency {
             Urgency::Routine => (desired / 2, desired),

@@ -1,8 +1,8 @@
 //! Sealing the active segment, and starting the next one with a snapshot.
 //!
 //! The table is synced before the snapshot that refers to it, and the snapshot before the head that names it. Once the
-//! head may name the new segment, the old one takes no further record. Until it does, no file is freed, because recovery
-//! would still start from the old segment.
+//! head may name the new segment, the old one takes no further record. Until it does, no file is freed, because
+//! recovery would still start from the old segment.
 
 use folio_sync::Arc;
 

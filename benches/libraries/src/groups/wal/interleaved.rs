@@ -1,8 +1,8 @@
 //! Reopening a store of 1,000 logs that have taken 2,000 turns.
 //!
 //! Each turn is one synced batch, with an entry of 128 bytes for every log. The first trial of a case fills its store.
-//! Each trial then times one open, with a warm page cache, and checks the last entry of every log afterwards. Both stores
-//! have their default options, except that raft-engine does not compress.
+//! Each trial then times one open, with a warm page cache, and checks the last entry of every log afterwards. Both
+//! stores have their default options, except that raft-engine does not compress.
 
 use std::path::Path;
 
