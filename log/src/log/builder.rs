@@ -102,8 +102,7 @@ impl LogStoreBuilder {
         self
     }
 
-    /// Sets the time after which the store starts to sync a change that has [skipped its
-    /// sync](crate::Log::without_sync).
+    /// Sets the time after which the store starts a sync for the changes [without one](crate::Log::without_sync).
     ///
     /// The store can sync sooner, for example when it starts or frees a file. Defaults to 1 second.
     pub fn sync_interval(mut self, interval: Duration) -> Self {
@@ -133,7 +132,12 @@ impl LogStoreBuilder {
         if self.may_create() {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
         }
-        self.open_in(RealDirectory::new(path))
+
+        // Without a lock file, which a reader cannot create, only this excludes a writer. `open_holding` meets any
+        // error.
+        let directory = RealDirectory::new(path);
+        let held = if self.read_only { directory.lock_directory(Hold::Shared).ok() } else { None };
+        self.open_holding(directory, held)
     }
 
     /// Opens the store in an existing directory of any file system, such as a simulated one for tests.
@@ -141,6 +145,15 @@ impl LogStoreBuilder {
     /// # Errors
     /// Fails like [`open`](Self::open).
     pub fn open_in(self, directory: impl Directory) -> Result<LogStore, LogError> {
+        self.open_holding(directory, ())
+    }
+
+    /// Opens the store, which drops `guard` together with its lock.
+    fn open_holding(
+        self,
+        directory: impl Directory,
+        guard: impl Send + 'static,
+    ) -> Result<LogStore, LogError> {
         let segment_bytes = u64::from(self.segment_bytes);
         if segment_bytes < MIN_SEGMENT_BYTES || !segment_bytes.is_multiple_of(PAGE_BYTES) {
             return Err(OpenError::Options(
@@ -165,7 +178,7 @@ impl LogStoreBuilder {
 
         let hold = if self.read_only { Hold::Shared } else { Hold::Alone };
         let lock = lock_directory(&directory, hold).map_err(|error| error.with_path(&path))?;
-        self.open_locked(&AnyDirectory::new(directory), Box::new(lock))
+        self.open_locked(&AnyDirectory::new(directory), Box::new((lock, guard)))
             .map_err(|error| error.with_path(&path))
     }
 

@@ -40,6 +40,10 @@ impl StoreFile for AnyFile {
         self.0.preallocate(bytes)
     }
 
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        self.0.truncate(bytes)
+    }
+
     fn fill_holes(&self) {
         self.0.fill_holes();
     }

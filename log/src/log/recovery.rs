@@ -62,7 +62,9 @@ pub(crate) fn recover(
         }
     }
 
-    let store_id = newest::store_id(&found)?.unwrap_or_else(random_id);
+    // Each attempt to upgrade a store must choose the same ID, in case the header of an earlier one is hidden.
+    let store_id = newest::store_id(&found)?.or(head.map(|head| head.salt)).unwrap_or_else(random_id);
+    let last_sequence = newest::last_sequence(&found, head);
     let Newest { mut active, mut snapshot, loss, has_unfinished_roll } = newest::find(files, &found, head)?;
     report.may_lack_unsynced_changes = head.is_some_and(|head| head.state == State::Unsynced);
     if !active.is_retired {
@@ -79,8 +81,6 @@ pub(crate) fn recover(
     active.is_retired |= has_unfinished_roll;
 
     let Snapshot { loss: recorded_loss, mut sealed, logs } = snapshot;
-    let headers = found.values().filter_map(|file| file.header);
-    let last_sequence = headers.map(|header| header.sequence).chain(head.map(|head| head.sequence)).max();
 
     // The name of a missing file stays unused, so that the file can be restored.
     let named = sealed.iter().map(|used| used.segment.number).chain(head.map(|head| head.number));
@@ -103,7 +103,7 @@ pub(crate) fn recover(
         free: FreeFiles::new(files, free, next_number),
         head: head_file,
         store_id,
-        last_sequence: last_sequence.unwrap_or(0),
+        last_sequence,
         has_unfinished_roll,
     })
 }

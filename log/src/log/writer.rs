@@ -27,6 +27,7 @@ use folio_sync::time::{Clock, SystemClock};
 use folio_sync::unwind::for_each_contained;
 
 pub(crate) use self::active::ActiveSegment;
+use self::backoff::Backoff;
 use self::compact::Compaction;
 pub(crate) use self::free_files::{FreeFile, FreeFiles};
 pub(crate) use self::pin::Pinned;
@@ -76,7 +77,7 @@ pub(crate) struct Writer {
     clock: SystemClock,
     /// Whether the [cut](super::format::cut) of a migration is yet to be erased, as a torn record would be.
     pub(crate) has_cut_file: bool,
-    /// The highest sequence number that any file may have.
+    /// The sequence number after which the next segment comes.
     last_sequence: u64,
     /// About how many bytes all logs take in a snapshot.
     logs_snapshot_bytes: u64,
@@ -206,6 +207,9 @@ impl Writer {
         completion: Completion,
         cache: Option<&Cache>,
     ) -> Result<(), StoreError> {
+        // Recovery has decided which files are free by the head that it has read.
+        self.confirm_head()?;
+
         let (mut summary, mut header, demand) = summarize(edits);
         self.ensure_reserves(demand)?;
         if !self.active.can_take(demand.bytes) {
@@ -289,6 +293,11 @@ impl Writer {
         Ok(())
     }
 
+    /// Makes the head durable as it is. Returns the salt of the segment that it names, or 0.
+    fn confirm_head(&mut self) -> Result<u64, StoreError> {
+        self.head.confirm(&self.files.directory).map_err(write_error("could not record the last sync"))
+    }
+
     fn ensure_head_is_current(&mut self) -> Result<(), StoreError> {
         if self.is_head_current { Ok(()) } else { self.persist_head(self.head_state) }
     }
@@ -341,6 +350,7 @@ impl Writer {
                 if kind.is_removal() {
                     self.truncated.insert(log.name.clone(), Arc::clone(log));
                     self.compaction.is_stuck = false;
+                    self.schedule.merge_backoff = Backoff::default();
                 }
             }
 
@@ -379,7 +389,11 @@ fn summarize(edits: &[&Edit]) -> (Vec<u8>, Header, Demand) {
         }
         demand.snapshot_growth += value_bytes.saturating_sub(contents.value.len()) as u64;
         if !contents.is_stored() {
-            demand.snapshot_growth += log.name.len() as u64 + 2 * snapshot::ITEM_BYTES;
+            demand.snapshot_growth += log.name.len() as u64 + snapshot::ITEM_BYTES;
+        }
+        if edits.iter().any(|edit| edit.operation.kind == Kind::Append) {
+            // The entries may start a span.
+            demand.snapshot_growth += snapshot::ITEM_BYTES;
         }
     }
 

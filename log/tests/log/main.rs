@@ -21,6 +21,7 @@ mod pipelining;
 #[cfg(not(any(asan, tsan)))]
 mod power_loss;
 mod read_only;
+mod second_crash;
 #[cfg(not(any(asan, tsan)))]
 mod settling;
 #[cfg(not(any(asan, tsan)))]

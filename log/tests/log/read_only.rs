@@ -71,6 +71,13 @@ fn readers_share_a_store_with_each_other_but_not_with_a_writer() {
     let readers = [open_reader().unwrap(), open_reader().unwrap()];
     assert!(is_locked(LogStore::open(&directory)));
     drop(readers);
+
+    // A copy can lack the lock file.
+    if cfg!(unix) {
+        std::fs::remove_file(directory.path().join("LOCK")).unwrap();
+        let _reader = open_reader().unwrap();
+        assert!(is_locked(LogStore::open(&directory)));
+    }
     LogStore::open(&directory).unwrap();
 }
 

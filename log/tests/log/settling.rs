@@ -19,9 +19,10 @@ const LONGER_THAN_A_TICK: Duration = Duration::from_millis(1_500);
 /// Waits until the store takes less than `max_bytes`, and has not written for longer than one of its ticks.
 fn wait_until_settled(directory: &SimDirectory, max_bytes: u64) {
     wait_until("the store settles", || {
-        let written = directory.bytes_written();
+        let activity = || [directory.bytes_written(), directory.count(Op::Preallocate)];
+        let before = activity();
         thread::sleep(LONGER_THAN_A_TICK);
-        directory.used() < max_bytes && directory.bytes_written() == written
+        directory.used() < max_bytes && activity() == before
     });
 }
 
@@ -156,6 +157,21 @@ fn store_stops_writing_while_its_reads_keep_failing() {
     }
 
     wait_until_settled(&directory, u64::MAX);
+}
+
+#[test]
+fn store_backs_off_while_the_writes_of_its_merges_are_refused() {
+    let directory = Hooked::new(copy_of(&sparse_store()));
+    directory.refuse_writes_above(10_000);
+    let _store = tiny().open_in(directory.clone()).unwrap();
+
+    let opened = directory.inner.bytes_read();
+    wait_until("a merge has begun", || directory.inner.bytes_read() > opened + 10_000);
+    wait_until_settled(&directory.inner, u64::MAX);
+    assert!(directory.inner.used() > 700_000);
+
+    directory.refuse_writes_above(usize::MAX);
+    wait_until("the space returns", || directory.inner.used() < 450_000);
 }
 
 /// Fails a write of compaction after `skipped` others, and cuts the power after `operations` more operations.

@@ -265,6 +265,73 @@ fn merge_that_frees_little_leaves_the_reserve_for_the_next() {
 }
 
 #[test]
+fn large_first_write_of_a_segment_leaves_space_for_its_reserve() {
+    for disk_kibibytes in (150..220).step_by(4) {
+        let directory = disk_of(disk_kibibytes << 10);
+        let log = open(small(), &directory);
+        fill_disk(std::slice::from_ref(&log));
+        wait(log.truncate_front(log.indexes().end)).unwrap();
+
+        // The close gives back the space of all entries, and of their reserve.
+        wait(log.store().close()).unwrap();
+        let log = open(small(), &directory);
+        log.blocking_append_all(vec![[0; 15_000]; 2]).unwrap();
+        assert!(log.blocking_append([0; 1_000]).is_ok(), "{disk_kibibytes} KiB");
+    }
+}
+
+/// Replaces the value of `log` until the store has started several segments.
+fn vote_many_times(log: &Log) {
+    for _ in 0..100 {
+        wait(log.set_value(log.value())).unwrap();
+    }
+}
+
+#[test]
+fn reserves_survive_on_a_disk_that_gives_back_no_removed_file() {
+    let directory = SimDirectory::new();
+    let store = small().open_in(directory.clone()).unwrap();
+    let [log, other] = ["log", "other"].map(|name| wait(store.log(name)).unwrap());
+    wait(log.set_value([0; 2_000])).unwrap();
+    wait(other.set_value([0; 8_000])).unwrap();
+
+    // The reserves are now too large, and the close shrinks them.
+    directory.set_room(Some(0));
+    wait(other.delete()).unwrap();
+    drop((log, other, store));
+    vote_many_times(&open(small(), &directory));
+}
+
+#[test]
+fn reserves_allow_for_the_first_entries_of_many_logs() {
+    let directory = SimDirectory::new();
+    let open_logs = || {
+        let store = LogStore::builder().open_in(directory.clone()).unwrap();
+        (0..5_000).map(|n| wait(store.log(&n.to_string())).unwrap()).collect::<Vec<_>>()
+    };
+    let commit = |logs: &[Log], add: &dyn Fn(&mut WriteBatch, &Log)| {
+        let mut batch = WriteBatch::new();
+        for log in logs {
+            add(&mut batch, log);
+        }
+        batch.blocking_commit()
+    };
+    commit(&open_logs(), &|batch, log| _ = batch.truncate_front(log, 1)).unwrap();
+
+    let logs = open_logs();
+    wait(logs[0].set_value(vec![0; 25_000])).unwrap();
+    for room in (directory.used()..).step_by(64 << 10) {
+        directory.set_room(Some(room));
+        if commit(&logs, &|batch, log| _ = batch.append_all(log, ["e"])).is_ok() {
+            break;
+        }
+    }
+
+    directory.set_room(Some(0));
+    vote_many_times(&logs[0]);
+}
+
+#[test]
 fn values_of_the_same_size_can_always_be_replaced_on_a_full_disk() {
     for number in 0..quick_or_long(10, 300) {
         let seed = &mut Seed::new(number);

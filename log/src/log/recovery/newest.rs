@@ -40,6 +40,15 @@ pub(super) fn store_id(found: &BTreeMap<u64, FoundFile>) -> io::Result<Option<u6
     }
 }
 
+/// Returns the highest sequence number in use. The next roll repeats that of any attempt which the head does not name.
+pub(super) fn last_sequence(found: &BTreeMap<u64, FoundFile>, head: Option<Head>) -> u64 {
+    let is_attempt = |header: &Header| {
+        header.lineage.zip(head).is_some_and(|(lineage, head)| lineage.predecessor == head.salt)
+    };
+    let headers = found.values().filter_map(|file| file.header).filter(|header| !is_attempt(header));
+    headers.map(|header| header.sequence).chain(head.map(|head| head.sequence)).max().unwrap_or(0)
+}
+
 /// Returns the segment that `head` names. If that is lost, returns the newest one with an intact snapshot.
 pub(super) fn find(
     files: &Files,

@@ -3,6 +3,7 @@
 //! Up to three files are [reserved](super::reserves), and the others are *spare*. A spare file is worth retaining for a
 //! while, because syncs to blocks that were written before are faster.
 
+use std::cmp::Ordering;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -171,18 +172,16 @@ impl FreeFiles {
         }
 
         let reserve = self.list(reserves).slot(Slot::Merge).ok_or(StoreError::Full)?;
-        if reserve.size <= size {
-            let file = self.shared.grow_or_allocate(Some(reserve), size, size)?;
-            *self.shared.list.lock().slot(Slot::Merge) = None;
-            return Ok(file);
-        }
-
-        self.remove_reserved(Slot::Merge);
-        let file = self.shared.allocate(size, size)?;
+        let file = match reserve.size.cmp(&size) {
+            Ordering::Less => self.shared.grow_or_allocate(Some(reserve), size, size)?,
+            Ordering::Equal => reserve,
+            Ordering::Greater => self.shrink_reserved(Slot::Merge, reserve, size)?,
+        };
 
         // Another process must not take the rest during the merge.
-        let rest = reserve.size - size;
-        *self.shared.list.lock().slot(Slot::Merge) = self.shared.allocate(PAGE_BYTES, rest).ok();
+        let rest = reserve.size.saturating_sub(size);
+        let remainder = if rest > 0 { self.shared.allocate(PAGE_BYTES, rest).ok() } else { None };
+        *self.shared.list.lock().slot(Slot::Merge) = remainder;
         Ok(file)
     }
 
@@ -217,33 +216,46 @@ impl FreeFiles {
         }
     }
 
-    /// Replaces the reserved files that are over half larger than necessary.
+    /// Shrinks the reserved files that are over half larger than necessary.
     pub(super) fn shrink_oversized(&self, reserves: Reserves) -> Result<(), StoreError> {
         for Reserve { slot, size } in reserves {
             let max_size = (size / 2 * 3).next_multiple_of(PAGE_BYTES);
             let file = *self.list(reserves).slot(slot);
-            let Some(file) = file.filter(|file| file.size > max_size) else { continue };
-
-            // Another process can take the space of a removed file, so allocate first if possible.
-            let allocate = || self.shared.allocate(size, with_headroom(size));
-            let replacement = match allocate() {
-                Err(StoreError::Full) => {
-                    self.remove_reserved(slot);
-                    allocate()?
-                }
-                allocated => allocated.inspect(|_| self.add(file))?,
-            };
-            *self.shared.list.lock().slot(slot) = Some(replacement);
+            if let Some(file) = file.filter(|file| file.size > max_size) {
+                let shrunk =
+                    self.shrink_reserved(slot, file, with_headroom(size).next_multiple_of(PAGE_BYTES))?;
+                *self.shared.list.lock().slot(slot) = Some(shrunk);
+            }
         }
         Ok(())
+    }
+
+    /// Shrinks or replaces the `file` in `slot`. The caller must update the slot.
+    fn shrink_reserved(&self, slot: Slot, file: FreeFile, size: u64) -> Result<FreeFile, StoreError> {
+        let files = &self.shared.files;
+        match files.get(file.number).and_then(|opened| opened.truncate(size)) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+            truncated => {
+                truncated.map_err(write_error("could not shrink a file"))?;
+                files.note_size(file.number, Some(size));
+                return Ok(FreeFile { size, is_synced: false, ..file });
+            }
+        }
+
+        // Another process can take the space of a removed file, so allocate first if possible.
+        let replacement = match self.shared.allocate(size, size) {
+            Err(StoreError::Full) => None,
+            allocated => Some(allocated?),
+        };
+        *self.shared.list.lock().slot(slot) = None;
+        self.shared.remove(file.number);
+        replacement.map_or_else(|| self.shared.allocate(size, size), Ok)
     }
 
     /// Gives back all the space that the reserves do not need, and waits until it is free.
     pub(super) fn minimize(&self, reserves: Reserves) -> Result<(), StoreError> {
         self.remove_spares(reserves);
-        self.shrink_oversized(reserves)?;
-        self.remove_spares(reserves);
-        Ok(())
+        self.shrink_oversized(reserves)
     }
 
     fn retry_after_minimizing<T>(
@@ -266,13 +278,6 @@ impl FreeFiles {
         list.unwanted.extend(spares.iter().map(|file| file.number));
         drop(list);
         self.finish_removals();
-    }
-
-    fn remove_reserved(&self, slot: Slot) {
-        let file = self.shared.list.lock().slot(slot).take();
-        if let Some(file) = file {
-            self.shared.remove(file.number);
-        }
     }
 
     fn finish_removals(&self) {

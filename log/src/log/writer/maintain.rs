@@ -51,7 +51,10 @@ impl Writer {
             let bytes = STEP_BYTES.max(2 * std::mem::take(&mut self.schedule.committed_bytes));
             let has_more = self.compact(bytes);
             self.schedule.is_compacting = has_more == Ok(true);
-            self.schedule.needs_tick |= has_more.is_err();
+            if has_more.is_err() {
+                self.schedule.merge_backoff.start();
+                self.schedule.needs_tick = true;
+            }
             has_more?;
         }
         Ok(())
@@ -63,6 +66,8 @@ impl Writer {
         if self.schedule.backoff.tick() {
             self.reconsider_segments();
         }
+
+        self.schedule.merge_backoff.tick();
 
         self.active.ensure_end_marks()?;
         if self.schedule.is_head_behind || !self.is_head_current {
@@ -86,7 +91,7 @@ impl Writer {
         let schedule = &self.schedule;
         self.schedule.needs_tick =
             is_busy || is_retained || schedule.is_head_behind || schedule.backoff.is_running();
-        self.schedule.is_compacting |= self.has_merge() || self.is_compaction_due(Demand::NOTHING);
+        self.resume_compaction(Demand::NOTHING);
         Ok(())
     }
 
@@ -98,8 +103,16 @@ impl Writer {
     pub(super) fn after_roll(&mut self, demand: Demand) -> Result<(), StoreError> {
         self.release_unused_segments()?;
         self.trim_spare_files(MAX_SPARE_FILES, demand);
-        self.schedule.is_compacting |= self.is_compaction_due(demand);
+        self.resume_compaction(demand);
         Ok(())
+    }
+
+    fn resume_compaction(&mut self, demand: Demand) {
+        if self.schedule.merge_backoff.is_running() {
+            self.schedule.needs_tick = true;
+        } else {
+            self.schedule.is_compacting |= self.has_merge() || self.is_compaction_due(demand);
+        }
     }
 
     /// Syncs all changes, gives back the space that takes little work, and records that no record follows.

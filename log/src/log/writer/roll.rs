@@ -35,10 +35,7 @@ impl Writer {
     pub(super) fn roll(&mut self, demand: Demand, losses: Losses) -> Result<(), StoreError> {
         self.active.ensure_end_marks()?;
         self.release_unused_segments()?;
-        let predecessor = self
-            .head
-            .confirm(&self.files.directory)
-            .map_err(write_error("could not record the last sync"))?;
+        let predecessor = self.confirm_head()?;
 
         // The file comes first, so that the old segment can still take smaller records if the disk is full.
         let mut file = self.next_file(self.snapshot_record_bytes(0), demand)?;
@@ -141,17 +138,20 @@ impl Writer {
         let FreeFile { number, size, is_written, is_synced } = free;
         let file = self.files.get(number).map_err(write_error("could not open a file"))?;
 
-        // A failed attempt may leave its header behind, so no number is used twice.
-        self.last_sequence += 1;
+        // All attempts get the same number. The header that one leaves behind is then never newer than the one that the
+        // head comes to name, even if an unsynced write hides it for a while.
+        let sequence = self.last_sequence + 1;
         let salt = random_id();
-        let start = segment::Header { sequence: self.last_sequence, salt, size, lineage: Some(lineage) };
+        let start = segment::Header { sequence, salt, size, lineage: Some(lineage) };
         let mut active = ActiveSegment::new(Segment::new(number, salt, size), file, start, header);
         if is_written {
             active.written_end = size;
         }
 
-        // Recovery takes a segment that is shorter than its header says for damaged.
+        // Recovery takes a segment that is shorter than its header says for damaged. A sync alone need not store the
+        // length, if an earlier one has failed.
         if !is_synced {
+            active.file().write_at(size - 1, &[0]).map_err(write_error("could not write to a file"))?;
             active.sync()?;
         }
 
@@ -163,6 +163,8 @@ impl Writer {
         let written = active.file().write_at(0, &bytes).and_then(|()| active.write_watermark(0));
         written.map_err(write_error("could not write a snapshot"))?;
         active.sync()?;
+
+        self.last_sequence = sequence;
         Ok(active)
     }
 }

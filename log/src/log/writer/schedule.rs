@@ -34,8 +34,10 @@ pub(super) struct Schedule {
     pub(super) has_unfinished_roll: bool,
     /// The size of the commits since the last step of compaction.
     pub(super) committed_bytes: u64,
-    /// Runs from a failure of the writer's own reads or of a merge, until those are tried again.
+    /// Runs from a failure of the writer's own reads or of a merge for a full disk, until those are tried again.
     pub(super) backoff: Backoff,
+    /// Runs from a failure of routine compaction, until that is tried again.
+    pub(super) merge_backoff: Backoff,
     /// The load since the last tick.
     load: Load,
     /// The load between the last two ticks.

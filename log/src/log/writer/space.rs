@@ -2,6 +2,7 @@
 //!
 //! A segment has about an eighth of the live data, so the files shrink with the logs as they grow with them.
 
+use super::reserves::Reserves;
 use super::{FreeFile, Writer};
 use crate::log::format::record::HEADERS_BYTES;
 use crate::log::format::segment::{CONTENT_OFFSET, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES};
@@ -41,7 +42,7 @@ pub(super) struct Demand {
     pub(super) purpose: Purpose,
     /// The size of its record and its rows.
     pub(super) bytes: u64,
-    /// How much its new logs and values add to a snapshot.
+    /// How much its new logs, spans and values add to a snapshot.
     pub(super) snapshot_growth: u64,
 }
 
@@ -88,13 +89,18 @@ impl Writer {
         let reserves = self.reserves(demand.snapshot_growth);
 
         // The reserves come first, so that a segment never takes their space.
-        let take_unreserved = || {
+        let take_unreserved = |reserves: Reserves| {
             self.free.ensure(&reserves, reserves)?;
             self.free.take_or_allocate(needed, self.desired_segment_bytes(demand).max(needed), reserves)
         };
         match demand.purpose {
-            Purpose::Append => take_unreserved(),
-            Purpose::State => match take_unreserved() {
+            Purpose::Append => {
+                match take_unreserved(self.reserves_with(demand.snapshot_growth, demand.bytes)) {
+                    Err(StoreError::Full) => take_unreserved(reserves),
+                    taken => taken,
+                }
+            }
+            Purpose::State => match take_unreserved(reserves) {
                 Err(error) if error.is_retryable() => self.free.take_reserved(needed, reserves),
                 taken => taken,
             },

@@ -148,6 +148,15 @@ pub trait StoreFile: Send + Sync + 'static {
     /// Returns the underlying I/O error, such as `StorageFull`.
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 
+    /// Shortens the file to `bytes` bytes, and frees the rest.
+    ///
+    /// # Errors
+    /// The default returns `Unsupported`. The store then replaces the file with a shorter one, which on a full disk can
+    /// lose its space to another process.
+    fn truncate(&self, _bytes: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Tries to allocate disk space for any holes in the file, without changing its contents. The default does nothing.
     fn fill_holes(&self) {}
 

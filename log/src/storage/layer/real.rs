@@ -34,7 +34,7 @@ impl RealDirectory {
     }
 
     /// Locks the directory itself, and makes this handle refer to it for as long as the result exists.
-    fn lock_directory(&self, mode: Hold) -> io::Result<Option<Arc<File>>> {
+    pub(crate) fn lock_directory(&self, mode: Hold) -> io::Result<Option<Arc<File>>> {
         // Windows refuses to move a directory with open files.
         if cfg!(not(unix)) {
             return Ok(None);
@@ -223,6 +223,10 @@ impl StoreFile for RealFile {
                 platform::sync_data(&self.0)?;
             }
         }
+        self.0.set_len(bytes)
+    }
+
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
     }
 

@@ -26,7 +26,7 @@ pub enum Op {
     SyncDirectory,
     /// Opening or creating a file.
     Open,
-    /// Preallocating a file.
+    /// Preallocating or truncating a file.
     Preallocate,
     /// Removing a file.
     Remove,
@@ -421,6 +421,14 @@ impl StoreFile for SimFile {
         let inode = &mut sim.inodes[self.inode];
         inode.cached = vec![0; bytes];
         inode.unsynced_writes.push((0, vec![0; bytes]));
+        Ok(())
+    }
+
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        let mut sim = self.directory.0.lock();
+        sim.begin_op(Op::Preallocate, self.boot_id)?;
+
+        sim.inodes[self.inode].truncate(usize::try_from(bytes).map_err(io::Error::other)?);
         Ok(())
     }
 

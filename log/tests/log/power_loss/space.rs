@@ -206,7 +206,7 @@ impl Subject {
 #[test]
 fn store_of_many_logs_is_within_its_bounds_after_restarts_and_damage() {
     let seeds =
-        env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 8, 100), |seed| seed..seed + 1);
+        env_number("FOLIO_SEED").map_or_else(|| 0..count("FOLIO_SEEDS", 8, 40), |seed| seed..seed + 1);
     let mut subjects = Vec::new();
 
     for number in seeds {

@@ -27,6 +27,16 @@ impl Inode {
         contents.extend_from_slice(appended);
     }
 
+    /// Shortens the file durably.
+    pub(super) fn truncate(&mut self, length: usize) {
+        self.cached.truncate(length);
+        self.durable.truncate(length);
+        self.unsynced_writes.retain_mut(|(offset, bytes)| {
+            bytes.truncate(length.saturating_sub(*offset));
+            !bytes.is_empty()
+        });
+    }
+
     pub(super) fn sync(&mut self) {
         for (offset, bytes) in self.unsynced_writes.drain(..) {
             Self::write(&mut self.durable, offset, &bytes);
