@@ -270,7 +270,11 @@ impl Writer {
         }
 
         self.schedule.note_sync();
-        if let Err(error) = self.head.note(self.active.head(self.head_state)) {
+
+        // The head that recovery has found can be the only evidence of a loss, until a new segment has recorded that.
+        if self.is_head_current
+            && let Err(error) = self.head.note(self.active.head(self.head_state))
+        {
             tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
         }
         Ok(())
@@ -303,6 +307,9 @@ impl Writer {
     }
 
     fn persist_head(&mut self, state: State) -> Result<(), StoreError> {
+        // A head whose write fails can reach the disk all the same.
+        self.is_head_current = false;
+
         if self.has_cut_file {
             let directory = &self.files.directory;
             let failed = write_error("could not erase the incomplete write");
@@ -314,8 +321,6 @@ impl Writer {
         // Recovery expects end marks after the offset in the head.
         self.active.ensure_end_marks()?;
 
-        // A head whose write fails can reach the disk all the same.
-        self.is_head_current = false;
         self.head
             .persist(&self.files.directory, self.active.head(state))
             .map_err(write_error("could not record the last sync"))?;

@@ -291,3 +291,30 @@ fn interrupted_salvage_can_be_repeated() {
         }
     }
 }
+
+#[test]
+fn lost_write_stays_an_error_wherever_the_first_change_is_interrupted() {
+    let original = SimDirectory::new();
+    let log = open(small(), &original);
+    fill(&log, 1, 0..3);
+    let (file, _) = locate(&original, &payload(1, 0));
+    let before = original.bytes(&file);
+    wait(log.set_value("vote")).unwrap();
+
+    // Only the head shows that the disk has dropped the vote.
+    let original = copy_of(&original);
+    original.put(&file, before);
+
+    for operations in 0.. {
+        let directory = copy_of(&original);
+        let store = small().open_in(directory.clone()).unwrap();
+        directory.power_off_after(operations);
+        let has_finished = wait(store.delete("other")).is_ok();
+        directory.kill();
+
+        damage_of(wait(small().open_in(directory).unwrap().log("log")));
+        if has_finished {
+            break;
+        }
+    }
+}

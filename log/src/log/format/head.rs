@@ -99,9 +99,7 @@ impl HeadFile {
 
     /// Writes `head` without a sync. It then survives the end of the process, but not a power loss.
     pub(crate) fn note(&mut self, head: Head) -> io::Result<()> {
-        if !self.names(head.salt) {
-            return Ok(());
-        }
+        debug_assert!(self.names(head.salt), "only a synced head can name another segment");
         self.revision += 1;
         self.write(head)
     }
