@@ -24,7 +24,7 @@ pub use crate::storage::layer::opening::{
 };
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::layer::{
-    location::Access,
+    location::{Access, Held},
     real::{hold_directory, open_file},
 };
 pub use crate::storage::log::DEFAULT_MAX_ENTRY_BYTES;

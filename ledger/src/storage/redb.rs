@@ -45,8 +45,8 @@ use bytes::Bytes;
 use error::{GuardedDatabase, RedbError, catch_redb_panic};
 use folio_log::unstable::platform::read_exact_at;
 use folio_log::unstable::{
-    Access, Inbox, InboxLimits, Lease, hold_directory, open_file, peek_store_id, reject_non_regular_file,
-    retry_while_locked,
+    Access, Held, Inbox, InboxLimits, Lease, hold_directory, open_file, peek_store_id,
+    reject_non_regular_file, retry_while_locked,
 };
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
@@ -313,7 +313,7 @@ fn base_name(path: &Path) -> String {
 struct DatabaseFile {
     directory: RealDirectory,
     name: PathBuf,
-    _held: Option<Arc<File>>,
+    _held: Option<Held>,
 }
 
 impl DatabaseFile {

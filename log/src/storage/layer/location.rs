@@ -12,9 +12,12 @@ use std::fmt;
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-use folio_sync::{Arc, Mutex};
+use folio_sync::Mutex;
+
+/// A held descriptor, in the standard `Arc`, because the `Weak` of `folio_sync::Arc` cannot be named.
+pub type Held = Arc<File>;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,11 +47,11 @@ impl Location {
     }
 
     /// Finds files through `directory` for as long as the result exists.
-    pub(super) fn hold(&self, directory: File) -> Arc<File> {
-        let directory = Arc::new(directory);
+    pub(super) fn hold(&self, directory: File) -> Held {
+        let directory = Held::new(directory);
         let mut held = self.held.lock();
         held.retain(|earlier| earlier.strong_count() > 0);
-        held.push(Arc::downgrade(&directory));
+        held.push(Held::downgrade(&directory));
         directory
     }
 }

@@ -6,9 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use folio_sync::Arc;
-
-use super::location::{Access, Location};
+use super::location::{Access, Held, Location};
 use super::opening::retry_while_locked;
 use super::{Directory, Hold, Mode, StoreFile, platform};
 use crate::storage::file::LOCK_FILE;
@@ -34,7 +32,7 @@ impl RealDirectory {
     }
 
     /// Locks the directory itself, and makes this handle refer to it for as long as the result exists.
-    pub(crate) fn lock_directory(&self, mode: Hold) -> io::Result<Option<Arc<File>>> {
+    pub(crate) fn lock_directory(&self, mode: Hold) -> io::Result<Option<Held>> {
         // Windows refuses to move a directory with open files.
         if cfg!(not(unix)) {
             return Ok(None);
@@ -50,7 +48,7 @@ impl RealDirectory {
 }
 
 /// Makes `directory` and its clones follow a move for as long as the result exists, without locking it.
-pub fn hold_directory(directory: &RealDirectory) -> io::Result<Option<Arc<File>>> {
+pub fn hold_directory(directory: &RealDirectory) -> io::Result<Option<Held>> {
     if cfg!(not(unix)) {
         return Ok(None);
     }
@@ -256,5 +254,5 @@ impl StoreFile for RealFile {
 pub struct RealLock {
     /// Closing these files releases the lock.
     _file: File,
-    _directory: Option<Arc<File>>,
+    _directory: Option<Held>,
 }
