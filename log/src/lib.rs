@@ -47,23 +47,23 @@ mod done;
 #[doc(hidden)]
 mod encoding;
 mod future;
-#[cfg(not(any(loom, shuttle)))]
-mod log;
 mod position;
 pub mod storage;
 mod task;
 pub mod unstable;
 #[cfg(not(any(loom, shuttle)))]
 mod wait;
+#[cfg(not(any(loom, shuttle)))]
+mod wal;
 
 pub use future::Answer;
 #[cfg(not(any(loom, shuttle)))]
-pub use log::{
+pub use wait::wait;
+#[cfg(not(any(loom, shuttle)))]
+pub use wal::{
     Follower, Log, LogEntry, LogError, LogStats, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog,
     WriteBatch,
 };
-#[cfg(not(any(loom, shuttle)))]
-pub use wait::wait;
 
 /// Runs the README's example as a doctest.
 #[cfg(doctest)]

@@ -4,8 +4,6 @@
 pub use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint, read_varint_i64};
 pub use crate::future::Promise;
 #[cfg(not(any(loom, shuttle)))]
-pub use crate::log::known_names;
-#[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::backup::{Lease, LeaseEnd, MARKER_FILE};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::storage::file::{
@@ -31,6 +29,8 @@ pub use crate::storage::log::DEFAULT_MAX_ENTRY_BYTES;
 pub use crate::storage::table::{
     CloseCheck, ENTRY_OVERHEAD, LedgerGroup, LedgerRow, LedgerTable, MAX_GROUP_BYTES,
 };
+#[cfg(not(any(loom, shuttle)))]
+pub use crate::wal::known_names;
 
 /// The file operations that differ between operating systems.
 #[cfg(not(any(loom, shuttle)))]

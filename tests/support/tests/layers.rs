@@ -10,7 +10,7 @@ const BROKER: &str = "error util < consumer memory < options < stall < snapshot 
                       < compact subscription < topic < broker < client < compat unstable lib";
 const LEDGER: &str = "backoff entry encoding tail < storage < error storage_reader < append < future \
                       < managed+cursor < catalog < inspect < repair < directory < compat unstable lib";
-const LOG: &str = "position done encoding task wait < future < storage < log < unstable lib";
+const LOG: &str = "position done encoding task wait < future < storage < wal < unstable lib";
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \
                        < lib";

@@ -11,14 +11,14 @@ use folio_sync::{Arc, Mutex, MutexGuard};
 
 use super::reserves::{Reserve, Reserves, Slot};
 use super::write_error;
-use crate::log::TARGET;
-use crate::log::files::{AnyFile, Files};
-use crate::log::format::segment::MAX_SEGMENT_BYTES;
-use crate::log::format::{PAGE_BYTES, file_name};
 use crate::storage::file::capacity_error;
 use crate::storage::io_pool::IoPool;
 use crate::storage::layer::{Directory, Mode, StoreFile};
 use crate::storage::{Done, StoreError};
+use crate::wal::TARGET;
+use crate::wal::files::{AnyFile, Files};
+use crate::wal::format::segment::MAX_SEGMENT_BYTES;
+use crate::wal::format::{PAGE_BYTES, file_name};
 
 #[derive(Clone, Copy)]
 pub(crate) struct FreeFile {

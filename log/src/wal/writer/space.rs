@@ -4,11 +4,11 @@
 
 use super::reserves::Reserves;
 use super::{FreeFile, Writer};
-use crate::log::format::record::HEADERS_BYTES;
-use crate::log::format::segment::{CONTENT_OFFSET, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES};
-use crate::log::format::snapshot::{SEGMENT_ITEM_BYTES, UsedSegment};
-use crate::log::format::watermark;
 use crate::storage::StoreError;
+use crate::wal::format::record::HEADERS_BYTES;
+use crate::wal::format::segment::{CONTENT_OFFSET, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES};
+use crate::wal::format::snapshot::{SEGMENT_ITEM_BYTES, UsedSegment};
+use crate::wal::format::watermark;
 
 /// The smallest segment is the configured size divided by this number.
 const GROWTH_RANGE: u64 = 256;

@@ -8,11 +8,11 @@ use folio_sync::Arc;
 use super::Writer;
 use super::roll::Losses;
 use super::space::Demand;
-use crate::log::loss::{Cause, Loss};
-use crate::log::registry::SharedLog;
-use crate::log::report::{Salvage, SalvagedLog};
-use crate::log::unsynced::Unsynced;
 use crate::storage::{Damage, StoreError};
+use crate::wal::loss::{Cause, Loss};
+use crate::wal::registry::SharedLog;
+use crate::wal::report::{Salvage, SalvagedLog};
+use crate::wal::unsynced::Unsynced;
 
 /// A log that needs a salvage, and its first damaged entry, if it has one.
 pub(crate) type DamagedLog = (Arc<SharedLog>, Option<Damage>);

@@ -11,13 +11,13 @@ use folio_sync::{Arc, Mutex};
 
 use self::sweep::Sweep;
 use super::Writer;
-use crate::log::TARGET;
-use crate::log::fetch::Fetch;
-use crate::log::files::Files;
-use crate::log::format::segment::Segment;
-use crate::log::registry::SharedLog;
-use crate::log::spans::Span;
 use crate::storage::{Damage, StoreError};
+use crate::wal::TARGET;
+use crate::wal::fetch::Fetch;
+use crate::wal::files::Files;
+use crate::wal::format::segment::Segment;
+use crate::wal::registry::SharedLog;
+use crate::wal::spans::Span;
 
 /// Starting a thread is worthwhile for this many bytes of entries.
 const BYTES_PER_THREAD: u64 = 8 << 20;

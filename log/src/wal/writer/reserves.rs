@@ -14,8 +14,8 @@
 
 use super::Writer;
 use super::space::{Demand, Purpose};
-use crate::log::format::segment::CONTENT_OFFSET;
 use crate::storage::StoreError;
+use crate::wal::format::segment::CONTENT_OFFSET;
 
 /// The least space for records in a file for a snapshot.
 const RESERVED_RECORD_BYTES: u64 = 8 << 10;

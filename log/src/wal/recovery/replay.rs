@@ -15,17 +15,17 @@ use bytes::Bytes;
 use folio_sync::Arc;
 
 use super::scanner::Scanner;
-use crate::log::contents::{Contents, Place};
-use crate::log::format::head::{Head, State};
-use crate::log::format::record::{ALIGN, Header, Section, decode_sections};
-use crate::log::format::snapshot::Snapshot;
-use crate::log::format::{file_name, page_end, to_usize};
-use crate::log::loss::{Cause, Loss};
-use crate::log::operation::{Kind, Operation, Payloads};
-use crate::log::report::Recovery;
-use crate::log::writer::ActiveSegment;
 use crate::storage::Cut;
 use crate::storage::layer::StoreFile;
+use crate::wal::contents::{Contents, Place};
+use crate::wal::format::head::{Head, State};
+use crate::wal::format::record::{ALIGN, Header, Section, decode_sections};
+use crate::wal::format::snapshot::Snapshot;
+use crate::wal::format::{file_name, page_end, to_usize};
+use crate::wal::loss::{Cause, Loss};
+use crate::wal::operation::{Kind, Operation, Payloads};
+use crate::wal::report::Recovery;
+use crate::wal::writer::ActiveSegment;
 
 /// The size up to which unsynced records are written again with one call.
 const REWRITE_BYTES: usize = 1 << 20;

@@ -5,11 +5,11 @@
 use std::io;
 
 use super::{Run, Task};
-use crate::log::files::{AnyFile, Files, read_padded};
-use crate::log::format::segment::{Location, ROW_BYTES, Segment};
-use crate::log::format::to_usize;
-use crate::log::spans::Locations;
-use crate::log::window::Window;
+use crate::wal::files::{AnyFile, Files, read_padded};
+use crate::wal::format::segment::{Location, ROW_BYTES, Segment};
+use crate::wal::format::to_usize;
+use crate::wal::spans::Locations;
+use crate::wal::window::Window;
 
 /// The entries that start in one block of this size share a read, whose buffer stays in the processor's cache.
 const BLOCK_BYTES: u64 = 128 << 10;

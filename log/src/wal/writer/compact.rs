@@ -19,11 +19,11 @@ use super::Writer;
 use super::merge::{Merge, MergeError, STEP_BYTES};
 use super::roll::Losses;
 use super::space::Demand;
-use crate::log::TARGET;
-use crate::log::format::segment::{Segment, packed_size};
-use crate::log::format::snapshot::UsedSegment;
-use crate::log::registry::SharedLog;
 use crate::storage::StoreError;
+use crate::wal::TARGET;
+use crate::wal::format::segment::{Segment, packed_size};
+use crate::wal::format::snapshot::UsedSegment;
+use crate::wal::registry::SharedLog;
 
 /// The excess, in new segments, up to which nothing is merged. The segment that a merge seals and the one that it
 /// starts can each have two, and the oldest segment of a log that is truncated in order becomes free by itself.

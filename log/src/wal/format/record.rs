@@ -24,8 +24,8 @@ use folio_sync::Arc;
 
 use super::{to_u32, to_usize};
 use crate::encoding::{put_string, put_varint, read_string, read_varint};
-use crate::log::change::Edit;
-use crate::log::operation::{Digest, Digests, Kind, Operation, Payloads};
+use crate::wal::change::Edit;
+use crate::wal::operation::{Digest, Digests, Kind, Operation, Payloads};
 
 pub(crate) const HEADER_BYTES: usize = 24;
 /// The size of both copies of the header.

@@ -3,17 +3,17 @@
 use std::io;
 
 use super::{sync_error, write_error};
-use crate::log::change::Edit;
-use crate::log::files::AnyFile;
-use crate::log::format::head::{Head, State};
-use crate::log::format::record::{
-    ALIGN, END_MARK_BYTES, HEADERS_BYTES, Header, decode_start, encode_end_marks,
-};
-use crate::log::format::segment::{self, ROW_BYTES, Segment};
-use crate::log::format::snapshot::UsedSegment;
-use crate::log::format::{PAGE_BYTES, VERSION, page_end, to_usize, watermark};
 use crate::storage::StoreError;
 use crate::storage::layer::StoreFile;
+use crate::wal::change::Edit;
+use crate::wal::files::AnyFile;
+use crate::wal::format::head::{Head, State};
+use crate::wal::format::record::{
+    ALIGN, END_MARK_BYTES, HEADERS_BYTES, Header, decode_start, encode_end_marks,
+};
+use crate::wal::format::segment::{self, ROW_BYTES, Segment};
+use crate::wal::format::snapshot::UsedSegment;
+use crate::wal::format::{PAGE_BYTES, VERSION, page_end, to_usize, watermark};
 
 /// A large record is written in pieces of this size, so that the disk stores one while the next is copied.
 const PIECE_BYTES: u64 = 256 << 10;

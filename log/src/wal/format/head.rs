@@ -10,9 +10,9 @@
 use std::io;
 
 use super::{HEAD_FILE, MAGIC, OLDEST_VERSION, PAGE_BYTES, VERSION, decode_fields, encode_fields};
-use crate::log::files::{AnyDirectory, AnyFile, read_padded};
 use crate::storage::OpenError;
 use crate::storage::layer::{Directory, Mode, StoreFile};
+use crate::wal::files::{AnyDirectory, AnyFile, read_padded};
 
 pub(crate) const FILE_BYTES: u64 = 2 * PAGE_BYTES;
 const FIELD_COUNT: usize = 8;

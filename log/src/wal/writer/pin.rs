@@ -3,9 +3,9 @@
 use folio_sync::Arc;
 
 use super::Writer;
-use crate::log::format::head::{Head, State};
-use crate::log::format::segment::Segment;
 use crate::storage::StoreError;
+use crate::wal::format::head::{Head, State};
+use crate::wal::format::segment::Segment;
 
 /// The segments of one state. No file is reused or removed while this refers to its segment.
 pub(crate) struct Pinned {

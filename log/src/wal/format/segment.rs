@@ -15,8 +15,8 @@ use bytes::{Buf, BufMut};
 use folio_sync::atomic::{AtomicU64, Ordering};
 
 use super::{MAGIC, PAGE_BYTES, decode_fields, encode_fields, to_u32};
-use crate::log::files::{AnyFile, read_padded};
 use crate::storage::file::random_id;
+use crate::wal::files::{AnyFile, read_padded};
 
 const HEADER_BYTES: usize = 56;
 /// The size of a header without a lineage.

@@ -8,16 +8,16 @@ use std::ops::Range;
 use folio_sync::Arc;
 
 use super::{FreeFile, sync_error, write_error};
-use crate::log::fetch::Fetch;
-use crate::log::files::{AnyFile, Files};
-use crate::log::format::segment::{CONTENT_OFFSET, Header, Lineage, Location, ROW_BYTES, Row, Segment};
-use crate::log::format::{file_name, to_u32, to_usize};
-use crate::log::read::LogEntry;
-use crate::log::registry::{Registry, SharedLog};
-use crate::log::spans::Locations;
 use crate::storage::file::random_id;
 use crate::storage::layer::StoreFile;
 use crate::storage::{Damage, StoreError};
+use crate::wal::fetch::Fetch;
+use crate::wal::files::{AnyFile, Files};
+use crate::wal::format::segment::{CONTENT_OFFSET, Header, Lineage, Location, ROW_BYTES, Row, Segment};
+use crate::wal::format::{file_name, to_u32, to_usize};
+use crate::wal::read::LogEntry;
+use crate::wal::registry::{Registry, SharedLog};
+use crate::wal::spans::Locations;
 
 /// The weight of the entries that one step copies.
 pub(super) const STEP_BYTES: u64 = 1 << 20;

@@ -10,14 +10,14 @@ use super::roll::Losses;
 use super::schedule::Schedule;
 use super::space::Demand;
 use super::{FreeFile, Writer};
-use crate::log::TARGET;
-use crate::log::fetch::measure;
-use crate::log::format::head::State;
-use crate::log::format::segment::Segment;
-use crate::log::format::snapshot::UsedSegment;
-use crate::log::registry::SharedLog;
-use crate::log::spans::Locations;
 use crate::storage::StoreError;
+use crate::wal::TARGET;
+use crate::wal::fetch::measure;
+use crate::wal::format::head::State;
+use crate::wal::format::segment::Segment;
+use crate::wal::format::snapshot::UsedSegment;
+use crate::wal::registry::SharedLog;
+use crate::wal::spans::Locations;
 
 /// The number of spare files that a store retains while it starts a segment in each tick.
 const MAX_SPARE_FILES: usize = 8;

@@ -8,13 +8,13 @@ use folio_sync::Arc;
 
 use super::space::Demand;
 use super::{ActiveSegment, FreeFile, Writer, write_error};
-use crate::log::format::segment::{self, CONTENT_OFFSET, Lineage, ROW_BYTES, Row, Segment};
-use crate::log::format::{record, snapshot, to_usize, watermark};
-use crate::log::registry::SharedLog;
-use crate::log::spans::Locations;
 use crate::storage::StoreError;
 use crate::storage::file::random_id;
 use crate::storage::layer::StoreFile;
+use crate::wal::format::segment::{self, CONTENT_OFFSET, Lineage, ROW_BYTES, Row, Segment};
+use crate::wal::format::{record, snapshot, to_usize, watermark};
+use crate::wal::registry::SharedLog;
+use crate::wal::spans::Locations;
 
 /// Whether a snapshot still marks the damaged logs.
 #[derive(Clone, Copy, PartialEq, Eq)]

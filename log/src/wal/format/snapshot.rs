@@ -19,9 +19,9 @@ use folio_sync::Arc;
 
 use super::segment::{Header, MAX_SEGMENT_BYTES, ROW_BYTES, Segment};
 use crate::encoding::{put_string, put_varint, read_bool, read_string, read_varint};
-use crate::log::contents::Contents;
-use crate::log::loss::{Cause, Loss};
-use crate::log::spans::{Locations, Span};
+use crate::wal::contents::Contents;
+use crate::wal::loss::{Cause, Loss};
+use crate::wal::spans::{Locations, Span};
 
 /// The usual size of a span, or of a log without its name and value.
 pub(crate) const ITEM_BYTES: u64 = 20;

@@ -8,13 +8,13 @@ use std::io;
 
 use super::FoundFile;
 use super::scanner::Scanner;
-use crate::log::files::Files;
-use crate::log::format::head::Head;
-use crate::log::format::segment::{Header, Segment};
-use crate::log::format::snapshot::{self, Snapshot};
-use crate::log::format::{HEAD_FILE, file_name};
-use crate::log::loss::{Cause, Loss};
-use crate::log::writer::ActiveSegment;
+use crate::wal::files::Files;
+use crate::wal::format::head::Head;
+use crate::wal::format::segment::{Header, Segment};
+use crate::wal::format::snapshot::{self, Snapshot};
+use crate::wal::format::{HEAD_FILE, file_name};
+use crate::wal::loss::{Cause, Loss};
+use crate::wal::writer::ActiveSegment;
 
 /// The first format whose segments have a lineage.
 const LINEAGE_VERSION: u32 = 4;

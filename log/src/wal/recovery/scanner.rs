@@ -2,13 +2,13 @@
 
 use std::io;
 
-use crate::log::files::AnyFile;
-use crate::log::format::record::{
+use crate::wal::files::AnyFile;
+use crate::wal::format::record::{
     ALIGN, END_MARK_BYTES, HEADER_BYTES, HEADERS_BYTES, Header, decode_start, end_mark,
 };
-use crate::log::format::segment::Segment;
-use crate::log::format::{to_usize, watermark};
-use crate::log::window::Window;
+use crate::wal::format::segment::Segment;
+use crate::wal::format::{to_usize, watermark};
+use crate::wal::window::Window;
 
 /// The size of the pieces that a search looks at. They are far smaller than the window, so that few cause a read.
 const SEARCH_BYTES: u64 = 4 << 10;
