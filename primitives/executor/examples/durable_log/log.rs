@@ -5,7 +5,8 @@
 //! - The **completer** runs a read's callback inline, unless callbacks are nested too deeply.
 //!
 //! Entries have a fixed size, so the file needs no index. They have no checksum either, so a power loss can
-//! leave garbage after the last confirmed entry. `folio-log` is the complete version of this design.
+//! leave garbage after the last confirmed entry. `folio-ledger` composes the same three blocks into a
+//! complete log.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
