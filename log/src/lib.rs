@@ -41,6 +41,18 @@
 //! - **Operate** with [`LogStore::stats`], [`LogStore::backup`] and [`LogStoreBuilder::read_only`].
 //! - **After a crash or damage**, see [`LogStore::recovery`] and [`LogStore::salvage`].
 //! - **Test** against power losses with `storage::layer::SimDirectory`, which needs the feature `test-util`.
+//!
+//! # Two engines
+//!
+//! This crate has two storage engines, which share the file layer in [`storage::layer`]:
+//!
+//! - **The write-ahead log** is [`Log`] and [`LogStore`], in the private module `wal`. Use it for Raft or a database.
+//! - **The file store**, [`storage::FileStorage`], holds the entries of managed ledgers. For a queue whose readers
+//!   acknowledge entries, use `folio-ledger`, which opens this store for you.
+//!
+//! Each engine has its own stored format, and so its own writer, recovery and compaction. Format 1 of the write-ahead
+//! log kept its entries in a file store. [`LogStore::open`] reads such a directory through the file store, and converts
+//! it to the current format.
 #![forbid(unsafe_code)]
 
 mod done;
