@@ -47,7 +47,7 @@ fn main() {
 fn handover(adapter: &mut Adapter) {
     let mut group = groups::handover::group();
     for setting in Setting::ALL {
-        adapter.bench(&mut group, &setting.name(), Clock::Cpu, &groups::handover::COMPARED);
+        adapter.bench(&mut group, &setting.name(), Clock::Cpu, &groups::handover::compared(setting));
     }
 
     group.blocks = groups::handover::async_blocks().collect();

@@ -72,6 +72,12 @@ pub enum Against {
     BestOf(Vec<Row>),
 }
 
+impl From<Row> for Against {
+    fn from(row: Row) -> Self {
+        Self::Row(row)
+    }
+}
+
 /// Whether a target's thresholds are upper or lower bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Better {
@@ -127,9 +133,9 @@ impl Target {
     }
 
     /// Creates a target that reports the ratio of `row` to `against`, without thresholds.
-    pub fn shown(name: impl Into<String>, row: Row, against: Row, metric: Metric) -> Self {
-        let (better, against) = (Better::Lower, Against::Row(against));
-        Self { name: name.into(), row, against, metric, better, gate: None, goal: None }
+    pub fn shown(name: impl Into<String>, row: Row, against: impl Into<Against>, metric: Metric) -> Self {
+        let better = Better::Lower;
+        Self { name: name.into(), row, against: against.into(), metric, better, gate: None, goal: None }
     }
 }
 

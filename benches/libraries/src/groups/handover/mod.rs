@@ -12,6 +12,7 @@
 //! # Peers
 //!
 //! - `boxed`: one boxed closure per task, sent through a locked queue.
+//! - `seg_queue`: crossbeam's unbounded queue, with a flag that schedules the consumer.
 //! - `typed`: a channel of tasks, drained by a dedicated thread.
 //!
 //! `tasks` and `calls` have the workloads of async services. `latency`, `replies` and `waits` measure what throughput
@@ -26,6 +27,7 @@ mod calls;
 mod latency;
 mod ours;
 mod replies;
+mod seg_queue;
 mod tasks;
 mod trial;
 mod typed;
@@ -43,13 +45,11 @@ const CROSSBEAM: &str = "typed crossbeam-channel";
 const CROSSFIRE: &str = "typed crossfire";
 const KANAL: &str = "typed kanal";
 const DRAINED_KANAL: &str = "typed kanal, drained";
+const SEG_QUEUE: &str = "SegQueue and a flag";
 const BOXED_MUTEX: &str = "boxed, Mutex and Condvar";
 
 /// The typed channels. Lanes are compared with the fastest of them in each setting.
 const TYPED: [&str; 5] = [KANAL, DRAINED_KANAL, CROSSFIRE, CROSSBEAM, STD];
-
-/// The cases that the Criterion benchmark runs in each setting.
-pub const COMPARED: [&str; 6] = [OURS, LANES, KANAL, DRAINED_KANAL, CROSSFIRE, CROSSBEAM];
 
 const BOUND: usize = 512;
 /// The bound in the workloads of async services.
@@ -65,6 +65,15 @@ pub fn group() -> Group {
     blocks.extend([latency::block(), waits::block()]);
     blocks.extend(replies::blocks());
     Group { name: "handover", blocks, targets: targets() }
+}
+
+/// Returns the cases that the Criterion benchmark runs in a setting.
+pub fn compared(setting: Setting) -> Vec<&'static str> {
+    let mut cases = vec![OURS, LANES, KANAL, DRAINED_KANAL, CROSSFIRE, CROSSBEAM];
+    if setting.regime == Regime::Unbounded {
+        cases.push(SEG_QUEUE);
+    }
+    cases
 }
 
 /// Returns the blocks of async services.
@@ -108,6 +117,9 @@ pub fn unbounded_senders(setting: Setting) -> Case {
 
 fn block(setting: Setting) -> Block {
     let mut ways = Vec::from(if setting.regime == Regime::Bounded { BOUNDED } else { UNBOUNDED });
+    if setting.regime == Regime::Unbounded {
+        ways.push((SEG_QUEUE, trial::<seg_queue::FlaggedSegQueue>));
+    }
     if setting == SATURATED {
         ways.push((BOXED_MUTEX, trial::<boxed::MutexCondvar>));
     }
@@ -155,6 +167,21 @@ fn sender_targets(setting: Setting) -> [Target; 2] {
     cpu_and_wall(&format!("{block} vs {peer}"), Row::case(&block, OURS), against, gate, goal)
 }
 
+/// Returns the comparisons of senders with the fastest channel and, without a bound, with the hand-written queue.
+fn sender_comparisons(setting: Setting) -> Vec<Target> {
+    let block = setting.name();
+    let senders = Row::case(&block, OURS);
+    let best = Against::BestOf(TYPED.map(|peer| Row::case(&block, peer)).into());
+    let name = format!("{block} vs the best channel");
+    let mut targets = vec![Target::shown(name, senders.clone(), best, Metric::Cpu)];
+
+    if setting.regime == Regime::Unbounded {
+        let name = format!("{block} vs {SEG_QUEUE}");
+        targets.extend(shown_cpu_and_wall(&name, &senders, &Row::case(&block, SEG_QUEUE)));
+    }
+    targets
+}
+
 fn lane_targets(setting: Setting) -> [Target; 2] {
     let block = setting.name();
     let best = Against::BestOf(TYPED.map(|peer| Row::case(&block, peer)).into());
@@ -168,6 +195,7 @@ fn targets() -> Vec<Target> {
     targets.extend(Setting::ALL.into_iter().flat_map(lane_targets));
     targets.extend(Setting::ALL.map(lane_against_sender));
     targets.extend(Setting::ALL.into_iter().flat_map(sender_targets));
+    targets.extend(Setting::ALL.into_iter().flat_map(sender_comparisons));
 
     let saturated = SATURATED.name();
     targets.push(Target::lower(
