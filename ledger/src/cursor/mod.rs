@@ -30,7 +30,7 @@ use crate::entry::Entry;
 use crate::managed::{CursorRegistry, LedgerCore, LedgerSpan, LedgerState, SharedCache, WriterRequest};
 use crate::tail::{Tail, Wait};
 
-pub(crate) use self::ack_state::{AckState, AckStateInner, PersistPhase, PersistState};
+pub(crate) use self::ack_state::{AckState, AckStateInner, PendingReset, PersistPhase, PersistState};
 pub(crate) use self::acks::Acks;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::record::{CURSOR_PREFIX, count_acks, renumber_acks};

@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use folio_log::storage::Position;
+use folio_log::storage::callback::Done;
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
 use folio_sync::timers::TimerId;
@@ -15,7 +17,8 @@ use folio_turn::Turn;
 
 use super::LedgerWriter;
 use crate::cursor::{
-    AckState, CursorCore, CursorError, CursorHead, CursorSnapshot, PersistPhase, cursor_fence_key, cursor_key,
+    AckState, CursorCore, CursorError, CursorHead, CursorSnapshot, PendingReset, PersistPhase, PersistStatus,
+    cursor_fence_key, cursor_key,
 };
 use crate::error::LedgerError;
 use crate::storage::{self, Expected, StoreError, Versioned};
@@ -44,6 +47,26 @@ impl CursorWrite {
     fn is_cursor_live(&self) -> bool {
         self.ack_state.lock().persist.as_ref().is_some_and(|persist| persist.close_reason.is_none())
     }
+}
+
+/// What remains to be done for a finished write, once the cursor's locks are released.
+struct FollowUp {
+    seek: Option<Seek>,
+    /// The callbacks that waited for this write.
+    waiters: Vec<Done<PersistStatus, CursorError>>,
+    status: PersistStatus,
+    /// The reset that this write contained.
+    reset: Option<PendingReset>,
+    unblocks_trim: bool,
+    /// The cursor's new phase, which decides when its next write starts.
+    phase: PersistPhase,
+}
+
+/// The move of an open cursor to the target of a persisted reset.
+struct Seek {
+    reader: Arc<CursorCore>,
+    offset: i64,
+    position: Position,
 }
 
 /// The in-flight cursor writes by request ID, and the state of throttling and the final flush.
@@ -323,16 +346,61 @@ impl LedgerWriter {
         write: CursorWrite,
         result: Result<u64, StoreError>,
     ) {
-        let CursorWrite { ack_state, snapshot, bytes, .. } = write;
+        let CursorWrite { ack_state, mut snapshot, bytes, .. } = write;
         let interval = self.interval_after(bytes);
+        let delay = if result.is_ok() { interval } else { interval.max(RETRY_DELAY) };
         let throttle_id = self.next_request_id();
 
+        let Some(follow_up) =
+            self.record_cursor_write(&ack_state, &mut snapshot, &result, delay, throttle_id)
+        else {
+            return;
+        };
+
+        if let Some(Seek { reader, offset, position }) = follow_up.seek {
+            CursorCore::seek_to(&reader, &self.core, offset, position);
+        }
+
+        self.core.counters.cursor_writes.add(result.is_ok().into());
+        self.core.counters.failed_cursor_writes.add(result.is_err().into());
+        let error = result.err();
+        if let Some(error) = &error {
+            self.cursor_writes.failure = Some(Box::new(error.clone()));
+        }
+
+        let outcome = error.map_or(Ok(()), |error| Err(CursorError::from(LedgerError::Storage(error))));
+        for done in follow_up.waiters {
+            done.complete(outcome.clone().map(|()| follow_up.status));
+        }
+        if let Some(reset) = follow_up.reset {
+            reset.done.complete(outcome);
+        }
+
+        if follow_up.unblocks_trim {
+            self.request_trim(turn);
+        }
+
+        if follow_up.phase == PersistPhase::Queued {
+            self.persist_cursor(turn, ack_state);
+        } else if follow_up.phase == PersistPhase::Throttled {
+            self.set_throttle_timer(turn, Arc::clone(&ack_state), delay, throttle_id);
+        }
+    }
+
+    /// Updates the cursor with the result of its write, under the locks, and returns the work that must not hold them.
+    ///
+    /// A next write that is not urgent waits for `delay`. Returns `None` if the cursor has been deleted or closed.
+    fn record_cursor_write(
+        &mut self,
+        ack_state: &Arc<AckState>,
+        snapshot: &mut CursorSnapshot,
+        result: &Result<u64, StoreError>,
+        delay: Duration,
+        throttle_id: u64,
+    ) -> Option<FollowUp> {
         let cursors = self.core.cursors.lock();
         let mut inner = ack_state.lock();
-        let Some(persist) = inner.persist.as_deref_mut() else { return };
-        if persist.close_reason.is_some() {
-            return;
-        }
+        let persist = inner.persist.as_deref_mut().filter(|persist| persist.close_reason.is_none())?;
 
         let waiters = std::mem::take(&mut persist.in_flight_waiters);
         // A reset that was requested during this write belongs to the next one.
@@ -344,7 +412,7 @@ impl LedgerWriter {
         let mut unblocks_trim = false;
         if result.is_ok() {
             persist.pieces = snapshot.head.pieces;
-            persist.journaled = snapshot.journaled;
+            persist.journaled = snapshot.journaled.take();
             persist.set_unpersisted_acks(snapshot.unpersisted_acks, &self.core.counters.left_out_entries);
             // Keep the target of a pending reset pinned.
             let first = persist
@@ -356,10 +424,6 @@ impl LedgerWriter {
         }
 
         persist.is_dirty |= result.is_err();
-        let delay = match &result {
-            Ok(_) => interval,
-            Err(_) => interval.max(RETRY_DELAY),
-        };
 
         // A failed reset may still be applied by the store, so overwrite it with the current state at once.
         let reset_failed = reset.is_some() && result.is_err();
@@ -374,61 +438,43 @@ impl LedgerWriter {
             || still_blocks_trim;
         let write_again = persist.is_dirty && (is_urgent || delay.is_zero());
 
-        persist.phase = match (write_again, delay.is_zero()) {
+        let phase = match (write_again, delay.is_zero()) {
             (true, _) => PersistPhase::Queued,
             (false, true) => PersistPhase::Idle,
             (false, false) => PersistPhase::Throttled,
         };
-        let is_throttled = persist.phase == PersistPhase::Throttled;
+        persist.phase = phase;
+        persist.throttle_id = if phase == PersistPhase::Throttled { throttle_id } else { 0 };
         let status = persist.last_write_status();
-        persist.throttle_id = if is_throttled { throttle_id } else { 0 };
 
         let mut seek = None;
-        if let (Some(reset), Ok(_)) = (&reset, &result) {
+        if let (Some(reset), Ok(_)) = (&reset, result) {
             let span = self.core.span_at(reset.target);
             let position = span.position(reset.target);
             ack_state.reset_to(&mut inner, reset.target, span);
             // Move the current reader, which may not be the handle that requested the reset.
-            seek = cursors.find_open(&ack_state).map(|reader| (reader, reset.target, position));
-        }
-        drop((inner, cursors));
-
-        if let Some((reader, offset, position)) = seek {
-            CursorCore::seek_to(&reader, &self.core, offset, position);
+            seek = cursors.find_open(ack_state).map(|reader| Seek { reader, offset: reset.target, position });
         }
 
-        self.core.counters.cursor_writes.add(result.is_ok().into());
-        self.core.counters.failed_cursor_writes.add(result.is_err().into());
-        let error = result.err();
-        if let Some(error) = &error {
-            self.cursor_writes.failure = Some(Box::new(error.clone()));
-        }
+        Some(FollowUp { seek, waiters, status, reset, unblocks_trim, phase })
+    }
 
-        let outcome = error.map_or(Ok(()), |error| Err(CursorError::from(LedgerError::Storage(error))));
-        for done in waiters {
-            done.complete(outcome.clone().map(|()| status));
-        }
-        if let Some(reset) = reset {
-            reset.done.complete(outcome);
-        }
-
-        if unblocks_trim {
-            self.request_trim(turn);
-        }
-
-        if write_again {
-            self.persist_cursor(turn, ack_state);
-        } else if is_throttled {
-            let throttled_state = Arc::clone(&ack_state);
-            let timer = self.set_timer(turn, delay, move |writer, turn| {
-                if writer.cursor_writes.take_throttle_timer(throttle_id).is_some() {
-                    writer.on_throttle_expired(turn, throttled_state);
-                }
-            });
-            // If the timer cannot be set, the cursor stays throttled until an urgent write is requested.
-            if let Some(timer) = timer {
-                self.cursor_writes.throttle_timers.insert(throttle_id, timer);
+    /// Ends a cursor's throttling after `delay`, unless an urgent write starts first.
+    fn set_throttle_timer(
+        &mut self,
+        turn: &Turn<Self>,
+        ack_state: Arc<AckState>,
+        delay: Duration,
+        throttle_id: u64,
+    ) {
+        let timer = self.set_timer(turn, delay, move |writer, turn| {
+            if writer.cursor_writes.take_throttle_timer(throttle_id).is_some() {
+                writer.on_throttle_expired(turn, ack_state);
             }
+        });
+        // If the timer cannot be set, the cursor stays throttled until an urgent write is requested.
+        if let Some(timer) = timer {
+            self.cursor_writes.throttle_timers.insert(throttle_id, timer);
         }
     }
 
