@@ -48,57 +48,25 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     let lock = lock_directory(&directory, hold)?;
     let mode = if options.read_only { Mode::Read } else { Mode::Write };
     let files = SegmentFiles::new(directory, mode, options.max_open_files);
-    let log = recover_log(&files)?;
+    let mut log = recover_log(&files)?;
+    let has_crashed = log.active.is_some() && log.tail.shutdown_marker.is_none();
+    if !options.read_only {
+        prepare_for_writes(&files, &mut log, &options)?;
+    }
+
     let RecoveredLog {
         table,
         index,
         archive,
         archive_files,
-        mut active,
-        tail,
-        mut free_segments,
-        mut unused_slots,
-        mut next_slot,
+        active,
+        free_segments,
+        unused_slots,
+        next_slot,
         last_generation,
         report,
         ..
     } = log;
-    let has_crashed = active.is_some() && tail.shutdown_marker.is_none();
-    if !options.read_only {
-        if !report.damages.is_empty() {
-            return Err(OpenError::Damaged(report.damages));
-        }
-        if !options.can_hold(&table) {
-            return Err(OpenError::Options(
-                "`segment_bytes` is too small for the existing ledgers; use at least its previous value",
-            ));
-        }
-        if let Some(active) = &mut active {
-            persist_tail(active, &tail, deletion_reserve(table.ledgers.len()))?;
-        } else {
-            let slot = unused_slots.pop().unwrap_or(next_slot);
-            next_slot = next_slot.max(slot + 1);
-            let segment = files.allocate(slot, options.segment_bytes)?;
-            active = Some(activate_segment(
-                segment,
-                next_generation(last_generation)?,
-                options.segment_bytes,
-                &table,
-            )?);
-        }
-        // The checkpoint is durable now, so no other version of the archive can come back.
-        remove_other_versions(&files, &archive, &archive_files);
-        remove_orphaned_indexes(&files.directory);
-
-        for _ in 0..=if archive.exists() { RESERVED_SEGMENTS } else { 0 } {
-            let unused =
-                unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes));
-            let Some(segment) = unused else { break };
-            unused_slots.pop();
-            free_segments.push((0, segment));
-        }
-    }
-
     let archive = Arc::new(archive);
     let archiver =
         Archiver::new(Arc::clone(&archive), archive_files.iter().map(|file| file.slot).max().unwrap_or(0));
@@ -138,6 +106,47 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         writer
     });
     Ok((shared, writer, report))
+}
+
+/// Gives a recovered log a durable active segment and its spare segments, and removes the files that a crash has left.
+///
+/// Fails without changing a file if the log is damaged, or does not fit the options.
+fn prepare_for_writes<D: Directory>(
+    files: &SegmentFiles<D>,
+    log: &mut RecoveredLog<D::File>,
+    options: &FileOptions,
+) -> Result<(), OpenError> {
+    if !log.report.damages.is_empty() {
+        return Err(OpenError::Damaged(std::mem::take(&mut log.report.damages)));
+    }
+    if !options.can_hold(&log.table) {
+        return Err(OpenError::Options(
+            "`segment_bytes` is too small for the existing ledgers; use at least its previous value",
+        ));
+    }
+
+    if let Some(active) = &mut log.active {
+        persist_tail(active, &log.tail, deletion_reserve(log.table.ledgers.len()))?;
+    } else {
+        let slot = log.unused_slots.pop().unwrap_or(log.next_slot);
+        log.next_slot = log.next_slot.max(slot + 1);
+        let segment = files.allocate(slot, options.segment_bytes)?;
+        let generation = next_generation(log.last_generation)?;
+        log.active = Some(activate_segment(segment, generation, options.segment_bytes, &log.table)?);
+    }
+
+    // The checkpoint is durable now, so no other version of the archive can come back.
+    remove_other_versions(files, &log.archive, &log.archive_files);
+    remove_orphaned_indexes(&files.directory);
+
+    for _ in 0..=if log.archive.exists() { RESERVED_SEGMENTS } else { 0 } {
+        let unused =
+            log.unused_slots.last().and_then(|&slot| files.finish_allocation(slot, options.segment_bytes));
+        let Some(segment) = unused else { break };
+        log.unused_slots.pop();
+        log.free_segments.push((0, segment));
+    }
+    Ok(())
 }
 
 /// Removes the files of jobs that were not installed, and of versions that were replaced just before a crash.
