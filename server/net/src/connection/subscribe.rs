@@ -161,7 +161,7 @@ impl Connection {
         let (service, mailbox) = (Arc::clone(&self.service), Arc::clone(&self.mailbox));
         let client = Arc::clone(&self.client);
         detach(async move {
-            let opened = open(&service, (&client, &mailbox), request, left).await;
+            let opened = open(&service, &client, &mailbox, request, left).await;
             // The consumer counts until here even if its client has given up.
             drop(counted);
             mailbox.post(Event::Consumer(key, ConsumerEvent::Opened(Box::new(opened))));
@@ -486,44 +486,107 @@ async fn replicate(
     }
 }
 
-/// Opens the requested subscription. `left` is the one that a seek has removed the same consumer from.
-async fn open(
-    service: &Service,
-    (client, mailbox): (&Arc<Client>, &Arc<Mailbox>),
-    mut request: command::Subscribe,
-    left: Option<Arc<Transient>>,
-) -> Result<Joinable, Refusal> {
-    let (topic_name, name) = (TopicName::parse(&request.topic)?, &request.subscription);
-    let (options, consumer) = (subscription_options(service, &request), consumer_options(&request)?);
-    if !(1..=folio_broker::ledger::MAX_CURSOR_NAME_BYTES).contains(&name.len()) {
-        let max = folio_broker::ledger::MAX_CURSOR_NAME_BYTES;
+/// Fails if the subscription's name is invalid, or if the subscription cannot read a compacted topic as requested.
+fn check_request(
+    request: &command::Subscribe,
+    topic: &TopicName,
+    kind: SubscriptionType,
+) -> Result<(), Refusal> {
+    let max = folio_broker::ledger::MAX_CURSOR_NAME_BYTES;
+    if !(1..=max).contains(&request.subscription.len()) {
         return Err(Refusal::permanent(format!("the subscription name must be 1 to {max} bytes long")));
     }
-    let is_compacted = request.read_compacted();
-    let is_ordered = matches!(options.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
-    if is_compacted && !(is_ordered && topic_name.is_persistent) {
+
+    let is_ordered = matches!(kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
+    if request.read_compacted() && !(is_ordered && topic.is_persistent) {
         return Err(Refusal::permanent(
             "`readCompacted` needs an Exclusive or Failover subscription of a persistent topic",
         ));
     }
+    Ok(())
+}
+
+fn has_cursor(topic: &Topic, name: &str) -> bool {
+    topic.ledger().cursors().iter().any(|cursor| cursor.name == name)
+}
+
+/// The subscription that an admitted request asks for.
+struct Wanted<'a> {
+    request: &'a command::Subscribe,
+    topic: &'a Topic,
+    is_persistent: bool,
+    options: SubscriptionOptions,
+    properties: &'a Properties,
+}
+
+/// Opens or creates a subscription. If it is not durable, also returns the handle that keeps it alive.
+async fn choose_subscription(
+    service: &Service,
+    wanted: Wanted<'_>,
+    visitor: Visitor<'_>,
+) -> Result<(Subscription, Option<Arc<Transient>>), Refusal> {
+    let Wanted { request, topic, is_persistent, options, properties } = wanted;
+    let name = &request.subscription;
+
+    if is_persistent && request.durable() {
+        if service.transient.contains(topic, name) {
+            return Err(Refusal::permanent(format!("a non-durable subscription is already named {name:?}"))
+                .with_phrase("NonDurable subscription with the same name already exists"));
+        }
+        let start = start_position(topic, request).await?;
+        let subscription =
+            ask(|done| topic.subscribe_with_properties(name, options, start, properties, done)).await?;
+        return Ok((subscription, None));
+    }
+
+    let (start, cursor) = if !is_persistent {
+        (Position::LATEST, Some(service.unique_id().to_string()))
+    } else if has_cursor(topic, name) {
+        return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}"))
+            .with_phrase("Durable subscription with the same name already exists"));
+    } else {
+        (start_position(topic, request).await?, None)
+    };
+    let transient =
+        service.transient.subscribe(topic, name, (options, start, properties), cursor, visitor).await?;
+    Ok((transient.subscription.clone(), Some(transient)))
+}
+
+/// Opens the requested subscription. `left` is the subscription that a seek has removed the same consumer from.
+async fn open(
+    service: &Service,
+    client: &Arc<Client>,
+    mailbox: &Arc<Mailbox>,
+    mut request: command::Subscribe,
+    left: Option<Arc<Transient>>,
+) -> Result<Joinable, Refusal> {
+    let topic_name = TopicName::parse(&request.topic)?;
+    let name = &request.subscription;
+    let options = subscription_options(service, &request);
+    let consumer = consumer_options(&request)?;
+    check_request(&request, &topic_name, options.kind)?;
+
+    let is_compacted = request.read_compacted();
     let topic = service.open_for_client(&topic_name, request.force_topic_creation()).await?;
     if is_compacted {
         topic.open_compacted().await?;
     }
+
     let mailbox = Arc::clone(mailbox);
     let probe = move || mailbox.post(Event::Probe);
     let seat = service.seat_consumer(&topic_name, (&request, client.address.ip()), probe)?;
     // An existing subscription does not use the consumer's properties.
     let properties = subscription_properties(&request).or_else(|refusal| {
-        let exists = service.transient.contains(&topic, name)
-            || topic.ledger().cursors().iter().any(|cursor| cursor.name == *name);
+        let exists = service.transient.contains(&topic, name) || has_cursor(&topic, name);
         exists.then(Properties::new).ok_or(refusal)
     })?;
+
     // First, so that a refused consumer registers no schema.
     if request.durable() && topic_name.is_persistent {
         service.check_subscription_creation((&topic_name, &topic), name)?;
     }
     service.schemas.admit_consumer(&topic_name, &topic, request.schema.as_ref()).await?;
+
     // Only pattern consumers ask not to create the topic.
     if !request.force_topic_creation() && service.watchers.announced.contains(&topic_name) {
         request.initial_position = Some(InitialPosition::Earliest.into());
@@ -536,41 +599,18 @@ async fn open(
         start: request.start_message_id.as_ref().map(position),
     });
     let visitor = Visitor { left, reader: reader.as_ref() };
+
     let _reserved = service.reserve_subscription((&topic_name, &topic), name).await?;
-    let transient = if !topic_name.is_persistent {
-        let cursor = Some(service.unique_id().to_string());
-        Some(
-            service
-                .transient
-                .subscribe(&topic, name, (options, Position::LATEST, &properties), cursor, visitor)
-                .await?,
-        )
-    } else if request.durable() {
-        None
-    } else if topic.ledger().cursors().iter().any(|cursor| cursor.name == *name) {
-        return Err(Refusal::permanent(format!("a durable subscription is already named {name:?}"))
-            .with_phrase("Durable subscription with the same name already exists"));
-    } else {
-        let start = start_position(&topic, &request).await?;
-        Some(service.transient.subscribe(&topic, name, (options, start, &properties), None, visitor).await?)
-    };
-    let subscription = match &transient {
-        Some(transient) => transient.subscription.clone(),
-        None if service.transient.contains(&topic, name) => {
-            return Err(Refusal::permanent(format!("a non-durable subscription is already named {name:?}"))
-                .with_phrase("NonDurable subscription with the same name already exists"));
-        }
-        None => {
-            let start = start_position(&topic, &request).await?;
-            ask(|done| topic.subscribe_with_properties(name, options, start, &properties, done)).await?
-        }
-    };
+    let is_persistent = topic_name.is_persistent;
+    let wanted = Wanted { request: &request, topic: &topic, is_persistent, options, properties: &properties };
+    let (subscription, transient) = choose_subscription(service, wanted, visitor).await?;
+
     let why_local =
         replicate(service, &request, &topic, transient.is_none().then_some(&subscription)).await?;
     let details = ConsumerDetails::new(client, &request, transient.is_none());
     let source = Source {
         topic,
-        is_persistent: topic_name.is_persistent,
+        is_persistent,
         partition: topic_name.parent().and_then(|(_, index)| index.try_into().ok()),
         kind: request.subscription_type(),
         name: request.subscription,
