@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, RawPathParams, Request, State};
 use axum::http::request::Parts;
@@ -301,13 +302,115 @@ async fn check_namespace(
     Ok(())
 }
 
+/// Reads a whole body of at most `max` bytes.
+async fn read_at_most(body: Body, max: usize) -> Result<Bytes, Failure> {
+    let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
+    let body =
+        body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
+    body.map_err(|_| {
+        let reason = format!("the body must be complete and at most {max} bytes long");
+        Failure::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
+    })
+}
+
+/// Reads the body of an authorized request. For a publish or a large schema, also returns its share of the budget.
+async fn read_body(
+    admin: &Admin,
+    head: &Parts,
+    body: Body,
+    is_publish: bool,
+) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Failure> {
+    let is_schema = head.uri.path().starts_with("/admin/v2/schemas/");
+    let max = if is_publish {
+        produce::max_body_bytes(&admin.service)
+    } else if is_schema {
+        MAX_SCHEMA_BODY_BYTES
+    } else {
+        MAX_BODY_BYTES
+    };
+
+    let may_be_large = body.size_hint().upper().is_none_or(|bytes| bytes > MAX_BODY_BYTES as u64);
+    let mut reserved = None;
+    if is_publish || (is_schema && may_be_large) {
+        reserved = Some(produce::reserve(&admin.published_bytes, &body, max).await?);
+    }
+
+    let body = read_at_most(body, max).await?;
+    // A body of unknown size has reserved the maximum.
+    if let Some(permit) = &mut reserved {
+        drop(permit.split(permit.num_permits().saturating_sub(body.len())));
+    }
+    Ok((body, reserved))
+}
+
+/// The limits on requests in progress that apply to a request.
+#[derive(Clone, Copy)]
+struct Admission {
+    /// Whether it counts towards [`MAX_REQUESTS`].
+    needs_turn: bool,
+    /// Whether it counts towards the limit of a broker in a cluster.
+    is_limited: bool,
+}
+
+/// Counts a request as in progress until it is dropped.
+struct Permits {
+    _cluster: Option<OwnedSemaphorePermit>,
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+impl Admission {
+    /// Waits for a turn if the request needs one. Returns `None` if a broker in a cluster is at its limit.
+    async fn admit(self, admin: &Admin) -> Result<Option<Permits>, Failure> {
+        let turn = if self.needs_turn { Some(take_turn(&admin.turns).await?) } else { None };
+        let cluster = self.is_limited.then(|| Arc::clone(&admin.requests).try_acquire_owned()).transpose();
+        Ok(cluster.ok().map(|cluster| Permits { _cluster: cluster, _turn: turn }))
+    }
+}
+
+/// Runs the handler in its own task, so that a client that disconnects does not interrupt a change.
+///
+/// The task drops `permits` when it ends.
+async fn run_handler(
+    service: Arc<Service>,
+    request: Request,
+    next: Next,
+    may_propagate: bool,
+    permits: impl Send + 'static,
+) -> Result<Response, Failure> {
+    let is_read = request.method().is_safe();
+    let changes = service.catalog.changes();
+
+    let response = tokio::spawn(async move {
+        let _permits = permits;
+        let response = next.run(request).await;
+        if is_read {
+            let max_bytes = service.settings.max_slow_bytes();
+            return unread::count(response, &service.buffers.unread_responses, max_bytes).await;
+        }
+
+        // The handler has released the cluster's lock, so a slow broker does not delay other changes.
+        if may_propagate && changes.has_changed().unwrap_or(false) {
+            service.propagate_changes().await;
+        }
+        Ok(response)
+    });
+
+    let mut response =
+        response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))??;
+    // Otherwise a browser could run a peeked message as a script or a page.
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(response)
+}
+
+/// Authorizes a request, reads its body and admits it. Then runs its handler, or passes it to another broker.
 async fn run(
-    Admin { service, requests, turns, published_bytes, .. }: &Admin,
+    admin: &Admin,
     (access, placement): (Access, Placement),
     target: &Target,
     request: Request,
     next: Next,
 ) -> Result<Response, Failure> {
+    let service = &admin.service;
     let (mut head, body) = request.into_parts();
     forward::restore(service, &mut head).await?;
     if websocket::is_endpoint(&head) {
@@ -316,6 +419,7 @@ async fn run(
     } else {
         origin::check(&head)?;
     }
+
     let authorized = authorize(service, (access, placement), target, &head).await;
     if let (Access::Metrics, Err(refusal)) = (access, &authorized) {
         service.security.warn_of_refused_scrape(refusal);
@@ -326,45 +430,24 @@ async fn run(
     {
         slot.mark_authenticated();
     }
-    let is_schema = authorized.is_ok() && head.uri.path().starts_with("/admin/v2/schemas/");
-    let is_publish =
-        authorized.is_ok() && access == Access::Produce && head.uri.path().starts_with("/topics/");
-    let max = if is_publish {
-        produce::max_body_bytes(service)
-    } else if is_schema {
-        MAX_SCHEMA_BODY_BYTES
-    } else {
-        MAX_BODY_BYTES
-    };
-    let is_large =
-        is_publish || body.size_hint().upper().is_none_or(|bytes| bytes > MAX_BODY_BYTES as u64) && is_schema;
-    let mut reserved =
-        if is_large { Some(produce::reserve(published_bytes, &body, max).await?) } else { None };
-
-    // Read even if the request is denied, because closing with unread input can discard the response.
-    let body = tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, max)).await;
     match authorized {
         Ok(principal) => head.extensions.insert(principal),
-        Err(denied) => return Ok(denied),
+        Err(denied) => {
+            // Closing with unread input can discard the response.
+            drop(read_at_most(body, MAX_BODY_BYTES).await);
+            return Ok(denied);
+        }
     };
-    let body =
-        body.map_err(|_| Failure::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"))?;
-    let too_large = format!("the body must be complete and at most {max} bytes long");
-    let body = body.map_err(|_| Failure::new(StatusCode::PAYLOAD_TOO_LARGE, too_large))?;
-    // A body of unknown size has reserved the maximum.
-    if let Some(permit) = &mut reserved {
-        drop(permit.split(permit.num_permits().saturating_sub(body.len())));
-    }
 
-    // A handshake can wait for long, and counts as a connection instead.
-    let needs_turn = !is_publish && !websocket::is_endpoint(&head) && placement != Placement::ThisProcess;
-    let is_limited = !service.member.is_single() && placement != Placement::ThisProcess;
-    let admit = || async move {
-        let turn = if needs_turn { Some(take_turn(turns).await?) } else { None };
-        let permit = is_limited.then(|| Arc::clone(requests).try_acquire_owned()).transpose();
-        Ok::<_, Failure>(permit.ok().map(|permit| (permit, turn)))
+    let is_publish = access == Access::Produce && head.uri.path().starts_with("/topics/");
+    let (body, reserved) = read_body(admin, &head, body, is_publish).await?;
+
+    let admission = Admission {
+        // A handshake can wait for long, and counts as a connection instead.
+        needs_turn: !is_publish && !websocket::is_endpoint(&head) && placement != Placement::ThisProcess,
+        is_limited: !service.member.is_single() && placement != Placement::ThisProcess,
     };
-    let Some(mut permits) = admit().await? else { return Ok(overloaded(service)) };
+    let Some(mut permits) = admission.admit(admin).await? else { return Ok(overloaded(service)) };
 
     check_namespace(service, access, target, &head).await?;
     match placement::destination(service, placement, &head).await? {
@@ -377,34 +460,13 @@ async fn run(
             if let Some(response) = Box::pin(placement::forward(service, &name, &head, &body)).await? {
                 return Ok(response);
             }
-            let Some(renewed) = admit().await? else { return Ok(overloaded(service)) };
+            let Some(renewed) = admission.admit(admin).await? else { return Ok(overloaded(service)) };
             permits = renewed;
         }
     }
 
     // Calls between brokers are not limited, so one propagation cannot cause another.
-    let is_read = head.method.is_safe();
-    let may_propagate = is_limited && !is_read && !is_publish;
-    let changes = service.catalog.changes();
-    let service = Arc::clone(service);
-
-    // In its own task, so that a client that disconnects does not interrupt a change.
-    let response = tokio::spawn(async move {
-        let _permits = (permits, reserved);
-        let response = next.run(Request::from_parts(head, body.into())).await;
-
-        // The handler has released the cluster's lock, so a slow broker does not delay other changes.
-        if may_propagate && changes.has_changed().unwrap_or(false) {
-            service.propagate_changes().await;
-        }
-        if !is_read {
-            return Ok(response);
-        }
-        unread::count(response, &service.buffers.unread_responses, service.settings.max_slow_bytes()).await
-    });
-    let mut response =
-        response.await.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))??;
-    // Otherwise a browser could run a peeked message as a script or a page.
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    Ok(response)
+    let may_propagate = admission.is_limited && !is_publish;
+    let request = Request::from_parts(head, body.into());
+    run_handler(Arc::clone(service), request, next, may_propagate, (permits, reserved)).await
 }
