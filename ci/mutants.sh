@@ -9,6 +9,8 @@ cargo build --quiet --workspace --bin folio-mutate
 export MUTANTS_DIR=${MUTANTS_DIR:-$FOLIO_TARGET-mutants}
 # Some mutants are caught only by the later seeds of a simulation.
 export FOLIO_LONG=1 RUST_BACKTRACE=0
+# A test's timeout must still end a mutant that hangs, but not a test on a slow machine.
+[[ ! ${FOLIO_UNTIMED:-} ]] || export MUTANTS_SECONDS=${MUTANTS_SECONDS:-1800}
 # Building takes most of the time, and only a few lines change between builds.
 export CARGO_INCREMENTAL=1 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_LOOM_DEBUG=0
 # With few units, or with inlining across them, one changed line would optimise most of a large crate again.
