@@ -1,4 +1,4 @@
-# Runs the checks that every commit on main must pass.
+# Runs the checks that every commit on main must pass: each part of .ci/run in its own job.
 name: checks
 
 on:
@@ -10,10 +10,34 @@ on:
 permissions:
   contents: read
 
+env:
+  # The speed of a hosted runner varies, so only the job's timeout applies.
+  FOLIO_UNTIMED: 1
+
 jobs:
-  checks:
+  list:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 10
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          parts=$(.ci/run --json)
+          echo "parts=$parts" >>"$GITHUB_OUTPUT"
+
+  part:
+    name: ${{ matrix.part }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
         with:
@@ -22,9 +46,20 @@ jobs:
       - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
       # With micromamba, the scripts download cargo-deny instead of compiling it.
       - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.part }}
+          # These are the target folders in which .ci/run builds.
+          workspaces: |
+            . -> target
+            . -> target-loom
+          # Pull requests read the caches of main. Their own would evict those.
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: .ci/run "$PART"
+        env:
+          PART: ${{ matrix.part }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: logs
+          name: logs-${{ matrix.part }}
           path: target/ci-logs
