@@ -4,7 +4,7 @@
 //!
 //! ```toml
 //! [dependencies]
-//! folio = { path = "../folio/server" } # not published yet
+//! folio = { path = "../folio/server" } # the registry's `folio` is another project
 //! ```
 //!
 //! ```
