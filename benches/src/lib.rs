@@ -13,9 +13,9 @@
 //! cargo run --release -p folio-benches -- cold-read --dir DIR   # publish latency during backlog reads
 //! cargo run --release -p folio-benches -- ledgers --dir DIR     # a log with 10 million ledgers
 //! cargo run --release -p folio-benches -- callgrind             # instruction counts against baselines
-//! cargo bench                                                   # the libraries' Criterion benchmarks
-//! cargo bench -- cache                                          # those whose name contains "cache"
-//! cargo bench -- --test                                         # one short trial of each
+//! cargo bench -p folio-benches-compare                          # the libraries' Criterion benchmarks
+//! cargo bench -p folio-benches-compare -- cache                 # those whose name contains "cache"
+//! cargo bench -p folio-benches-compare -- --test                # one short trial of each
 //! ```
 //!
 //! Without `-p`, the other crates can enable test pause points in the measured code. `cargo bench`
