@@ -1,6 +1,7 @@
 //! A linearizable multi-producer queue that also elects its single consumer.
 //!
-//! Batching over a general-purpose queue needs a fence and a separate flag to schedule the consumer.
+//! A general-purpose queue, such as crossbeam's `SegQueue`, needs a separate flag to schedule the consumer, and a fence
+//! after each push. Here, the compare-and-set that claims a slot also elects the consumer.
 //!
 //! # Guarantees
 //! * **Progress.** A push is lock-free: a compare-and-set loop on one word, then a walk over at most the
