@@ -7,14 +7,16 @@ from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
-PAGES = [Path(__file__).with_name(name) for name in ("README.md", "libraries.md")]
+SERVER_PAGE = Path(__file__).with_name("README.md")
+LIBRARIES_PAGE = Path(__file__).with_name("libraries.md")
 CHART = Path(__file__).with_name("headline.svg")
 
 # The layout, in pixels. A bar of `BASELINE_WIDTH` costs as much as its baseline.
-WIDTH = 860
+WIDTH = 890
 MARGIN = 20
 BAR_LEFT = 330
-BASELINE_WIDTH = 140
+BASELINE_WIDTH = 100
+BAR_RIGHT = 640
 VALUE_LEFT = 650
 ROW_HEIGHT = 26
 
@@ -40,68 +42,96 @@ def numbers(cell: str) -> list[float]:
     return [float(number.replace(",", "")) for number in re.findall(r"\d+(?:,\d{3})*(?:\.\d+)?", cell)]
 
 
-def find_row(page: str, case: str, figure: str) -> list[str]:
-    """Returns the remaining cells of the only table row that starts with `case` and `figure`."""
+def find_cell(page: str, row: tuple[str, ...], column: str) -> str:
+    """Returns the only cell that is in a table row starting with the cells `row`, under the heading `column`."""
     matches = []
-    current_case = ""
+    headings: list[str] = []
+    first_cell = ""
     for line in page.splitlines():
         if not line.startswith("|"):
+            headings = []
             continue
 
         cells = [cell.strip() for cell in line.split("|")[1:-1]]
+        headings = headings or cells
         # An empty first cell continues the case of the row above.
-        current_case = cells[0] or current_case
-        if current_case == case and cells[1] == figure:
-            matches.append(cells[2:])
+        first_cell = cells[0] or first_cell
+        if (first_cell, *cells[1 : len(row)]) == row and column in headings:
+            matches.append(cells[headings.index(column)])
 
     if len(matches) != 1:
-        sys.exit(f"the pages must have one row for {case!r} and {figure!r}, but have {len(matches)}")
+        sys.exit(f"the page must have one cell for {row!r} under {column!r}, but has {len(matches)}")
     return matches[0]
 
 
-def block_bar(label: str, baseline: str, row: list[str]) -> Bar:
-    """Reads a cell such as `0.43, 0.13 (0.086 to 0.59)`. Of several medians, the chart shows Folio's worst."""
-    medians, spread, _remark = re.split(r"[()]", row[0])
-    low, high = numbers(spread)
-    return Bar(label, max(numbers(medians)), baseline, (low, high))
+def read_libraries(page: str) -> dict[str, list[Bar]]:
+    """Reads the cases of the README's table of speed."""
+    # The last table of the building blocks repeats some cases for another processor.
+    page = re.sub(r"### On another processor.*?\n(?=##)", "", page, flags=re.DOTALL)
 
+    def cost(label: str, baseline: str, column: str, *row: str) -> Bar:
+        """Reads a cell such as `0.43 (0.086 to 0.59)`, of which the range is optional."""
+        ratio, *spread = numbers(find_cell(page, row, column))
+        return Bar(label, ratio, baseline, (spread[0], spread[1]) if spread else None)
 
-def server_bar(label: str, unit: str, row: list[str], index: int = 0) -> Bar:
-    """Compares the number at `index` in Folio's cell with the one in Pulsar's."""
-    folio = numbers(row[0])[index]
-    pulsar = numbers(row[1])[index]
-    return Bar(label, folio / pulsar, f"Pulsar's {pulsar:,g} {unit}")
+    def thread_cost(label: str, column: str, case: str) -> Bar:
+        return cost(label, find_cell(page, (case,), "Fastest channel"), column, case)
 
+    def rate(label: str, baseline: str, case: str) -> Bar:
+        """Reads a ratio of rates, and inverts it."""
+        ratio, low, high = numbers(find_cell(page, (case,), baseline))
+        return Bar(label, 1 / ratio, baseline, (1 / high, 1 / low))
 
-def read_groups(page: str) -> dict[str, list[Bar]]:
-    lanes = find_row(page, "Lanes: geometric mean of the eight settings", "Fastest channel")
-    calls = find_row(page, "1, 16, 512 callers", "tokio's `mpsc`")
-    streaming = find_row(page, "1, 8, 64 streaming tasks with senders", "crossfire")
-    alone = find_row(page, "Runs of 32 static payloads: 1 log, 1,000 logs", "Locked deques")
-    contended = find_row(page, "Inserter beside four readers, wall time", "Locked deque")
-    budget = find_row(page, "`with_budget` insert: 1 MiB of 1 KiB entries, 16 MiB of 128 B", "quick_cache")
-    completion = find_row(page, "Inline completion", "Boxed call")
-
-    busy_cpu = find_row(page, "Unthrottled", "CPU per message, µs")
-    memory = find_row(page, "Unthrottled", "Peak memory, MiB")
-    quiet_cpu = find_row(page, "1,000 per second", "CPU per message, µs")
-    latency = find_row(page, "1,000 per second", "End-to-end p50, p99, ms")
-
+    deque = "RwLock<VecDeque>"
+    counter = "a depth counter"
+    chain = "Chain of 20,000 with depth limit 10, wall time"
     return {
-        "Building blocks: CPU time, unless stated": [
-            block_bar("Executor: submit from threads, with lanes", "the fastest channel", lanes),
-            block_bar("Executor: calls from async tasks", "tokio's mpsc", calls),
-            block_bar("Executor: submit from async tasks", "crossfire", streaming),
-            block_bar("Range cache: append runs, no readers", "RwLock<VecDeque>", alone),
-            block_bar("Range cache: inserter, four readers (wall time)", "RwLock<VecDeque>", contended),
-            block_bar("Range cache: inserter with a size limit", "quick_cache", budget),
-            block_bar("Completer: complete inline", "a boxed callback", completion),
+        "Executor: CPU time": [
+            thread_cost("8 threads, lanes, bounded", "Lanes", "8 threads, bounded"),
+            thread_cost("8 threads, a Sender, bounded", "Senders", "8 threads, bounded"),
+            thread_cost("8 threads, lanes, unbounded", "Lanes", "8 threads, unbounded"),
+            thread_cost("8 threads, a Sender, unbounded", "Senders", "8 threads, unbounded"),
+            cost("1 async task streams", "kanal", "kanal", "1 streaming task with a sender"),
+            cost("64 async tasks stream", "kanal", "kanal", "64 streaming tasks with senders"),
+            cost("1 async caller", "kanal", "kanal", "1 caller"),
+            cost("512 async callers", "crossfire", "crossfire", "512 callers"),
         ],
-        "Server: small messages, synced to disk": [
-            server_bar("Unthrottled: CPU time per message", "µs", busy_cpu),
-            server_bar("Unthrottled: peak memory", "MiB", memory),
-            server_bar("At 1,000 per second: CPU time per message", "µs", quiet_cpu),
-            server_bar("At 1,000 per second: end-to-end p99", "ms", latency, index=1),
+        "Range cache: CPU time, unless stated": [
+            cost("Append beside four readers, p99.9 wall time", deque, "Ratio", "Four followers, p99.9"),
+            cost("Append beside one reader, p99.9 wall time", deque, "Ratio", "One follower, p99.9"),
+            cost("Append to 1,000 logs, without readers", deque, "1,000 logs", "Runs of 32 static payloads"),
+            cost("Read 64 entries", deque, "Ratio to the locked deque", "Read 64 entries with `contiguous`"),
+        ],
+        "Completer: CPU time, unless stated": [
+            cost("Complete inline", counter, "Ratio", "Inline completion", "Hand-written counter"),
+            cost("A chain of 20,000, wall time", counter, "Ratio", chain, "Hand-written counter"),
+        ],
+        "Write-ahead log: wall time": [
+            rate("Synced appends from 64 async tasks", "raft-engine", "64 tokio tasks, one log"),
+            rate("Synced appends from 1 async task", "okaywal", "1 tokio task"),
+            cost("Synced batches of 16 entries", "a plain file", "Plain file", "16 entries of 1 KiB, with trimming"),
+            cost("Read 64 old entries", "raft-engine", "raft-engine", "Catch-up read of 64 entries"),
+        ],
+    }
+
+
+def read_server(page: str) -> dict[str, list[Bar]]:
+    """Reads the costs of the release build."""
+
+    def cost(label: str, unit: str, *row: str) -> Bar:
+        folio = numbers(find_cell(page, row, "Folio"))[0]
+        pulsar = numbers(find_cell(page, row, "Pulsar"))[0]
+        return Bar(label, folio / pulsar, f"Pulsar's {pulsar:,g} {unit}")
+
+    cpu = "CPU per message, µs"
+    return {
+        "Server: the release build, synced to disk": [
+            cost("Unbatched: CPU time per message", "µs", "Unbatched, unthrottled", cpu),
+            cost("Unbatched: peak memory", "MiB", "Unbatched, unthrottled", "Peak memory, MiB"),
+            cost("At 1,000 per second: CPU time per message", "µs", "Unbatched, 1,000 per second", cpu),
+            cost("At 1,000 per second: end-to-end p99", "ms", "Unbatched, 1,000 per second", "End-to-end p99, ms"),
+            cost("Batched: CPU time per message", "µs", "Batched, unthrottled", cpu),
+            cost("Fan-out to 50 connections: CPU time", "µs", "Fan-out over 50 connections", cpu),
         ],
     }
 
@@ -112,23 +142,24 @@ def text(x: int, y: int, content: str, style: str = "label") -> str:
 
 def draw_bar(bar: Bar, y: int) -> list[str]:
     """Returns the elements of a row whose text stands on the line `y`."""
+    colour = "#4c9aed" if bar.ratio <= 1 else "#e8a13a"
     elements = [
         text(MARGIN, y, bar.label),
-        f'<rect x="{BAR_LEFT}" y="{y - 13}" width="{BASELINE_WIDTH}" height="16" fill="#e1e5ea"/>',
-        f'<rect x="{BAR_LEFT}" y="{y - 13}" width="{bar.ratio * BASELINE_WIDTH:.1f}" height="16" fill="#4c9aed"/>',
-        text(VALUE_LEFT, y, f"{bar.ratio:.2f}", "strong"),
-        text(VALUE_LEFT + 37, y, f"of {bar.baseline}", "note"),
+        f'<rect x="{BAR_LEFT}" y="{y - 15}" width="{BASELINE_WIDTH}" height="20" fill="#e1e5ea"/>',
+        f'<rect x="{BAR_LEFT}" y="{y - 11}" width="{bar.ratio * BASELINE_WIDTH:.1f}" height="12" fill="{colour}"/>',
+        text(VALUE_LEFT, y, f"{bar.ratio:#.2g}", "strong"),
+        text(VALUE_LEFT + 58, y, f"of {bar.baseline}", "note"),
     ]
 
     if bar.spread:
-        left, right = (BAR_LEFT + ratio * BASELINE_WIDTH for ratio in bar.spread)
+        left, right = (min(BAR_LEFT + ratio * BASELINE_WIDTH, BAR_RIGHT) for ratio in bar.spread)
         elements.append(f'<path d="M{left:.1f} {y - 9}v8m0 -4H{right:.1f}m0 -4v8" fill="none" stroke="#1f2328"/>')
     return elements
 
 
 def draw(groups: dict[str, list[Bar]]) -> str:
     y = 32
-    elements = [text(MARGIN, y, "Folio's cost (blue) as a share of the baseline's (grey). Shorter is better.", "title")]
+    elements = [text(MARGIN, y, "Folio's cost, divided by that of the best alternative (grey). Shorter is better.", "title")]
 
     for heading, bars in groups.items():
         y += ROW_HEIGHT + 10
@@ -138,7 +169,7 @@ def draw(groups: dict[str, list[Bar]]) -> str:
             elements += draw_bar(bar, y)
 
     y += ROW_HEIGHT + 10
-    note = "Medians on two virtual cores. Lines span all rounds. Of several loads or cache sizes, the worst is shown."
+    note = "Medians on two virtual cores of an AMD EPYC. Lines span all rounds, and are cut off at the right."
     elements.append(text(MARGIN, y, note, "note"))
 
     height = y + MARGIN
@@ -158,7 +189,9 @@ def main() -> None:
     parser.add_argument("--check", action="store_true", help="fail if the chart is out of date, and write nothing")
     arguments = parser.parse_args()
 
-    chart = draw(read_groups("\n".join(page.read_text(encoding="utf-8") for page in PAGES)))
+    libraries = read_libraries(LIBRARIES_PAGE.read_text(encoding="utf-8"))
+    server = read_server(SERVER_PAGE.read_text(encoding="utf-8"))
+    chart = draw(libraries | server)
     if not arguments.check:
         CHART.write_text(chart, encoding="utf-8")
     elif CHART.read_text(encoding="utf-8") != chart:
