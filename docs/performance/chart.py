@@ -15,7 +15,7 @@ CHART = Path(__file__).with_name("headline.svg")
 WIDTH = 890
 MARGIN = 20
 BAR_LEFT = 330
-BASELINE_WIDTH = 100
+BASELINE_WIDTH = 85
 BAR_RIGHT = 640
 VALUE_LEFT = 650
 ROW_HEIGHT = 26
@@ -98,7 +98,7 @@ def read_libraries(page: str) -> dict[str, list[Bar]]:
         ],
         "Range cache: CPU time, unless stated": [
             cost("Append beside four readers, p99.9 wall time", deque, "Ratio", "Four followers, p99.9"),
-            cost("Append beside one reader, p99.9 wall time", deque, "Ratio", "One follower, p99.9"),
+            cost("The same, median wall time", deque, "Ratio", "Four followers, p50"),
             cost("Append to 1,000 logs, without readers", deque, "1,000 logs", "Runs of 32 static payloads"),
             cost("Read 64 entries", deque, "Ratio to the locked deque", "Read 64 entries with `contiguous`"),
         ],
