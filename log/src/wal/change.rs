@@ -63,7 +63,7 @@ impl Edit {
 
 pub(crate) type Edits = SmallVec<[Edit; 1]>;
 
-/// The promise of a change, in the type that its method returns.
+/// Completes the caller's future. Each variant has another result type.
 pub(crate) enum Reply {
     Index(Promise<u64, LogError>),
     Indexes(Promise<Range<u64>, LogError>),

@@ -250,7 +250,7 @@ fn full_worker_accepts_a_follow_up_batch() {
 
 /// The count of used capacity leaves the queue's word above 8,191.
 #[test]
-fn bounds_around_the_largest_small_one_refill_during_a_batch() {
+fn bounds_near_max_small_bound_refill_during_a_batch() {
     for bound in [8_190, 8_191, 8_192, 20_000] {
         let delegate = ManualExecutor::new();
         let builder = BatchingExecutor::builder(drop).max_queued(bound).max_items(bound);
