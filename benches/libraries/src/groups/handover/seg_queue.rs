@@ -30,21 +30,26 @@ impl Shared {
         }
     }
 
+    /// Returns with the flag set, so that producers wake only a consumer that may be parked.
     fn wait_for_task(&self) {
+        // Like the channels, this spins briefly before it asks to be woken.
+        let backoff = Backoff::new();
+        while !backoff.is_completed() {
+            backoff.snooze();
+            if !self.tasks.is_empty() {
+                return;
+            }
+        }
+
         // Relaxed: the fence orders it.
         self.is_scheduled.store(false, Ordering::Relaxed);
         // SeqCst: orders clearing the flag before looking at the queue. Pairs with the fence in `send`.
         fence(Ordering::SeqCst);
-
-        // Like the channels, this spins briefly before it parks.
-        let backoff = Backoff::new();
-        while self.tasks.is_empty() && !self.is_scheduled.load(Ordering::Relaxed) {
-            if backoff.is_completed() {
-                thread::park();
-            } else {
-                backoff.snooze();
-            }
+        if self.tasks.is_empty() {
+            thread::park();
         }
+        // Relaxed: the consumer clears the flag and looks at the queue again before it next parks.
+        self.is_scheduled.store(true, Ordering::Relaxed);
     }
 }
 
