@@ -91,12 +91,36 @@ struct Ratios {
     /// Run only the cases whose `block/case` name contains this text. Can be repeated.
     #[arg(long)]
     only: Vec<String>,
+    /// Count only the trials in which the cores are this far apart, on a host that moves a virtual machine between
+    /// cores. The wait for such cores counts towards the limit of a trial.
+    #[arg(long)]
+    cores: Option<Cores>,
     /// Report a hang and exit with code 3 if a trial takes longer than this.
     #[arg(long, default_value_t = 60)]
     trial_limit_seconds: u64,
     /// Groups to run. Defaults to all, except `pulsar` without its harness and `wal` without the feature
     /// `wal-peers`.
     groups: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Cores {
+    /// A cache line takes less than 100 ns from one core to the other.
+    Near,
+    /// It takes at least 100 ns.
+    Far,
+}
+
+impl Cores {
+    /// Measures the distance between the cores, and returns `true` if it is of this kind.
+    fn are_in_use(self) -> bool {
+        const FAR: Duration = Duration::from_nanos(100);
+
+        runner::core_distance().is_some_and(|distance| match self {
+            Self::Near => distance < FAR,
+            Self::Far => distance >= FAR,
+        })
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -171,6 +195,12 @@ fn ratios(options: &Ratios) -> ExitCode {
     let mut ran = Vec::new();
     for mut group in selected {
         group.keep_only(&options.only);
+        if let Some(cores) = options.cores
+            && let Err(block) = group.run_only_while(move || cores.are_in_use())
+        {
+            eprintln!("--cores cannot repeat the trials of {block:?}; select other cases with --only");
+            return ExitCode::from(2);
+        }
         if !group.blocks.is_empty() {
             ran.push((group.name, run_group(group, &settings, &watchdog, complete)));
         }

@@ -65,6 +65,19 @@ impl Case {
     pub fn trial(&mut self, effort: Effort) -> Sample {
         (self.body)(effort)
     }
+
+    fn only_while(mut self, holds: impl Fn() -> bool + 'static) -> Self {
+        Self::new(self.name.clone(), move |effort| {
+            loop {
+                if holds() {
+                    let sample = self.trial(effort);
+                    if holds() {
+                        return sample;
+                    }
+                }
+            }
+        })
+    }
 }
 
 impl fmt::Debug for Case {
@@ -119,5 +132,59 @@ impl Group {
             });
         }
         self.blocks.retain(|block| !block.cases.is_empty());
+    }
+
+    /// Makes each trial wait until `holds` returns `true`, and repeats it unless that is still so afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Returns the name of a block that shares its runs, and so cannot repeat a trial. The group is then unchanged.
+    pub fn run_only_while(&mut self, holds: impl Fn() -> bool + Clone + 'static) -> Result<(), String> {
+        if let Some(block) = self.blocks.iter().find(|block| block.shares_runs) {
+            return Err(block.name.clone());
+        }
+
+        for block in &mut self.blocks {
+            let cases = std::mem::take(&mut block.cases);
+            block.cases = cases.into_iter().map(|case| case.only_while(holds.clone())).collect();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    use super::super::Metric;
+    use super::*;
+
+    /// Returns a group whose only case reports the number of its trial.
+    fn counting_group() -> Group {
+        let mut trials = 0.0;
+        let case = Case::new("case", move |_| {
+            trials += 1.0;
+            Sample::new().with(Metric::Cpu, trials)
+        });
+        Group { name: "planted", blocks: vec![Block::new("block", vec![case])], targets: Vec::new() }
+    }
+
+    #[test]
+    fn trial_counts_only_if_the_condition_holds_before_and_after_it() {
+        // The first trial waits once and is then discarded. The second counts.
+        let answers = Rc::new(RefCell::new([false, true, false, true, true].into_iter()));
+        let mut group = counting_group();
+        group.run_only_while(move || answers.borrow_mut().next().unwrap()).unwrap();
+
+        let sample = group.blocks[0].cases[0].trial(Effort::Smoke);
+        assert_eq!(Vec::from_iter(sample.iter()), [(Metric::Cpu, 2.0)]);
+    }
+
+    #[test]
+    fn block_that_shares_its_runs_refuses_a_condition() {
+        let mut group = counting_group();
+        group.blocks[0].shares_runs = true;
+        assert_eq!(group.run_only_while(|| true), Err("block".to_owned()));
     }
 }
