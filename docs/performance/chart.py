@@ -74,8 +74,10 @@ def read_libraries(page: str) -> dict[str, list[Bar]]:
         ratio, *spread = numbers(find_cell(page, row, column))
         return Bar(label, ratio, baseline, (spread[0], spread[1]) if spread else None)
 
-    def thread_cost(label: str, column: str, case: str) -> Bar:
-        return cost(label, find_cell(page, (case,), "Fastest channel"), column, case)
+    def worse_cost(label: str, column: str, case: str) -> Bar:
+        """Reads the executor's ratio to kanal on near and on far cores, and returns the higher one."""
+        bars = [cost(label, "kanal", column, case, cores) for cores in ("Near", "Far")]
+        return max(bars, key=lambda bar: bar.ratio)
 
     def rate(label: str, baseline: str, case: str) -> Bar:
         """Reads a ratio of rates, and inverts it."""
@@ -86,15 +88,15 @@ def read_libraries(page: str) -> dict[str, list[Bar]]:
     counter = "a depth counter"
     chain = "Chain of 20,000 with depth limit 10, wall time"
     return {
-        "Executor: CPU time": [
-            thread_cost("8 threads, lanes, bounded", "Lanes", "8 threads, bounded"),
-            thread_cost("8 threads, a Sender, bounded", "Senders", "8 threads, bounded"),
-            thread_cost("8 threads, lanes, unbounded", "Lanes", "8 threads, unbounded"),
-            thread_cost("8 threads, a Sender, unbounded", "Senders", "8 threads, unbounded"),
-            cost("1 async task streams", "kanal", "kanal", "1 streaming task with a sender"),
-            cost("64 async tasks stream", "kanal", "kanal", "64 streaming tasks with senders"),
-            cost("1 async caller", "kanal", "kanal", "1 caller"),
-            cost("512 async callers", "crossfire", "crossfire", "512 callers"),
+        "Executor: CPU time, on near or far cores, whichever is worse": [
+            worse_cost("8 threads, lanes, bounded", "Lanes to kanal", "8 threads, bounded"),
+            worse_cost("8 threads, a Sender, bounded", "Senders to kanal", "8 threads, bounded"),
+            worse_cost("8 threads, lanes, unbounded", "Lanes to kanal", "8 threads, unbounded"),
+            worse_cost("8 threads, a Sender, unbounded", "Senders to kanal", "8 threads, unbounded"),
+            worse_cost("1 async task streams", "kanal", "1 streaming task with a sender"),
+            worse_cost("64 async tasks stream", "kanal", "64 streaming tasks with senders"),
+            worse_cost("1 async caller", "kanal", "1 caller"),
+            worse_cost("512 async callers", "kanal", "512 callers"),
         ],
         "Range cache: CPU time, unless stated": [
             cost("Append beside four readers, p99.9 wall time", deque, "Ratio", "Four followers, p99.9"),
@@ -142,11 +144,12 @@ def text(x: int, y: int, content: str, style: str = "label") -> str:
 
 def draw_bar(bar: Bar, y: int) -> list[str]:
     """Returns the elements of a row whose text stands on the line `y`."""
+    width = min(bar.ratio * BASELINE_WIDTH, BAR_RIGHT - BAR_LEFT)
     colour = "#4c9aed" if bar.ratio <= 1 else "#e8a13a"
     elements = [
         text(MARGIN, y, bar.label),
         f'<rect x="{BAR_LEFT}" y="{y - 15}" width="{BASELINE_WIDTH}" height="20" fill="#e1e5ea"/>',
-        f'<rect x="{BAR_LEFT}" y="{y - 11}" width="{bar.ratio * BASELINE_WIDTH:.1f}" height="12" fill="{colour}"/>',
+        f'<rect x="{BAR_LEFT}" y="{y - 11}" width="{width:.1f}" height="12" fill="{colour}"/>',
         text(VALUE_LEFT, y, f"{bar.ratio:#.2g}", "strong"),
         text(VALUE_LEFT + 58, y, f"of {bar.baseline}", "note"),
     ]
@@ -169,7 +172,7 @@ def draw(groups: dict[str, list[Bar]]) -> str:
             elements += draw_bar(bar, y)
 
     y += ROW_HEIGHT + 10
-    note = "Medians on two virtual cores of an AMD EPYC. Lines span all rounds, and are cut off at the right."
+    note = "Medians on two virtual cores of an AMD EPYC. Lines span all rounds. Long bars and lines are cut off."
     elements.append(text(MARGIN, y, note, "note"))
 
     height = y + MARGIN
