@@ -162,7 +162,8 @@ def draw_bar(bar: Bar, y: int) -> list[str]:
 
 def draw(groups: dict[str, list[Bar]]) -> str:
     y = 32
-    elements = [text(MARGIN, y, "Folio's cost, divided by that of the best alternative (grey). Shorter is better.", "title")]
+    title = "Folio's cost, divided by that of the best alternative (grey). Shorter is better."
+    elements = [text(MARGIN, y, title, "title")]
 
     for heading, bars in groups.items():
         y += ROW_HEIGHT + 10

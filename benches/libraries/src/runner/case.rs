@@ -178,7 +178,7 @@ mod tests {
         group.run_only_while(move || answers.borrow_mut().next().unwrap()).unwrap();
 
         let sample = group.blocks[0].cases[0].trial(Effort::Smoke);
-        assert_eq!(Vec::from_iter(sample.iter()), [(Metric::Cpu, 2.0)]);
+        assert_eq!(sample.iter().collect::<Vec<_>>(), [(Metric::Cpu, 2.0)]);
     }
 
     #[test]
