@@ -58,97 +58,103 @@ impl Drop for Worker {
     }
 }
 
-/// Runs inserts, reads, removals, permit requests, eviction, option changes and cache churn, and then closes
-/// the manager during inserts. The weight never exceeds 125% of the budget.
 #[test]
 fn concurrent_use_and_shutdown_stay_within_the_limit_and_leak_nothing() {
+    for round in 0..3 {
+        use_concurrently_and_close(round, Duration::from_millis(1));
+    }
+
+    // Slow writers cannot fill the budget before their entries expire, so this round has no expiry. It repeats,
+    // because on a busy machine the writers can finish before the worker gets a core.
+    wait_until("a pass evicts for lack of space", || {
+        use_concurrently_and_close(3, Duration::from_secs(3_600)) > 0
+    });
+}
+
+/// Runs inserts, reads, removals, permit requests, eviction, option changes and cache churn, and then closes
+/// the manager during inserts. Asserts that the weight never exceeds 125% of the budget, and that nothing leaks.
+///
+/// Returns the number of entries that were evicted for lack of space.
+fn use_concurrently_and_close(round: usize, ttl: Duration) -> u64 {
     const STEPS: i64 = 15_000;
     const VALUES: usize = 62_000;
     const BUDGET: u64 = 20_000;
-    for round in 0..4 {
-        let (worker, running) = Worker::start();
-        let timers = Arc::new(ThreadTimers::new());
-        let clock = Arc::new(SystemClock::new());
-        let mut options = CacheOptions::default();
-        options.budget = BUDGET;
-        // Slow writers cannot fill the budget before their entries expire, so one round has no expiry.
-        let expires = round < 3;
-        options.ttl = if expires { Duration::from_millis(1) } else { Duration::from_secs(3_600) };
-        options.pass_interval = Duration::from_millis(1);
-        options.reads.budget = 1_000;
-        options.reads.timeout = Some(Duration::from_millis(1));
-        let manager =
-            CacheManager::<Value>::new(options, worker, Arc::clone(&timers), Arc::clone(&clock)).unwrap();
-        let tracker = ValueTracker::new(VALUES);
-        let permits = manager.permits().clone();
-        run_threads(4, |thread| {
-            let mut random = Random::new((thread + 4 * round) as u64);
-            let mut cache = manager.cache();
-            let mut inserter = cache.inserter();
-            for step in 0..STEPS {
-                let position = (i64::try_from(thread).unwrap(), step);
-                let value = tracker.value(position, 1 + random.below(40));
-                let reads = random.below(3_u32);
-                let rejection = rejection(inserter.insert(position, value, reads, clock.coarse()));
-                assert!(
-                    matches!(rejection, None | Some(Reason::OverBudget | Reason::Closed)),
-                    "{rejection:?}"
-                );
-                let charged = manager.snapshot().charged_weight;
-                assert!(charged <= BUDGET + BUDGET / 4, "{charged}");
-                match random.below(64) {
-                    0 => drop(cache.range((position.0, step - 50)..position)),
-                    1 => assert!(cache.remove_range(..(position.0, step - 600)).entries <= 1 << 20),
-                    2 => {
-                        inserter.leave();
-                        cache.mark_range_read((position.0, step - 50)..);
-                    }
-                    3 if step % 20 == 0 => {
-                        cache = manager.cache();
-                        inserter = cache.inserter();
-                    }
-                    4..10 => {
-                        let acquired = permits.acquire(random.below(700), drop);
-                        assert!(matches!(acquired, Ok(Acquired::Now(_) | Acquired::Queued)));
-                    }
-                    10 => {
-                        let mut settings = manager.options();
-                        settings.budget = BUDGET - random.below(BUDGET / 2);
-                        settings.max_requeues = random.below(4_u32);
-                        manager.set_options(settings).unwrap();
-                    }
-                    _ => {}
+    let (worker, running) = Worker::start();
+    let timers = Arc::new(ThreadTimers::new());
+    let clock = Arc::new(SystemClock::new());
+    let mut options = CacheOptions::default();
+    options.budget = BUDGET;
+    options.ttl = ttl;
+    options.pass_interval = Duration::from_millis(1);
+    options.reads.budget = 1_000;
+    options.reads.timeout = Some(Duration::from_millis(1));
+    let manager =
+        CacheManager::<Value>::new(options, worker, Arc::clone(&timers), Arc::clone(&clock)).unwrap();
+    let tracker = ValueTracker::new(VALUES);
+    let permits = manager.permits().clone();
+    run_threads(4, |thread| {
+        let mut random = Random::new((thread + 4 * round) as u64);
+        let mut cache = manager.cache();
+        let mut inserter = cache.inserter();
+        for step in 0..STEPS {
+            let position = (i64::try_from(thread).unwrap(), step);
+            let value = tracker.value(position, 1 + random.below(40));
+            let reads = random.below(3_u32);
+            let rejection = rejection(inserter.insert(position, value, reads, clock.coarse()));
+            assert!(matches!(rejection, None | Some(Reason::OverBudget | Reason::Closed)), "{rejection:?}");
+            let charged = manager.snapshot().charged_weight;
+            assert!(charged <= BUDGET + BUDGET / 4, "{charged}");
+            match random.below(64) {
+                0 => drop(cache.range((position.0, step - 50)..position)),
+                1 => assert!(cache.remove_range(..(position.0, step - 600)).entries <= 1 << 20),
+                2 => {
+                    inserter.leave();
+                    cache.mark_range_read((position.0, step - 50)..);
                 }
-            }
-        });
-        wait_until("a pass has run", || manager.snapshot().passes > 0);
-        let snapshot = manager.snapshot();
-        assert!(expires || snapshot.pressed.entries > 0, "{snapshot:?}");
-        let survivor = manager.cache();
-        let mut inserter = survivor.inserter();
-        let racer = thread::spawn(move || {
-            // Keep inserting during and after the close.
-            let mut refused = 0;
-            for entry in 0.. {
-                let position = (9, entry);
-                let value = tracker.value(position, 1);
-                refused +=
-                    u32::from(rejection(inserter.insert(position, value, 0, clock.coarse())).is_some());
-                if refused > 100 || entry > 1_000 {
-                    break;
+                3 if step % 20 == 0 => {
+                    cache = manager.cache();
+                    inserter = cache.inserter();
                 }
+                4..10 => {
+                    let acquired = permits.acquire(random.below(700), drop);
+                    assert!(matches!(acquired, Ok(Acquired::Now(_) | Acquired::Queued)));
+                }
+                10 => {
+                    let mut settings = manager.options();
+                    settings.budget = BUDGET - random.below(BUDGET / 2);
+                    settings.max_requeues = random.below(4_u32);
+                    manager.set_options(settings).unwrap();
+                }
+                _ => {}
             }
-            tracker
-        });
-        drop(manager);
-        let tracker = racer.join().unwrap();
-        wait_until("the last timer is cancelled", || timers.pending() == 0);
-        drop(survivor);
-        // The worker exits once the last pass has dropped the executor.
-        running.join().unwrap();
-        assert_eq!((permits.in_use(), permits.queued()), (0, 0));
-        tracker.assert_all_dropped();
-    }
+        }
+    });
+    wait_until("a pass has run", || manager.snapshot().passes > 0);
+    let pressed = manager.snapshot().pressed.entries;
+    let survivor = manager.cache();
+    let mut inserter = survivor.inserter();
+    let racer = thread::spawn(move || {
+        // Keep inserting during and after the close.
+        let mut refused = 0;
+        for entry in 0.. {
+            let position = (9, entry);
+            let value = tracker.value(position, 1);
+            refused += u32::from(rejection(inserter.insert(position, value, 0, clock.coarse())).is_some());
+            if refused > 100 || entry > 1_000 {
+                break;
+            }
+        }
+        tracker
+    });
+    drop(manager);
+    let tracker = racer.join().unwrap();
+    wait_until("the last timer is cancelled", || timers.pending() == 0);
+    drop(survivor);
+    // The worker exits once the last pass has dropped the executor.
+    running.join().unwrap();
+    assert_eq!((permits.in_use(), permits.queued()), (0, 0));
+    tracker.assert_all_dropped();
+    pressed
 }
 
 /// Creates a manager with a budget of 100, and returns it with its executor and timers.
