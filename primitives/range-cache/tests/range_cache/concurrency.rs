@@ -3,7 +3,9 @@
 use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::common::{FAR_FUTURE, Fixture, Value, at, options, rejection, repeat_until, run_threads};
+use crate::common::{
+    FAR_FUTURE, Fixture, Value, at, options, rejection, repeat_until, run_threads, wait_until,
+};
 use folio_range_cache::{EvictError, Position, Reason};
 use folio_test_support::Random;
 
@@ -119,6 +121,11 @@ fn concurrent_inserts_reads_removals_and_eviction_lose_no_entry() {
                     let now = at(entry.cast_unsigned());
                     assert_eq!(rejection(inserter.insert((1, entry), value, 0, now)), None, "entry {entry}");
                     newest.store(entry, Ordering::Relaxed);
+
+                    // Without this wait, a starved evictor leaves so many pages that they count against the budget.
+                    if entry % 1_000 == 0 {
+                        wait_until("eviction catches up", || fixture.cache.len() <= 10_000);
+                    }
                 }
             }),
             1 => {
@@ -241,9 +248,7 @@ fn racing_removals_of_every_kind_remove_each_entry_once() {
                     accepted.fetch_add(100 - refused.len() as u64, Ordering::Relaxed);
                     drop(fixture.cache.get((ledger, first)));
                 }
-                crate::common::wait_until("an entry is removed", || {
-                    removed_count.load(Ordering::Relaxed) > 0
-                });
+                wait_until("an entry is removed", || removed_count.load(Ordering::Relaxed) > 0);
             });
         }
         while writers.are_running() {
