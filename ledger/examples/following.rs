@@ -50,15 +50,17 @@ mod example {
     pub(crate) fn main() -> Result<(), Box<dyn Error>> {
         let per_producer: u32 = std::env::args().nth(1).map_or(Ok(50_000), |text| text.parse())?;
         let sink = CountingSink::default();
-        // Complete cached reads on the calling thread, and roll a ledger over as soon as it is full.
+        // Complete cached reads on the calling thread, and roll a ledger over as soon as it is full. The cursor
+        // is not durable, so its entries are trimmed only if the retention says so.
         let options = LedgerOptions {
             completion: Policy::Inline,
             min_roll_age: Duration::ZERO,
+            retention_bytes: Some(0),
             ..LedgerOptions::default()
         };
         let factory = LedgerFactory::builder().options(options).in_memory()?;
         let ledger = wait(ask(|done| factory.open("events", sink.clone(), done)))?;
-        // Entries are trimmed unless a cursor needs them, so open it before the first append.
+        // Without retained bytes, entries are trimmed unless a cursor needs them, so open it before the first append.
         let cursor = ledger.cursor(Position::EARLIEST, || ());
         let start = std::time::Instant::now();
 

@@ -55,9 +55,14 @@
 //!
 //! # Retention
 //!
-//! With the default options, entries that no durable or open cursor needs are trimmed. To retain them, open a
-//! cursor before the first append, or set both [`retention_time`](LedgerOptions::retention_time) and
-//! [`retention_bytes`](LedgerOptions::retention_bytes) to `None`.
+//! By default, entries are trimmed once all durable cursors have acknowledged them, and no open cursor needs them.
+//! A managed ledger without a durable cursor keeps everything.
+//!
+//! If [`retention_time`](LedgerOptions::retention_time) or [`retention_bytes`](LedgerOptions::retention_bytes) is
+//! set, it decides about all entries that no cursor needs, acknowledged or not. With 0, those are trimmed. With
+//! `None`, all entries are retained.
+//!
+//! In the directory of a server, no retention applies, and only [`ManagedLedger::truncate`] trims.
 #![forbid(unsafe_code)]
 
 mod append;

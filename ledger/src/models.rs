@@ -137,6 +137,7 @@ fn open_over(
         max_entries_per_ledger: entries,
         min_roll_age: Duration::ZERO,
         cursor_interval: Duration::ZERO,
+        retention_bytes: Some(0),
         ..LedgerOptions::default()
     };
     let timers = ManualTimers::new(&ManualClock::new());

@@ -7,6 +7,7 @@ pub use folio_log::unstable::platform::sync_all;
 pub use crate::backoff::Backoff;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::inspect::CheckedStore;
+pub use crate::managed::{POLICIES_PROPERTY, claim_for_server, is_guest_of_server, mark_as_servers};
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::repair::{RestoreError, StoredBackup};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]

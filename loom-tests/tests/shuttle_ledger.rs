@@ -107,6 +107,7 @@ impl Fixture {
             handover: Handover::Batched { items: 3, bytes: 0 },
             max_entries_per_ledger: entries.cast_unsigned(),
             min_roll_age: Duration::ZERO,
+            retention_bytes: Some(0),
             ..LedgerOptions::default()
         };
         let timers = ManualTimers::new(&ManualClock::new());

@@ -194,6 +194,7 @@ fn ledger_options(settings: &Settings) -> LedgerOptions {
             Completion::Inline => Policy::Inline,
             Completion::Affine => Policy::Affine,
         },
+        retention_bytes: Some(0),
         ..LedgerOptions::default()
     };
     if settings.broker.handover == Handover::Single {

@@ -24,7 +24,8 @@ pub(crate) struct Stores {
 pub(crate) fn open(settings: &BrokerSettings) -> Result<Stores, RunError> {
     let durability = match settings.storage {
         Storage::Memory => {
-            let (log, metadata) = (Arc::new(MemoryStorage::new()), Arc::new(MemoryMetadata::new()));
+            let (log, metadata) =
+                (Arc::new(MemoryStorage::with_max_bytes(usize::MAX)), Arc::new(MemoryMetadata::new()));
             return Ok(Stores { log, metadata, folder: None });
         }
         Storage::Written => Durability::Written,

@@ -199,7 +199,8 @@ impl ServerBuilder {
         Server::start(
             self.config.finish(Store::Memory).map_err(Error::Config)?,
             None,
-            Box::new(BrokerBuilder::in_memory),
+            // The retention limits the store. A lower limit would refuse messages until the retention time has passed.
+            Box::new(|broker: BrokerBuilder| broker.in_memory_bytes(usize::MAX).in_memory()),
         )
     }
 }

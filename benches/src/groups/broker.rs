@@ -133,13 +133,15 @@ impl World {
         let (timers, clock) = (Arc::new(ThreadTimers::new()), Arc::new(SystemClock::new()));
         let cache =
             CacheManager::new(CacheOptions::default(), evicts, Arc::clone(&timers), Arc::clone(&clock));
-        let (log, metadata, workers) = (MemoryStorage::new(), MemoryMetadata::new(), Workers::one(appends));
+        let (log, metadata, workers) =
+            (MemoryStorage::with_max_bytes(usize::MAX), MemoryMetadata::new(), Workers::one(appends));
         let cache = cache.expect("the options should be valid");
         let parts = FactoryParts::new(log, metadata, &cache, Arc::clone(&timers), workers);
         let factory =
             LedgerFactory::new(LedgerOptions::default(), parts).expect("the options should be valid");
         let mut options = BrokerOptions::default();
         (options.topic.contents, options.topic.ledger.max_entries_per_ledger) = (format, 1_000_000);
+        options.topic.ledger.retention_bytes = Some(0);
         let parts = BrokerParts::new(&factory, Dispatchers::one(dispatches), timers, clock);
         let broker = Broker::new(options, parts).expect("the options should be valid");
         let topic = answer(|done| broker.topic("benchmark", done));

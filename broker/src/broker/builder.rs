@@ -44,6 +44,7 @@ pub struct BrokerBuilder {
     unload_idle_after: Option<Duration>,
     delete_on_unload: bool,
     memory_budget: Option<u64>,
+    in_memory_bytes: Option<usize>,
     selection: ConsumerSelection,
 }
 
@@ -176,6 +177,13 @@ impl BrokerBuilder {
         Self { memory_budget: Some(bytes), ..self }
     }
 
+    /// Sets the size at which the store of [`in_memory`](Self::in_memory) is full, as a disk can be.
+    ///
+    /// Defaults to half of the [memory budget](Self::memory_budget), or to 1 GiB without one.
+    pub fn in_memory_bytes(self, bytes: usize) -> Self {
+        Self { in_memory_bytes: Some(bytes), ..self }
+    }
+
     /// Sets the options of the cache that all topics share.
     pub fn cache(mut self, cache: CacheOptions) -> Self {
         self.factory = self.factory.cache(cache);
@@ -232,12 +240,16 @@ impl BrokerBuilder {
     }
 
     /// Starts a broker that stores everything in memory. Its ledger options are [tuned for
-    /// that](folio_ledger::LedgerOptions::tuned_for_memory).
+    /// that](folio_ledger::LedgerOptions::tuned_for_memory). It refuses messages
+    /// [at a limit](Self::in_memory_bytes).
     ///
     /// # Errors
     /// Fails if an option is invalid or a thread cannot be started.
     pub fn in_memory(mut self) -> Result<Broker, Error> {
         self.options.topic.ledger = self.options.topic.ledger.tuned_for_memory();
+        if let Some(bytes) = self.in_memory_bytes.or(self.memory_budget.map(|budget| to_usize(budget / 2))) {
+            self.factory = self.factory.in_memory_bytes(bytes);
+        }
         self.start(FactoryBuilder::in_memory)
     }
 
@@ -374,6 +386,7 @@ impl Broker {
             unload_idle_after: Some(Duration::from_secs(10 * 60)),
             delete_on_unload: false,
             memory_budget: None,
+            in_memory_bytes: None,
             selection: ConsumerSelection::default(),
         }
     }

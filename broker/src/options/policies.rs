@@ -14,7 +14,7 @@ use crate::util::time::millis;
 /// The ledger property that stores the policies, as `name=field,field` pairs separated by `;`.
 ///
 /// A later release may add policies, and may append fields to a policy. Both are ignored and preserved.
-pub(crate) const POLICIES_PROPERTY: &str = "folio.policies";
+pub(crate) const POLICIES_PROPERTY: &str = folio_ledger::unstable::POLICIES_PROPERTY;
 
 /// The name of each policy that this release knows, and how many of its fields it knows.
 const KNOWN_FIELDS: [(&str, usize); 8] = [
@@ -96,6 +96,9 @@ impl TopicPolicies {
     ///
     /// Both are lower bounds, because messages are deleted one whole ledger at a time. If either is 0,
     /// nothing is retained.
+    ///
+    /// Without a retention, a message is deleted once all subscriptions have acknowledged it, and a topic that
+    /// has no subscription keeps everything.
     pub fn retention(self, time: Duration, bytes: u64) -> Self {
         Self { retention: Some((time, bytes)), ..self }
     }

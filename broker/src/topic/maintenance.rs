@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use folio_ledger::unstable::is_guest_of_server;
 use folio_ledger::{Done, Position};
 use folio_sync::{Arc, Mutex, arc_dyn};
 
@@ -32,7 +33,7 @@ impl TopicState {
     /// Also frees the buffers that a burst of deliveries has left behind, and the cache of an idle topic.
     pub(crate) fn run_maintenance(this: &StdArc<Self>) {
         let now = this.context.clock.now();
-        Publisher::delete_stale_dedup_cursors(&this.publisher);
+        this.delete_stale_dedup_cursors();
         if let Some(enforcer) = this.publisher.quota.get() {
             enforcer.start_period();
         }
@@ -60,6 +61,14 @@ impl TopicState {
                 dedup.snapshot(snapshot_end);
             }
         });
+    }
+
+    /// Deletes the stored sequence IDs if deduplication is off.
+    pub(super) fn delete_stale_dedup_cursors(&self) {
+        // The server may have enabled it for the topic's namespace.
+        if !is_guest_of_server(&self.context.factory) {
+            Publisher::delete_stale_dedup_cursors(&self.publisher);
+        }
     }
 
     /// Applies the message TTL and the `DropOldest` backlog quota to every durable subscription.

@@ -167,7 +167,7 @@ impl Topic {
             topic.0.install_transactions(|| transactions);
         }
         TopicState::apply_limits(&topic.0, &topic.0.publisher.options);
-        Publisher::delete_stale_dedup_cursors(&topic.0.publisher);
+        topic.0.delete_stale_dedup_cursors();
         TopicState::recover_stored_sources(&topic.0);
         topic.0.start_stored_remotes();
         topic

@@ -25,6 +25,7 @@ mod producers;
 mod quotas;
 mod readers;
 mod redelivery;
+mod retention;
 mod space;
 #[path = "../support/mod.rs"]
 mod support;

@@ -35,7 +35,7 @@ pub(crate) use self::acks::Acks;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::record::{CURSOR_PREFIX, count_acks, renumber_acks};
 pub(crate) use self::record::{
-    CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix,
+    CursorHead, VERSION, check_properties, cursor_fence_key, cursor_key, cursor_key_prefix, is_consumer,
     is_internal_cursor, parse_cursor_key, restore_acks,
 };
 pub(crate) use self::snapshot::CursorSnapshot;

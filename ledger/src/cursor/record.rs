@@ -80,6 +80,11 @@ pub(crate) fn is_internal_cursor(properties: &Properties) -> bool {
     properties.contains_key(INTERNAL_CURSOR_PROPERTY)
 }
 
+/// Returns `true` if a cursor belongs to a consumer, and does not only track a broker's state.
+pub(crate) fn is_consumer(name: &str, properties: &Properties) -> bool {
+    name != DEDUPLICATION_CURSOR && !is_internal_cursor(properties)
+}
+
 /// Checks `properties` against the size limit, which ensures that both property maps fit into the head.
 pub(crate) fn check_properties(properties: &Properties) -> Result<(), CursorError> {
     // Allow 3 bytes for each of the two length prefixes.

@@ -20,7 +20,7 @@ use super::counters::Counters;
 use super::span::{LedgerSpan, LedgerSpans};
 use super::state::LedgerState;
 use super::writer::DeletionTracker;
-use crate::cursor::{AckState, CursorCore};
+use crate::cursor::{AckState, CursorCore, is_consumer};
 use crate::encoding::Properties;
 use crate::error::ReadError;
 use crate::storage::{LogStorage, MetadataStore};
@@ -126,6 +126,18 @@ impl CursorRegistry {
     pub(crate) fn min_first_unacked(&self) -> Option<i64> {
         let open = self.open.iter().map(|cursor| cursor.ack_state.first_unacked());
         open.chain(self.durable.values().map(|ack_state| ack_state.first_unacked())).min()
+    }
+
+    /// Returns `true` if a durable cursor exists whose acknowledgements show that entries have been consumed.
+    pub(crate) fn has_durable_consumer(&self) -> bool {
+        self.durable.values().any(|ack_state| {
+            let inner = ack_state.lock();
+            let Some(persist) = &inner.persist else { return false };
+
+            // The creation of a cursor without a revision can still fail, and a damaged cursor may be internal.
+            let is_stored = persist.revision > 0 && persist.close_reason.is_none();
+            is_stored && is_consumer(&persist.name, &inner.properties)
+        })
     }
 
     /// Returns the open cursors that do not retain their entries.

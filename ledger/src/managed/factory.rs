@@ -23,6 +23,7 @@ use super::ledger::ManagedLedger;
 use super::open::{LedgerContext, OpenOp};
 use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
+use super::server_store::Guest;
 use super::stores::Stores;
 use crate::append::AppendSink;
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
@@ -178,6 +179,7 @@ struct Shared {
     ids: LedgerIdAllocator,
     cursor_budget: Option<Arc<WriteBudget>>,
     pairing: PairingCheck,
+    guest: Guest,
     defaults: Mutex<Arc<LedgerOptions>>,
     reopen_grace: Mutex<Duration>,
     registry: Mutex<LedgerRegistry>,
@@ -197,6 +199,7 @@ impl Shared {
             capabilities: parts.log.capabilities(),
             parts,
             pairing: PairingCheck::default(),
+            guest: Guest::default(),
             defaults: Mutex::new(Arc::new(defaults)),
             reopen_grace: Mutex::default(),
             registry: Mutex::default(),
@@ -300,11 +303,6 @@ impl LedgerFactory {
     ///
     /// The first open checks that the log and the metadata belong together, and pairs them if they are new.
     /// If they do not match, every open fails with [`LedgerOpenError::Mismatch`].
-    ///
-    /// Opening trims the existing ledgers unless a [durable cursor](ManagedLedger::open_cursor) needs them or
-    /// they are [retained](LedgerOptions::retention_time), and by default nothing is retained. To read
-    /// entries after reopening, create a durable cursor before appending them, or set both `retention_time`
-    /// and `retention_bytes` to `None`.
     pub fn open<T: Send + 'static>(
         &self,
         name: &str,
@@ -380,7 +378,7 @@ impl LedgerFactory {
 
         let mut op = OpenOp::new(context, name.to_owned(), options, registration, done);
         op.is_dated = is_dated;
-        op.start(self.0.pairing.clone());
+        op.start(self.clone());
     }
 
     pub(super) fn register(&self, name: &str) -> Result<Registration, LedgerOpenError> {
@@ -406,6 +404,10 @@ impl LedgerFactory {
 
     pub(super) fn pairing(&self) -> &PairingCheck {
         &self.0.pairing
+    }
+
+    pub(super) fn guest(&self) -> &Guest {
+        &self.0.guest
     }
 
     pub(super) fn ids(&self) -> &LedgerIdAllocator {

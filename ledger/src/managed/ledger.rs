@@ -15,10 +15,11 @@ use super::core::{LedgerCore, WriterRequest};
 use super::counters::LedgerStatistics;
 use super::factory::{CloseFn, Registration};
 use super::finish_open::OpenedLedger;
+use super::retention::Retention;
 use super::span::LedgerSpan;
 use super::state::LedgerState;
 use super::submit::AppendSubmitter;
-use super::writer::{LedgerWriter, PropertyChange, Retention};
+use super::writer::{LedgerWriter, PropertyChange};
 use crate::append::{AppendRejecter, AppendRequest, AppendSink};
 use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::encoding::Properties;
@@ -45,9 +46,8 @@ use crate::storage::Durability;
 /// - The sink receives exactly one result for each append.
 /// - A confirmed entry is readable at its reported position until it is trimmed. This also holds for the next
 ///   owner, subject to the store's [durability](Self::durability).
-/// - An entry that no cursor needs is trimmed with its ledger, at the latest on the next open, unless
-///   [`retention_time`](crate::LedgerOptions::retention_time) and
-///   [`retention_bytes`](crate::LedgerOptions::retention_bytes) retain it. By default they retain nothing.
+/// - Unless a [retention](crate#retention) is set, an entry is trimmed only after a durable cursor has
+///   acknowledged it, and no other cursor needs it.
 /// - An entry whose append failed may still appear in the log after a crash or a failed close, unless the
 ///   store rejected it for lack of capacity.
 ///
@@ -266,7 +266,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
 
     /// Rolls the current ledger over once its present entries are consumed, so that they can be trimmed.
     ///
-    /// Does nothing if retention is unlimited. Entries count as consumed only if a cursor has existed.
+    /// Does nothing if retention is unlimited. Entries count as consumed only if a cursor has existed, or,
+    /// without a retention, if a durable cursor exists.
     pub fn reclaim(&self) {
         self.core.send_request(WriterRequest::Reclaim);
     }

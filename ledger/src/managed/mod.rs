@@ -26,6 +26,8 @@ mod pairing;
 mod record;
 #[cfg(not(any(loom, shuttle)))]
 mod relist;
+mod retention;
+mod server_store;
 mod sizes;
 mod span;
 mod state;
@@ -63,6 +65,8 @@ pub use options::LedgerOptions;
 pub use record::{FILLER_PROPERTY, HELD_PROPERTY};
 #[cfg(not(any(loom, shuttle)))]
 pub use relist::{has_ended, relist};
+pub use retention::POLICIES_PROPERTY;
+pub use server_store::{claim_for_server, is_guest_of_server, mark_as_servers};
 pub use state::LedgerState;
 pub use submit::Handover;
 pub use summary::LedgerSummary;

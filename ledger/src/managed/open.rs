@@ -28,7 +28,7 @@ use super::finish_open::OpenedLedger;
 use super::ids::LedgerIdAllocator;
 use super::list::ListedLedger;
 use super::options::LedgerOptions;
-use super::pairing::{PairingCheck, accept_unlisted};
+use super::pairing::accept_unlisted;
 use super::record::LedgerRecord;
 use super::stores::Stores;
 use super::{factory, wall_millis};
@@ -219,7 +219,7 @@ impl OpenOp {
         );
     }
 
-    pub(super) fn start(self: Box<Self>, pairing: PairingCheck) {
+    pub(super) fn start(self: Box<Self>, factory: factory::LedgerFactory) {
         let name = self.name.clone();
         let options = Arc::clone(&self.options);
         let ids = self.context.ids.clone();
@@ -227,7 +227,10 @@ impl OpenOp {
 
         let read = |stores: Stores| async move {
             let unlisted_below =
-                pairing.ensure_paired(&stores, &ids, clock.now(), options.metadata_timeout).await?;
+                factory.pairing().ensure_paired(&stores, &ids, clock.now(), options.metadata_timeout).await?;
+            factory.recognize_server().await?;
+            // The caller may reopen the stores as soon as the open has failed.
+            drop(factory);
 
             let (mut record, expected) = match stores.load_record(&name).await? {
                 None if !options.create => return Err(LedgerOpenError::NotFound),

@@ -42,7 +42,8 @@ pub struct LedgerOptions {
     /// Until then the ledger keeps growing. With 0, it rolls over as soon as it is full. A consumed ledger of
     /// at least 16 MiB that is not retained counts as full.
     ///
-    /// A ledger rolls over sooner in two cases:
+    /// A ledger rolls over sooner in three cases:
+    /// - It is consumed, has 16 MiB and is a few seconds old, and no retention is set.
     /// - It is consumed, the store is full, and retention is limited.
     /// - It alone reaches both 16 MiB and `retention_bytes`, and neither retention limit is 0.
     pub min_roll_age: Duration,
@@ -53,14 +54,15 @@ pub struct LedgerOptions {
     pub max_roll_age: Duration,
     /// How long to retain a ledger that no cursor needs, measured from when it was closed.
     ///
-    /// `None` means no time limit. `retention_bytes` also applies, so set that to `None` to retain by time
-    /// alone. Defaults to 0.
+    /// `None` means no time limit, and 0 retains nothing. Defaults to
+    /// [`UNSET_RETENTION_TIME`](Self::UNSET_RETENTION_TIME). The crate's documentation describes what is
+    /// [trimmed without a retention](crate#retention).
     pub retention_time: Option<Duration>,
     /// The number of most recent payload bytes to retain, whether or not a cursor needs them.
     ///
-    /// `None` means no size limit. A ledger that no cursor needs is trimmed once it exceeds either retention
-    /// limit, so set `retention_time` to `None` to retain by size alone. Only whole ledgers are trimmed, so
-    /// up to one extra ledger is retained. Defaults to 0.
+    /// `None` means no size limit, and 0 retains nothing. A ledger that no cursor needs is trimmed once it
+    /// exceeds either retention limit. Only whole ledgers are trimmed, so up to one extra ledger is retained.
+    /// Defaults to [`UNSET_RETENTION_BYTES`](Self::UNSET_RETENTION_BYTES).
     pub retention_bytes: Option<u64>,
     /// The timeout for a metadata update, and for closing a ledger in the log store.
     ///
@@ -113,8 +115,8 @@ impl Default for LedgerOptions {
             max_bytes_per_ledger: 2 << 30,
             min_roll_age: Duration::from_secs(10 * 60),
             max_roll_age: Duration::from_secs(4 * 60 * 60),
-            retention_time: Some(Duration::ZERO),
-            retention_bytes: Some(0),
+            retention_time: Self::UNSET_RETENTION_TIME,
+            retention_bytes: Self::UNSET_RETENTION_BYTES,
             metadata_timeout: Duration::from_secs(60),
             append_timeout: None,
             read_timeout: None,
@@ -150,19 +152,36 @@ impl fmt::Debug for LedgerOptions {
 }
 
 impl LedgerOptions {
+    /// The value of [`retention_time`](Self::retention_time) that stands for "not set".
+    ///
+    /// It is no limit if `retention_bytes` is set.
+    pub const UNSET_RETENTION_TIME: Option<Duration> = Some(Duration::from_secs(u64::MAX - 1));
+
+    /// The value of [`retention_bytes`](Self::retention_bytes) that stands for "not set".
+    ///
+    /// It is no limit if `retention_time` is set.
+    pub const UNSET_RETENTION_BYTES: Option<u64> = Some(u64::MAX - 1);
+
     /// Returns the options with the default rollover replaced by one that suits an in-memory store.
     ///
-    /// A ledger of at least 16 MiB then rolls over, and so is freed, within about a second of being consumed
-    /// instead of after 10 minutes. Rollover settings that were changed from the defaults are kept.
+    /// A ledger then rolls over at 16 MiB, so that a backlog frees its memory while it is consumed. Rollover
+    /// settings that were changed from the defaults are kept.
     #[must_use]
     pub fn tuned_for_memory(self) -> Self {
         let rollover = |options: &Self| (options.min_roll_age, options.max_entries_per_ledger);
-        if rollover(&self) != rollover(&Self::default()) {
+        let defaults = Self::default();
+        if rollover(&self) != rollover(&defaults) {
             return self;
         }
 
-        // Without a minimum age, an entry limit would trim entries long before a first cursor is expected.
-        Self { min_roll_age: Duration::ZERO, max_entries_per_ledger: u32::MAX.into(), ..self }
+        let has_default_size = self.max_bytes_per_ledger == defaults.max_bytes_per_ledger;
+        Self {
+            min_roll_age: Duration::ZERO,
+            // Small entries take more memory than their payloads, so their number needs a limit too.
+            max_entries_per_ledger: 250_000,
+            max_bytes_per_ledger: if has_default_size { 16 << 20 } else { self.max_bytes_per_ledger },
+            ..self
+        }
     }
 
     /// Checks that the options are valid.
@@ -205,7 +224,8 @@ mod tests {
         assert_eq!(sizes, (50_000, 2_048 * 1_024 * 1_024));
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         assert_eq!((options.min_roll_age, options.max_roll_age), (minutes(10), minutes(240)));
-        assert_eq!((options.retention_time, options.retention_bytes), (Some(Duration::ZERO), Some(0)));
+        assert_eq!(options.retention_time, LedgerOptions::UNSET_RETENTION_TIME);
+        assert_eq!(options.retention_bytes, LedgerOptions::UNSET_RETENTION_BYTES);
         assert_eq!(options.metadata_timeout, minutes(1));
         assert_eq!((options.append_timeout, options.read_timeout), (None, None));
         assert_eq!((options.cursor_interval, options.max_cursor_bytes), (Duration::from_secs(1), 16 << 20));

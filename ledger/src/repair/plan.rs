@@ -9,7 +9,7 @@ use folio_log::storage::Position;
 use super::Source;
 use super::report::RepairReport;
 use crate::catalog::{Catalog, StoredCursor};
-use crate::cursor::{DEDUPLICATION_CURSOR, is_internal_cursor, parse_cursor_key};
+use crate::cursor::parse_cursor_key;
 use crate::error::{MAX_NAME_BYTES, Mismatch};
 use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, Pairing, RECENT_LEDGER_IDS, parse_record_key};
 use crate::storage::HISTORY_KEY;
@@ -53,7 +53,7 @@ impl ManagedPlan {
 
 /// Returns `false` for an internal cursor, which advances without delivering anything to a consumer.
 pub(super) fn is_consumer(cursor: &StoredCursor) -> bool {
-    cursor.name != DEDUPLICATION_CURSOR && !is_internal_cursor(&cursor.head.properties)
+    crate::cursor::is_consumer(&cursor.name, &cursor.head.properties)
 }
 
 pub(super) struct LedgerPlan {

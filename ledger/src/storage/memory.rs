@@ -16,12 +16,14 @@ use super::{
 };
 
 const MAX_BATCH_BYTES: usize = 16 << 20;
+/// The limit of a store for which none is given.
+const DEFAULT_MAX_BYTES: usize = 1 << 30;
 
 /// An in-memory [`LogStorage`] that completes every request before the call returns.
 ///
 /// # Memory
-/// Payloads are shared with the caller, not copied, and each entry takes another 32 bytes. Use
-/// [`with_max_bytes`](Self::with_max_bytes) to limit the total.
+/// Payloads are shared with the caller, not copied, and each entry takes another 32 bytes. The store refuses
+/// appends at 1 GiB, or at the limit of [`with_max_bytes`](Self::with_max_bytes).
 #[derive(Debug)]
 pub struct MemoryStorage {
     max_bytes: usize,
@@ -68,9 +70,9 @@ impl LedgerEntries {
 }
 
 impl MemoryStorage {
-    /// Creates an empty store with no size limit.
+    /// Creates an empty store that holds at most 1 GiB.
     pub fn new() -> Self {
-        Self::with_max_bytes(usize::MAX)
+        Self::with_max_bytes(DEFAULT_MAX_BYTES)
     }
 
     /// Creates an empty store that holds at most `max_bytes` bytes.

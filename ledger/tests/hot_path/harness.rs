@@ -336,6 +336,7 @@ pub(crate) fn inline(worker: impl SerialExecutor + 'static) -> LedgerOptions {
         completion: Policy::Inline,
         overflow: Some(arc_dyn!(worker => dyn Executor)),
         min_roll_age: Duration::ZERO,
+        retention_bytes: Some(0),
         ..LedgerOptions::default()
     }
 }

@@ -30,6 +30,8 @@ mod read;
 #[cfg(not(tsan))]
 mod reentrancy;
 mod remote;
+#[cfg(not(tsan))]
+mod retention;
 mod rollover;
 #[path = "../common/scoped_log.rs"]
 mod scoped_log;

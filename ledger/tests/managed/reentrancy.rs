@@ -192,6 +192,7 @@ fn run(number: u64, outcomes: &mut Outcomes) {
         min_roll_age: Duration::ZERO,
         append_timeout: Some(Duration::from_secs(20)),
         cursor_interval: Duration::from_secs(number % 3),
+        retention_bytes: Some(0),
         ..LedgerOptions::default()
     };
     let state = Arc::new(Run {

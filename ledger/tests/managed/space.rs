@@ -8,6 +8,10 @@ use folio_ledger::{LedgerOptions, LedgerState};
 
 use crate::harness::{CURSOR, Fault, Harness, NAME, Op, ask, cursor, layout, retain_all};
 
+fn retain_nothing() -> LedgerOptions {
+    LedgerOptions { retention_bytes: Some(0), ..LedgerOptions::default() }
+}
+
 #[test]
 fn size_retention_counts_ledgers_that_were_open_at_a_crash() {
     let options = LedgerOptions { retention_bytes: Some(40), ..retain_all() };
@@ -64,7 +68,7 @@ fn full_store_rolls_other_managed_ledgers_once_they_are_consumed() {
 
 #[test]
 fn large_consumed_ledger_is_freed_at_min_roll_age() {
-    for (options, expected) in [(LedgerOptions::default(), 1), (retain_all(), 0)] {
+    for (options, expected) in [(retain_nothing(), 1), (retain_all(), 0)] {
         let harness = Harness::new();
         let ledger = harness.open(options.clone());
         let (cursor, entry) = (cursor(&harness, &ledger), Bytes::from(vec![0; 1 << 20]));
@@ -79,9 +83,9 @@ fn large_consumed_ledger_is_freed_at_min_roll_age() {
 }
 
 #[test]
-fn deleting_the_last_cursor_frees_a_full_store() {
+fn deleting_the_last_cursor_frees_a_full_store_that_retains_nothing() {
     let harness = Harness::new();
-    let ledger = harness.open(LedgerOptions::default());
+    let ledger = harness.open(retain_nothing());
     drop(cursor(&harness, &ledger));
     harness.append(&ledger, 0..5);
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));

@@ -12,7 +12,12 @@ use folio_ledger::{Callbacks, Done, Handover, LedgerOptions, ManagedLedger, Posi
 use folio_test_support::{HANG_TIMEOUT, TempDir, quick_or_long};
 
 fn tiny() -> LedgerOptions {
-    LedgerOptions { max_entries_per_ledger: 1, min_roll_age: Duration::ZERO, ..LedgerOptions::default() }
+    LedgerOptions {
+        max_entries_per_ledger: 1,
+        min_roll_age: Duration::ZERO,
+        retention_bytes: Some(0),
+        ..LedgerOptions::default()
+    }
 }
 
 /// Appends while three threads call `action` in a loop. Asserts that appends progress and no thread panics.

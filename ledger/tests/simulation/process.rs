@@ -57,6 +57,9 @@ pub(crate) fn options(seed: &mut Seed) -> LedgerOptions {
     if seed.happens(300) {
         options.retention_time = Some(Duration::from_secs(seed.below(100)));
         options.retention_bytes = Some(seed.below(1000));
+    } else if !options.metadata_timeout.as_secs().is_multiple_of(4) {
+        // The other runs leave the retention unset.
+        options.retention_bytes = Some(0);
     }
     options
 }

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
+use folio_broker::ledger::unstable::{claim_for_server, mark_as_servers};
 use folio_broker::{Broker, BrokerBuilder, ErrorKind, MemoryReservation, Topic};
 use folio_cluster::Cluster;
 use folio_wire::protocol::command::ErrorCode;
@@ -118,7 +119,10 @@ impl Service {
         let settings = Arc::new(settings);
         let topics =
             Arc::new(Topics::start(Arc::clone(&settings), Arc::clone(&catalog), Arc::clone(&member), open)?);
-        topics.broker.ledger_factory().set_reopen_grace(settings.reopen_grace);
+        let factory = topics.broker.ledger_factory();
+        claim_for_server(factory);
+        factory.set_reopen_grace(settings.reopen_grace);
+
         let loaded = folio_broker::wait(catalog.load(&topics.broker));
         let losses = loaded.and_then(|()| replicated::Losses::read(&topics)).inspect_err(|_| {
             // The caller may repair the directory next. Closing a cluster's stores can wait indefinitely.
@@ -126,6 +130,14 @@ impl Service {
                 let _nothing_to_persist = folio_broker::wait(topics.broker.close());
             }
         })?;
+
+        // A server must start on a full disk. The next start tries again.
+        if member.is_single()
+            && let Err(error) = folio_broker::wait(mark_as_servers(factory))
+        {
+            tracing::warn!(%error, "cannot mark the store as a server's");
+        }
+
         let policies = Arc::clone(&topics.policies);
         let schemas = Arc::new(Registry::new(
             member.cluster(),

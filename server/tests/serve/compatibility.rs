@@ -18,6 +18,8 @@ use std::io::Read;
 use std::path::Path;
 
 use folio::Server;
+use folio_broker::ledger::unstable::is_guest_of_server;
+use folio_broker::{Broker, wait};
 use folio_cluster::test_util::MemoryEngines;
 use folio_wire::protocol::Command;
 use serde_json::Value;
@@ -258,6 +260,19 @@ fn the_stores_of_earlier_releases_open_whole() {
         for _restart in 0..2 {
             verify(&secured(&[]).open(data.path()).unwrap(), settings);
         }
+    }
+}
+
+#[test]
+fn an_embedded_broker_recognizes_the_stores_of_earlier_servers() {
+    for (name, settings) in STORES {
+        let data = unpack(name);
+        let broker = Broker::open(data.path()).unwrap();
+        drop(wait(broker.reader("orders")).unwrap());
+        assert!(is_guest_of_server(broker.ledger_factory()), "{name}");
+        wait(broker.close()).unwrap();
+
+        verify(&secured(&[]).open(data.path()).unwrap(), settings);
     }
 }
 

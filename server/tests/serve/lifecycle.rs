@@ -6,6 +6,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use folio::{Error, Server};
+use folio_broker::ledger::LedgerFactory;
 use folio_broker::{Broker, wait};
 use folio_test_support::TempDir;
 use folio_wire::protocol::Command;
@@ -65,4 +66,31 @@ fn a_topic_of_an_embedded_broker_is_served() {
     let mut consumer = Client::consumer(&server, "persistent://public/default/orders", "billing");
     consumer.flow(1);
     assert_eq!(consumer.message().2, b"hello");
+}
+
+#[test]
+fn the_libraries_trim_nothing_in_a_servers_directory() {
+    let directory = TempDir::new("serve-guest");
+    let server = Server::builder().open(directory.path()).unwrap();
+    // These clients leave no record in the catalogue.
+    wait(async {
+        let consumer = server.broker().consumer("orders", "billing").await.unwrap();
+        let producer = server.broker().producer("orders").await.unwrap();
+        for _ in 0..60 {
+            producer.message("hello").send().await.unwrap();
+            consumer.acknowledge(&consumer.receive().await.unwrap()).unwrap();
+        }
+    });
+    server.shutdown().unwrap();
+
+    let factory = LedgerFactory::open_dir(directory.path()).unwrap();
+    wait(factory.ledger("orders")).unwrap();
+    wait(factory.close()).unwrap();
+
+    // The second broker finds what the first has left.
+    for _restart in 0..2 {
+        let broker = Broker::open(directory.path()).unwrap();
+        assert_eq!(wait(wait(broker.reader("orders")).unwrap().backlog()).unwrap(), 60);
+        wait(broker.close()).unwrap();
+    }
 }

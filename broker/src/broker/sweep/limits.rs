@@ -27,17 +27,19 @@ impl Limits {
         let evicting = age_quota.filter(|quota| quota.then == BacklogQuotaPolicy::DropOldest);
 
         let LedgerOptions { retention_time, retention_bytes, .. } = options.ledger;
-        let retains_nothing = retention_time == Some(Duration::ZERO) || retention_bytes == Some(0);
 
-        // By default nothing is retained, but the store may have managed ledgers that others open with their own
-        // retention. Only a choice of the user deletes entries that no client of this broker has touched.
-        let is_chosen = policies.or(defaults.policies).retention.is_some()
-            || (retention_time, retention_bytes) != (Some(Duration::ZERO), Some(0));
+        // The store may have managed ledgers that others open with their own retention. Only a choice of the user
+        // deletes entries that no client of this broker has touched.
+        let has_time = retention_time != LedgerOptions::UNSET_RETENTION_TIME;
+        let has_bytes = retention_bytes != LedgerOptions::UNSET_RETENTION_BYTES;
+        let is_chosen = has_time || has_bytes;
+        let retains_nothing =
+            !is_chosen || retention_time == Some(Duration::ZERO) || retention_bytes == Some(0);
 
         Self {
             message_ttl: options.message_ttl.into_iter().chain(evicting.map(|quota| quota.age())).min(),
-            retention_time: retention_time.filter(|_| !retains_nothing),
-            retention_bytes: if retains_nothing { Some(0) } else { retention_bytes },
+            retention_time: retention_time.filter(|_| has_time && !retains_nothing),
+            retention_bytes: if retains_nothing { Some(0) } else { retention_bytes.filter(|_| has_bytes) },
             is_size_swept: is_chosen,
         }
     }

@@ -66,6 +66,7 @@ pub struct FactoryBuilder {
     log_memory: MemoryLimits,
     metadata: RedbOptions,
     allowed_entry_bytes: usize,
+    in_memory_bytes: Option<usize>,
 }
 
 impl FactoryBuilder {
@@ -129,6 +130,14 @@ impl FactoryBuilder {
         self
     }
 
+    /// Sets the size at which the store of [`in_memory`](Self::in_memory) refuses appends. Defaults to 1 GiB.
+    ///
+    /// Each entry counts as its payload plus 64 bytes. Appends continue once consumed entries have been trimmed.
+    pub fn in_memory_bytes(mut self, bytes: usize) -> Self {
+        self.in_memory_bytes = Some(bytes);
+        self
+    }
+
     /// Opens a directory, once `prepare` has accepted it. `prepare` also receives whether the store is read-only.
     ///
     /// Not generic, so that it is compiled once instead of in each calling crate.
@@ -160,13 +169,14 @@ impl FactoryBuilder {
     }
 
     /// Creates a factory that stores everything in memory, with options [tuned for
-    /// that](LedgerOptions::tuned_for_memory).
+    /// that](LedgerOptions::tuned_for_memory). It refuses appends [at a limit](Self::in_memory_bytes).
     ///
     /// # Errors
     /// Fails if an option is invalid or a thread cannot be started.
     pub fn in_memory(mut self) -> Result<LedgerFactory, StartError> {
         self.options = self.options.tuned_for_memory();
-        let log = MemoryStorage::new().allowing_entry_bytes(self.allowed_entry_bytes);
+        let log = self.in_memory_bytes.map_or_else(MemoryStorage::new, MemoryStorage::with_max_bytes);
+        let log = log.allowing_entry_bytes(self.allowed_entry_bytes);
         self.start(Some(Pairing::random_id()), || Ok((log, MemoryMetadata::new(), None)))
     }
 
@@ -280,6 +290,7 @@ impl LedgerFactory {
             log_memory: MemoryLimits::NO_TARGET,
             metadata: RedbOptions::default(),
             allowed_entry_bytes: 0,
+            in_memory_bytes: None,
         }
     }
 

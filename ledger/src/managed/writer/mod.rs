@@ -46,6 +46,8 @@ use super::core::LedgerCore;
 use super::factory::LedgerFactory;
 use super::options::LedgerOptions;
 use super::record::LedgerRecord;
+use super::retention::Retention;
+use super::server_store::is_guest_of_server;
 use super::state::{LedgerState, StateEvent};
 use super::wall_millis;
 use super::write_queue::{
@@ -57,7 +59,6 @@ use crate::storage::{self, StoreError};
 
 pub(crate) use self::delete::{DeletionTracker, delete_ledger};
 pub(crate) use self::metadata_op::PropertyChange;
-pub(crate) use self::trim::Retention;
 
 /// The state machine of a managed ledger, driven by a [`Turn`].
 pub(crate) struct LedgerWriter {
@@ -130,6 +131,11 @@ impl LedgerWriter {
         let reopen_grace = ReopenGrace::new(&core.spans.lock(), grace_period, now);
         let exceptions = reopen_grace
             .map(|grace| Box::new(RetentionExceptions { truncated_below: 0, reopen_grace: Some(grace) }));
+        let retention = if is_guest_of_server(&factory) {
+            Retention::UNLIMITED
+        } else {
+            Retention::at_open(&options, &record.properties)
+        };
 
         Self {
             stop,
@@ -157,7 +163,7 @@ impl LedgerWriter {
             previous_trim_offset: 0,
             exceptions,
             last_request_id: 0,
-            retention: Retention::new(options.retention_time, options.retention_bytes),
+            retention,
             options,
             core,
         }

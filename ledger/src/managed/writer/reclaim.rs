@@ -6,12 +6,15 @@ use folio_sync::timers::TimerId;
 use folio_turn::Turn;
 
 use super::LedgerWriter;
+use crate::managed::retention::Retention;
 use crate::managed::state::{LedgerState, StateEvent};
 
 /// A ledger of this size is worth rolling early, after `min_roll_age`, even if the store is not full.
 const MIN_BYTES: u64 = 16 << 20;
 /// Limits the rate of such rolls when `min_roll_age` is 0.
 const MIN_DELAY: Duration = Duration::from_secs(1);
+/// Without a retention, such a roll waits for no longer than this, whatever `min_roll_age` is.
+const MAX_AGE_WITHOUT_RETENTION: Duration = Duration::from_secs(5);
 
 /// The progress of the current ledger towards an early roll.
 #[derive(Default)]
@@ -40,8 +43,7 @@ impl LedgerWriter {
 
     /// Rolls the current ledger as soon as the entries that it now holds are consumed.
     pub(crate) fn reclaim(&mut self, turn: &Turn<Self>) {
-        let is_unlimited = self.retention.time().is_none() && self.retention.bytes().is_none();
-        if !is_unlimited && self.confirmed > self.rollover.span.base {
+        if self.retention != Retention::UNLIMITED && self.confirmed > self.rollover.span.base {
             self.reclaim.get_or_insert_default().roll_at = Some(self.confirmed);
             self.request_trim(turn);
         }
@@ -55,7 +57,12 @@ impl LedgerWriter {
         }
 
         if self.retention.time() == Some(Duration::ZERO) || self.retention.bytes() == Some(0) {
-            let delay = self.options.min_roll_age.saturating_sub(self.now().since(self.rollover.created_at));
+            let mut min_age = self.options.min_roll_age;
+            if self.retention.is_unset() {
+                min_age = min_age.min(MAX_AGE_WITHOUT_RETENTION);
+            }
+
+            let delay = min_age.saturating_sub(self.now().since(self.rollover.created_at));
             self.reclaim.get_or_insert_default().timer =
                 self.set_timer(turn, delay.max(MIN_DELAY), Self::reclaim);
         }

@@ -13,6 +13,8 @@ use super::delete::{MAX_GARBAGE, delete_ledger};
 use super::metadata_op::MetadataOp;
 use super::reopen::ReopenGrace;
 use crate::error::LedgerError;
+use crate::managed::retention::Retention;
+use crate::managed::server_store::is_guest_of_server;
 use crate::managed::span::LedgerSpans;
 
 /// The delay before a failed trim is retried.
@@ -21,28 +23,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 const MAX_RETENTION_WAIT: Duration = Duration::from_secs(10 * 60);
 /// How long after its close a ledger waits for the cursors that do not retain their entries.
 const READER_GRACE: Duration = Duration::from_secs(2);
-
-/// The limits on entries that no cursor needs. `u64::MAX` means no limit, which keeps the writer small.
-#[derive(Clone, Copy)]
-pub(crate) struct Retention {
-    nanos: u64,
-    bytes: u64,
-}
-
-impl Retention {
-    pub(crate) fn new(time: Option<Duration>, bytes: Option<u64>) -> Self {
-        let nanos = time.and_then(|time| u64::try_from(time.as_nanos()).ok());
-        Self { nanos: nanos.unwrap_or(u64::MAX), bytes: bytes.unwrap_or(u64::MAX) }
-    }
-
-    pub(super) fn time(self) -> Option<Duration> {
-        (self.nanos != u64::MAX).then(|| Duration::from_nanos(self.nanos))
-    }
-
-    pub(super) fn bytes(self) -> Option<u64> {
-        (self.bytes != u64::MAX).then_some(self.bytes)
-    }
-}
 
 /// The ledgers that are trimmed earlier or later than the retention policy says.
 #[derive(Default)]
@@ -54,6 +34,10 @@ pub(super) struct RetentionExceptions {
 
 impl LedgerWriter {
     pub(crate) fn set_retention(&mut self, turn: &Turn<Self>, retention: Retention) {
+        if is_guest_of_server(&self.factory) {
+            return;
+        }
+
         self.retention = retention;
         self.schedule_reclaim(turn);
         self.request_trim(turn);
@@ -119,11 +103,13 @@ impl LedgerWriter {
         let mut cursors = self.core.cursors.lock();
         let slowest = cursors.min_first_needed();
         let slowest_reader = cursors.non_retaining().map(|cursor| cursor.ack_state.first_unacked()).min();
+        let awaits_consumer = self.retention.is_unset() && !cursors.has_durable_consumer();
+        let retention = if awaits_consumer { Retention::UNLIMITED } else { self.retention };
         let spans = self.core.spans.lock();
 
-        // Without cursors, all confirmed entries can be trimmed. A cursor may start after `confirmed`.
+        // Without cursors, only the retention protects entries. A cursor may start after `confirmed`.
         let first_needed = slowest.unwrap_or(i64::MAX).min(self.confirmed);
-        let plan = self.find_trimmable(&spans, first_needed, slowest_reader, now);
+        let plan = self.find_trimmable(&spans, retention, first_needed, slowest_reader, now);
         if plan.count > 0 {
             let end = spans.iter().nth(plan.count - 1).map_or(0, |span| span.end());
             // Never move back: an earlier commit of unknown outcome may still trim more ledgers.
@@ -131,8 +117,10 @@ impl LedgerWriter {
         }
         drop((spans, cursors));
 
-        // A cursor that does not retain its entries counts as having consumed them.
-        self.roll_if_consumed(slowest.or(slowest_reader.map(|_| i64::MAX)));
+        if !awaits_consumer {
+            // A cursor that does not retain its entries counts as having consumed them.
+            self.roll_if_consumed(slowest.or(slowest_reader.map(|_| i64::MAX)));
+        }
         self.persist_cursors_blocking_trim(turn);
 
         if let Some(delay) = plan.retained_for {
@@ -147,6 +135,7 @@ impl LedgerWriter {
     fn find_trimmable(
         &self,
         spans: &LedgerSpans,
+        retention: Retention,
         first_needed: i64,
         slowest_reader: Option<i64>,
         now: u64,
@@ -173,8 +162,8 @@ impl LedgerWriter {
             };
 
             let age = Duration::from_millis(now.saturating_sub(closed_at));
-            let exceeds_size = self.retention.bytes().is_some_and(|max_bytes| remaining_bytes >= max_bytes);
-            let retained_for = self.retention.time().map(|max_age| max_age.saturating_sub(age));
+            let exceeds_size = retention.bytes().is_some_and(|max_bytes| remaining_bytes >= max_bytes);
+            let retained_for = retention.time().map(|max_age| max_age.saturating_sub(age));
             let exceptions = self.exceptions.as_deref();
             let is_truncated = exceptions.is_some_and(|exceptions| span.ledger < exceptions.truncated_below);
             if !is_truncated && !exceeds_size && retained_for.is_none_or(|time| !time.is_zero()) {

@@ -24,8 +24,12 @@ type Read = Result<Vec<Entry>, ReadError>;
 
 /// Returns options with four entries per ledger, no retention, and the given delay between cursor writes.
 fn trimmed(cursor_interval: Duration) -> LedgerOptions {
-    let LedgerOptions { retention_time, retention_bytes, .. } = LedgerOptions::default();
-    LedgerOptions { cursor_interval, retention_time, retention_bytes, ..small_ledgers() }
+    LedgerOptions {
+        cursor_interval,
+        retention_time: Some(Duration::ZERO),
+        retention_bytes: Some(0),
+        ..small_ledgers()
+    }
 }
 
 #[track_caller]

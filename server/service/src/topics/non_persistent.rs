@@ -59,8 +59,9 @@ impl Topics {
         options.topic.ledger.max_bytes_per_ledger = 1 << 20;
         options.topic.ledger.min_roll_age = Duration::ZERO;
         options.topic.ledger.max_roll_age = LEDGER_AGE;
-        let policies =
-            delay_policy(settings).backlog_quota(backlog_quota(settings), BacklogQuotaPolicy::DropOldest);
+        let policies = delay_policy(settings)
+            .retention(Duration::ZERO, 0)
+            .backlog_quota(backlog_quota(settings), BacklogQuotaPolicy::DropOldest);
 
         let mut cache = CacheOptions::default();
         cache.budget = cache.budget.min(settings.budget_share(32) as u64);

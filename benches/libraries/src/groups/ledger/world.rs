@@ -59,7 +59,13 @@ impl<T: Send + 'static> World<T> {
         let workers = Workers::one(appends);
         let folder = (storage == Storage::Synced).then(Folder::create);
         let parts = match &folder {
-            None => FactoryParts::new(MemoryStorage::new(), MemoryMetadata::new(), &cache, timers, workers),
+            None => FactoryParts::new(
+                MemoryStorage::with_max_bytes(usize::MAX),
+                MemoryMetadata::new(),
+                &cache,
+                timers,
+                workers,
+            ),
             Some(folder) => {
                 let metadata = RedbMetadata::open(folder.path().join(METADATA_FILE), &RedbOptions::default());
                 let metadata = metadata.expect("failed to create the store");
@@ -70,6 +76,7 @@ impl<T: Send + 'static> World<T> {
             completion: Policy::Inline,
             max_entries_per_ledger,
             min_roll_age: Duration::ZERO,
+            retention_bytes: Some(0),
             ..LedgerOptions::default()
         };
         let factory = LedgerFactory::new(options, parts).expect("the options should be valid");
