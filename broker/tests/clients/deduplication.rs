@@ -6,8 +6,8 @@ use folio_broker::{
     Deduplication, OptionsError, ProducerError, ProducerOptions, Publish, PublishError, Published,
     TopicError, TopicOptions,
 };
+use folio_ledger::CursorOptions;
 use folio_ledger::storage::StoreError;
-use folio_ledger::{CursorOptions, LedgerOptions};
 use folio_sync::{Arc, Mutex};
 use folio_wire::{Entry, Metadata};
 
@@ -347,9 +347,7 @@ fn max_names_of_zero_is_rejected() {
 fn sequence_ids_survive_the_trimming_of_their_messages() {
     for (messages, waits) in (1..60).flat_map(|messages| [(messages, false), (messages, true)]) {
         let mut options = options(3);
-        let ledger = LedgerOptions::default();
-        (options.ledger.retention_time, options.ledger.retention_bytes) =
-            (ledger.retention_time, ledger.retention_bytes);
+        options.ledger.retention_bytes = Some(0);
         (options.ledger.max_entries_per_ledger, options.ledger.min_roll_age) = (5, Duration::ZERO);
         let node = TestNode::new(options);
         let topic = node.topic();

@@ -245,6 +245,7 @@ fn subscription_starts_at_its_initial_position() {
 fn earliest_position_is_the_start_of_the_first_retained_ledger() {
     let fixture = TopicFixture::with(|options| {
         (options.max_entries_per_ledger, options.min_roll_age) = (4_000, Duration::ZERO);
+        options.retention_bytes = Some(0);
     });
     let (inbox, first) = fixture.exclusive();
     first.flow(0, 10_000);

@@ -9,7 +9,7 @@ use folio_broker::{
 use folio_test_support::wait_until;
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker, payloads};
-use crate::support::node::{TestNode, ask};
+use crate::support::node::{TestNode, ask, retain_nothing};
 
 #[test]
 fn stored_topics_are_listed_without_being_opened() {
@@ -162,7 +162,7 @@ fn a_subscription_in_use_is_deleted_only_by_force() {
 
 #[test]
 fn stored_retention_applies_before_a_reopened_topic_is_trimmed() {
-    let node = broker();
+    let node = TestNode::built(retain_nothing());
     let producer = node.producer();
     node.send(&producer, "kept");
     node.ok(node.broker.set_policies("orders", TopicPolicies::new().retain_all()));
@@ -218,7 +218,7 @@ fn a_policy_that_a_raw_topic_cannot_enforce_is_refused() {
 
 #[test]
 fn only_idle_topics_are_unloaded_and_they_keep_their_backlog() {
-    let node = broker();
+    let node = TestNode::built(retain_nothing());
     let broker = &node.broker;
     drop(node.consumer());
     node.send(&node.producer(), "backlog");

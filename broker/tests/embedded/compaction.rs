@@ -10,17 +10,17 @@ use std::task::Poll;
 use std::time::Duration;
 
 use folio_broker::client::{Consumer, Received};
-use folio_broker::{CompactionOptions, Position, Publish, Published, TopicOptions};
+use folio_broker::{CompactionOptions, Position, Publish, Published};
 use folio_wire::{BatchMessage, Entry, Metadata};
 
-use crate::support::node::{ProducerEvent, TestNode, producer};
+use crate::support::node::{ProducerEvent, TestNode, producer, retain_nothing};
 
 /// The topic of [`TestNode::topic`].
 const TOPIC: &str = "orders";
 
 /// Returns a broker that trims each three entries as soon as it may, with the settings that `change` makes.
 fn broker_with(change: impl FnOnce(&mut CompactionOptions)) -> TestNode {
-    let (mut topic, mut compaction) = (TopicOptions::default(), CompactionOptions::default());
+    let (mut topic, mut compaction) = (retain_nothing(), CompactionOptions::default());
     (topic.ledger.max_entries_per_ledger, topic.ledger.min_roll_age) = (3, Duration::ZERO);
     change(&mut compaction);
     let node = TestNode::compacting(topic, compaction);

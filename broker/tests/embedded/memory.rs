@@ -303,8 +303,9 @@ fn abandoned_topics_without_a_subscription_keep_no_client_out() {
         node.pass(MOMENT, MOMENT);
     }
 
-    // As far as memory allows, such messages wait for a first subscription.
-    assert_eq!(numbers(&node, &node.ok(node.broker.consumer("topic-199", "billing"))), [7]);
+    for topic in ["topic-0", "topic-199"] {
+        assert_eq!(numbers(&node, &node.ok(node.broker.consumer(topic, "billing"))), [7]);
+    }
 }
 
 #[test]
@@ -321,7 +322,7 @@ fn a_topic_is_charged_for_its_ledgers() {
     let _topic = node.topic();
     assert!(usage(&node).topics >= when_new + 100 * 100);
 
-    node.ok(node.broker.set_policies("orders", TopicPolicies::new()));
+    node.ok(node.broker.set_policies("orders", TopicPolicies::new().retention(Duration::ZERO, 0)));
     node.pass(2 * MINUTE, MINUTE);
     assert_eq!(usage(&node).topics, when_new);
 }

@@ -14,7 +14,7 @@ fn the_first_subscription_receives_what_was_sent_before_an_unload_and_a_restart(
         assert_eq!(node.available(&node.ok(node.broker.reader("orders"))).len(), 3);
 
         node.pass(5 * HOUR, MINUTE);
-        assert_eq!(node.broker.open_topics(), 0);
+        assert_eq!(node.broker.open_topics(), [""; 0]);
         let node = node.restart();
         drop(node.producer());
         node.pass(HOUR, MINUTE);

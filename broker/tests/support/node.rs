@@ -309,6 +309,13 @@ struct Built {
     memory_budget: Option<u64>,
 }
 
+/// Returns topic options that retain no message that no subscription needs, even if there is no subscription.
+pub(crate) fn retain_nothing() -> TopicOptions {
+    let mut options = TopicOptions::default();
+    options.ledger.retention_bytes = Some(0);
+    options
+}
+
 /// Returns topic options that retain all messages, even acknowledged ones.
 pub(crate) fn retain_all() -> TopicOptions {
     let mut options = TopicOptions::default();
