@@ -31,7 +31,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 fn main() -> Result<(), BoxError> {
     let readings: u64 = std::env::args().nth(1).map_or(Ok(10_000), |readings| readings.parse())?;
     let broker = Broker::in_memory()?; // `Broker::open("data")` stores the readings on disk.
-    // Create the subscription before the first reading, so that the topic keeps the readings for it.
+    // Create the subscription that the workers join.
     drop(wait(broker.consumer("readings", "counts"))?);
 
     // Readings processed per sensor. Each reading carries its index, so gaps and reordering are detected.

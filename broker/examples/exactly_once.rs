@@ -31,7 +31,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 fn main() -> Result<(), BoxError> {
     let orders = std::env::args().nth(1).map_or(Ok(5_000), |orders| orders.parse())?;
     let broker = Broker::in_memory()?; // `Broker::open("data")` stores the topics on disk.
-    // Create the subscription before the first order, so that the topic keeps the orders for it.
+    // Create the subscription that the billing service resumes after each crash.
     drop(wait(broker.consumer("orders", "billing"))?);
     // Retain the bills, so that a reader can verify them at the end.
     wait(broker.set_policies("bills", TopicPolicies::new().deduplication(true).retain_all()))?;

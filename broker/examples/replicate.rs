@@ -30,7 +30,6 @@ fn receive(consumer: &Consumer, orders: &[&str]) -> Result<(), Box<dyn Error>> {
 fn main() -> Result<(), Box<dyn Error>> {
     let (us, eu) = (Broker::in_memory()?, Broker::in_memory()?);
 
-    // Subscribe first: a topic deletes the entries that no subscription or remote needs.
     let consumer = wait(eu.consumer("orders", "billing"))?;
 
     // Replicate in both directions. A copy is never copied back.
