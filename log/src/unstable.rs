@@ -24,6 +24,7 @@ pub use crate::storage::layer::opening::{
 pub use crate::storage::layer::{
     location::{Access, Held},
     real::{hold_directory, open_file},
+    removal::{RemovalTimer, check_not_removed},
 };
 pub use crate::storage::log::DEFAULT_MAX_ENTRY_BYTES;
 pub use crate::storage::table::{

@@ -259,6 +259,11 @@ pub enum OpenError {
         /// The path of the directory.
         path: String,
     },
+    /// The directory's lock file shows that it had a store, whose files are gone. No new store was created.
+    FilesMissing {
+        /// The path of the directory.
+        path: String,
+    },
 }
 
 impl fmt::Display for OpenError {
@@ -297,6 +302,11 @@ impl fmt::Display for OpenError {
                 "{path} is a backup, whose store is {path}/data; to restore it, run `folio restore`, or copy that \
                  directory and use the copy"
             ),
+            Self::FilesMissing { path } => write!(
+                f,
+                "{path} had a store, as its file LOCK shows, but the store's files are missing; restore them, or \
+                 empty the directory to start a new store"
+            ),
         }
     }
 }
@@ -329,6 +339,7 @@ impl OpenError {
             | Self::NotFound { path }
             | Self::MetadataMissing { path }
             | Self::Backup { path }
+            | Self::FilesMissing { path }
             | Self::NotAStore { path, .. }
             | Self::Format { path, .. }
             | Self::Io { path, .. } => *path = location.to_string(),

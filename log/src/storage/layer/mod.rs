@@ -2,15 +2,19 @@
 
 #[doc(hidden)]
 pub(crate) mod location;
+pub(crate) mod lock_mark;
 #[doc(hidden)]
 pub(crate) mod opening;
 #[doc(hidden)]
 pub(crate) mod platform;
 #[doc(hidden)]
 pub(crate) mod real;
+#[doc(hidden)]
+pub(crate) mod removal;
 #[cfg(feature = "test-util")]
 mod sim;
 
+use std::fmt;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
@@ -25,6 +29,15 @@ pub(crate) const DIRECT_ALIGN: usize = 4096;
 /// Returns `true` if `error` means that the limit on open files was reached.
 pub(crate) fn is_too_many_files(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| platform::TOO_MANY_FILES.contains(&code))
+}
+
+/// Adds to `error` that it comes from syncing `directory`.
+fn directory_sync_error(directory: impl fmt::Display, error: io::Error) -> io::Error {
+    // This error is recognized by its code, which a new one would not have.
+    if is_too_many_files(&error) {
+        return error;
+    }
+    io::Error::new(error.kind(), format!("could not sync the directory {directory}: {error}"))
 }
 
 /// A flat directory that holds a store's files.
@@ -148,11 +161,11 @@ pub trait StoreFile: Send + Sync + 'static {
     /// Returns the underlying I/O error, such as `StorageFull`.
     fn preallocate(&self, bytes: u64) -> io::Result<()>;
 
-    /// Shortens the file to `bytes` bytes, and frees the rest.
+    /// Sets the length of the file to `bytes`. Frees what is cut off, and allocates nothing for what is added.
     ///
     /// # Errors
     /// The default returns `Unsupported`. The store then replaces the file with a shorter one, which on a full disk can
-    /// lose its space to another process.
+    /// lose its space to another process. It also cannot record in its lock file that it exists.
     fn truncate(&self, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -165,6 +178,13 @@ pub trait StoreFile: Send + Sync + 'static {
     /// # Errors
     /// Returns the underlying I/O error.
     fn size(&self) -> io::Result<u64>;
+
+    /// Returns `true` if the file is known to have no name any more, so that closing it discards its contents.
+    ///
+    /// The store then fails. The default returns `false`.
+    fn is_removed(&self) -> bool {
+        false
+    }
 
     /// Hints that the operating system should drop its cached copy of the file. The default does nothing.
     ///

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use folio_sync::thread;
 
-use super::platform;
+use super::{Directory, RealDirectory};
 
 /// Retries `attempt` for about half a second while it finds a lock held, and returns the last result.
 ///
-/// A lock can be held briefly without a real conflict: a child process spawned by any thread inherits this
-/// process's file locks until it calls `exec`, and a dropped store may not have released its lock yet.
+/// A lock can be held briefly without a real conflict: a child process shares the file locks of a killed
+/// parent until it calls `exec`, and a dropped store may not have released its lock yet.
 pub fn retry_while_locked<T>(mut attempt: impl FnMut() -> T, is_held: impl Fn(&T) -> bool) -> T {
     const MAX_ATTEMPTS: u32 = 100;
     const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -55,6 +55,8 @@ pub fn resolve(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates `path` and its missing ancestors, and syncs their parents so that they survive a power loss.
+///
+/// After a failed sync, removes them again. The next call would otherwise take them for durable.
 pub fn create_directory(path: &Path) -> io::Result<()> {
     if path.as_os_str().is_empty() {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path must not be empty"));
@@ -66,9 +68,16 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
         io::ErrorKind::AlreadyExists => io::ErrorKind::NotADirectory.into(),
         _ => error,
     })?;
-    for parent in missing.iter().filter_map(|created| created.parent()) {
+
+    let synced = missing.iter().filter_map(|created| created.parent()).try_for_each(|parent| {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        platform::sync_directory(parent)?;
+        RealDirectory::new(parent).sync()
+    });
+    if synced.is_err() {
+        for created in missing {
+            // This fails if another process has begun to use the directory.
+            let _removed = std::fs::remove_dir(created);
+        }
     }
-    Ok(())
+    synced
 }

@@ -123,11 +123,6 @@ fn fsync_if_unsupported(_file: &File, error: io::Error) -> io::Result<()> {
     Err(error)
 }
 
-/// Makes the file names in a directory durable. Does nothing on Windows, which has no documented equivalent.
-pub(super) fn sync_directory(path: &Path) -> io::Result<()> {
-    if cfg!(windows) { Ok(()) } else { sync_all(&File::open(path)?) }
-}
-
 /// How much of a removed file is freed at once.
 #[cfg(target_os = "linux")]
 pub(super) const SHRINK_STEP_BYTES: u64 = 2 << 20;

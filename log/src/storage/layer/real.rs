@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::location::{Access, Held, Location};
 use super::opening::retry_while_locked;
-use super::{Directory, Hold, Mode, StoreFile, platform};
+use super::{Directory, Hold, Mode, StoreFile, directory_sync_error, platform};
 use crate::storage::file::LOCK_FILE;
 
 /// A [`Directory`] on the operating system's file system.
@@ -32,7 +32,7 @@ impl RealDirectory {
     }
 
     /// Locks the directory itself, and makes this handle refer to it for as long as the result exists.
-    pub(crate) fn lock_directory(&self, mode: Hold) -> io::Result<Option<Held>> {
+    pub(crate) fn lock_directory(&self, mode: Hold) -> io::Result<Option<FileLock>> {
         // Windows refuses to move a directory with open files.
         if cfg!(not(unix)) {
             return Ok(None);
@@ -42,7 +42,7 @@ impl RealDirectory {
         match lock_file(&directory, mode) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
             // Some network file systems cannot lock a directory, which leaves the lock file.
-            _ => Ok(Some(self.0.hold(directory))),
+            _ => Ok(Some(FileLock(self.0.hold(directory)))),
         }
     }
 }
@@ -115,7 +115,12 @@ impl Directory for RealDirectory {
 
     fn sync(&self) -> io::Result<()> {
         // Windows has no documented way to sync a directory.
-        if cfg!(windows) { Ok(()) } else { platform::sync_all(&self.0.open_directory()?) }
+        if cfg!(windows) {
+            return Ok(());
+        }
+
+        let synced = self.0.open_directory().and_then(|directory| platform::sync_all(&directory));
+        synced.map_err(|error| directory_sync_error(self.path().display(), error))
     }
 
     fn lock(&self, name: &str, mode: Hold) -> io::Result<RealLock> {
@@ -128,7 +133,7 @@ impl Directory for RealDirectory {
         };
         let file = self.0.open(name, access)?;
         lock_file(&file, mode)?;
-        Ok(RealLock { _file: file, _directory: directory })
+        Ok(RealLock { _file: FileLock(Held::new(file)), _directory: directory })
     }
 
     fn place(&self) -> String {
@@ -238,6 +243,13 @@ impl StoreFile for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
+    #[cfg(unix)]
+    fn is_removed(&self) -> bool {
+        use std::os::unix::fs::MetadataExt;
+
+        self.0.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+    }
+
     #[cfg(target_os = "linux")]
     fn drop_cache(&self) {
         let _only_a_hint = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
@@ -252,7 +264,17 @@ impl StoreFile for RealFile {
 /// A guard that holds the lock of a [`RealDirectory`] until it is dropped.
 #[derive(Debug)]
 pub struct RealLock {
-    /// Closing these files releases the lock.
-    _file: File,
-    _directory: Option<Held>,
+    _file: FileLock,
+    _directory: Option<FileLock>,
+}
+
+/// A locked file or directory, which is unlocked when this is dropped.
+#[derive(Debug)]
+pub(crate) struct FileLock(Held);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough while a forked child has a copy of its descriptor.
+        let _released_by_closing = self.0.unlock();
+    }
 }

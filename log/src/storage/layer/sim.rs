@@ -10,8 +10,9 @@ use folio_sync::{Arc, Mutex};
 use inode::Inode;
 
 use super::platform::TOO_MANY_FILES;
-use super::{DIRECT_ALIGN, Directory, Hold, Mode, StoreFile};
+use super::{DIRECT_ALIGN, Directory, Hold, Mode, StoreFile, directory_sync_error};
 use crate::storage::Seed;
+use crate::storage::file::LOCK_FILE;
 
 /// A kind of operation on a [`SimDirectory`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +105,9 @@ impl SimState {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.names.values().map(|&inode| self.inodes[inode].cached.len() as u64).sum()
+        // A store only sets the length of its lock file, which allocates nothing.
+        let files = self.names.iter().filter(|(name, _)| *name != LOCK_FILE);
+        files.map(|(_, &inode)| self.inodes[inode].cached.len() as u64).sum()
     }
 
     fn check_capacity(&self, additional: usize) -> io::Result<()> {
@@ -154,7 +157,7 @@ impl SimDirectory {
         std::mem::replace(&mut sim.peak_open_files, open)
     }
 
-    /// Returns the total size of all files, in bytes.
+    /// Returns the total size of all files but the lock file, in bytes.
     pub fn used(&self) -> u64 {
         self.0.lock().used_bytes()
     }
@@ -311,7 +314,7 @@ impl Directory for SimDirectory {
     fn sync(&self) -> io::Result<()> {
         let mut sim = self.0.lock();
         let boot_id = sim.boot_id;
-        sim.begin_op(Op::SyncDirectory, boot_id)?;
+        sim.begin_op(Op::SyncDirectory, boot_id).map_err(|error| directory_sync_error("in memory", error))?;
         let names = sim.names.clone();
         sim.synced_names = names;
         Ok(())

@@ -27,10 +27,13 @@ impl Inode {
         contents.extend_from_slice(appended);
     }
 
-    /// Shortens the file durably.
+    /// Sets the length of the file durably.
     pub(super) fn truncate(&mut self, length: usize) {
-        self.cached.truncate(length);
+        if length > self.cached.len() {
+            self.durable.resize(length, 0);
+        }
         self.durable.truncate(length);
+        self.cached.resize(length, 0);
         self.unsynced_writes.retain_mut(|(offset, bytes)| {
             bytes.truncate(length.saturating_sub(*offset));
             !bytes.is_empty()
