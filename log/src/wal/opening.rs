@@ -1,7 +1,7 @@
 //! Deciding what a locked directory holds, and creating, migrating or recovering its store.
 //!
 //! A marker file exists while a store is created or migrated. Without it, an interrupted creation could not be told
-//! from a store that has lost its files.
+//! from a store that has lost some of its files. The [lock file](lock_mark) shows a store that has lost them all.
 
 use std::io;
 
@@ -19,7 +19,7 @@ use super::registry::Registry;
 use super::report::Recovery;
 use super::writer::{Writer, write_error};
 use crate::storage::file::{LOCK_FILE, is_ignored_file, is_store_file};
-use crate::storage::layer::{Directory, Mode};
+use crate::storage::layer::{Directory, Mode, lock_mark};
 use crate::storage::{OpenError, StoreError};
 
 /// The files of a directory, by their roles.
@@ -109,6 +109,8 @@ pub(crate) fn open(
     if options.read_only {
         return Ok((writer, report));
     }
+
+    lock_mark::mark(directory).map_err(io_error)?;
     match writer.start(&report) {
         // Reads work without it, and the first commit tries again.
         Err(StoreError::Full) => {}
@@ -158,6 +160,17 @@ fn has_losses(registry: &Registry) -> bool {
 fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder) -> Result<bool, LogError> {
     let has_old_files = !listing.old_files.is_empty();
     let old = if has_old_files { OldStore::open(directory)? } else { None };
+
+    // Only the files of an interrupted migration can have changes, and then the old store has them too.
+    if old.is_none()
+        && let Some(number) = recovery::find_used_file(directory, &listing.numbers).map_err(io_error)?
+    {
+        return Err(io_error(io::Error::other(format!(
+            "{} has a store's data, but {CREATING_FILE} remains from a start that was interrupted; restore the \
+             store into an empty directory",
+            file_name(number)
+        ))));
+    }
     if old.is_none() && !options.may_create() {
         return Err(OpenError::NotFound { path: String::new() }.into());
     }
@@ -170,6 +183,9 @@ fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder)
         && let Some(file) = listing.foreign_file
     {
         return Err(OpenError::NotAStore { path: String::new(), file }.into());
+    }
+    if old.is_none() && lock_mark::is_marked(directory).map_err(io_error)? {
+        return Err(OpenError::FilesMissing { path: String::new() }.into());
     }
 
     create_marker(directory, CREATING_FILE).map_err(io_error)?;

@@ -5,12 +5,14 @@ mod replay;
 mod scanner;
 
 use std::collections::BTreeMap;
+use std::io;
 
 use folio_sync::Arc;
 
 use self::newest::Newest;
 use self::replay::Replay;
-use super::files::Files;
+use super::files::{AnyDirectory, Files};
+use super::format::HEAD_FILE;
 use super::format::head::{HeadFile, State};
 use super::format::segment::{Header, Segment};
 use super::format::snapshot::Snapshot;
@@ -38,6 +40,19 @@ pub(crate) fn empty(files: &Arc<Files>) -> Recovered {
         last_sequence: 0,
         has_unfinished_roll: false,
     }
+}
+
+/// Returns the first of the files with these `numbers` that has more than the creation of an empty store writes.
+pub(crate) fn find_used_file(directory: &AnyDirectory, numbers: &[u64]) -> io::Result<Option<u64>> {
+    let files = Files::new(directory.clone(), true);
+    for &number in numbers {
+        if let Some(header) = Header::read(&files.get(number)?)?
+            && (header.sequence != 1 || newest::has_commits(&files, number, header)?)
+        {
+            return Ok(Some(number));
+        }
+    }
+    Ok(None)
 }
 
 /// Recovers the store whose files have these `numbers`, and adds any cut to `report`. Damage is not an error.
@@ -68,9 +83,15 @@ pub(crate) fn recover(
     let Newest { mut active, mut snapshot, loss, has_unfinished_roll } = newest::find(files, &found, head)?;
     report.may_lack_unsynced_changes = head.is_some_and(|head| head.state == State::Unsynced);
     if !active.is_retired {
+        let number = active.used.segment.number;
         let own_head = head.filter(|head| head.salt == active.used.segment.salt);
         let mut replay = Replay::new(&mut active, &mut snapshot, own_head)?;
         replay.run(loss, report)?;
+
+        // The next open syncs another head before its first commit, so only damage can bring this one back.
+        if own_head.is_some_and(|head| head.ends_before(replay.end())) && !head_file.has_damaged_page {
+            return Err(newest::mixed_files(number, HEAD_FILE).into());
+        }
         if !files.is_read_only {
             replay.persist_records()?;
         }

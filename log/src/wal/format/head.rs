@@ -10,8 +10,9 @@
 use std::io;
 
 use super::{HEAD_FILE, MAGIC, OLDEST_VERSION, PAGE_BYTES, VERSION, decode_fields, encode_fields};
-use crate::storage::OpenError;
+use crate::storage::layer::removal::check_not_removed;
 use crate::storage::layer::{Directory, Mode, StoreFile};
+use crate::storage::{OpenError, StoreError};
 use crate::wal::files::{AnyDirectory, AnyFile, read_padded};
 
 pub(crate) const FILE_BYTES: u64 = 2 * PAGE_BYTES;
@@ -40,8 +41,19 @@ pub(crate) struct Head {
     pub(crate) state: State,
 }
 
+impl Head {
+    /// Returns `true` if the store was closed with fewer records than those up to the offset `end`.
+    ///
+    /// In formats 2 and 3, a close could still add records that moved entries.
+    pub(crate) fn ends_before(self, end: u64) -> bool {
+        self.format > 3 && self.state == State::Closed && self.synced < end
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct HeadFile {
+    /// Whether a page was unreadable when the file was read. It may have had a newer head.
+    pub(crate) has_damaged_page: bool,
     /// `None` until the first write.
     file: Option<AnyFile>,
     /// The highest revision, or 0 if the file has no intact page.
@@ -69,6 +81,7 @@ impl HeadFile {
             let Some([MAGIC, format, revision, number, sequence, salt, synced, state]) =
                 decode_fields(&bytes)
             else {
+                head_file.has_damaged_page = true;
                 continue;
             };
 
@@ -84,7 +97,7 @@ impl HeadFile {
 
             if revision > head_file.revision {
                 let unconfirmed = Some(Head { format, number, sequence, salt, synced, state });
-                head_file = Self { revision, page, unconfirmed, ..Self::default() };
+                head_file = Self { revision, page, unconfirmed, ..head_file };
             }
         }
 
@@ -95,6 +108,11 @@ impl HeadFile {
     /// Returns `true` if the head is known to name the segment with this salt, even after a power loss.
     pub(crate) fn names(&self, salt: u64) -> bool {
         self.unconfirmed.is_none() && self.named_salt == salt
+    }
+
+    /// Fails if the file was removed or replaced since its first write.
+    pub(crate) fn check_not_removed(&self) -> Result<(), StoreError> {
+        self.file.as_ref().map_or(Ok(()), check_not_removed)
     }
 
     /// Writes `head` without a sync. It then survives the end of the process, but not a power loss.

@@ -79,8 +79,7 @@ pub(super) fn find(
             Some(lineage) => lineage.predecessor == head.salt,
             None => head.format < LINEAGE_VERSION,
         };
-        let ActiveSegment { used, end, .. } = &newest.active;
-        if !is_successor || Scanner::new(newest.active.file(), &used.segment).has_trace(*end)? {
+        if !is_successor || newest.has_commits()? {
             return Err(mixed_files(number, HEAD_FILE));
         }
 
@@ -104,6 +103,16 @@ impl Newest {
     fn new(active: ActiveSegment, snapshot: Snapshot) -> Self {
         Self { active, snapshot, loss: None, has_unfinished_roll: false }
     }
+
+    /// Returns `true` if a record was begun after the snapshot.
+    fn has_commits(&self) -> io::Result<bool> {
+        Scanner::new(self.active.file(), &self.active.used.segment).has_trace(self.active.end)
+    }
+}
+
+/// Returns `true` if a segment has an intact snapshot, and a record was begun after it.
+pub(super) fn has_commits(files: &Files, number: u64, header: Header) -> io::Result<bool> {
+    read_start(files, number, header)?.map_or(Ok(false), |start| start.has_commits())
 }
 
 /// Reads a segment's snapshot. Returns `None` if the segment was still being started, or is damaged.
@@ -117,7 +126,7 @@ fn read_start(files: &Files, number: u64, header: Header) -> io::Result<Option<N
     Ok(snapshot.map(|snapshot| Newest::new(ActiveSegment::new(segment, file, header, record), snapshot)))
 }
 
-fn mixed_files(number: u64, other: &str) -> io::Error {
+pub(super) fn mixed_files(number: u64, other: &str) -> io::Error {
     io::Error::other(format!(
         "it holds files of two stores, or of two copies of one: {} does not belong with {other}; restore one copy \
          into an empty directory",

@@ -130,6 +130,11 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    /// Returns the offset after the last record that was applied.
+    pub(super) fn end(&self) -> u64 {
+        self.active.end
+    }
+
     /// Returns `true` if confirmed records may have followed the unusable one at `end`.
     fn may_hide_records(&mut self, end: u64) -> io::Result<bool> {
         // Format 2 cannot tell, so every torn write would count as damage.
