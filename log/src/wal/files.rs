@@ -52,6 +52,10 @@ impl StoreFile for AnyFile {
         self.0.size()
     }
 
+    fn is_removed(&self) -> bool {
+        self.0.is_removed()
+    }
+
     fn drop_cached_range(&self, range: Range<u64>) {
         self.0.drop_cached_range(range);
     }

@@ -51,6 +51,7 @@ use super::report::Recovery;
 use crate::storage::StoreError;
 use crate::storage::file::capacity_error;
 use crate::storage::layer::Directory;
+use crate::storage::layer::removal::{RemovalTimer, check_not_removed};
 
 /// The size up to which changes are combined into one commit.
 const MAX_GROUP_BYTES: u64 = 4 << 20;
@@ -75,6 +76,7 @@ pub(crate) struct Writer {
     /// The logs with records that the next sync makes durable.
     awaiting_sync: Vec<Arc<SharedLog>>,
     clock: SystemClock,
+    removal_timer: RemovalTimer,
     /// Whether the [cut](super::format::cut) of a migration is yet to be erased, as a torn record would be.
     pub(crate) has_cut_file: bool,
     /// The sequence number after which the next segment comes.
@@ -144,6 +146,7 @@ impl Writer {
             has_unsynced_changes: false,
             awaiting_sync: Vec::new(),
             clock: SystemClock::uncached(),
+            removal_timer: RemovalTimer::default(),
             has_cut_file: false,
             last_sequence,
             logs_snapshot_bytes,
@@ -258,6 +261,9 @@ impl Writer {
     fn sync_active_segment(&mut self) -> Result<(), StoreError> {
         let start = self.clock.now();
         self.active.sync()?;
+        if self.removal_timer.take_if_due(start) {
+            self.check_not_removed()?;
+        }
         self.has_unsynced_changes = false;
 
         let duration = self.clock.now().since(start);
@@ -278,6 +284,14 @@ impl Writer {
             tracing::debug!(target: TARGET, %error, "cannot record the last sync now");
         }
         Ok(())
+    }
+
+    /// Fails if a file that commits are written to was removed or replaced.
+    fn check_not_removed(&self) -> Result<(), StoreError> {
+        if self.active.size() > 0 {
+            check_not_removed(self.active.file())?;
+        }
+        self.head.check_not_removed()
     }
 
     /// Makes the store ready for commits, unless that would erase the evidence for `report`.

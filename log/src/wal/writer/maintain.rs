@@ -120,6 +120,7 @@ impl Writer {
         if self.files.is_read_only {
             return Ok(());
         }
+        self.check_not_removed()?;
         self.sync_changes()?;
         self.schedule.forget_load();
         ignore_lack_of_space(self.finish_roll())?;
