@@ -11,6 +11,7 @@ use super::request::WriteRequest;
 use super::writer::LogWriter;
 use crate::storage::error::StoreError;
 use crate::storage::layer::Directory;
+use crate::storage::layer::removal::RemovalTimer;
 
 /// How long after a small commit the store's thread may start the jobs of idle workers.
 const INLINE_TIME: Duration = Duration::from_millis(1);
@@ -24,13 +25,20 @@ pub(super) struct Driver<D: Directory> {
     requests: Vec<WriteRequest>,
     clock: SystemClock,
     pacer: Option<CommitPacer>,
+    removal_timer: RemovalTimer,
 }
 
 impl<D: Directory> Driver<D> {
     /// Creates a driver whose paced commits start at least `interval` apart.
     pub(super) fn new(writer: LogWriter<D>, interval: Duration) -> Self {
         let pacer = CommitPacer::for_store(&writer.shared().options, interval);
-        Self { writer, requests: Vec::new(), clock: SystemClock::new(), pacer }
+        Self {
+            writer,
+            requests: Vec::new(),
+            clock: SystemClock::new(),
+            pacer,
+            removal_timer: RemovalTimer::default(),
+        }
     }
 
     /// Runs the store's thread until the inbox is closed or the writer has panicked.
@@ -64,16 +72,20 @@ impl<D: Directory> Driver<D> {
 
     /// Commits the queued requests, and waits until the next commit may start. Returns the appended bytes.
     fn commit_paced(&mut self, shared: &Shared<D>) -> usize {
-        let Self { writer, requests, clock, pacer } = self;
+        let Self { writer, requests, clock, pacer, removal_timer } = self;
         shared.inbox.try_recv_all(requests);
         shared.linger(requests);
         let appended_bytes = requests.iter().map(WriteRequest::weight).sum();
 
+        let now = clock.now();
+        if removal_timer.take_if_due(now) {
+            writer.fail_if_removed();
+        }
+
         // Other requests come in sequences, such as a rollover, that appends wait for.
         let only_appends = requests.iter().all(|request| matches!(request, WriteRequest::Append { .. }));
         let pacer = pacer.as_mut().filter(|_| only_appends && !requests.is_empty());
-        let next_commit =
-            pacer.and_then(|pacer| pacer.on_commit(clock.now(), requests.len(), appended_bytes));
+        let next_commit = pacer.and_then(|pacer| pacer.on_commit(now, requests.len(), appended_bytes));
 
         // The work that follows a large commit is worth waking other threads for.
         let has_few_entries = appended_bytes <= MAX_INLINE_BYTES

@@ -19,7 +19,7 @@ use super::segment_pool::{RESERVED_SEGMENTS, SegmentPool};
 use super::writer::{LogWriter, deletion_reserve};
 use super::{LOCK_FILE, Shared, VisibleState};
 use crate::storage::inbox::{Inbox, InboxLimits};
-use crate::storage::layer::{Directory, Hold, Mode, StoreFile};
+use crate::storage::layer::{Directory, Hold, Mode, StoreFile, lock_mark};
 
 pub(super) type OpenedStore<D> = (Arc<Shared<D>>, Option<LogWriter<D>>, OpenReport);
 
@@ -52,6 +52,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
     let has_crashed = log.active.is_some() && log.tail.shutdown_marker.is_none();
     if !options.read_only {
         prepare_for_writes(&files, &mut log, &options)?;
+        lock_mark::mark(&files.directory)?;
     }
 
     let RecoveredLog {

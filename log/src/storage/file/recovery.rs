@@ -20,7 +20,7 @@ use super::segment::{DATA_OFFSET, FileKind, Segment};
 use super::snapshot;
 use crate::position::Position;
 use crate::storage::error::{Damage, StoreError};
-use crate::storage::layer::{Directory, Mode, StoreFile};
+use crate::storage::layer::{Directory, Mode, StoreFile, lock_mark};
 use crate::storage::table::{LedgerRow, LedgerTable};
 
 /// The state recovered from a store's segments.
@@ -74,9 +74,17 @@ pub(super) fn recover_log<D: Directory>(files: &SegmentFiles<D>) -> Result<Recov
         if let Some(file) = listing.foreign_file {
             return Err(OpenError::NotAStore { path: String::new(), file });
         }
+        if lock_mark::is_marked(&files.directory)? {
+            return Err(OpenError::FilesMissing { path: String::new() });
+        }
     }
 
     let log = RecoveredLog::recover(files, &listing, scan)?;
+
+    // An empty log must not pass for a backup that was moved into its directory.
+    if listing.is_backup && log.table.store_id.is_none() && log.report.ledgers == 0 {
+        return Err(OpenError::Backup { path: String::new() });
+    }
     if skipped.is_subset(&adopted_slots(&log.archive)) {
         return Ok(log);
     }

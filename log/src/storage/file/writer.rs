@@ -30,6 +30,7 @@ use crate::storage::backup::LeaseEnd;
 use crate::storage::done::Done;
 use crate::storage::error::StoreError;
 use crate::storage::inline;
+use crate::storage::layer::removal::check_not_removed;
 use crate::storage::layer::{Directory, StoreFile, is_too_many_files};
 use crate::storage::log::{Append, Appended, Durability};
 use crate::storage::table::LedgerTable;
@@ -415,7 +416,19 @@ impl<D: Directory> LogWriter<D> {
     }
 
     pub(super) fn fail(&mut self, context: &str, error: &io::Error) -> StoreError {
-        let error = StoreError::failed(context, error);
+        self.fail_with(StoreError::failed(context, error))
+    }
+
+    /// Fails the store if its active segment was removed or replaced.
+    pub(super) fn fail_if_removed(&mut self) {
+        if self.failure.is_none()
+            && let Err(error) = check_not_removed(&*self.active.file)
+        {
+            self.fail_with(error);
+        }
+    }
+
+    fn fail_with(&mut self, error: StoreError) -> StoreError {
         tracing::error!(target: EVENT_TARGET, %error, "the log refuses all writes until it is opened again");
         self.failure = Some(error.clone());
         self.shared.state.lock().failure = Some(error.clone());
