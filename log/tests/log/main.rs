@@ -7,6 +7,8 @@ mod backup;
 mod batches;
 mod blocking;
 mod changes;
+#[cfg(unix)]
+mod children;
 mod closing;
 mod damage;
 mod directories;

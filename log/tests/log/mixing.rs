@@ -124,3 +124,58 @@ fn segment_that_another_copy_has_filled_and_sealed_fails_its_checksums() {
     assert_eq!(damage_of(wait(small().open_in(own.clone()).unwrap().log("log"))).file, file);
     damage_of(wait(open(small().verified_bytes(0), &own).read(10..11)));
 }
+
+#[test]
+fn every_mix_of_two_closed_copies_opens_as_one_of_them_or_not_at_all() {
+    let older = SimDirectory::new();
+    let older_state = extend(&older, 1, 100, 1_000);
+    let newer = copy_of(&older);
+    let newer_state = extend(&newer, 2, 300, 1_000);
+
+    // Each file with contents comes from the newer copy, or else is as in the older one, which may lack it.
+    let mut files = newer.list().unwrap();
+    files.retain(|file| newer.bytes(file).iter().any(|&byte| byte != 0));
+    for choice in 0..1 << files.len() {
+        let mix = copy_of(&older);
+        for (_, file) in files.iter().enumerate().filter(|(position, _)| choice >> position & 1 == 1) {
+            mix.put(file, newer.bytes(file));
+        }
+
+        if let Some(state) = state_of(&mix) {
+            assert!(state == older_state || state == newer_state, "mix {choice:b} ends at {}", state.0.len());
+        }
+    }
+}
+
+#[test]
+fn backup_that_is_moved_into_a_killed_first_start_opens_whole_or_is_left_alone() {
+    // The entries of the first backup are in its only segment, and the second has only a vote.
+    for count in [3, 0, 400] {
+        let source = SimDirectory::new();
+        let expected = extend(&source, 1, count, 1_000);
+        let backup = SimDirectory::new();
+        wait(open(small(), &source).store().backup_in(backup.clone())).unwrap();
+
+        for number in 0.. {
+            let node = SimDirectory::new();
+            node.power_off_after(number);
+            let has_finished = small().open_in(node.clone()).is_ok();
+            node.kill();
+            copy_over(&backup, &node);
+
+            match small().open_in(node.clone()) {
+                Ok(store) => {
+                    let log = wait(store.log("log")).unwrap();
+                    assert!((contents(&log), log.value().into()) == expected, "{count}, {number}");
+                }
+                Err(error) => {
+                    assert!(error.to_string().contains("into an empty directory"), "{error}");
+                    assert!(backup.list().unwrap().iter().all(|file| node.bytes(file) == backup.bytes(file)));
+                }
+            }
+            if has_finished {
+                break;
+            }
+        }
+    }
+}

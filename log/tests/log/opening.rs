@@ -70,6 +70,49 @@ fn interrupted_creation_leaves_a_new_store() {
 }
 
 #[test]
+fn first_start_that_is_killed_twice_leaves_a_new_store() {
+    for number in 0.. {
+        let directory = SimDirectory::new();
+        let mut has_finished = false;
+        for operations in [number, number / 2] {
+            directory.power_off_after(operations);
+            has_finished |= small().open_in(directory.clone()).is_ok();
+            directory.kill();
+        }
+
+        fill(&open(small(), &directory), 1, 0..1);
+        if has_finished {
+            break;
+        }
+    }
+}
+
+#[test]
+fn store_of_an_earlier_release_is_missed_once_it_has_been_opened() {
+    for format in OLD_FIXTURES.into_iter().chain(["4"]) {
+        let directory = fixture(format);
+        directory.put("LOCK", Vec::new());
+        directory.set_room(Some(directory.used()));
+        drop(open(small(), &directory));
+        directory.crash(&mut Seed::new(0));
+
+        for file in directory.list().unwrap().iter().filter(|file| *file != "LOCK") {
+            directory.remove(file).unwrap();
+        }
+        assert!(matches!(small().open_in(directory), Err(LogError::Open(OpenError::FilesMissing { .. }))));
+    }
+}
+
+#[test]
+fn failed_sync_of_the_directory_is_named() {
+    let directory = SimDirectory::new();
+    directory.fail(Op::SyncDirectory, 0, std::io::ErrorKind::Other);
+
+    let message = small().open_in(directory).unwrap_err().to_string();
+    assert!(message.contains("could not sync the directory"), "{message}");
+}
+
+#[test]
 fn logs_that_took_turns_are_verified_with_large_reads() {
     let directory = SimDirectory::new();
     let store = LogStore::builder().open_in(directory.clone()).unwrap();
