@@ -12,7 +12,7 @@ impl FactoryBuilder {
     ///
     /// # Errors
     /// Fails if an option is invalid, or if the store is open elsewhere, damaged or inaccessible. A directory
-    /// that has unrelated files and no store is refused.
+    /// that has unrelated files and no store is refused, and so is one whose store has lost all its files.
     pub fn open(self, path: impl AsRef<Path>) -> Result<LedgerFactory, StartError> {
         self.open_path(path.as_ref(), adopt_if_backup)
     }

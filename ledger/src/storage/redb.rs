@@ -16,7 +16,7 @@
 //!
 //! # Limits
 //! On a full disk, commits fail until space is available, and reads still work. After any other write
-//! failure, all commits fail until the store is reopened.
+//! failure, or once the file is removed, all commits fail until the store is reopened.
 //!
 //! After an I/O error, redb rejects both reads and writes until its file is reopened. The store does that
 //! automatically, and reads block while redb repairs the file.
@@ -45,14 +45,14 @@ use bytes::Bytes;
 use error::{GuardedDatabase, RedbError, catch_redb_panic};
 use folio_log::unstable::platform::read_exact_at;
 use folio_log::unstable::{
-    Access, Held, Inbox, InboxLimits, Lease, hold_directory, open_file, peek_store_id,
-    reject_non_regular_file, retry_while_locked,
+    Access, Held, Inbox, InboxLimits, Lease, RemovalTimer, check_not_removed, hold_directory, open_file,
+    peek_store_id, reject_non_regular_file, retry_while_locked,
 };
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::thread::{self, JoinHandle, ThreadId};
 use folio_sync::time::{Clock, Instant, SystemClock};
 use folio_sync::unwind::{self, drop_all};
-use folio_sync::{Arc, Mutex};
+use folio_sync::{Arc, Mutex, OnceLock};
 use format::{
     DIGEST_SUM_KEY, FORMAT_KEY, FORMAT_VERSION, LAST_VERSION_KEY, STORE_TABLE, VALUES_TABLE, are_keys_intact,
     begin_write, check_format_version, create_or_upgrade_tables, decode_value, encode_value, file_damage,
@@ -63,7 +63,7 @@ use overlay::OverlayBackend;
 use redb::{Builder, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, Table};
 use snapshot::Snapshot;
 
-use super::layer::{Directory, RealDirectory};
+use super::layer::{Directory, RealDirectory, RealFile};
 use super::metadata::{Change, Expected, MetadataStore, Versioned, validate_changes};
 use super::{Damage, Done, METADATA_FILE, OpenError, StoreError};
 
@@ -120,6 +120,8 @@ struct Shared {
     backup_lease: Mutex<Option<Arc<Lease>>>,
     database: Mutex<DatabaseSlot>,
     file_name: String,
+    /// A handle that shows whether the file was removed. It is set once the database has created the file.
+    file: OnceLock<RealFile>,
     inbox: Inbox<CommitRequest>,
     failure: Mutex<Option<StoreError>>,
     /// The error of the last transaction, if it failed, and its time.
@@ -220,8 +222,13 @@ impl RedbMetadata {
         }
 
         let cache_bytes = options.cache_bytes;
+        let name = file.name.clone();
         let opener = Box::new(move || open_database(&file, cache_bytes));
-        Self::start(file_name, directory, options, opener).map_err(with_path)
+        let store = Self::start(file_name, directory, options, opener).map_err(with_path)?;
+
+        let created = open_file(directory, &name, Access::Read).map_err(|error| with_path(error.into()))?;
+        store.shared.file.get_or_init(|| RealFile::new(created));
+        Ok(store)
     }
 
     fn start(
@@ -250,6 +257,7 @@ impl RedbMetadata {
             backup_lease: Mutex::new(None),
             database,
             file_name,
+            file: OnceLock::new(),
             inbox: Inbox::new(limits),
             failure: Mutex::new(None),
             refusal: Mutex::new(None),
@@ -401,10 +409,19 @@ impl Shared {
         }
     }
 
+    fn check_not_removed(&self) -> Result<(), StoreError> {
+        self.file.get().map_or(Ok(()), check_not_removed)
+    }
+
     fn commit_until_closed(&self) {
         let mut commits = Vec::new();
+        let mut removal_timer = RemovalTimer::default();
         while self.inbox.recv_all(&mut commits) {
-            let failure = self.failure.lock().clone();
+            let mut failure = self.failure.lock().clone();
+            if failure.is_none() && removal_timer.take_if_due(self.clock.now()) {
+                failure = self.check_not_removed().err();
+            }
+
             let outcome = failure.map_or_else(|| self.commit_batch(&commits), Err);
             self.advance_snapshot(&commits);
             *self.refusal.lock() = outcome.as_ref().err().map(|error| (error.clone(), self.clock.now()));
@@ -435,6 +452,10 @@ impl Shared {
         if let Some(database) = &slot.database {
             return Ok((Arc::clone(database), generation));
         }
+
+        // Opening would create an empty database in place of a removed one.
+        self.check_not_removed()?;
+
         // Opening may wait for the previous handle to close. Its users do not need this mutex to drop it.
         let (database, _) = (self.opener)()
             .map_err(|error| StoreError::ReadFailed(format!("{}: {error}", self.file_name)))?;

@@ -187,6 +187,11 @@ impl RedbMetadata {
 }
 
 impl MetadataSnapshots {
+    /// Fails if the store's file was removed or replaced.
+    pub(crate) fn check_not_removed(&self) -> Result<(), StoreError> {
+        self.0.check_not_removed()
+    }
+
     /// Replaces the value of [`HISTORY_KEY`], which counts as empty if it is missing or damaged. Blocks for the commit.
     pub(crate) fn update_history(&self, update: impl FnOnce(&[u8]) -> Bytes) -> Result<(), StoreError> {
         let stored = self.0.read(|values| {

@@ -34,8 +34,12 @@ pub(super) fn is_uninitialized(file: &File) -> io::Result<bool> {
 /// Truncates the file if its creation was interrupted, so that redb initializes it again.
 pub(super) fn truncate_if_uninitialized(file: &File) -> io::Result<()> {
     // A process that is still creating the file holds its lock.
-    if file.try_lock().is_ok() && is_uninitialized(file)? {
-        file.set_len(0)?;
+    if file.try_lock().is_err() {
+        return Ok(());
     }
-    Ok(())
+    let truncated =
+        is_uninitialized(file).and_then(|is_empty| if is_empty { file.set_len(0) } else { Ok(()) });
+
+    // Closing the file is not enough while a forked child has a copy of its descriptor.
+    file.unlock().and(truncated)
 }
