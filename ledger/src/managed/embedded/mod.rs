@@ -15,7 +15,7 @@ use folio_log::storage::callback::Done;
 use folio_log::unstable::{MemoryLimits, create_directory};
 use folio_sync::time::SystemClock;
 use folio_sync::timers::ThreadTimers;
-use folio_sync::{Arc, Mutex, thread};
+use folio_sync::{Arc, Mutex, OnceLock, thread};
 
 use self::detachable::Detachable;
 use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
@@ -223,6 +223,7 @@ impl FactoryBuilder {
             workers: pool.workers().to_vec(),
             memory_store_id,
             backup,
+            close_error: OnceLock::new(),
             resources: Mutex::new(Some(Resources { pool, evictor, timers, log, metadata })),
         };
         Ok(LedgerFactory::with_owned(self.options, parts, owned))
@@ -245,6 +246,8 @@ pub(super) struct OwnedResources {
     pub(super) memory_store_id: Option<u64>,
     /// `None` unless the stores are in a directory.
     backup: Option<BackupSource>,
+    /// Set if the release has found that the files of the stores were removed.
+    close_error: OnceLock<StoreError>,
     /// Locked for the whole release, so that a concurrent close waits for it.
     resources: Mutex<Option<Resources>>,
 }
@@ -254,8 +257,8 @@ impl OwnedResources {
     fn release(&self) {
         let mut resources = self.resources.lock();
         let Some(Resources { pool, evictor, timers, log, metadata }) = resources.take() else { return };
-        if let Some(backup) = &self.backup {
-            backup.close();
+        if let Some(Err(error)) = self.backup.as_ref().map(BackupSource::close) {
+            self.close_error.get_or_init(|| error);
         }
 
         // The stores complete their last requests on the workers, so they go first.
@@ -335,8 +338,12 @@ impl LedgerFactory {
         };
 
         let spawned = thread::Builder::new().name("folio-close".to_owned()).spawn(move || {
+            let mut result = result;
             if let Some(owned) = self.owned() {
                 owned.release();
+                if let Some(error) = owned.close_error.get() {
+                    result = Err(LedgerError::Storage(error.clone()));
+                }
             }
             complete(&thread_done, result);
         });

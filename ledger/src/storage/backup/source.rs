@@ -81,8 +81,10 @@ impl BackupSource {
     }
 
     /// Waits for the request in progress, ends the snapshot, and releases the stores.
-    pub(crate) fn close(&self) {
-        *self.state.lock() = None;
+    ///
+    /// Fails if their files were removed, in which case nothing of them remains.
+    pub(crate) fn close(&self) -> Result<(), StoreError> {
+        self.state.lock().take().map_or(Ok(()), |state| state.metadata.check_not_removed())
     }
 }
 
