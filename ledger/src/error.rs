@@ -271,15 +271,20 @@ pub enum Mismatch {
     /// The metadata belongs to another log.
     #[error("the metadata belongs to another store")]
     ForeignMetadata,
-    /// The log has a non-empty ledger that the metadata does not list.
-    #[error(
-        "the metadata is older than the log: it does not list ledger {ledger} of {name:?}, which holds \
-         entries"
-    )]
+    /// The log has a ledger that the metadata does not list, and that has entries or an ID that it has not reserved.
+    #[error("the metadata is older than the log: it does not list ledger {ledger} of {name:?}")]
     OlderMetadata {
         /// The name of the managed ledger.
         name: String,
         /// The ID of the first unlisted ledger.
+        ledger: i64,
+    },
+    /// The log lacks the ledger that was open at a crash, so the number of lost entries is unknown.
+    #[error("the log is older than the metadata: it does not have ledger {ledger} of {name:?}")]
+    MissingLedger {
+        /// The name of the managed ledger.
+        name: String,
+        /// The ID of the missing ledger.
         ledger: i64,
     },
 }

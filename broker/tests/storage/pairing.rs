@@ -73,11 +73,14 @@ fn metadata_without_its_log_is_refused() {
 }
 
 #[test]
-fn backup_that_knows_every_entry_is_accepted() {
+fn older_metadata_that_knows_every_entry_is_refused() {
     let [store, backup] = Store::with_orders(5);
     store.start().topic("created later").unwrap();
     fs::copy(backup.metadata(), store.metadata()).unwrap();
-    let node = store.start();
+    assert_refused(&store, &Mismatch::OlderMetadata { name: "created later".to_owned(), ledger: 1_000 });
+
+    let (repaired, _) = store.repair();
+    let node = repaired.start();
     node.publish(ORDERS, 5..10);
     assert_eq!(node.drain(ORDERS), numbers(0..10));
 }

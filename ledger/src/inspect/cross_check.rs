@@ -25,8 +25,13 @@ pub(super) fn cross_check(
         return Ok(());
     }
 
+    let first_unknown = pairing.map_or(Ok(i64::MAX), |pairing| metadata.first_unknown_ledger(pairing))?;
+    let mut newest_unknown = None;
     let mut unlisted = BTreeMap::new();
     log.visit_ledgers(&mut |LedgerReport { group, info, .. }| {
+        if info.ledger >= first_unknown {
+            newest_unknown = newest_unknown.take().max(Some((info.ledger, group.clone())));
+        }
         if info.last >= 0 && !metadata.has_record(&group)? {
             unlisted.insert(info.ledger, group);
         }
@@ -52,6 +57,9 @@ pub(super) fn cross_check(
         if pairing.is_some_and(|pairing| ledger >= pairing.unlisted_below) {
             inspection.mismatches.push(Mismatch::OlderMetadata { name, ledger }.to_string());
         }
+    }
+    if let Some((ledger, name)) = newest_unknown.filter(|_| inspection.mismatches.is_empty()) {
+        inspection.mismatches.push(Mismatch::OlderMetadata { name, ledger }.to_string());
     }
     if inspection.metadata.as_ref().is_some_and(|report| report.values == 0)
         && !inspection.unlisted.is_empty()

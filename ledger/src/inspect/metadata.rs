@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::cursor::{CURSOR_PREFIX, cursor_key_prefix, parse_cursor_key};
-use crate::managed::{LedgerRecord, PAIRING_KEY, Pairing, record_key};
+use crate::managed::{LedgerRecord, NEXT_LEDGER_KEY, PAIRING_KEY, Pairing, record_key};
 use crate::storage::{METADATA_FILE, MetadataReader, MetadataReport, OpenError, RedbMetadata, StoreError};
 
 pub(super) enum CheckedMetadata {
@@ -67,6 +67,15 @@ impl CheckedMetadata {
             }
             Self::Salvaged(catalog) => catalog.pairing,
         })
+    }
+
+    /// Returns the [first ledger ID](Pairing::first_unknown_ledger) that metadata with this `pairing` cannot know.
+    pub(super) fn first_unknown_ledger(&self, pairing: Pairing) -> io::Result<i64> {
+        let next_id = match self {
+            Self::Sound(reader) => reader.get(NEXT_LEDGER_KEY).map_err(io::Error::other)?,
+            Self::Salvaged(catalog) => catalog.other_values.get(NEXT_LEDGER_KEY).cloned().flatten(),
+        };
+        Ok(pairing.first_unknown_ledger(next_id.as_deref()))
     }
 
     pub(super) fn has_record(&self, name: &str) -> io::Result<bool> {

@@ -28,7 +28,7 @@ use super::finish_open::OpenedLedger;
 use super::ids::LedgerIdAllocator;
 use super::list::ListedLedger;
 use super::options::LedgerOptions;
-use super::pairing::accept_unlisted;
+use super::pairing::{accept_missing, accept_unlisted};
 use super::record::LedgerRecord;
 use super::stores::Stores;
 use super::{factory, wall_millis};
@@ -344,7 +344,17 @@ impl OpenOp {
         let Some(&ListedLedger { ledger, .. }) = open else { return self.find_unlisted() };
 
         let epoch = self.record.epoch;
-        self.then_async(|stores| async move { Ok(stores.recover(ledger, epoch).await) }, Self::on_recovered);
+        let name = self.name.clone();
+        let version = self.version;
+        let recover = move |stores: Stores| async move {
+            let recovered = stores.recover(ledger, epoch).await;
+            if matches!(recovered, Err(StoreError::NoSuchLedger(_))) {
+                accept_missing(&stores, &name, version, ledger).await?;
+            }
+            Ok(recovered)
+        };
+
+        self.then_async(recover, Self::on_recovered);
     }
 
     fn on_recovered(mut self: Box<Self>, recovered: Result<(i64, u64), StoreError>) {

@@ -64,6 +64,15 @@ impl Pairing {
         Change { key: PAIRING_KEY.to_owned(), expected, value: Some(Bytes::from(value)) }
     }
 
+    /// Returns the ledger ID from which any ledger in the log, even an empty one, proves that the metadata is older.
+    ///
+    /// `next_id` is the value under [`NEXT_LEDGER_KEY`]. Each factory raises it before it creates a ledger, and opening a
+    /// managed ledger creates one. Metadata that lacks the cursors of a later factory thus has not reserved its IDs.
+    pub(crate) fn first_unknown_ledger(self, next_id: Option<&[u8]>) -> i64 {
+        let decode = |value: &[u8]| value.try_into().map_or(i64::MAX, i64::from_le_bytes);
+        next_id.map_or(0, decode).max(self.unlisted_below)
+    }
+
     /// Compares the log's store id with the metadata's.
     pub(crate) fn compare(log: Option<u64>, metadata: Option<Self>) -> Result<(), Mismatch> {
         match (log, metadata) {
@@ -171,19 +180,28 @@ async fn check_and_pair(
     };
 
     let mut groups = HashMap::new();
-    let mut next_ledger = 0;
+    let mut newest = None;
     for name in &summary.groups {
         let ledgers = match check_group(stores, name, unlisted_below).await {
             Err(LedgerOpenError::Storage(StoreError::Damaged(_))) if pairing.is_some() => continue,
             ledgers => ledgers?,
         };
-        next_ledger = ledgers.iter().map(|info| info.ledger.saturating_add(1)).fold(next_ledger, i64::max);
+        newest = newest.max(ledgers.iter().map(|info| (info.ledger, name)).max());
         if pairing.is_none() {
             groups.extend(ledgers.iter().map(|info| (info.ledger, name.as_str())));
         }
     }
 
-    // Restored metadata may not know the newest ledgers, if they are empty.
+    if let Some((pairing, (ledger, name))) = pairing.zip(newest) {
+        // This is read after the ledgers, because another factory may be creating some.
+        let next_id = ask(|done| stores.metadata.get(NEXT_LEDGER_KEY, done)).await?;
+        if ledger >= pairing.first_unknown_ledger(next_id.as_ref().map(|found| &found.value[..])) {
+            return Err(Mismatch::OlderMetadata { name: name.clone(), ledger }.into());
+        }
+    }
+
+    // The metadata may not know the ledgers that predate the pairing.
+    let next_ledger = newest.map_or(0, |(ledger, _)| ledger.saturating_add(1));
     ids.start_at(next_ledger);
 
     let pairing = if let Some(pairing) = pairing {
@@ -272,6 +290,24 @@ pub(super) fn accept_unlisted(name: &str, ledger: i64, unlisted_below: i64) -> R
         "keeping a ledger that the metadata does not list; `folio repair` makes it readable"
     );
     Ok(())
+}
+
+/// Fails if the stores are paired, because their log lacks `ledger`, which the record at `version` lists as open.
+///
+/// A repair reports that loss and makes the managed ledger usable again. Other stores have no such repair.
+pub(super) async fn accept_missing(
+    stores: &Stores,
+    name: &str,
+    version: u64,
+    ledger: i64,
+) -> Result<(), LedgerOpenError> {
+    if ask(|done| stores.metadata.get(PAIRING_KEY, done)).await?.is_none() {
+        return Ok(());
+    }
+
+    // A newer owner may have deleted the ledger.
+    stores.check_version(name, version).await?;
+    Err(Mismatch::MissingLedger { name: name.to_owned(), ledger }.into())
 }
 
 /// Checks stores that have no store id yet: the metadata must have been used if the log has ledgers, and both

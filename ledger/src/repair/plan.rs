@@ -83,6 +83,7 @@ impl Plan {
         let next_id = next_ledger_id(log, &catalog);
         let has_metadata = catalog.report.values > 0;
         let known_ids = ids_known_to(&catalog);
+        let has_unknown_ledger = has_unknown_ledger(log, &catalog);
         let Catalog { report: checked, pairing, records, mut cursors, mut other_values, .. } = catalog;
         // The remaining keys under `cursors/` fence former owners.
         other_values
@@ -158,7 +159,7 @@ impl Plan {
             plan.managed.entry(name.to_owned()).or_default();
         }
         plan.reattach(cursors, report);
-        plan.choose_rescued(&checked, pairing, report);
+        plan.choose_rescued(&checked, pairing, has_unknown_ledger, report);
         for (name, managed) in &plan.managed {
             report_losses(name, managed, has_metadata, report);
         }
@@ -170,6 +171,7 @@ impl Plan {
         &mut self,
         checked: &MetadataReport,
         pairing: Option<Pairing>,
+        has_unknown_ledger: bool,
         report: &mut RepairReport,
     ) {
         let keys = checked.damages.iter().filter_map(|damage| parse_cursor_key(damage.key.as_ref()?));
@@ -184,7 +186,8 @@ impl Plan {
                 ledger >= pairing.unlisted_below && !managed.record.references(ledger)
             })
         };
-        let is_outdated = checked.damages.is_empty() && self.managed.values().any(is_newer);
+        let is_outdated =
+            checked.damages.is_empty() && (has_unknown_ledger || self.managed.values().any(is_newer));
         self.is_incomplete = is_key_lost || is_outdated;
         if is_outdated {
             report.other_losses.push(
@@ -276,6 +279,13 @@ fn usable_metadata(log: &Source, catalog: Option<Catalog>, report: &mut RepairRe
 fn first_unreserved_id(catalog: &Catalog) -> Option<i64> {
     let value = catalog.other_values.get(NEXT_LEDGER_KEY)?.as_ref()?;
     Some(i64::from_le_bytes(*value.first_chunk()?))
+}
+
+/// Returns `true` if the log has a ledger whose ID the metadata has not reserved.
+fn has_unknown_ledger(log: &Source, catalog: &Catalog) -> bool {
+    let next_id = catalog.other_values.get(NEXT_LEDGER_KEY).and_then(Option::as_deref);
+    let newest = log.table.ledgers.last_key_value().zip(catalog.pairing);
+    newest.is_some_and(|((&ledger, _), pairing)| ledger >= pairing.first_unknown_ledger(next_id))
 }
 
 /// Returns the IDs for which the metadata lists every existing ledger, even if it is an older copy.
