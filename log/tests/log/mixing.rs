@@ -5,7 +5,7 @@ use folio_log::storage::{OpenError, Seed};
 use folio_log::{LogError, wait};
 use folio_test_support::quick_or_long;
 
-use crate::support::{contents, copy_of, damage_of, fill, locate, open, payload, small};
+use crate::support::{contents, copy_of, damage_of, edit, fill, locate, open, payload, small};
 
 /// The entries and the vote.
 type State = (Vec<String>, Vec<u8>);
@@ -83,11 +83,30 @@ fn single_file_of_another_store_is_refused_and_not_reused() {
 fn older_head_does_not_bring_back_an_older_state() {
     let directory = SimDirectory::new();
     extend(&directory, 1, 10, 1_000);
-    let head = directory.bytes("wal-head");
+    let closed_head = directory.bytes("wal-head");
+    let log = open(small(), &directory);
+    let open_head = directory.bytes("wal-head");
+    drop(log);
     extend(&directory, 2, 200, 1_000);
 
-    directory.put("wal-head", head);
+    for head in [closed_head, open_head] {
+        directory.put("wal-head", head);
+        assert_eq!(state_of(&directory), None);
+    }
+}
+
+#[test]
+fn damage_that_brings_back_the_head_of_a_close_is_not_taken_for_a_mix() {
+    let directory = SimDirectory::new();
+    extend(&directory, 1, 10, 10);
+    let closed_head = directory.bytes("wal-head");
+    let expected = extend(&directory, 2, 10, 20);
+
+    directory.put("wal-head", closed_head);
     assert_eq!(state_of(&directory), None);
+
+    edit(&directory, "wal-head", |bytes| bytes[0] ^= 1);
+    assert_eq!(state_of(&directory), Some(expected));
 }
 
 #[test]
