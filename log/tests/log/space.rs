@@ -15,6 +15,7 @@ fn ten_entries_take_292_kibibytes() {
 
     // On Windows, the directory entry of an open file can have an outdated size.
     let paths = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+    let paths = paths.filter(|path| !path.ends_with("LOCK"));
     assert_eq!(paths.map(|path| path.metadata().unwrap().len()).sum::<u64>(), 292 << 10);
 }
 
