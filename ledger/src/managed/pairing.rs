@@ -66,8 +66,8 @@ impl Pairing {
 
     /// Returns the ledger ID from which any ledger in the log, even an empty one, proves that the metadata is older.
     ///
-    /// `next_id` is the value under [`NEXT_LEDGER_KEY`]. Each factory raises it before it creates a ledger, and opening a
-    /// managed ledger creates one. Metadata that lacks the cursors of a later factory thus has not reserved its IDs.
+    /// `next_id` is the value under [`NEXT_LEDGER_KEY`]. Each factory raises it before it creates a ledger, and opening
+    /// a managed ledger creates one. Metadata that lacks the cursors of a later factory thus has not reserved its IDs.
     pub(crate) fn first_unknown_ledger(self, next_id: Option<&[u8]>) -> i64 {
         let decode = |value: &[u8]| value.try_into().map_or(i64::MAX, i64::from_le_bytes);
         next_id.map_or(0, decode).max(self.unlisted_below)

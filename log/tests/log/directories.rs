@@ -86,11 +86,10 @@ fn remove_store_files(data: &Path) {
 
 #[track_caller]
 fn assert_removed<T: std::fmt::Debug>(result: Result<T, LogError>) {
-    let is_removed = |cause: &String| cause.contains("removed while it was open");
-    assert!(
-        matches!(&result, Err(LogError::Store(StoreError::Failed(cause))) if is_removed(cause)),
-        "{result:?}"
-    );
+    match result {
+        Err(LogError::Store(StoreError::Failed(cause))) if cause.contains("removed while it was open") => {}
+        other => panic!("expected a failure for removed files, but got {other:?}"),
+    }
 }
 
 #[test]
