@@ -5,7 +5,7 @@ use folio_log::storage::{OpenError, Seed};
 use folio_log::{LogError, wait};
 use folio_test_support::quick_or_long;
 
-use crate::support::{contents, copy_of, damage_of, fill, locate, open, payload, small};
+use crate::support::{contents, copy_of, damage_of, edit, fill, locate, open, payload, small};
 
 /// The entries and the vote.
 type State = (Vec<String>, Vec<u8>);
@@ -83,11 +83,30 @@ fn single_file_of_another_store_is_refused_and_not_reused() {
 fn older_head_does_not_bring_back_an_older_state() {
     let directory = SimDirectory::new();
     extend(&directory, 1, 10, 1_000);
-    let head = directory.bytes("wal-head");
+    let closed_head = directory.bytes("wal-head");
+    let log = open(small(), &directory);
+    let open_head = directory.bytes("wal-head");
+    drop(log);
     extend(&directory, 2, 200, 1_000);
 
-    directory.put("wal-head", head);
+    for head in [closed_head, open_head] {
+        directory.put("wal-head", head);
+        assert_eq!(state_of(&directory), None);
+    }
+}
+
+#[test]
+fn damage_that_brings_back_the_head_of_a_close_is_not_taken_for_a_mix() {
+    let directory = SimDirectory::new();
+    extend(&directory, 1, 10, 10);
+    let closed_head = directory.bytes("wal-head");
+    let expected = extend(&directory, 2, 10, 20);
+
+    directory.put("wal-head", closed_head);
     assert_eq!(state_of(&directory), None);
+
+    edit(&directory, "wal-head", |bytes| bytes[0] ^= 1);
+    assert_eq!(state_of(&directory), Some(expected));
 }
 
 #[test]
@@ -123,4 +142,59 @@ fn segment_that_another_copy_has_filled_and_sealed_fails_its_checksums() {
 
     assert_eq!(damage_of(wait(small().open_in(own.clone()).unwrap().log("log"))).file, file);
     damage_of(wait(open(small().verified_bytes(0), &own).read(10..11)));
+}
+
+#[test]
+fn every_mix_of_two_closed_copies_opens_as_one_of_them_or_not_at_all() {
+    let older = SimDirectory::new();
+    let older_state = extend(&older, 1, 100, 1_000);
+    let newer = copy_of(&older);
+    let newer_state = extend(&newer, 2, 300, 1_000);
+
+    // Each file with contents comes from the newer copy, or else is as in the older one, which may lack it.
+    let mut files = newer.list().unwrap();
+    files.retain(|file| newer.bytes(file).iter().any(|&byte| byte != 0));
+    for choice in 0..1 << files.len() {
+        let mix = copy_of(&older);
+        for (_, file) in files.iter().enumerate().filter(|(position, _)| choice >> position & 1 == 1) {
+            mix.put(file, newer.bytes(file));
+        }
+
+        if let Some(state) = state_of(&mix) {
+            assert!(state == older_state || state == newer_state, "mix {choice:b} ends at {}", state.0.len());
+        }
+    }
+}
+
+#[test]
+fn backup_that_is_moved_into_a_killed_first_start_opens_whole_or_is_left_alone() {
+    // The entries of the first backup are in its only segment, and the second has only a vote.
+    for count in [3, 0, 400] {
+        let source = SimDirectory::new();
+        let expected = extend(&source, 1, count, 1_000);
+        let backup = SimDirectory::new();
+        wait(open(small(), &source).store().backup_in(backup.clone())).unwrap();
+
+        for number in 0.. {
+            let node = SimDirectory::new();
+            node.power_off_after(number);
+            let has_finished = small().open_in(node.clone()).is_ok();
+            node.kill();
+            copy_over(&backup, &node);
+
+            match small().open_in(node.clone()) {
+                Ok(store) => {
+                    let log = wait(store.log("log")).unwrap();
+                    assert!((contents(&log), log.value().into()) == expected, "{count}, {number}");
+                }
+                Err(error) => {
+                    assert!(error.to_string().contains("into an empty directory"), "{error}");
+                    assert!(backup.list().unwrap().iter().all(|file| node.bytes(file) == backup.bytes(file)));
+                }
+            }
+            if has_finished {
+                break;
+            }
+        }
+    }
 }
