@@ -61,14 +61,15 @@
 //!
 //! # Your types
 //!
-//! Entries are encoded with serde as MessagePack, with the names of fields and variants. `flatten`, tagged and untagged
-//! enums, `skip_serializing_if` and `serde_json::Value` therefore work. A later release of your application can reorder
-//! fields, add variants, and add fields that have a default.
+//! Entries, votes and log IDs are encoded with serde as MessagePack, with the names of fields and variants. `flatten`,
+//! tagged and untagged enums, `skip_serializing_if` and `serde_json::Value` therefore work. Nested options such as
+//! `Some(None)`, 128-bit integers and the bits of floats are preserved. A later release of your application can
+//! reorder fields, add variants, and add fields that have a default.
 //!
-//! - Each entry is decoded once before it is written, and is refused if that fails. An example is a `u128` in a
-//!   flattened struct.
-//! - That check cannot detect a different result. As in JSON, `Some(None)` and `Some(())` are read as `None`, and an
-//!   untagged enum is read as the first variant that matches.
+//! - Each entry is decoded and compared before it is written, and is refused unless it is the same. Examples are a
+//!   `u128` in a flattened struct, an untagged variant that an earlier one matches, and more than 256 levels of nesting.
+//! - Only what `Serialize` shows is stored and compared. That excludes a `#[serde(skip)]` field, and the difference
+//!   between two untagged variants with identical contents.
 //! - serde treats a `Vec<u8>` as a list of numbers, which is slow, and takes two bytes for each number above 127. Use
 //!   `#[serde(with = "serde_bytes")]` or `bytes::Bytes` for binary data.
 //!
@@ -87,15 +88,21 @@
 //!
 //! Each Raft entry is one entry of the log, at its Raft index, and is the MessagePack encoding of `C::Entry`. Structs
 //! are maps with field names, and variants are identified by name. A type that has a human-readable form, such as
-//! `IpAddr`, uses it. Every write also stores the log's value:
+//! `IpAddr`, uses it.
+//!
+//! MessagePack has the same nil for `None`, `Some(None)` and `Some(())`. An encoding with a nil inside a `Some`
+//! therefore starts with the byte `0xc1` and an array, which has the number of `Some`s around each nil, in order.
+//!
+//! Every append, vote and purge also stores the log's value:
 //!
 //! | Bytes | Contents |
 //! |---|---|
 //! | 0 to 3 | `FRFT` |
-//! | 4 | The format version of the value and the entries, which is 1 |
-//! | From 5 | A MessagePack array of the vote, the committed log ID and the last purged log ID, each possibly nil |
+//! | 4 | The format version, which is 2 |
+//! | From 5 | The encoding of a tuple of the vote, the committed log ID and the last purged log ID, each optional |
 //!
-//! [`RaftLog::open`] refuses a log with another version, or with other data.
+//! Version 1 never has the prefix `0xc1`, and is otherwise the same. The next value raises a log to version 2, and its
+//! entries stay as they are. [`RaftLog::open`] refuses a log with a newer version, or with other data.
 
 mod completions;
 mod encoding;

@@ -10,8 +10,8 @@ use crate::encoding::{decode, encode};
 use crate::error::with_context;
 
 const MAGIC: &[u8] = b"FRFT";
-/// The version of the value and of the entries.
-const FORMAT_VERSION: u8 = 1;
+/// The version of the value and of the newest entries. Each version only adds to the previous one.
+const FORMAT_VERSION: u8 = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Metadata<C: RaftTypeConfig> {
@@ -41,12 +41,12 @@ impl<C: RaftTypeConfig> Metadata<C> {
 
     fn decode(value: &[u8]) -> io::Result<Self> {
         let reason = match value.strip_prefix(MAGIC) {
-            Some([FORMAT_VERSION, fields @ ..]) => {
+            Some([1..=FORMAT_VERSION, fields @ ..]) => {
                 let (vote, committed, last_purged) = decode(fields)?;
                 return Ok(Self { vote, committed, last_purged });
             }
             Some([version, ..]) => format!(
-                "it has format version {version}, but this release of folio-openraft reads only version \
+                "it has format version {version}, but this release of folio-openraft reads only versions up to \
                  {FORMAT_VERSION}; use a newer release"
             ),
             _ => "the log was not written by folio-openraft; use a new log".to_owned(),

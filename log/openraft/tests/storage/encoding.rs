@@ -24,6 +24,7 @@ openraft::declare_raft_types!(Next: D = NextCommand, R = ());
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 enum Command {
     Put { key: String, value: String },
+    Update { dropped: Option<()>, flag: Option<()> },
     Numbers(Vec<u8>),
     Bytes(ByteBuf),
     Json(serde_json::Value),
@@ -59,7 +60,7 @@ struct Flat<T> {
     rest: BTreeMap<String, T>,
 }
 
-/// [`Command`] in a later release, with a new variant, a new field and another order.
+/// [`Command`] in a later release, with a new variant, new and removed fields, and another order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 enum NextCommand {
     Clear,
@@ -68,6 +69,10 @@ enum NextCommand {
         ttl: u32,
         value: String,
         key: String,
+    },
+    Update {
+        added: Option<()>,
+        flag: Option<()>,
     },
 }
 
@@ -106,6 +111,18 @@ async fn later_release_with_more_fields_reads_old_entries() {
     let entries = reader.try_get_log_entries(..).await.unwrap();
     let expected = NextCommand::Put { ttl: 0, value: "v".to_owned(), key: "k".to_owned() };
     assert_eq!(entries[0].payload, EntryPayload::Normal(expected));
+}
+
+#[tokio::test]
+async fn later_release_with_other_fields_reads_nested_options() {
+    for (dropped, flag) in [(None, Some(())), (Some(()), None)] {
+        let log = open_simulated(&SimDirectory::new()).await;
+        write(&log, Command::Update { dropped, flag }).await.unwrap();
+
+        let mut reader = RaftLog::<Next>::open(log).unwrap().get_log_reader().await;
+        let entries = reader.try_get_log_entries(..).await.unwrap();
+        assert_eq!(entries[0].payload, EntryPayload::Normal(NextCommand::Update { added: None, flag }));
+    }
 }
 
 #[tokio::test]

@@ -1,13 +1,16 @@
-//! The stored bytes. Released logs contain those of version 1, so a change of format needs a new version and fixture.
+//! The stored bytes. Released logs contain them, so a change of format needs a new version and fixture.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Display};
 use std::io::ErrorKind;
 
 use folio_log::storage::layer::SimDirectory;
 use folio_log::{Log, WriteBatch};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::testing::blank_ent;
 use openraft::type_config::alias::EntryOf;
 use openraft::{BasicNode, EntryPayload, Membership, RaftLogReader, Vote};
+use serde::{Deserialize, Serialize};
 
 use crate::{RaftLog, Types, entries, id, open_simulated, read_all};
 
@@ -25,6 +28,35 @@ const V1_ENTRIES: [&[u8]; 3] = [
       \xa7payload\x81\xaaMembership\x82\xa7configs\x91\x91\x07\xa5nodes\x81\x07\x81\xa4addr\xa6node-7",
 ];
 
+const V2_VALUE: &[u8] = b"FRFT\x02\x93\
+    \x82\xa9leader_id\x82\xa4term\x02\xa7node_id\x07\xa9committed\xc3\
+    \x82\xa9leader_id\x82\xa4term\x01\xa7node_id\x00\xa5index\x02\
+    \x82\xa9leader_id\x82\xa4term\x01\xa7node_id\x00\xa5index\x00";
+
+/// The command `[None, Some(None), Some(Some(7))]`, in the entries 1 and 2. Version 1 has lost a `Some`.
+const V1_OPTIONS: &[u8] = b"\x82\xa6log_id\x82\xa9leader_id\x82\xa4term\x01\xa7node_id\x00\xa5index\x01\
+    \xa7payload\x81\xa6Normal\x93\xc0\xc0\x07";
+const V2_OPTIONS: &[u8] = b"\xc1\x92\x00\x01\
+    \x82\xa6log_id\x82\xa9leader_id\x82\xa4term\x01\xa7node_id\x00\xa5index\x02\
+    \xa7payload\x81\xa6Normal\x93\xc0\xc0\x07";
+
+openraft::declare_raft_types!(OptionTypes: D = Options, R = ());
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Options([Option<Option<u8>>; 3]);
+
+impl Display for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.0)
+    }
+}
+
+fn options_entry(index: u64, options: [Option<Option<u8>>; 3]) -> EntryOf<OptionTypes> {
+    let mut entry = blank_ent::<OptionTypes>(1, 0, index);
+    entry.payload = EntryPayload::Normal(Options(options));
+    entry
+}
+
 /// Returns the entries that [`V1_ENTRIES`] encodes.
 fn fixture_entries() -> Vec<EntryOf<Types>> {
     let nodes = BTreeMap::from([(7, BasicNode::new("node-7"))]);
@@ -37,7 +69,7 @@ fn fixture_entries() -> Vec<EntryOf<Types>> {
 }
 
 #[tokio::test]
-async fn written_bytes_are_those_of_version_1() {
+async fn written_bytes_are_those_of_version_2() {
     let log = open_simulated(&SimDirectory::new()).await;
     let mut storage = RaftLog::open(log.clone()).unwrap();
     storage.blocking_append([entries(1, 0..1), fixture_entries()].concat()).await.unwrap();
@@ -46,26 +78,56 @@ async fn written_bytes_are_those_of_version_1() {
     storage.purge(id(1, 0)).await.unwrap();
 
     let payloads: Vec<_> = log.read(1..).await.unwrap().into_iter().map(|entry| entry.payload).collect();
-    assert_eq!(payloads, V1_ENTRIES);
-    assert_eq!(log.value(), V1_VALUE);
+    assert_eq!(payloads, V1_ENTRIES, "entries without nested options are the same in both versions");
+    assert_eq!(log.value(), V2_VALUE);
 }
 
 #[tokio::test]
-async fn version_1_is_readable() {
-    let mut storage = RaftLog::open(log_with(V1_VALUE, &V1_ENTRIES).await).unwrap();
+async fn versions_1_and_2_are_readable() {
+    for value in [V1_VALUE, V2_VALUE] {
+        let mut storage = RaftLog::open(log_with(value, &V1_ENTRIES).await).unwrap();
 
-    assert_eq!(read_all(&mut storage).await, fixture_entries());
-    assert_eq!(storage.get_log_reader().await.read_vote().await.unwrap(), Some(Vote::new_committed(2, 7)));
-    assert_eq!(storage.read_committed().await.unwrap(), Some(id(1, 2)));
-    assert_eq!(storage.get_log_state().await.unwrap().last_purged_log_id, Some(id(1, 0)));
+        assert_eq!(read_all(&mut storage).await, fixture_entries());
+        assert_eq!(
+            storage.get_log_reader().await.read_vote().await.unwrap(),
+            Some(Vote::new_committed(2, 7))
+        );
+        assert_eq!(storage.read_committed().await.unwrap(), Some(id(1, 2)));
+        assert_eq!(storage.get_log_state().await.unwrap().last_purged_log_id, Some(id(1, 0)));
+    }
+}
+
+#[tokio::test]
+async fn append_to_a_log_of_version_1_raises_its_version_and_keeps_its_entries() {
+    let log = log_with(V1_VALUE, &[V1_OPTIONS]).await;
+    let mut storage = folio_openraft::RaftLog::<OptionTypes>::open(log.clone()).unwrap();
+    let appended = options_entry(2, [None, Some(None), Some(Some(7))]);
+    storage.blocking_append([appended.clone()]).await.unwrap();
+
+    assert_eq!(log.read(2..).await.unwrap()[0].payload, V2_OPTIONS);
+    assert!(log.value().starts_with(b"FRFT\x02"));
+
+    let entries = storage.get_log_reader().await.try_get_log_entries(..).await.unwrap();
+    assert_eq!(entries, [options_entry(1, [None, None, Some(Some(7))]), appended]);
+}
+
+#[tokio::test]
+async fn entry_with_too_few_or_too_many_counts_is_not_read() {
+    for counts in [b"\xc1\x91\x01".as_slice(), b"\xc1\x93\x00\x01\x00"] {
+        let log = log_with(V2_VALUE, &[&[counts, V1_OPTIONS].concat()]).await;
+        let mut storage = folio_openraft::RaftLog::<OptionTypes>::open(log).unwrap();
+
+        let error = storage.get_log_reader().await.try_get_log_entries(..).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+    }
 }
 
 #[tokio::test]
 async fn newer_version_is_refused() {
-    let error = RaftLog::open(log_with(b"FRFT\x02", &[]).await).unwrap_err();
+    let error = RaftLog::open(log_with(b"FRFT\x03", &[]).await).unwrap_err();
 
     assert_eq!(error.kind(), ErrorKind::InvalidData);
-    assert!(error.to_string().contains("\"raft\": it has format version 2"), "{error}");
+    assert!(error.to_string().contains("\"raft\": it has format version 3"), "{error}");
 }
 
 #[tokio::test]

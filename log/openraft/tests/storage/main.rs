@@ -8,6 +8,7 @@ mod format;
 mod groups;
 mod pipelining;
 mod recovery;
+mod round_trip;
 mod state_machine;
 mod suite;
 
