@@ -84,7 +84,7 @@ impl LogStoreBuilder {
     /// Sets the size of the unfinished changes of all logs at which appends fail with [`LogError::Busy`].
     ///
     /// Other changes fail at twice this size. A change counts as 256 bytes plus its payloads, and 64 bytes for each
-    /// entry. A single change may exceed the limit. Defaults to 256 MiB.
+    /// entry. A change of any size is admitted once no other is unfinished. Defaults to 256 MiB.
     pub fn max_queued_bytes(mut self, bytes: usize) -> Self {
         self.max_queued_bytes = bytes;
         self
@@ -93,10 +93,11 @@ impl LogStoreBuilder {
     /// Sets the size that the store's files grow to. Defaults to 64 MiB.
     ///
     /// It must be at least 32 KiB and a multiple of 4 KiB. The files of a small store have a 256th of this size, or
-    /// 32 KiB. A file exceeds this size only if the names, values and locations of all logs take over an eighth of it.
+    /// 32 KiB. A larger write gets a file of its own. Other files exceed this size only if the names, values and
+    /// locations of all logs take over an eighth of it.
     ///
-    /// An entry is limited to an eighth of this size. The entries of one append, counted with 64 bytes each,
-    /// must be at least 73 bytes short of a quarter.
+    /// An entry can have four times this size, up to 1 GiB. The entries of one append, counted with 64 bytes each, can
+    /// exceed that limit by a quarter of this size. A value can have a sixteenth of this size, up to 64 KiB.
     pub fn segment_bytes(mut self, bytes: u32) -> Self {
         self.segment_bytes = bytes;
         self

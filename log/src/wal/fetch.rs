@@ -30,7 +30,7 @@ const MAX_CACHED_BYTES: usize = 2 << 20;
 #[derive(Clone, Copy)]
 enum Access {
     Blocking,
-    /// Only from the page cache. Any other read fails with `WouldBlock`.
+    /// Only from the page cache, and at most [`MAX_CACHED_BYTES`]. Any other read fails with `WouldBlock`.
     Cached,
 }
 
@@ -248,7 +248,12 @@ pub(crate) fn measure(files: &Files, segment: &Segment, offset: u64, count: u64)
 }
 
 fn read(files: &Files, access: Access, segment: &Segment, range: Range<u64>) -> io::Result<Vec<u8>> {
-    let mut buffer = vec![0; to_usize(range.end - range.start)];
+    let length = to_usize(range.end - range.start);
+    if matches!(access, Access::Cached) && length > MAX_CACHED_BYTES {
+        return Err(io::ErrorKind::WouldBlock.into());
+    }
+
+    let mut buffer = vec![0; length];
     match access {
         Access::Blocking => read_padded(&files.get(segment.number)?, range.start, &mut buffer)?,
         Access::Cached => {

@@ -6,19 +6,28 @@ use crate::storage::ENTRY_OVERHEAD;
 
 const MAX_NAME_BYTES: usize = 512;
 const MAX_VALUE_BYTES: usize = 64 << 10;
-/// How far the weight of a batch must stay below a quarter of a segment.
-const BATCH_MARGIN: usize = 73;
+/// With this, the largest batch fits into a segment, whose offsets have 32 bits.
+const MAX_ENTRY_BYTES: usize = 1 << 30;
+/// The most memory that an append reserves on the guess that all its entries are like the first.
+const MAX_GUESSED_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     entry_bytes: usize,
+    value_bytes: usize,
     batch_weight: usize,
 }
 
 impl Limits {
     pub(crate) fn new(segment_bytes: u32) -> Self {
         let segment_bytes = segment_bytes as usize;
-        Self { entry_bytes: segment_bytes / 8, batch_weight: segment_bytes / 4 - BATCH_MARGIN }
+        let entry_bytes = segment_bytes.saturating_mul(4).min(MAX_ENTRY_BYTES);
+        Self {
+            entry_bytes,
+            value_bytes: MAX_VALUE_BYTES.min(segment_bytes / 16),
+            // The largest entry can share a batch with a value and with truncations.
+            batch_weight: entry_bytes + segment_bytes / 4,
+        }
     }
 
     /// Checks the sizes of entries, and copies them.
@@ -39,7 +48,7 @@ impl Limits {
             self.check_batch(weight)?;
 
             if is_first {
-                payloads.reserve(expected_count.min(self.batch_weight / weight), entry.len());
+                payloads.reserve(expected_count.min(MAX_GUESSED_BYTES / weight), entry.len());
             }
             payloads.push(entry);
         }
@@ -48,7 +57,7 @@ impl Limits {
 
     /// Checks the size of a value, and copies it.
     pub(crate) fn copy_value(self, value: &[u8]) -> Result<Payloads, LogError> {
-        check_size("value", value.len(), MAX_VALUE_BYTES.min(self.entry_bytes / 2))?;
+        check_size("value", value.len(), self.value_bytes)?;
         Ok(Payloads::copy_of([value]))
     }
 

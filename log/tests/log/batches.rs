@@ -42,7 +42,8 @@ fn one_invalid_change_fails_the_whole_batch() {
     assert!(matches!(error, LogError::Truncated { index: 4, first: 5 }));
     let error = error_with(&|batch| batch.set_value(&foreign, "vote"));
     assert!(matches!(error, LogError::Store(StoreError::Invalid(_))));
-    let error = error_with(&|batch| (0..4).fold(batch, |batch, _| batch.append_all(&other, [[0; 9_000]])));
+    let error =
+        error_with(&|batch| (0..4).fold(batch, |batch, _| batch.append_all(&other, [vec![0; 150_000]])));
     assert!(matches!(error, LogError::TooLarge { what: "batch", .. }));
 
     assert_eq!(log.unsynced_indexes(), 0..0);

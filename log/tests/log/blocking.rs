@@ -52,7 +52,7 @@ fn blocking_appends_keep_their_order_and_limits() {
     assert_eq!(log.blocking_append_all(["a", "b"]).unwrap(), 1..3);
     assert_eq!(log.blocking_append_all([""; 0]).unwrap(), 3..3);
 
-    let refused = log.blocking_append(vec![0; 20 << 10]);
+    let refused = log.blocking_append(vec![0; 520 << 10]);
     assert!(matches!(refused, Err(LogError::TooLarge { what: "entry", .. })), "{refused:?}");
     assert_eq!(contents(&log), ["unfinished", "a", "b"]);
 }

@@ -165,10 +165,10 @@ fn sizes_up_to_the_limits_are_stored_and_larger_ones_refused() {
         other => panic!("{other:?}"),
     };
 
-    let rest = (32 << 10) - 73 - (16 << 10) - 2 * 64;
-    let batch = |second: usize| ["a".repeat(16 << 10), "b".repeat(second)];
-    assert_eq!(limit(wait(log.append(vec![0; (16 << 10) + 1])).err()), ("entry", 16 << 10));
-    assert_eq!(limit(wait(log.append_all(batch(rest + 1))).err()), ("batch", (32 << 10) - 73));
+    let rest = (32 << 10) - 2 * 64;
+    let batch = |second: usize| ["a".repeat(512 << 10), "b".repeat(second)];
+    assert_eq!(limit(wait(log.append(vec![0; (512 << 10) + 1])).err()), ("entry", 512 << 10));
+    assert_eq!(limit(wait(log.append_all(batch(rest + 1))).err()), ("batch", 544 << 10));
     assert_eq!(limit(wait(log.append_all(std::iter::repeat(""))).err()).0, "batch");
     assert_eq!(limit(wait(log.set_value([0; (8 << 10) + 1])).err()), ("value", 8 << 10));
     assert_eq!(limit(wait(store.log(&"n".repeat(513))).err()), ("name", 512));

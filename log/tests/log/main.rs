@@ -12,6 +12,7 @@ mod damage;
 mod directories;
 mod followers;
 mod hooked;
+mod large_writes;
 mod last_writes;
 mod migration;
 mod mixing;

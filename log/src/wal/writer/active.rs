@@ -18,6 +18,9 @@ use crate::wal::format::{PAGE_BYTES, VERSION, page_end, to_usize, watermark};
 /// A large record is written in pieces of this size, so that the disk stores one while the next is copied.
 const PIECE_BYTES: u64 = 256 << 10;
 
+/// The summary of a batch with millions of entries can make the buffer far larger than later records need.
+const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
+
 /// Unsynced records are moved to the disk in pieces of this size, so that their sync has little left to do.
 const WRITEBACK_BYTES: u64 = 1 << 20;
 
@@ -245,7 +248,9 @@ impl ActiveSegment {
         self.finish_write(offset, &mut buffer);
         self.file().write_at(offset, &buffer)?;
 
-        self.buffer = buffer;
+        if buffer.capacity() <= MAX_RETAINED_BUFFER_BYTES {
+            self.buffer = buffer;
+        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@
 //! - **An idle store has an excess of at most four new segments.** Above that, segments with an excess are merged. The
 //!   only ones left out are those that a read or a backup retains, and those with an unreadable entry.
 //! - **A commit fails on a full disk only once no segment is an eighth larger than its packed copy**, with the same
-//!   exceptions. The [reserves](super::reserves) ensure that each of them can be merged.
+//!   exceptions. The [reserves](super::reserves) ensure that each of them can be merged, unless it is oversized.
 
 use std::collections::BTreeMap;
 

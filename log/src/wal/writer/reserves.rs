@@ -5,12 +5,15 @@
 //!
 //! - Two files hold little more than a snapshot, and only commits without entries may use them. Such a segment is free
 //!   again once the next one starts, so truncations and votes can alternate between the two for ever.
-//! - One file can take the live entries of any segment. Only a [merge](super::merge) may use it, and a merge either
-//!   frees more than it has taken, or gives the file back.
+//! - One file can take the live entries of any regular segment. Only a [merge](super::merge) may use it, and a merge
+//!   either frees more than it has taken, or gives the file back.
 //!
 //! Any sparse segment can thus be compacted on a full disk, and the next one after that. The exception is a commit that
 //! starts a segment, and has more than any other segment. It is not refused for lack of space for a second copy, so its
 //! segment may lack the reserve until the disk has more space, or some of its entries are removed.
+//!
+//! The reserve does not grow beyond a regular segment, because an oversized write would otherwise take twice its size.
+//! On a full disk, its segment is compacted once the remaining entries fit into the reserve.
 
 use super::Writer;
 use super::space::{Demand, Purpose};
@@ -54,6 +57,7 @@ impl Writer {
         let [first, second] = [Slot::FirstState, Slot::SecondState].map(|slot| Reserve { slot, size: state });
 
         let fullest = live_bytes.max(self.max_sealed_live_bytes).max(self.active.used.segment.live_bytes());
+        let fullest = fullest.min(self.max_regular_segment_bytes());
         let merge = Reserve { slot: Slot::Merge, size: CONTENT_OFFSET + fullest };
         if self.is_active_a_reserve(state) { [first, merge, second] } else { [first, second, merge] }
     }

@@ -1,6 +1,7 @@
 //! The sizes of segments, and the choice of their files.
 //!
-//! A segment has about an eighth of the live data, so the files shrink with the logs as they grow with them.
+//! A segment has about an eighth of the live data, so the files shrink with the logs as they grow with them. A write
+//! that exceeds the largest regular segment gets one of just its size.
 
 use super::reserves::Reserves;
 use super::{FreeFile, Writer};
@@ -66,6 +67,11 @@ impl Writer {
         let summary_bytes =
             self.logs_snapshot_bytes + growth + SEGMENT_ITEM_BYTES * (self.sealed.len() as u64 + 2);
         CONTENT_OFFSET + HEADERS_BYTES + 2 * summary_bytes + watermark::PAYLOAD_BYTES
+    }
+
+    /// Returns the size that only the segment of a single, larger write exceeds.
+    pub(super) fn max_regular_segment_bytes(&self) -> u64 {
+        self.max_segment_bytes.max(SNAPSHOT_SHARE * self.snapshot_record_bytes(0))
     }
 
     /// Returns the size that the next segment should have, if it starts with `demand`.
