@@ -40,7 +40,7 @@ use crate::wait::wait;
 /// another log.
 ///
 /// # Limits
-/// A batch has the [size limit](crate::LogStoreBuilder::segment_bytes) of one append, which is almost 16 MiB by
+/// A batch has the [size limit](crate::LogStoreBuilder::segment_bytes) of one append, which is 272 MiB by
 /// default. Values count like entries, and each call after the first adds 64 bytes and the log's name.
 #[derive(Default)]
 #[must_use = "a batch changes nothing until it is committed"]

@@ -186,7 +186,7 @@ impl Log {
     /// Appends a copy of `entry`, and returns its index.
     ///
     /// Fails with [`TooLarge`](LogError::TooLarge) above the [limit](LogStoreBuilder::segment_bytes), which is
-    /// 8 MiB by default.
+    /// 256 MiB by default.
     pub fn append(&self, entry: impl AsRef<[u8]>) -> Answer<u64, LogError> {
         self.submit(self.append_edit(None, [entry]), Reply::Index, Core::submit)
     }
@@ -194,7 +194,7 @@ impl Log {
     /// Appends copies of `entries` at consecutive indexes, and returns those indexes.
     ///
     /// Fails with [`TooLarge`](LogError::TooLarge) above the [limits](LogStoreBuilder::segment_bytes), which
-    /// are 8 MiB for an entry and almost 16 MiB for all by default. Nothing is then appended.
+    /// are 256 MiB for an entry and 272 MiB for all by default. Nothing is then appended.
     pub fn append_all(&self, entries: impl IntoIterator<Item: AsRef<[u8]>>) -> Answer<Range<u64>, LogError> {
         self.submit(self.append_edit(None, entries), Reply::Indexes, Core::submit)
     }
@@ -288,7 +288,8 @@ impl Log {
 
     /// Replaces the log's value with a copy of `value`. Truncations do not affect it.
     ///
-    /// Fails with [`TooLarge`](LogError::TooLarge) above 64 KiB, or above half the limit on an entry.
+    /// Fails with [`TooLarge`](LogError::TooLarge) above 64 KiB, or above a sixteenth of a
+    /// [segment](LogStoreBuilder::segment_bytes).
     pub fn set_value(&self, value: impl AsRef<[u8]>) -> Answer<(), LogError> {
         let value = self.limits().copy_value(value.as_ref());
         let edit = value.map(|value| Edit::new(&self.0.shared, Kind::SetValue, None, value));
