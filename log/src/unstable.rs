@@ -30,7 +30,7 @@ pub use crate::storage::table::{
     CloseCheck, ENTRY_OVERHEAD, LedgerGroup, LedgerRow, LedgerTable, MAX_GROUP_BYTES,
 };
 #[cfg(not(any(loom, shuttle)))]
-pub use crate::wal::known_names;
+pub use crate::wal::{DeferredValue, known_names};
 
 /// The file operations that differ between operating systems.
 #[cfg(not(any(loom, shuttle)))]

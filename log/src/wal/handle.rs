@@ -3,6 +3,7 @@
 use folio_sync::thread::{self, Builder, JoinHandle};
 use folio_sync::{Arc, unwind};
 
+use super::deferred::DeferredValues;
 use super::driver::Core;
 use super::files::Files;
 use super::limits::Limits;
@@ -17,6 +18,7 @@ pub(crate) struct OpenStore {
     pub(crate) limits: Limits,
     pub(crate) recovery: Recovery,
     pub(crate) readers: IoPool<Files>,
+    pub(crate) deferred: DeferredValues,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -34,7 +36,14 @@ impl OpenStore {
         let _is_first = core.thread.set(thread.thread().clone());
 
         let readers = IoPool::new("folio-read", Arc::clone(&core.files));
-        Ok(Self { core, limits, recovery, readers, thread: Some(thread) })
+        Ok(Self {
+            core,
+            limits,
+            recovery,
+            readers,
+            deferred: DeferredValues::default(),
+            thread: Some(thread),
+        })
     }
 }
 

@@ -13,7 +13,7 @@ const MAX_GUESSED_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
-    entry_bytes: usize,
+    pub(super) entry_bytes: usize,
     value_bytes: usize,
     batch_weight: usize,
 }

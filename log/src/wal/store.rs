@@ -68,6 +68,11 @@ impl LogStore {
         stats::of_store(&self.0.core)
     }
 
+    /// Returns the size of the largest entry, which depends on the [`segment_bytes`](LogStoreBuilder::segment_bytes).
+    pub fn max_entry_bytes(&self) -> usize {
+        self.0.limits.entry_bytes
+    }
+
     /// Opens the log with this name, or a new and empty one. Opening a log again returns the same log.
     ///
     /// A new log is stored with its first change.
@@ -210,6 +215,7 @@ impl LogStore {
     /// and opening it again recovers the store.
     pub fn close(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
+        self.0.deferred.submit_all();
         self.0.core.request_close(promise);
         answer
     }
