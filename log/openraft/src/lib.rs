@@ -48,10 +48,11 @@
 //! |---|---|
 //! | `append` | once the entries are queued and readable; its callback completes after their sync |
 //! | `save_vote`, `truncate_after`, `purge` | after the sync |
-//! | `save_committed` | at once; the next write stores the ID |
+//! | `save_committed` | at once; the ID is stored with the next append, vote or purge, or when the storage is dropped or its store closed |
 //!
-//! A leader thus replicates entries while it syncs them. After a failed append, no later write of the group is
-//! confirmed.
+//! A leader thus replicates entries while it syncs them. After a failed append, the storage fails all later appends and
+//! votes, which openraft would take as proof of the failed one. Purges, truncations and backups still work, also on a
+//! full disk.
 //!
 //! # Many groups
 //!
@@ -75,11 +76,13 @@
 //!
 //! # Limits
 //!
-//! - An encoded entry can have an eighth of the store's [`segment_bytes`](folio_log::LogStoreBuilder::segment_bytes),
-//!   which is 8 MiB by default. Use the same setting on all nodes. An append can have any number of entries.
-//! - openraft stops a node whose write fails. To reject an oversized or undecodable command before that, check it with
+//! - An encoded entry can have the store's [`max_entry_bytes`](folio_log::LogStore::max_entry_bytes), which is 256 MiB
+//!   by default. Use the same setting on all nodes. An append can have any number of entries. Replication reads at most
+//!   4 MiB at a time, or one larger entry, for which your network and your election timeout must allow.
+//! - openraft stops a node whose write fails. To reject an oversized or unreadable command before that, check it with
 //!   [`encoded_len`]. After a full disk or an I/O error, close the store and start the node again.
-//! - A node can restart with an older committed log ID. Call `Raft::wait_for_recovery` before it serves reads.
+//! - After a crash, a node can restart with an older committed log ID. Call `Raft::wait_for_recovery` before it serves
+//!   reads.
 //! - Damage to the last write before a power loss looks like a torn write, which
 //!   [`LogStore::recovery`](folio_log::LogStore::recovery) reports. A strict node does not vote after such a report
 //!   until it has caught up with a leader.

@@ -1,17 +1,19 @@
 //! Writes entries and metadata to a [`Log`].
 //!
 //! # Order of writes
-//! openraft takes a completed write as proof that all earlier ones are durable. A `Log` applies changes in order,
-//! but it continues after one has failed, for example on a full disk. Two rules close that gap:
+//! openraft takes a completed append or vote as proof that all earlier appends are durable. A `Log` applies changes in
+//! order, but it continues after one has failed, for example on a full disk. Two rules close that gap:
 //!
-//! - Appends do not wait for each other, but each names its index, so it fails if the previous one has failed.
-//! - Votes, truncations and purges, which are rare, start only after all earlier appends have succeeded.
+//! - Consecutive appends do not wait for each other, but each names its index, so it fails if the previous one has.
+//! - Votes and other appends, which are rare, start only after all earlier appends have succeeded.
+//!
+//! Truncations and purges prove nothing, so they can still free space after a failed append.
 
 use std::sync::Arc;
 use std::{fmt, io};
 
-use folio_log::{Answer, Log, LogError, WriteBatch};
-use futures_util::FutureExt;
+use folio_log::unstable::DeferredValue;
+use folio_log::{Answer, Log, LogError, WriteBatch, wait};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
@@ -23,7 +25,7 @@ use crate::error::with_context;
 use crate::metadata::Metadata;
 use crate::reader::Reader;
 
-/// The size at which an append is split into batches, unless the store's limit is lower.
+/// The size at which an append is split into batches, unless the store's limit on an entry is lower.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// What a [`WriteBatch`] counts for each entry, in addition to its bytes.
 const ENTRY_OVERHEAD: usize = 64;
@@ -33,50 +35,68 @@ const ENTRY_OVERHEAD: usize = 64;
 /// See the [crate's documentation](crate) for an example, the guarantees and the limits.
 pub struct RaftLog<C: RaftTypeConfig> {
     log: Log,
-    /// The latest metadata, which every write stores.
+    /// The latest metadata, which every append, vote and purge stores.
     metadata: Metadata<C>,
+    /// The metadata, while it has a committed log ID that no write has stored.
+    deferred: DeferredValue,
     completions: Completions<C>,
     /// Whether the next append may choose the log's first index.
     is_new: bool,
-    /// The size at which appends are split. It shrinks when the store refuses a batch as too large.
-    max_batch_bytes: usize,
+    /// The index after the entries of the previous write, if that was an append which the store has queued.
+    next_index: Option<u64>,
 }
 
 impl<C: RaftTypeConfig> RaftLog<C> {
     /// Opens the storage in `log`. Nothing else may change the log while the storage is in use.
     ///
-    /// To open a log again without closing its store, first await [`Log::flush`], so that no write is in flight.
+    /// Blocks while the log has writes in flight, such as those of a storage that was just dropped.
     ///
     /// # Errors
     /// Fails with [`InvalidData`](io::ErrorKind::InvalidData) if the log holds other data or a newer format, or if its
-    /// vote and log IDs do not match the types of `C`. The log is not changed.
+    /// vote and log IDs do not match the types of `C`. The log is not changed. Also fails if a write in flight does.
     ///
     /// # Panics
     /// This spawns a task on the runtime of `C`. Tokio panics if that happens outside a runtime.
     pub fn open(log: Log) -> io::Result<Self> {
-        let metadata = Metadata::read(&log)?;
-        let is_new = log.indexes() == (0..0);
+        // Otherwise the next write could replace a vote in flight with the previous one.
+        if log.stats().queued_bytes > 0 {
+            wait(log.flush()).map_err(|error| with_context(&io::Error::other(error), "flush", &log))?;
+        }
+
+        // An ID can be committed while its entry is in flight, and stored although that append fails. openraft
+        // would not start without the entry.
+        let indexes = log.indexes();
+        let mut metadata = Metadata::<C>::read(&log)?;
+        if metadata.committed.next_index() > indexes.end {
+            metadata.committed.clone_from(&metadata.last_purged);
+        }
+
         Ok(Self {
-            log,
             metadata,
+            deferred: DeferredValue::new(&log),
             completions: Completions::spawn(),
-            is_new,
-            max_batch_bytes: MAX_BATCH_BYTES,
+            is_new: indexes == (0..0),
+            next_index: None,
+            log,
         })
     }
 
-    /// Starts a batch that stores `metadata`.
-    fn new_batch(&self, metadata: &Metadata<C>) -> io::Result<WriteBatch> {
-        let value = metadata.encode().map_err(|error| with_context(&error, "set the value of", &self.log))?;
+    fn encode_value(&self, metadata: &Metadata<C>) -> io::Result<Vec<u8>> {
+        metadata.encode().map_err(|error| with_context(&error, "set the value of", &self.log))
+    }
 
+    /// Starts a batch that stores `metadata`, in place of the deferred value.
+    fn new_batch(&self, metadata: &Metadata<C>) -> io::Result<WriteBatch> {
         let mut batch = WriteBatch::new();
-        batch.set_value(&self.log, value);
+        batch.set_value(&self.log, self.encode_value(metadata)?);
+        self.deferred.clear();
         Ok(batch)
     }
 
-    /// Commits `batch` once all earlier appends have succeeded, and waits for its sync.
-    async fn commit(&self, batch: &mut WriteBatch) -> io::Result<()> {
-        self.completions.drain().await?;
+    /// Commits a batch without entries, and waits for its sync.
+    async fn commit(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
+        // A removal can move the log's end to where an append would succeed, although an earlier one has failed.
+        self.next_index = None;
 
         let synced = batch.commit_when_ready().await;
         synced.await.map_err(io::Error::other)
@@ -91,35 +111,27 @@ impl<C: RaftTypeConfig> RaftLog<C> {
         let mut entries = entries.peekable();
         let Some(mut index) = entries.peek().map(RaftEntry::index) else { return Ok(()) };
 
+        if self.next_index.take() != Some(index) {
+            self.completions.drain().await?;
+        }
+
+        // Check all entries first, so that a refused append changes nothing.
+        let max_entry_bytes = self.log.store().max_entry_bytes();
         let payloads = entries
-            .map(|entry| encode(&entry).map_err(|error| self.append_error(entry.index(), &error)))
+            .map(|entry| self.encode_entry(&entry, max_entry_bytes))
             .collect::<io::Result<Vec<_>>>()?;
 
         let mut remaining = payloads.as_slice();
         while !remaining.is_empty() {
-            let (batch, rest) = remaining.split_at(batch_len(remaining, self.max_batch_bytes));
-            let mut synced = self.queue_batch(index, batch).await?;
-
-            // A store reveals its limits only by refusing a batch, which it does without queueing it.
-            match (&mut synced).now_or_never() {
-                None => syncs.push(synced),
-                Some(Ok(())) => {}
-                Some(Err(LogError::TooLarge { what: "batch", max_bytes, .. })) if batch.len() > 1 => {
-                    // The other half leaves room for the metadata.
-                    self.max_batch_bytes = self.max_batch_bytes.min(max_bytes) / 2;
-                    continue;
-                }
-                Some(Err(LogError::TooLarge { what: "entry", bytes, max_bytes })) => {
-                    let offset = batch.iter().take_while(|payload| payload.len() <= max_bytes).count();
-                    return Err(self.append_error(index + offset as u64, &entry_too_large(bytes, max_bytes)));
-                }
-                Some(Err(error)) => return Err(io::Error::other(error)),
-            }
+            let (batch, rest) =
+                remaining.split_at(batch_len(remaining, MAX_BATCH_BYTES.min(max_entry_bytes)));
+            syncs.push(self.queue_batch(index, batch).await?);
 
             self.is_new = false;
             index += batch.len() as u64;
             remaining = rest;
         }
+        self.next_index = Some(index);
         Ok(())
     }
 
@@ -134,8 +146,13 @@ impl<C: RaftTypeConfig> RaftLog<C> {
         Ok(batch.append_at(&self.log, index, payloads).commit_when_ready().await)
     }
 
-    fn append_error(&self, index: u64, error: &io::Error) -> io::Error {
-        with_context(error, format_args!("append entry {index} to"), &self.log)
+    fn encode_entry(&self, entry: &C::Entry, max_bytes: usize) -> io::Result<Vec<u8>> {
+        let error = match encode(entry) {
+            Ok(payload) if payload.len() <= max_bytes => return Ok(payload),
+            Ok(payload) => entry_too_large(payload.len(), max_bytes),
+            Err(error) => error,
+        };
+        Err(with_context(&error, format_args!("append entry {} to", entry.index()), &self.log))
     }
 }
 
@@ -159,6 +176,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RaftLog<C> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
+        self.completions.drain().await?;
+
         let metadata = Metadata { vote: Some(vote.clone()), ..self.metadata.clone() };
         self.commit(&mut self.new_batch(&metadata)?).await?;
 
@@ -166,11 +185,14 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RaftLog<C> {
         Ok(())
     }
 
-    /// Leaves the ID for the next write to store, because openraft waits for this call before it applies entries.
+    /// Leaves the ID for the next write or a clean stop to store, so that a commit costs no sync of its own.
     ///
-    /// A node can thus restart with an older ID. It learns the current one from the cluster.
+    /// After a crash, a node can thus restart with an older ID. It learns the current one from the cluster.
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
-        self.metadata.committed = committed;
+        let metadata = Metadata { committed, ..self.metadata.clone() };
+        self.deferred.set(&self.encode_value(&metadata)?).map_err(io::Error::other)?;
+
+        self.metadata = metadata;
         Ok(())
     }
 
@@ -196,7 +218,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for RaftLog<C> {
     async fn truncate_after(&mut self, last_log_id: Option<LogIdOf<C>>) -> io::Result<()> {
         // `None` stands for all entries, and `truncate_back` refuses an index before the first.
         let index = last_log_id.next_index().max(self.log.unsynced_indexes().start);
-        self.commit(self.new_batch(&self.metadata)?.truncate_back(&self.log, index)).await
+        self.commit(WriteBatch::new().truncate_back(&self.log, index)).await
     }
 
     /// Stores the ID and removes the entries atomically, so that the log always starts right after the ID.

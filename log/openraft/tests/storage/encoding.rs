@@ -153,6 +153,7 @@ fn sizes_are_those_in_the_readme() {
     let rows = [
         ("None (a blank entry)", blank_ent::<Current>(3, 1, 1_000_000)),
         ("A key of 16 bytes and a value of 100, as strings", entry(put)),
+        ("`Some(())` and `None`, in two fields", entry(Command::Update { dropped: None, flag: Some(()) })),
         ("1 KiB of evenly distributed bytes, as a `Vec<u8>`", entry(Command::Numbers(bytes.clone()))),
         ("The same with `serde_bytes`", entry(Command::Bytes(ByteBuf::from(bytes)))),
     ];

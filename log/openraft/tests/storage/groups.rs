@@ -52,7 +52,7 @@ async fn failure_purge_and_truncation_affect_only_their_group() {
         group.blocking_append(entries(1, 0..5)).await.unwrap();
     }
 
-    assert!(groups[0].blocking_append(sized_entries(5..6, 5000)).await.is_err());
+    assert!(groups[0].blocking_append(sized_entries(5..6, 128 << 10)).await.is_err());
     assert!(groups[1].blocking_append(entries(1, 9..10)).await.is_err());
     groups[2].purge(id(1, 3)).await.unwrap();
     groups[2].save_vote(&Vote::new(9, 0)).await.unwrap();

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
 
 mod batches;
+mod committed;
 mod disk;
 mod encoding;
 mod format;

@@ -7,10 +7,11 @@ use folio_log::LogStore;
 use folio_log::storage::layer::SimDirectory;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{RaftLogReader, Vote};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::disk::Disk;
-use crate::{RaftLog, append, entries, id, read_all, sized_entries};
+use crate::{RaftLog, append, entries, id, open_simulated, read_all, sized_entries};
 
 /// How long a future that must not complete is watched.
 const GRACE: Duration = Duration::from_millis(50);
@@ -70,4 +71,50 @@ async fn failed_append_fails_later_writes_and_reads_of_its_entries() {
     assert!(second.await.unwrap().is_err());
     assert_eq!((log.indexes(), log.value()), (0..3, value));
     assert!(storage.get_log_reader().await.try_get_log_entries(2..4).await.is_err());
+}
+
+#[tokio::test]
+async fn no_entry_takes_the_place_of_a_failed_one() {
+    let disk = SimDirectory::new();
+    let log = open_simulated(&disk).await;
+    let mut storage = RaftLog::open(log.clone()).unwrap();
+    storage.blocking_append(entries(1, 0..3)).await.unwrap();
+
+    disk.set_room(Some(disk.used() + (1 << 20)));
+    let failed = append(&mut storage, sized_entries(3..4, 4 << 20)).await;
+    let in_flight = append(&mut storage, entries(1, 3..4)).await;
+    assert!(failed.await.unwrap().is_err());
+    assert!(in_flight.await.unwrap().is_err());
+    assert!(storage.blocking_append(entries(1, 3..4)).await.is_err());
+    assert_eq!(log.indexes(), 0..3);
+
+    // The purge moves the log's end past the failed entry.
+    storage.purge(id(1, 3)).await.unwrap();
+    assert!(storage.blocking_append(entries(1, 4..5)).await.is_err());
+    assert_eq!(log.indexes(), 4..4);
+
+    drop(storage);
+    RaftLog::open(log).unwrap().blocking_append(entries(1, 4..5)).await.unwrap();
+}
+
+#[tokio::test]
+async fn open_waits_for_the_writes_of_a_dropped_storage() {
+    let disk = Disk::default();
+    let log = LogStore::builder().open_in(disk.clone()).unwrap().log("raft").await.unwrap();
+    let mut storage = RaftLog::open(log.clone()).unwrap();
+
+    let stall = disk.stall_syncs().await;
+    let vote = Vote::new(2, 0);
+    while log.stats().queued_bytes == 0 {
+        assert!(timeout(GRACE, storage.save_vote(&vote)).await.is_err());
+    }
+    drop(storage);
+
+    let mut opening = spawn_blocking(|| RaftLog::open(log));
+    assert!(timeout(GRACE, &mut opening).await.is_err());
+    drop(stall);
+
+    let mut storage = opening.await.unwrap().unwrap();
+    storage.blocking_append(entries(1, 0..1)).await.unwrap();
+    assert_eq!(storage.get_log_reader().await.read_vote().await.unwrap(), Some(vote));
 }
