@@ -10,6 +10,9 @@ use openraft::{Config, Raft, RaftMetrics, ReadPolicy};
 use crate::network::Endpoint;
 use crate::{BoxError, Network, NodeId, StateMachine, Types};
 
+/// The most bytes that an entry adds to its command; see [`folio_openraft::encoded_len`].
+const ENTRY_OVERHEAD: usize = 82;
+
 /// A running member of the cluster. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Node {
@@ -64,9 +67,19 @@ impl Node {
 
     /// Reads the value of `key` linearizably. Fails unless this node is the leader.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<String>, BoxError> {
-        // The stored committed log ID can lag, so a restart can revert the state machine to an older state.
-        self.raft.wait_for_recovery(None).await?;
-        self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await?;
+        self.commit_index().await?;
         Ok(self.state_machine.get(key).await)
+    }
+
+    /// Returns an index that covers all confirmed writes, once it is applied. Fails unless this node is the leader.
+    pub(crate) async fn commit_index(&self) -> Result<u64, BoxError> {
+        // The stored committed log ID can lag, so a crash can revert the state machine to an older state.
+        self.raft.wait_for_recovery(None).await?;
+        Ok(self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await?.index())
+    }
+
+    /// Returns the size of the largest encoded command that this node can store.
+    pub(crate) fn max_command_bytes(&self) -> usize {
+        self.store.max_entry_bytes() - ENTRY_OVERHEAD
     }
 }

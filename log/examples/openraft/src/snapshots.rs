@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Types;
 
-/// The size of a chunk. It is within the limit on an entry if the store's segments have at least 128 KiB.
+/// The size of a chunk. It is within the limit on an entry for any size of the store's segments.
 const CHUNK_BYTES: usize = 16 << 10;
 
 pub(crate) type Snapshot = SnapshotOf<Types, Vec<u8>>;
@@ -45,13 +45,20 @@ impl Snapshots {
 
     /// Replaces the current snapshot durably, unless it is newer.
     pub(crate) async fn save(&mut self, meta: &SnapshotMetaOf<Types>, data: &[u8]) -> io::Result<()> {
+        // A cancelled save can still replace the manifest.
+        self.log.flush().await.map_err(io::Error::other)?;
+
         // A snapshot from the leader can overtake one that this node is building.
-        if self.manifest()?.is_some_and(|current| current.meta.last_log_id > meta.last_log_id) {
+        let current = self.manifest()?;
+        if current.as_ref().is_some_and(|current| current.meta.last_log_id > meta.last_log_id) {
             return Ok(());
         }
 
+        // The chunks of a failed save may be what has filled the disk.
+        let start = current.map_or(0, |current| current.chunks.end);
+        self.log.truncate_back(start).await.map_err(io::Error::other)?;
+
         // Queue all chunks before waiting for any, so that they share syncs.
-        let start = self.log.unsynced_indexes().end;
         let mut syncs = Vec::new();
         for chunk in data.chunks(CHUNK_BYTES) {
             syncs.push(self.log.append_when_ready([chunk]).await);

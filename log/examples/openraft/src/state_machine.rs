@@ -22,6 +22,11 @@ pub struct Put {
     pub key: String,
     /// The new value.
     pub value: String,
+    /// The cluster's commit index at a moment between the client's call and its first attempt.
+    ///
+    /// The command does nothing if a later entry has set the key. That entry is either an earlier attempt of the same
+    /// write, or a concurrent write, which then counts as having replaced this one.
+    pub start_index: u64,
 }
 
 /// An in-memory map with durable snapshots. Clones refer to the same map.
@@ -34,7 +39,14 @@ pub struct StateMachine {
 #[derive(Clone, Default)]
 struct State {
     applied: SnapshotMetaOf<Types>,
-    values: BTreeMap<String, String>,
+    values: BTreeMap<String, Value>,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+struct Value {
+    text: String,
+    /// The index of the entry that has set it.
+    index: u64,
 }
 
 /// A copy of the state, which openraft saves in a separate task while it applies more entries.
@@ -61,7 +73,7 @@ impl StateMachine {
 
     /// Returns this node's value of `key`, which may be stale.
     pub async fn get(&self, key: &str) -> Option<String> {
-        self.state.lock().await.values.get(key).cloned()
+        self.state.lock().await.values.get(key).map(|value| value.text.clone())
     }
 }
 
@@ -83,8 +95,10 @@ impl RaftStateMachine<Types> for StateMachine {
             state.applied.last_log_id = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(Put { key, value }) => {
-                    state.values.insert(key, value);
+                EntryPayload::Normal(Put { key, value, start_index }) => {
+                    if state.values.get(&key).is_none_or(|current| current.index <= start_index) {
+                        state.values.insert(key, Value { text: value, index: entry.log_id.index });
+                    }
                 }
                 EntryPayload::Membership(membership) => {
                     state.applied.last_membership = StoredMembership::new(Some(entry.log_id), membership);

@@ -1,4 +1,5 @@
-//! Tests of a cluster under power losses.
+//! Tests of a cluster of three nodes.
 
 mod disk;
 mod power_loss;
+mod writes;

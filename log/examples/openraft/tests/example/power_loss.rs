@@ -126,7 +126,7 @@ async fn lose_isolated_leader(cluster: &mut Cluster, clients: &Clients) {
     cluster.network.disconnect(id);
 
     let write_alone = async || {
-        let put = Put { key: "isolated".to_owned(), value: "never committed".to_owned() };
+        let put = Put { key: "isolated".to_owned(), value: "never committed".to_owned(), start_index: 0 };
         let result = timeout(Duration::from_millis(2), leader.raft.client_write(put)).await;
         assert!(!matches!(result, Ok(Ok(_))), "a leader without a quorum has confirmed a write");
     };

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use folio_openraft_example::{Client, Network, Put};
+use folio_openraft_example::{Client, Network};
 use tokio::sync::{RwLock, RwLockWriteGuard};
 use tokio::task::JoinSet;
 
@@ -18,7 +18,8 @@ pub struct Clients {
 
 #[derive(Default)]
 struct Shared {
-    confirmed: Mutex<Vec<Put>>,
+    /// The keys and values.
+    confirmed: Mutex<Vec<(String, String)>>,
     /// A client holds the read lock during each write.
     is_stopped: RwLock<bool>,
 }
@@ -68,7 +69,7 @@ impl Shared {
         cluster.catch_up().await;
 
         for node in cluster.nodes() {
-            for Put { key, value } in &confirmed {
+            for (key, value) in &confirmed {
                 let found = node.state_machine.get(key).await;
                 assert_eq!(
                     found.as_ref(),
@@ -92,6 +93,6 @@ async fn write_until_stopped(id: usize, client: Client, shared: Arc<Shared>) {
         let key = format!("{id}/{sequence}");
         let value = key.repeat(1 + sequence % 8);
         client.put(&key, &value).await.unwrap();
-        shared.confirmed.lock().unwrap().push(Put { key, value });
+        shared.confirmed.lock().unwrap().push((key, value));
     }
 }

@@ -150,7 +150,6 @@ fn config() -> Config {
         backoff: Some("10ms 10ms 10ms".to_owned()),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(80),
         max_in_snapshot_log_to_keep: 30,
-        // A batch must fit into a quarter of a segment.
         max_payload_entries: 32,
         max_append_entries: Some(32),
         ..Config::default()
