@@ -48,7 +48,7 @@
 //! |---|---|
 //! | `append` | once the entries are queued and readable; its callback completes after their sync |
 //! | `save_vote`, `truncate_after`, `purge` | after the sync |
-//! | `save_committed` | at once; the ID is stored with the next append, vote or purge, or when the storage is dropped or its store closed |
+//! | `save_committed` | at once; the next append, vote or purge stores the ID, as does a drop or a close of the store |
 //!
 //! A leader thus replicates entries while it syncs them. After a failed append, the storage fails all later appends and
 //! votes, which openraft would take as proof of the failed one. Purges, truncations and backups still work, also on a
@@ -68,7 +68,8 @@
 //! reorder fields, add variants, and add fields that have a default.
 //!
 //! - Each entry is decoded and compared before it is written, and is refused unless it is the same. Examples are a
-//!   `u128` in a flattened struct, an untagged variant that an earlier one matches, and more than 256 levels of nesting.
+//!   `u128` in a flattened struct, an untagged variant that an earlier one matches, and a command that is nested
+//!   more than 256 levels deep.
 //! - Only what `Serialize` shows is stored and compared. That excludes a `#[serde(skip)]` field, and the difference
 //!   between two untagged variants with identical contents.
 //! - serde treats a `Vec<u8>` as a list of numbers, which is slow, and takes two bytes for each number above 127. Use
