@@ -30,7 +30,8 @@ pub(crate) use self::active::ActiveSegment;
 use self::backoff::Backoff;
 use self::compact::Compaction;
 pub(crate) use self::free_files::{FreeFile, FreeFiles};
-pub(crate) use self::pin::Pinned;
+pub(crate) use self::pin::{ActiveContents, Pinned};
+use self::reserves::LOG_ALLOWANCE_BYTES;
 use self::roll::Losses;
 use self::schedule::Schedule;
 use self::space::{Demand, Purpose};
@@ -81,6 +82,8 @@ pub(crate) struct Writer {
     last_sequence: u64,
     /// About how many bytes all logs take in a snapshot.
     logs_snapshot_bytes: u64,
+    /// The number of logs in a snapshot.
+    stored_logs: u64,
     /// An upper bound on the live bytes of each sealed segment.
     max_sealed_live_bytes: u64,
     /// The logs that may have spans that are not measured.
@@ -120,10 +123,12 @@ impl Writer {
         let Recovered { registry, active, sealed, free, head, store_id, last_sequence, has_unfinished_roll } =
             recovered;
         let mut logs_snapshot_bytes = 0;
+        let mut stored_logs = 0;
         let mut truncated = BTreeMap::new();
         for log in registry.all() {
             let contents = &log.state.lock().contents;
             logs_snapshot_bytes += snapshot::estimate_log(&log.name, contents);
+            stored_logs += u64::from(contents.is_stored());
             if contents.spans.iter().any(|span| !span.is_measured()) {
                 truncated.insert(log.name.clone(), Arc::clone(&log));
             }
@@ -147,6 +152,7 @@ impl Writer {
             has_cut_file: false,
             last_sequence,
             logs_snapshot_bytes,
+            stored_logs,
             max_sealed_live_bytes: 0,
             truncated,
             unmeasurable: BTreeMap::new(),
@@ -286,7 +292,10 @@ impl Writer {
     /// so that the next open reports it if this one fails or is killed.
     pub(crate) fn start(&mut self, report: &Recovery) -> Result<(), StoreError> {
         if report.cut.is_none() && !self.active.is_retired {
-            return self.ensure_head_is_current();
+            self.ensure_head_is_current()?;
+
+            // A copy of a store can lack its reserves, and the disk can fill before the first append.
+            return self.restore_reserves();
         }
 
         // A caller whose log does not open may never look at the report.
@@ -337,6 +346,7 @@ impl Writer {
             let log = &edits[0].log;
             let state = &mut *log.state.lock();
             self.logs_snapshot_bytes -= snapshot::estimate_log(&log.name, &state.contents);
+            self.stored_logs -= u64::from(state.contents.is_stored());
 
             for Edit { operation, .. } in edits {
                 state.contents.apply(operation, &place);
@@ -360,6 +370,7 @@ impl Writer {
             }
 
             self.logs_snapshot_bytes += snapshot::estimate_log(&log.name, &state.contents);
+            self.stored_logs += u64::from(state.contents.is_stored());
             wakers.extend(state.followers.take_wakers());
         }
         for_each_contained(wakers, std::task::Waker::wake);
@@ -392,14 +403,18 @@ fn summarize(edits: &[&Edit]) -> (Vec<u8>, Header, Demand) {
         if edits.last().is_some_and(|edit| edit.operation.kind == Kind::Delete) {
             continue;
         }
-        demand.snapshot_growth += value_bytes.saturating_sub(contents.value.len()) as u64;
+        let mut growth = value_bytes.saturating_sub(contents.value.len()) as u64;
         if !contents.is_stored() {
-            demand.snapshot_growth += log.name.len() as u64 + snapshot::ITEM_BYTES;
+            growth += log.name.len() as u64 + snapshot::ITEM_BYTES + LOG_ALLOWANCE_BYTES;
         }
         if edits.iter().any(|edit| edit.operation.kind == Kind::Append) {
             // The entries may start a span.
-            demand.snapshot_growth += snapshot::ITEM_BYTES;
+            growth += snapshot::ITEM_BYTES;
         }
+
+        let has_removal = contents.is_stored() && edits.iter().any(|edit| edit.operation.kind.is_removal());
+        demand.snapshot_growth += growth;
+        demand.grows_only_with_removals &= growth == 0 || has_removal;
     }
 
     let header = Header::new(&summary, payload_bytes);

@@ -1,16 +1,17 @@
 //! Backups of a store that is being written.
 
+use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use folio_log::storage::layer::{Directory, SimDirectory};
+use folio_log::storage::layer::{Directory, Op, SimDirectory};
 use folio_log::storage::{OpenError, Seed, StoreError};
 use folio_log::{Log, LogError, LogStore, WriteBatch, wait};
 use folio_test_support::{quick_or_long, wait_until};
 
 use crate::hooked::Hooked;
 use crate::support::{
-    contents, copy_of, damage_of, edit, fill, flip, locate, open, payload, payloads, small,
+    contents, copy_of, damage_of, edit, fill, flip, flip_in_place, locate, open, payload, payloads, small,
 };
 
 /// Makes step `index` of a history in which a busy log frees files, and a slow one must be compacted.
@@ -198,4 +199,38 @@ fn full_disk_and_read_only_store_can_be_backed_up() {
         wait(store.backup_in(destination.clone())).unwrap();
         assert!(contents(&open(small(), &destination)) == expected);
     }
+}
+
+#[test]
+fn failure_of_the_destination_names_it_and_does_not_blame_the_store() {
+    let store = small().open_in(SimDirectory::new()).unwrap();
+    fill(&wait(store.log("log")).unwrap(), 1, 0..400);
+
+    for op in [Op::Read, Op::Write, Op::Sync, Op::SyncDirectory, Op::Open, Op::Preallocate] {
+        for skipped in 0.. {
+            let destination = SimDirectory::new();
+            (skipped..skipped + 100).for_each(|after| destination.fail(op, after, ErrorKind::Other));
+
+            let Err(error) = wait(store.backup_in(destination)) else { break };
+            assert!(matches!(error, LogError::Open(OpenError::Io { .. })), "{op:?} {skipped}: {error}");
+            assert!(!error.to_string().contains("salvage"), "{op:?} {skipped}: {error}");
+        }
+    }
+}
+
+#[test]
+fn destination_that_damages_the_copy_is_told_from_a_damaged_store() {
+    let store = small().open_in(SimDirectory::new()).unwrap();
+    fill(&wait(store.log("log")).unwrap(), 1, 0..400);
+
+    // The active segment is copied and synced first.
+    let destination = Hooked::new(SimDirectory::new());
+    let mut backup = None;
+    let stall = destination.stall_sync_of(|| backup = Some(store.backup_in(destination.clone())));
+    flip_in_place(&destination.inner, &payload(1, 398));
+    drop(stall);
+
+    let error = wait(backup.unwrap()).unwrap_err();
+    assert!(matches!(error, LogError::Open(OpenError::Io { .. })), "{error}");
+    assert!(error.to_string().contains("cannot write the backup"), "{error}");
 }

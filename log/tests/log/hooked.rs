@@ -16,6 +16,7 @@ type Hook = Arc<dyn Fn() + Send + Sync>;
 pub(crate) struct Hooked<T> {
     pub(crate) inner: T,
     hook: Arc<Mutex<Option<Hook>>>,
+    write_hook: Arc<Mutex<Option<Hook>>>,
     syncs: Arc<AtomicU64>,
     max_write_bytes: Arc<AtomicUsize>,
     torn_text: Arc<Mutex<Option<&'static str>>>,
@@ -27,6 +28,7 @@ impl<T> Hooked<T> {
         Self {
             inner,
             hook: Arc::default(),
+            write_hook: Arc::default(),
             syncs: Arc::default(),
             max_write_bytes,
             torn_text: Arc::default(),
@@ -35,6 +37,23 @@ impl<T> Hooked<T> {
 }
 
 pub(crate) struct Stall(Arc<AtomicBool>);
+
+impl Stall {
+    fn at(hook: &Mutex<Option<Hook>>, start: impl FnOnce()) -> Self {
+        let is_stalled = Arc::new(AtomicBool::new(false));
+        let own_flag = Arc::clone(&is_stalled);
+        let hold = move || {
+            own_flag.store(true, Ordering::Relaxed);
+            wait_until("the stall ends", || !own_flag.load(Ordering::Relaxed));
+        };
+        *hook.lock() = Some(arc_dyn!(hold => dyn Fn() + Send + Sync));
+
+        start();
+        wait_until("the stall starts", || is_stalled.load(Ordering::Relaxed));
+        *hook.lock() = None;
+        Self(is_stalled)
+    }
+}
 
 impl Drop for Stall {
     fn drop(&mut self) {
@@ -58,18 +77,12 @@ impl Hooked<SimDirectory> {
 
     /// Holds up the first sync of a segment after `start`, until the result is dropped.
     pub(crate) fn stall_sync_of(&self, start: impl FnOnce()) -> Stall {
-        let is_stalled = Arc::new(AtomicBool::new(false));
-        let own_flag = Arc::clone(&is_stalled);
-        let hold = move || {
-            own_flag.store(true, Ordering::Relaxed);
-            wait_until("the stall ends", || !own_flag.load(Ordering::Relaxed));
-        };
-        *self.hook.lock() = Some(arc_dyn!(hold => dyn Fn() + Send + Sync));
+        Stall::at(&self.hook, start)
+    }
 
-        start();
-        wait_until("the sync starts", || is_stalled.load(Ordering::Relaxed));
-        *self.hook.lock() = None;
-        Stall(is_stalled)
+    /// Holds up the first write to a segment after `start`, until the result is dropped.
+    pub(crate) fn stall_write_of(&self, start: impl FnOnce()) -> Stall {
+        Stall::at(&self.write_hook, start)
     }
 
     /// Returns the number of syncs of segments.
@@ -142,6 +155,7 @@ impl<D: Directory> Directory for Hooked<D> {
         Ok(Hooked {
             inner,
             hook: Arc::clone(&self.hook),
+            write_hook: Arc::clone(&self.write_hook),
             syncs: Arc::clone(&self.syncs),
             max_write_bytes: Arc::clone(&self.max_write_bytes),
             torn_text: Arc::clone(&self.torn_text),
@@ -167,6 +181,10 @@ impl<D: Directory> Directory for Hooked<D> {
 
 impl<F: StoreFile> StoreFile for Hooked<F> {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let hook = self.write_hook.lock().clone();
+        if let Some(hook) = hook {
+            hook();
+        }
         if bytes.len() > self.max_write_bytes.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -11,6 +11,8 @@ mod closing;
 mod damage;
 mod directories;
 mod followers;
+#[cfg(not(any(asan, tsan)))]
+mod full_disk;
 mod hooked;
 mod large_writes;
 mod last_writes;

@@ -138,7 +138,7 @@ fn compaction_continues_after_passing_errors() {
     }
 
     for (case, directory, store) in cases {
-        wait_until(&format!("the space returns after {case} has failed"), || directory.used() < 450_000);
+        wait_until(&format!("the space returns after {case} has failed"), || directory.used() < 475_000);
         for n in 0..FILES {
             // The remaining faults can hit these reads.
             let log = wait(store.log(&n.to_string())).unwrap();
@@ -171,7 +171,7 @@ fn store_backs_off_while_the_writes_of_its_merges_are_refused() {
     assert!(directory.inner.used() > 700_000);
 
     directory.refuse_writes_above(usize::MAX);
-    wait_until("the space returns", || directory.inner.used() < 450_000);
+    wait_until("the space returns", || directory.inner.used() < 475_000);
 }
 
 /// Fails a write of compaction after `skipped` others, and cuts the power after `operations` more operations.

@@ -117,6 +117,14 @@ impl FreeFiles {
         list
     }
 
+    /// Returns `true` if the `required` ones of all `reserves` exist.
+    pub(super) fn has(&self, required: &[Reserve], reserves: Reserves) -> bool {
+        let files = self.list(reserves).reserved;
+        required
+            .iter()
+            .all(|reserve| files[reserve.slot as usize].is_some_and(|file| file.size >= reserve.size))
+    }
+
     /// Allocates what the `required` ones of all `reserves` lack. On a full disk, first frees what none of them needs.
     pub(super) fn ensure(&self, required: &[Reserve], reserves: Reserves) -> Result<(), StoreError> {
         self.retry_after_minimizing(reserves, || {

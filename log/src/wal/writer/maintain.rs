@@ -96,7 +96,7 @@ impl Writer {
     }
 
     /// Starts the successor of a segment that is retired although it is not damaged.
-    pub(super) fn finish_roll(&mut self) -> Result<(), StoreError> {
+    fn finish_roll(&mut self) -> Result<(), StoreError> {
         if self.schedule.has_unfinished_roll { self.roll(Demand::NOTHING, Losses::Retain) } else { Ok(()) }
     }
 

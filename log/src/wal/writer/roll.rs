@@ -117,11 +117,13 @@ impl Writer {
 
         // A salvage or a migration may have changed logs without a commit.
         self.logs_snapshot_bytes = 0;
+        self.stored_logs = 0;
         for log in logs {
             let contents = &log.state.lock().contents;
             if contents.is_stored() {
                 snapshot::encode_log(&log.name, contents, retained(contents.loss), &mut summary);
                 self.logs_snapshot_bytes += snapshot::estimate_log(&log.name, contents);
+                self.stored_logs += 1;
             }
         }
         summary

@@ -43,12 +43,15 @@ pub(super) struct Demand {
     pub(super) purpose: Purpose,
     /// The size of its record and its rows.
     pub(super) bytes: u64,
-    /// How much its new logs, spans and values add to a snapshot.
+    /// How much its new logs, spans and values add to a snapshot and to its allowance.
     pub(super) snapshot_growth: u64,
+    /// Whether it also truncates each log that adds to a snapshot.
+    pub(super) grows_only_with_removals: bool,
 }
 
 impl Demand {
-    pub(super) const NOTHING: Self = Self { purpose: Purpose::State, bytes: 0, snapshot_growth: 0 };
+    pub(super) const NOTHING: Self =
+        Self { purpose: Purpose::State, bytes: 0, snapshot_growth: 0, grows_only_with_removals: true };
     pub(super) const RECLAIM: Self = Self { purpose: Purpose::Reclaim, ..Self::NOTHING };
 }
 
