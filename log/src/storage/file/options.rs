@@ -261,6 +261,27 @@ pub enum OpenError {
     },
 }
 
+impl Clone for OpenError {
+    /// Copies the error. The copy of an I/O error has the same kind and message, but no source.
+    fn clone(&self) -> Self {
+        match self {
+            Self::Locked { path } => Self::Locked { path: path.clone() },
+            Self::NotFound { path } => Self::NotFound { path: path.clone() },
+            Self::NotAStore { path, file } => Self::NotAStore { path: path.clone(), file: file.clone() },
+            Self::Format { path, found, supported } => {
+                Self::Format { path: path.clone(), found: *found, supported: *supported }
+            }
+            Self::Damaged(damages) => Self::Damaged(damages.clone()),
+            Self::Options(reason) => Self::Options(reason),
+            Self::Io { path, error } => {
+                Self::Io { path: path.clone(), error: io::Error::new(error.kind(), error.to_string()) }
+            }
+            Self::MetadataMissing { path } => Self::MetadataMissing { path: path.clone() },
+            Self::Backup { path } => Self::Backup { path: path.clone() },
+        }
+    }
+}
+
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
