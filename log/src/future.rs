@@ -4,15 +4,20 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::thread::ThreadId;
 
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
 use crate::done::{Done, Unanswered};
+use crate::failures::{Receipt, current_thread};
 
 enum State<T, E> {
-    Waiting(Option<Waker>),
+    /// Has the thread that started the operation.
+    Waiting(Option<Waker>, ThreadId),
     Ready(Result<T, E>),
+    /// An error that is tracked until the future returns it.
+    Failed(Box<(E, Vec<Receipt<E>>)>),
     Taken,
 }
 
@@ -24,7 +29,7 @@ pub struct Promise<T, E: Unanswered>(Arc<Mutex<State<T, E>>>);
 impl<T, E: Unanswered> Promise<T, E> {
     /// Returns a new promise and the future that it completes.
     pub fn new() -> (Self, Answer<T, E>) {
-        let state = Arc::new(Mutex::new(State::Waiting(None)));
+        let state = Arc::new(Mutex::new(State::Waiting(None, current_thread())));
         (Self(Arc::clone(&state)), Answer(state))
     }
 
@@ -46,10 +51,27 @@ impl<T, E: Unanswered> Promise<T, E> {
     /// Completes the future like [`complete`](Self::complete), but keeps the promise, which can then tell
     /// whether the result [was received](Self::is_received). Does nothing if it is already completed.
     pub fn offer(&self, result: Result<T, E>) {
+        self.finish(State::Ready(result));
+    }
+
+    /// Offers `error` like [`offer`](Self::offer). The `receipts` are received when the future returns it.
+    pub fn fail(&self, error: E, receipts: Vec<Receipt<E>>) {
+        self.finish(State::Failed(Box::new((error, receipts))));
+    }
+
+    /// Returns the thread that has created the promise, or the current one if it is completed.
+    pub fn thread(&self) -> ThreadId {
+        match *self.0.lock() {
+            State::Waiting(_, thread) => thread,
+            _ => current_thread(),
+        }
+    }
+
+    fn finish(&self, finished: State<T, E>) {
         let mut state = self.0.lock();
-        let State::Waiting(waker) = &mut *state else { return };
+        let State::Waiting(waker, _) = &mut *state else { return };
         let waker = waker.take();
-        *state = State::Ready(result);
+        *state = finished;
         drop(state);
         if let Some(waker) = waker {
             contained(|| waker.wake());
@@ -74,8 +96,8 @@ impl<T, E: Unanswered> fmt::Debug for Promise<T, E> {
 /// It works with any executor. Without one, use [`wait`](crate::wait()).
 ///
 /// # Cancel safety
-/// Dropping the future does not cancel the operation, but discards its result. To wait again after a timeout,
-/// await `&mut answer`.
+/// Dropping the future does not cancel the operation, but discards its result. If a change to a log fails, a flush
+/// or the close then reports the error. To wait again after a timeout, await `&mut answer`.
 ///
 /// # Panics
 /// Panics if polled after it has completed.
@@ -91,7 +113,7 @@ impl<T, E> Future for Answer<T, E> {
         loop {
             let mut state = self.0.lock();
             match &mut *state {
-                State::Waiting(registered) => {
+                State::Waiting(registered, _) => {
                     if registered.as_ref().is_some_and(|registered| registered.will_wake(context.waker())) {
                         return Poll::Pending;
                     }
@@ -109,6 +131,16 @@ impl<T, E> Future for Answer<T, E> {
                     let State::Ready(result) = std::mem::replace(&mut *state, State::Taken) else { continue };
                     drop(state);
                     return Poll::Ready(result);
+                }
+                State::Failed(_) => {
+                    let State::Failed(failed) = std::mem::replace(&mut *state, State::Taken) else {
+                        continue;
+                    };
+                    drop(state);
+
+                    let (error, receipts) = *failed;
+                    receipts.into_iter().for_each(Receipt::receive);
+                    return Poll::Ready(Err(error));
                 }
                 State::Taken => panic!("`Answer` polled after completion"),
             }

@@ -58,6 +58,7 @@
 mod done;
 #[doc(hidden)]
 mod encoding;
+mod failures;
 mod future;
 mod position;
 pub mod storage;

@@ -17,7 +17,8 @@ use crate::wait::wait;
 /// Changes to logs of one store, which are stored with one sync, and all together or not at all.
 ///
 /// The methods do what those of [`Log`] with the same names do, in the order of the calls, once the batch is
-/// committed. If any of them would fail, the commit returns that error and changes nothing.
+/// committed. If any of them would fail, the commit returns that error and changes nothing. A failed batch counts
+/// as a [failed append](Log#failed-appends) in each log that it appends to.
 ///
 /// ```
 /// use folio_log::{Log, WriteBatch};
@@ -139,14 +140,20 @@ impl WriteBatch {
         answer
     }
 
-    /// Empties the batch. Completes `promise` instead of returning a change if there is nothing to queue.
+    /// Empties the batch. Completes `promise` instead of returning a change if it is empty or invalid.
     fn take_change(&mut self, promise: Promise<(), LogError>) -> Option<(Vec<Log>, Change)> {
         let Self { edits, logs, completion, error, .. } = std::mem::take(self);
-        if error.is_some() || edits.is_empty() {
-            promise.complete(error.map_or(Ok(()), Err));
+        if edits.is_empty() {
+            promise.complete(Ok(()));
             return None;
         }
-        Some((logs, Change::new(edits.into(), completion, Reply::Done(promise))))
+
+        let change = Change::new(edits.into(), completion, Reply::Done(promise));
+        if let Some(error) = error {
+            change.refuse(error);
+            return None;
+        }
+        Some((logs, change))
     }
 
     fn add(
@@ -156,26 +163,31 @@ impl WriteBatch {
         index: Option<u64>,
         payloads: Result<Payloads, LogError>,
     ) -> &mut Self {
-        if self.error.is_none() {
-            let edit = payloads.map(|payloads| Edit::new(&log.0.shared, kind, index, payloads));
-            self.error = edit.and_then(|edit| self.try_add(log, edit)).err();
-        }
+        let checked = payloads.and_then(|payloads| self.check(log, &payloads).map(|()| payloads));
+        let payloads = match checked {
+            Ok(payloads) if self.error.is_none() => payloads,
+            // An invalid batch still needs its edits, to record the error in their logs.
+            checked => {
+                self.error = self.error.take().or(checked.err());
+                Payloads::default()
+            }
+        };
+
+        self.logs.push(log.clone());
+        self.edits.push(Edit::new(&log.0.shared, kind, index, payloads));
         self
     }
 
-    fn try_add(&mut self, log: &Log, edit: Edit) -> Result<(), LogError> {
+    /// Adds the weight of an edit, and checks that the batch can take it.
+    fn check(&mut self, log: &Log, payloads: &Payloads) -> Result<(), LogError> {
         if let Some(first) = self.logs.first() {
             if !Arc::ptr_eq(&first.0.store, &log.0.store) {
                 return Err(StoreError::Invalid("the logs of a batch must be in one store").into());
             }
             self.weight += ENTRY_OVERHEAD + log.name().len();
         }
-        self.weight += edit.operation.payloads.weight();
-        log.limits().check_batch(self.weight)?;
-
-        self.logs.push(log.clone());
-        self.edits.push(edit);
-        Ok(())
+        self.weight = self.weight.saturating_add(payloads.weight());
+        log.limits().check_batch(self.weight)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Changes: the edits of one call, which are applied together or not at all.
 
 use std::ops::Range;
+use std::thread::ThreadId;
 
 use folio_sync::Arc;
 use smallvec::SmallVec;
@@ -8,6 +9,7 @@ use smallvec::SmallVec;
 use super::error::LogError;
 use super::operation::{Kind, Operation, Payloads};
 use super::registry::SharedLog;
+use crate::failures::{Failures, Receipt};
 use crate::future::Promise;
 use crate::storage::StoreError;
 
@@ -33,6 +35,10 @@ impl Edit {
 
     pub(crate) fn has_same_log(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.log, &other.log)
+    }
+
+    fn is_append(&self) -> bool {
+        self.operation.kind == Kind::Append
     }
 
     /// Returns the bytes that the edit counts towards the limit on queued changes.
@@ -68,6 +74,26 @@ pub(crate) enum Reply {
     Index(Promise<u64, LogError>),
     Indexes(Promise<Range<u64>, LogError>),
     Done(Promise<(), LogError>),
+    /// A flush that also reports the errors of a log that no caller has received.
+    Flush(Promise<(), LogError>, Arc<Failures<LogError>>),
+}
+
+impl Reply {
+    /// Returns the thread that has started the change.
+    fn thread(&self) -> ThreadId {
+        match self {
+            Self::Index(promise) => promise.thread(),
+            Self::Indexes(promise) => promise.thread(),
+            Self::Done(promise) | Self::Flush(promise, _) => promise.thread(),
+        }
+    }
+}
+
+/// Why a change is not applied.
+struct Failure {
+    error: LogError,
+    /// One for each edited log, once the error is final.
+    receipts: Vec<Receipt<LogError>>,
 }
 
 /// When a change succeeds.
@@ -87,8 +113,8 @@ pub(crate) struct Change {
     pub(crate) queued_bytes: usize,
     /// The position of the change in the queue.
     pub(crate) ticket: u64,
-    /// Why the change is not applied. This is provisional until all earlier changes have completed.
-    error: Option<Box<LogError>>,
+    /// This is provisional until all earlier changes have completed.
+    failure: Option<Box<Failure>>,
     reply: Reply,
 }
 
@@ -97,15 +123,20 @@ impl Change {
         edits.sort_by(|first, second| first.log.name.cmp(&second.log.name));
 
         let queued_bytes = edits.iter().map(Edit::queued_bytes).sum::<usize>().max(EDIT_OVERHEAD);
-        Self { edits, completion, queued_bytes, ticket: 0, error: None, reply }
+        Self { edits, completion, queued_bytes, ticket: 0, failure: None, reply }
     }
 
     pub(crate) fn has_append(&self) -> bool {
-        self.edits.iter().any(|edit| edit.operation.kind == Kind::Append)
+        self.edits.iter().any(Edit::is_append)
     }
 
-    pub(crate) fn has_removal(&self) -> bool {
-        self.edits.iter().any(|edit| edit.operation.kind.is_removal())
+    /// Returns the log of each append.
+    pub(crate) fn appended_logs(&self) -> impl Iterator<Item = &Arc<SharedLog>> {
+        self.edits.iter().filter(|edit| edit.is_append()).map(|edit| &edit.log)
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure.is_some()
     }
 
     pub(crate) fn is_only_value(&self) -> bool {
@@ -114,12 +145,19 @@ impl Change {
 
     /// Returns the edits that must be written.
     pub(crate) fn effective_edits(&self) -> impl Iterator<Item = &Edit> {
-        self.edits.iter().filter(|edit| edit.has_effect && self.error.is_none())
+        self.edits.iter().filter(|edit| edit.has_effect && !self.has_failed())
     }
 
     /// Decides what the change does if all earlier ones succeed, and adds that to its logs' unsynced states.
     pub(crate) fn plan(&mut self) {
-        self.error = self.resolve().err().map(Box::new);
+        self.failure = None;
+        if let Err(error) = self.resolve() {
+            for log in self.appended_logs() {
+                log.state.lock().unsynced.append_error.get_or_insert_with(|| Box::new(error.clone()));
+            }
+            self.set_error(error);
+        }
+
         for edit in self.effective_edits() {
             edit.log.state.lock().unsynced.apply(&edit.operation, self.ticket);
         }
@@ -136,6 +174,11 @@ impl Change {
             {
                 return Err(StoreError::Damaged(damage).into());
             }
+            if let Some(cause) = &state.unsynced.append_error
+                && edits.iter().any(Edit::is_append)
+            {
+                return Err(cause.clone().for_later_append());
+            }
             let mut indexes = state.unsynced.indexes.clone();
             drop(state);
 
@@ -147,17 +190,58 @@ impl Change {
     }
 
     pub(crate) fn set_error(&mut self, error: LogError) {
-        self.error = Some(Box::new(error));
+        self.failure = Some(Box::new(Failure { error, receipts: Vec::new() }));
+    }
+
+    /// Makes the error final, if there is one, and records it in each edited log.
+    ///
+    /// `generation_of` returns the failure's generation in a log that the change appends to.
+    pub(crate) fn record_error(&mut self, mut generation_of: impl FnMut(&Arc<SharedLog>, &LogError) -> u64) {
+        let Some(Failure { error, receipts }) = self.failure.as_deref_mut() else { return };
+        let thread = self.reply.thread();
+
+        for edits in self.edits.chunk_by(Edit::has_same_log) {
+            let log = &edits[0].log;
+            let generation = edits.iter().any(Edit::is_append).then(|| generation_of(log, error));
+            receipts.push(Failures::record(&log.failures, error, generation, thread));
+        }
+    }
+
+    /// Fails a change that was never queued, on its caller's thread.
+    pub(crate) fn refuse(mut self, error: LogError) {
+        self.set_error(error);
+        self.record_error(|log, error| log.failures.generation_of_refusal(error));
+        self.complete();
+    }
+
+    /// Returns an error if the change appends to a log with a failure that its caller may be unaware of.
+    pub(crate) fn check_earlier_appends(&self) -> Result<(), LogError> {
+        for log in self.appended_logs() {
+            log.failures.admit().map_err(|cause| cause.error.for_later_append())?;
+        }
+        Ok(())
     }
 
     /// Reports the result to the caller, which can run any code.
     pub(crate) fn complete(self) {
-        let result = self.error.map_or(Ok(()), |error| Err(*error));
+        if let Some(failure) = self.failure {
+            let Failure { error, receipts } = *failure;
+            return match self.reply {
+                Reply::Index(promise) => promise.fail(error, receipts),
+                Reply::Indexes(promise) => promise.fail(error, receipts),
+                Reply::Done(promise) | Reply::Flush(promise, _) => promise.fail(error, receipts),
+            };
+        }
+
         let appended = || self.edits[0].operation.entry_indexes();
         match self.reply {
-            Reply::Index(promise) => promise.complete(result.map(|()| appended().start)),
-            Reply::Indexes(promise) => promise.complete(result.map(|()| appended())),
-            Reply::Done(promise) => promise.complete(result),
+            Reply::Index(promise) => promise.complete(Ok(appended().start)),
+            Reply::Indexes(promise) => promise.complete(Ok(appended())),
+            Reply::Done(promise) => promise.complete(Ok(())),
+            Reply::Flush(promise, failures) => match Failures::unreported(&failures) {
+                Some((error, receipt)) => promise.fail(error, vec![receipt]),
+                None => promise.complete(Ok(())),
+            },
         }
     }
 }

@@ -5,7 +5,7 @@
 //! puts the writer back, and wakes the store's thread if work remains. A change thus wakes that thread only if it
 //! finds the writer idle.
 //!
-//! Locks are taken in this order: [`Control`], the registry, one log. No waker runs under any of them.
+//! Locks are taken in this order: [`Control`], the registry, one log, its failures. No waker runs under any of them.
 
 mod pairing;
 
@@ -27,6 +27,7 @@ use super::queue::Queue;
 use super::registry::Registry;
 use super::report::Salvage;
 use super::writer::{Pinned, Writer};
+use crate::failures::Failures;
 use crate::future::Promise;
 use crate::storage::StoreError;
 
@@ -67,7 +68,21 @@ pub(crate) struct Control {
     is_closing: bool,
     closers: Vec<Promise<(), LogError>>,
     /// Set once the directory is unlocked.
-    close_result: Option<Result<(), StoreError>>,
+    close_result: Option<Result<(), LogError>>,
+}
+
+impl Control {
+    /// Returns an error if a change that does not wait for room must be refused.
+    fn admit(&self, change: &Change) -> Result<(), LogError> {
+        // A closing store refuses every change for that reason.
+        if self.is_closing {
+            return Ok(());
+        }
+        if !self.queue.admits(change) {
+            return Err(LogError::Busy);
+        }
+        change.check_earlier_appends()
+    }
 }
 
 impl Core {
@@ -99,18 +114,17 @@ impl Core {
     /// Queues a change for the store's thread, or refuses it.
     pub(crate) fn submit(&self, change: Change) {
         let control = self.control.lock();
-        if control.queue.admits(&change) {
-            self.enqueue(control, change);
-        } else {
-            refuse(control, change, LogError::Busy);
+        match control.admit(&change) {
+            Ok(()) => self.enqueue(control, change),
+            Err(error) => refuse(control, change, error),
         }
     }
 
     /// Like [`submit`](Self::submit), but commits on this thread if the writer is idle. That saves waking two threads.
     pub(crate) fn submit_and_commit(&self, change: Change) {
         let mut control = self.control.lock();
-        if !control.queue.admits(&change) {
-            return refuse(control, change, LogError::Busy);
+        if let Err(error) = control.admit(&change) {
+            return refuse(control, change, error);
         }
         let may_write = !control.is_closing && !self.files.is_read_only;
         let is_available = may_write && !control.is_writer_wanted && !control.is_contended;
@@ -130,9 +144,12 @@ impl Core {
     }
 
     /// Queues a change that is within the queue's limit.
-    pub(crate) fn enqueue(&self, mut control: MutexGuard<'_, Control>, change: Change) {
+    pub(crate) fn enqueue(&self, mut control: MutexGuard<'_, Control>, mut change: Change) {
         if control.is_closing {
-            return refuse(control, change, StoreError::Shut.into());
+            // The error is not recorded, because the close does not answer for later changes.
+            drop(control);
+            change.set_error(StoreError::Shut.into());
+            return change.complete();
         }
         if self.files.is_read_only {
             if !change.edits.is_empty() {
@@ -171,7 +188,7 @@ impl Core {
         let mut control = self.control.lock();
         if let Some(result) = control.close_result.clone() {
             drop(control);
-            return promise.complete(result.map_err(Into::into));
+            return promise.complete(result);
         }
         control.is_closing = true;
         control.closers.push(promise);
@@ -278,12 +295,10 @@ impl Core {
 
         let mut control = self.control.lock();
         match result {
-            Ok(()) => control.queue.succeed(&group, &self.registry),
+            Ok(()) => control.queue.succeed(&mut group, &self.registry),
             Err(error) => {
                 if self.stopped.get().is_some() {
                     control.queue.take_all(&mut group);
-                } else if error != StoreError::Dropped {
-                    control.queue.take_doomed_appends(&mut group);
                 }
                 control.queue.fail(&mut group, &error, writer.has_unsynced_changes(), &self.registry);
             }
@@ -346,7 +361,8 @@ impl Core {
     }
 
     fn close(&self, mut writer: Box<Writer>, lock: Box<dyn Send>) {
-        let result = self.guarded(&mut writer, Writer::close);
+        let closed = self.guarded(&mut writer, Writer::close);
+        let result = closed.map_err(LogError::from).and_then(|()| self.check_all_reported());
 
         // Relaxed: see `check_open`.
         self.is_closed.store(true, Ordering::Relaxed);
@@ -362,13 +378,24 @@ impl Core {
         let closers = std::mem::take(&mut control.closers);
         drop(control);
         for promise in closers {
-            promise.complete(result.clone().map_err(Into::into));
+            promise.complete(result.clone());
         }
+    }
+
+    /// Returns an error that no caller has received. Logs one for each log, since a dropped store cannot return any.
+    fn check_all_reported(&self) -> Result<(), LogError> {
+        let mut result = Ok(());
+        for log in self.registry.all() {
+            if let Some((error, _)) = Failures::unreported(&log.failures) {
+                tracing::warn!(target: TARGET, log = &*log.name, %error, "a change has failed unnoticed");
+                result = result.and(Err(error));
+            }
+        }
+        result
     }
 }
 
-fn refuse(control: MutexGuard<'_, Control>, mut change: Change, error: LogError) {
+fn refuse(control: MutexGuard<'_, Control>, change: Change, error: LogError) {
     drop(control);
-    change.set_error(error);
-    change.complete();
+    change.refuse(error);
 }

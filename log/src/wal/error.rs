@@ -7,7 +7,7 @@ use crate::done::Unanswered;
 use crate::storage::{OpenError, StoreError};
 
 /// An error from a [`Log`](crate::Log) or its [`LogStore`](crate::LogStore).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum LogError {
     /// The store cannot be opened.
@@ -20,7 +20,7 @@ pub enum LogError {
     /// The store cannot write or read, for example because the disk is full or an entry is damaged.
     ///
     /// After [`Failed`](StoreError::Failed) or [`Dropped`](StoreError::Dropped), the change may turn out to be
-    /// applied when the store is next opened.
+    /// applied when the store is next opened. See [`is_outcome_unknown`](Self::is_outcome_unknown).
     Store(StoreError),
     /// Unused. A log that cannot be opened fails with [`Damaged`](StoreError::Damaged).
     Unreadable {
@@ -63,9 +63,28 @@ pub enum LogError {
     ///
     /// [`append_when_ready`](crate::Log::append_when_ready) waits instead.
     Busy,
+    /// An earlier append to the log failed with this error, and the caller may not have known. Nothing was changed.
+    ///
+    /// Appends that start after this error is returned [proceed](crate::Log#failed-appends).
+    EarlierAppendFailed(Box<LogError>),
 }
 
 impl LogError {
+    /// Returns `true` if the change may be applied although it has failed.
+    ///
+    /// After any other error, the change has had no effect, and can safely be retried.
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Store(StoreError::Failed(_) | StoreError::Dropped))
+    }
+
+    /// Returns the error of an append that fails because an earlier one has failed with `self`.
+    pub(crate) fn for_later_append(self) -> Self {
+        match self {
+            Self::EarlierAppendFailed(_) => self,
+            cause => Self::EarlierAppendFailed(Box::new(cause)),
+        }
+    }
+
     /// Names the directory in an error of opening it.
     pub(crate) fn with_path(self, path: &str) -> Self {
         match self {
@@ -95,6 +114,9 @@ impl fmt::Display for LogError {
             Self::Store(StoreError::TooManyFiles) => {
                 write!(f, "too many open files; raise the process limit")
             }
+            Self::Store(error @ StoreError::Failed(_)) => {
+                write!(f, "{error}; changes that were in progress may or may not have been applied")
+            }
             Self::Store(StoreError::Damaged(damage)) => {
                 write!(f, "{damage}; see `LogStore::salvage`")
             }
@@ -121,6 +143,9 @@ impl fmt::Display for LogError {
                 f,
                 "too many changes are waiting for the disk; use `append_when_ready`, or raise `max_queued_bytes`"
             ),
+            Self::EarlierAppendFailed(cause) => {
+                write!(f, "nothing was appended, because an earlier append failed: {cause}")
+            }
         }
     }
 }
@@ -130,6 +155,7 @@ impl Error for LogError {
         match self {
             Self::Open(error) => error.source(),
             Self::Store(error) => error.source(),
+            Self::EarlierAppendFailed(cause) => Some(cause),
             _ => None,
         }
     }

@@ -94,24 +94,31 @@ const TARGET: &str = "folio_ledger::log";
 /// [`read_unsynced`](Self::read_unsynced). Concurrent changes share syncs, and a change can also
 /// [skip its sync](Self::without_sync).
 ///
-/// A failed change does not stop later ones. If you append without waiting for earlier changes, use
-/// [`append_at`](Self::append_at), so that an entry cannot take the index of one that has failed. Put other changes
-/// that depend on each other into one [`WriteBatch`].
-///
 /// After a crash, the log has every change that had succeeded. A change that was in progress is applied whole
 /// or not at all.
+///
+/// # Failed appends
+/// When an append fails, so do the later appends to its log that start before the error is returned, with
+/// [`EarlierAppendFailed`](LogError::EarlierAppendFailed). No entry thus takes the place of a failed one unnoticed.
+/// Appends proceed again once one of those futures or a [`flush`](Self::flush) has returned its error. If several
+/// threads have failed appends, each must receive an error of its own.
+///
+/// Other logs, values and truncations are not affected. Put changes that depend on each other into one
+/// [`WriteBatch`].
 ///
 /// # Cancel safety
 /// The futures work with any executor, and [`wait`](crate::wait()) blocks on them without one. All can be
 /// dropped at any time. A dropped read has no effect. Dropping a change does not cancel it, and
-/// [`flush`](Self::flush) waits for it.
+/// [`flush`](Self::flush) waits for it and returns its error.
 ///
 /// # Errors
-/// Any change can fail with [`LogError::Store`], for example on a full disk, or with [`LogError::Busy`].
+/// Any change can fail with [`LogError::Store`], for example on a full disk, or with [`LogError::Busy`]. A
+/// failed change has no effect, unless its [outcome is unknown](LogError::is_outcome_unknown).
 ///
 /// # Closing
 /// Dropping the last handle of a store blocks until its changes have completed, and releases its directory.
-/// [`LogStore::close`] does the same without blocking, and while other handles remain.
+/// [`LogStore::close`] does the same without blocking, and while other handles remain. It also returns an error
+/// that no future has returned, which a drop can only log.
 #[derive(Clone)]
 pub struct Log(Arc<OpenLog>, Completion);
 
@@ -233,12 +240,8 @@ impl Log {
         entries: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Answer<Range<u64>, LogError> {
         let (promise, answer) = Promise::new();
-        match self.append_edit(None, entries) {
-            Ok(edit) => {
-                let change = Change::new([edit].into(), self.1, Reply::Indexes(promise));
-                admission::submit_when_ready(self.0.core(), change).await;
-            }
-            Err(error) => promise.complete(Err(error)),
+        if let Some(change) = self.change(self.append_edit(None, entries), Reply::Indexes(promise)) {
+            admission::submit_when_ready(self.0.core(), change).await;
         }
         answer
     }
@@ -291,16 +294,17 @@ impl Log {
     /// Fails with [`TooLarge`](LogError::TooLarge) above 64 KiB, or above half the limit on an entry.
     pub fn set_value(&self, value: impl AsRef<[u8]>) -> Answer<(), LogError> {
         let value = self.limits().copy_value(value.as_ref());
-        let edit = value.map(|value| Edit::new(&self.0.shared, Kind::SetValue, None, value));
-        self.submit(edit, Reply::Done, Core::submit)
+        self.submit(self.edit(Kind::SetValue, None, value), Reply::Done, Core::submit)
     }
 
-    /// Waits until all earlier changes of the store have failed or are synced. It does not report their errors.
+    /// Waits until all earlier changes of the store have failed or are synced.
     ///
-    /// It fails if changes that have succeeded [without a sync](Self::without_sync) cannot be synced.
+    /// It fails with the first error of a change to this log that no future or flush has returned. It also fails if
+    /// changes that have succeeded [without a sync](Self::without_sync) cannot be synced.
     pub fn flush(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
-        self.0.core().submit(Change::new(Edits::new(), Completion::Synced, Reply::Done(promise)));
+        let reply = Reply::Flush(promise, Arc::clone(&self.0.shared.failures));
+        self.0.core().submit(Change::new(Edits::new(), Completion::Synced, reply));
         answer
     }
 
@@ -385,36 +389,52 @@ impl Log {
         self.0.store.limits
     }
 
-    fn append_edit(
-        &self,
-        index: Option<u64>,
-        entries: impl IntoIterator<Item: AsRef<[u8]>>,
-    ) -> Result<Edit, LogError> {
-        Ok(Edit::new(&self.0.shared, Kind::Append, index, self.limits().copy_entries(entries)?))
+    /// Creates an edit. If the payloads were refused, it has none, and comes with their error.
+    fn edit(&self, kind: Kind, index: Option<u64>, payloads: Result<Payloads, LogError>) -> CheckedEdit {
+        let (payloads, error) = match payloads {
+            Ok(payloads) => (payloads, None),
+            Err(error) => (Payloads::default(), Some(error)),
+        };
+        CheckedEdit { edit: Edit::new(&self.0.shared, kind, index, payloads), error }
+    }
+
+    fn append_edit(&self, index: Option<u64>, entries: impl IntoIterator<Item: AsRef<[u8]>>) -> CheckedEdit {
+        self.edit(Kind::Append, index, self.limits().copy_entries(entries))
     }
 
     fn submit_removal(&self, kind: Kind, index: Option<u64>) -> Answer<(), LogError> {
-        self.submit(
-            Ok(Edit::new(&self.0.shared, kind, index, Payloads::default())),
-            Reply::Done,
-            Core::submit,
-        )
+        self.submit(self.edit(kind, index, Ok(Payloads::default())), Reply::Done, Core::submit)
     }
 
-    /// Passes an edit to `submit`, unless it has been refused, and returns the future of its result.
+    /// Returns the change to queue, or fails it if its edit is invalid.
+    fn change(&self, CheckedEdit { edit, error }: CheckedEdit, reply: Reply) -> Option<Change> {
+        let change = Change::new([edit].into(), self.1, reply);
+        if let Some(error) = error {
+            change.refuse(error);
+            return None;
+        }
+        Some(change)
+    }
+
+    /// Passes an edit to `submit`, unless it is invalid, and returns the future of its result.
     fn submit<T>(
         &self,
-        edit: Result<Edit, LogError>,
+        edit: CheckedEdit,
         reply: fn(Promise<T, LogError>) -> Reply,
         submit: fn(&Core, Change),
     ) -> Answer<T, LogError> {
         let (promise, answer) = Promise::new();
-        match edit {
-            Ok(edit) => submit(self.0.core(), Change::new([edit].into(), self.1, reply(promise))),
-            Err(error) => promise.complete(Err(error)),
+        if let Some(change) = self.change(edit, reply(promise)) {
+            submit(self.0.core(), change);
         }
         answer
     }
+}
+
+/// An edit, and the reason if it is invalid.
+struct CheckedEdit {
+    edit: Edit,
+    error: Option<LogError>,
 }
 
 impl fmt::Debug for Log {

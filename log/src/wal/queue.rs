@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
+use folio_sync::Arc;
+
 use super::change::{Change, Completion};
-use super::registry::{LogState, Registry};
+use super::error::LogError;
+use super::registry::{LogState, Registry, SharedLog};
 use super::unsynced::Unsynced;
+use crate::failures::Cause;
 use crate::storage::StoreError;
 
 /// The number of changes for which an empty queue retains space.
@@ -98,11 +102,24 @@ impl Queue {
         }
     }
 
-    /// Ends a group that was stored.
-    pub(crate) fn succeed(&mut self, group: &[Change], registry: &Registry) {
+    /// Ends a group that was stored, apart from the changes that were planned to fail.
+    pub(crate) fn succeed(&mut self, group: &mut Vec<Change>, registry: &Registry) {
         self.max_group_changes = self.max_group_changes.saturating_mul(2);
-        for change in group {
+        let stored = group.len();
+        if group.iter().any(Change::has_failed) {
+            self.record_errors(group);
+        }
+
+        for change in &group[..stored] {
             self.release(change, registry, |state| state.unsynced.retire(change.ticket));
+        }
+        for change in &group[stored..] {
+            self.release(change, registry, |_| {});
+        }
+
+        // The changes that have joined were planned to fail too, but a batch has also reset its other logs' errors.
+        if group[stored..].iter().any(|change| change.edits.len() > 1) {
+            self.replan();
         }
     }
 
@@ -111,42 +128,12 @@ impl Queue {
         group.extend(self.changes.drain(..));
     }
 
-    /// Moves the queued appends to `group` that need at least as much space as its only change, which has found none.
-    ///
-    /// Otherwise a long queue would be planned again for each of them. Appends after a removal may find space, and
-    /// stay.
-    pub(crate) fn take_doomed_appends(&mut self, group: &mut Vec<Change>) {
-        let [refused] = group.as_slice() else { return };
-        if !refused.has_append() {
-            return;
-        }
-
-        let refused_bytes = refused.queued_bytes;
-        let is_doomed = |change: &Change| change.has_append() && change.queued_bytes >= refused_bytes;
-        let mut retained = Vec::new();
-        while let Some(change) = self.changes.pop_front() {
-            if is_doomed(&change) {
-                group.push(change);
-                continue;
-            }
-
-            let may_free_space = change.has_removal();
-            retained.push(change);
-            if may_free_space {
-                break;
-            }
-        }
-        for change in retained.into_iter().rev() {
-            self.changes.push_front(change);
-        }
-    }
-
     /// Sets the error of a group that was not stored, and plans the queued changes without it.
     ///
-    /// A flush does not report the errors of other changes, so it fails only if changes that succeeded are `unsynced`.
+    /// A flush fails with that error only if changes that succeeded are `unsynced`.
     pub(crate) fn fail(
         &mut self,
-        group: &mut [Change],
+        group: &mut Vec<Change>,
         error: &StoreError,
         unsynced: bool,
         registry: &Registry,
@@ -155,6 +142,9 @@ impl Queue {
             if unsynced || !change.edits.is_empty() {
                 change.set_error(error.clone().into());
             }
+        }
+        self.record_errors(group);
+        for change in &*group {
             self.release(change, registry, |_| {});
         }
 
@@ -165,6 +155,29 @@ impl Queue {
         planned().for_each(forget_plan);
         if has_dependents {
             self.replan();
+        }
+    }
+
+    /// Records the errors of `group`, and moves the queued appends to it that fail because of those.
+    fn record_errors(&mut self, group: &mut Vec<Change>) {
+        let mut stopped = StoppedLogs::default();
+        for change in &mut *group {
+            change.record_error(|log, error| stopped.stop(log, error));
+        }
+        if stopped.0.is_empty() {
+            return;
+        }
+
+        // A batch that fails here also stops the other logs that it appends to.
+        for _ in 0..self.changes.len() {
+            let Some(mut change) = self.changes.pop_front() else { break };
+            if let Some(error) = stopped.error_of(&change) {
+                change.set_error(error);
+                change.record_error(|log, error| stopped.stop(log, error));
+                group.push(change);
+            } else {
+                self.changes.push_back(change);
+            }
         }
     }
 
@@ -183,6 +196,28 @@ impl Queue {
                 state.queued_bytes -= edit.queued_bytes();
             });
         }
+    }
+}
+
+/// The logs whose queued appends fail, by address.
+#[derive(Default)]
+struct StoppedLogs(BTreeMap<*const SharedLog, Cause<LogError>>);
+
+impl StoppedLogs {
+    /// Adds a log in which an append has failed with `error`, and returns the generation of its first failure.
+    fn stop(&mut self, log: &Arc<SharedLog>, error: &LogError) -> u64 {
+        let begin = || {
+            // The later appends to the log leave the queue.
+            log.state.lock().unsynced.append_error = None;
+            log.fail_started_appends(error)
+        };
+        self.0.entry(Arc::as_ptr(log)).or_insert_with(begin).generation
+    }
+
+    /// Returns the error of `change`, if it appends to one of the logs.
+    fn error_of(&self, change: &Change) -> Option<LogError> {
+        let cause = change.appended_logs().find_map(|log| self.0.get(&Arc::as_ptr(log)))?;
+        Some(cause.error.clone().for_later_append())
     }
 }
 

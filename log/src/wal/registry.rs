@@ -8,16 +8,19 @@ use folio_sync::{Arc, Mutex};
 
 use super::cache::CachedRun;
 use super::contents::Contents;
+use super::error::LogError;
 use super::follower::Followers;
 use super::loss::Loss;
 use super::stats::SyncTotals;
 use super::unsynced::Unsynced;
+use crate::failures::{Cause, Failures};
 use crate::storage::Damage;
 
 /// A log that is stored or in use. Its handles, its queued changes and the registry share it.
 pub(crate) struct SharedLog {
     pub(crate) name: Box<str>,
     pub(crate) state: Mutex<LogState>,
+    pub(crate) failures: Arc<Failures<LogError>>,
     pub(crate) syncs: SyncTotals,
     /// Whether the next sync counts for this log. Only the writer uses it, so all orderings are Relaxed.
     pub(crate) awaits_sync: AtomicBool,
@@ -34,12 +37,8 @@ pub(crate) struct LogState {
     pub(crate) handles: usize,
     /// The size of the edits that are queued or being written. No edit has a size of 0.
     pub(crate) queued_bytes: usize,
-}
-
-impl LogState {
-    fn is_unused(&self) -> bool {
-        self.handles == 0 && self.queued_bytes == 0 && !self.contents.is_stored()
-    }
+    /// The newest failure of an append that was queued or waiting, and so is before those that still wait.
+    last_failure: Option<Box<Cause<LogError>>>,
 }
 
 impl SharedLog {
@@ -48,9 +47,28 @@ impl SharedLog {
         Arc::new(Self {
             name: name.into(),
             state: Mutex::new(state),
+            failures: Arc::default(),
             syncs: SyncTotals::default(),
             awaits_sync: AtomicBool::new(false),
         })
+    }
+
+    /// Returns `true` if the registry can forget the log, whose locked state is `state`.
+    fn is_unused(&self, state: &LogState) -> bool {
+        let is_idle = state.handles == 0 && state.queued_bytes == 0;
+        is_idle && !state.contents.is_stored() && !self.failures.has_unreported()
+    }
+
+    /// Starts a generation of failures that includes the appends which wait for room. Needs the queue's lock.
+    pub(crate) fn fail_started_appends(&self, error: &LogError) -> Cause<LogError> {
+        let cause = self.failures.begin(error);
+        self.state.lock().last_failure = Some(Box::new(cause.clone()));
+        cause
+    }
+
+    /// Returns the failure, if any, that includes an append which has waited for room since `generation`.
+    pub(crate) fn failure_after(&self, generation: u64) -> Option<Cause<LogError>> {
+        self.state.lock().last_failure.as_deref().filter(|cause| cause.generation > generation).cloned()
     }
 
     pub(crate) fn wake_followers(&self) {
@@ -96,14 +114,14 @@ impl Registry {
     pub(crate) fn release(&self, log: &SharedLog, release: impl FnOnce(&mut LogState)) {
         let mut state = log.state.lock();
         release(&mut state);
-        if !state.is_unused() {
+        if !log.is_unused(&state) {
             return;
         }
         drop(state);
 
         // Another thread may have acquired or replaced the log meanwhile.
         let mut logs = self.logs.lock();
-        if logs.get(&log.name).is_some_and(|listed| listed.state.lock().is_unused()) {
+        if logs.get(&log.name).is_some_and(|listed| listed.is_unused(&listed.state.lock())) {
             logs.remove(&log.name);
         }
     }

@@ -84,7 +84,7 @@ impl LogStore {
         let log = self.handle(name);
         let has_queued_edits = log.0.shared.state.lock().queued_bytes > 0;
         if has_queued_edits {
-            log.flush().await?;
+            flush_silently(&self.0.core).await?;
         }
 
         let store_loss = self.0.core.registry.loss_of_unknown(name);
@@ -187,8 +187,7 @@ impl LogStore {
     /// Runs `copy` on a new thread, once the changes that have started are finished.
     fn start_backup(&self, copy: CopyStore) -> Answer<(), LogError> {
         let core = Arc::clone(&self.0.core);
-        let (flush, flushed) = Promise::new();
-        core.submit(Change::new(Edits::new(), Completion::Synced, Reply::Done(flush)));
+        let flushed = flush_silently(&core);
 
         // The promise is shared, because a thread that cannot be started drops its closure.
         let (promise, answer) = Promise::new();
@@ -206,8 +205,9 @@ impl LogStore {
     /// Their later changes and reads, and waiting followers, fail with [`Shut`](StoreError::Shut).
     ///
     /// # Errors
-    /// Returns the error of a store that has [failed](StoreError::Failed). The directory is released all the same,
-    /// and opening it again recovers the store.
+    /// Returns the error of a store that has [failed](StoreError::Failed), or else an error of a change that neither
+    /// its future nor a [flush](Log::flush) has returned. The directory is released all the same, and opening it
+    /// again recovers the store.
     pub fn close(&self) -> Answer<(), LogError> {
         let (promise, answer) = Promise::new();
         self.0.core.request_close(promise);
@@ -217,6 +217,13 @@ impl LogStore {
     fn handle(&self, name: &str) -> Log {
         Log(Arc::new(OpenLog::new(&self.0, name)), Completion::Synced)
     }
+}
+
+/// Waits like [`Log::flush`], but leaves the errors of other changes to their callers.
+fn flush_silently(core: &Core) -> Answer<(), LogError> {
+    let (promise, answer) = Promise::new();
+    core.submit(Change::new(Edits::new(), Completion::Synced, Reply::Done(promise)));
+    answer
 }
 
 /// Returns the names of the stored logs in order, even if damage may have taken others.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::contents::Contents;
+use super::error::LogError;
 use super::format::to_usize;
 use super::operation::{Kind, Operation};
 use super::read::LogEntry;
@@ -17,6 +18,8 @@ pub(crate) struct Unsynced {
     pub(crate) indexes: Range<u64>,
     /// The queued appends that still have entries, in order.
     appends: VecDeque<QueuedAppend>,
+    /// The error of a queued append that is planned to fail, and so fails those after it.
+    pub(crate) append_error: Option<Box<LogError>>,
 }
 
 struct QueuedAppend {
@@ -30,7 +33,7 @@ struct QueuedAppend {
 impl Unsynced {
     /// Returns the state of a log without queued changes.
     pub(crate) fn new(contents: &Contents) -> Self {
-        Self { indexes: contents.indexes.clone(), appends: VecDeque::new() }
+        Self { indexes: contents.indexes.clone(), appends: VecDeque::new(), append_error: None }
     }
 
     pub(crate) fn apply(&mut self, operation: &Operation, ticket: u64) {

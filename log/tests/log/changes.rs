@@ -134,11 +134,11 @@ fn front_truncated_past_the_end_sets_the_next_index_and_keeps_the_value() {
 #[test]
 fn conditional_append_needs_the_next_index() {
     let log = open(small(), &SimDirectory::new());
-    let appends = [log.append_at(0, ["a", "b"]), log.append_at(3, ["x"]), log.append_at(2, ["c"])];
+    let appends = [log.append_at(0, ["a", "b"]), log.append_at(2, ["c"]), log.append_at(4, ["x"])];
 
-    let [first, wrong, third] = appends.map(wait);
-    assert_eq!((first.unwrap(), third.unwrap()), (0..2, 2..3));
-    assert!(matches!(wrong, Err(LogError::NotNext { index: 3, next: 2 })));
+    let [first, second, wrong] = appends.map(wait);
+    assert_eq!((first.unwrap(), second.unwrap()), (0..2, 2..3));
+    assert!(matches!(wrong, Err(LogError::NotNext { index: 4, next: 3 })));
     assert_eq!(wait(log.append_all([""; 0])).unwrap(), 3..3);
     assert_eq!(contents(&log), ["a", "b", "c"]);
 }

@@ -10,6 +10,7 @@ mod changes;
 mod closing;
 mod damage;
 mod directories;
+mod failed_appends;
 mod followers;
 mod hooked;
 mod last_writes;

@@ -71,12 +71,14 @@ fn changes_after_a_refused_append_are_planned_without_it() {
 
     let stall = directory.stall(&store);
     let appends = [log.append_all([vec![0; 1 << 20]]), log.append_at(1, ["a"]), log.append_all(["b"])];
+    let truncation = log.truncate_front(1);
     drop(stall);
 
     let [large, conditional, plain] = appends.map(wait);
     assert!(matches!(large, Err(LogError::Store(StoreError::Full))));
-    assert!(matches!(conditional, Err(LogError::NotNext { index: 1, next: 0 })));
-    assert_eq!((plain.unwrap(), unsynced(&log, 0, 99)), (0..1, "b".into()));
+    assert!(follows_full_disk(&conditional) && follows_full_disk(&plain));
+    wait(truncation).unwrap();
+    assert_eq!((log.unsynced_indexes(), log.blocking_append("c").unwrap()), (1..1, 1));
 }
 
 #[test]
@@ -92,8 +94,9 @@ fn full_disk_refuses_queued_appends_at_once_and_stores_the_values_between_them()
         (0..1_000_u32).map(|term| (log.append([0; 5_000]), log.set_value(term.to_le_bytes()))).collect();
     drop(stall);
 
-    for (append, value) in pairs {
-        assert!(matches!(wait(append), Err(LogError::Store(StoreError::Full))));
+    for (index, (append, value)) in pairs.into_iter().enumerate() {
+        let result = wait(append);
+        assert!(if index == 0 { is_full(&result) } else { follows_full_disk(&result) });
         wait(value).unwrap();
     }
     assert!(directory.inner.count(Op::Preallocate) - attempts < 200);
@@ -114,6 +117,11 @@ fn stalled_full_store() -> (Log, Stall) {
 
 fn is_full<T>(result: &Result<T, LogError>) -> bool {
     matches!(result, Err(LogError::Store(StoreError::Full)))
+}
+
+fn follows_full_disk<T>(result: &Result<T, LogError>) -> bool {
+    let Err(LogError::EarlierAppendFailed(cause)) = result else { return false };
+    matches!(**cause, LogError::Store(StoreError::Full))
 }
 
 #[test]
@@ -155,7 +163,7 @@ fn queued_append_can_use_what_an_earlier_queued_truncation_frees() {
     let (log, stall) = stalled_full_store();
     let end = log.indexes().end;
 
-    let refused = log.append([1; 15_000]);
+    let refused = wait(log.store().log("other")).unwrap().append([1; 15_000]);
     let truncation = log.truncate_front(end);
     let append = log.append([2; 15_000]);
     drop(stall);
@@ -226,7 +234,8 @@ fn changes_beyond_the_queue_limit_are_refused_until_it_drains() {
     let flush = log.flush();
     drop(stall);
 
-    wait(flush).unwrap();
+    assert!(matches!(wait(flush), Err(LogError::Busy)), "no future has returned the error yet");
+    assert_eq!(log.indexes(), 0..2);
     let results = appends.map(wait);
     assert!(matches!(results, [Ok(0), Ok(1), Err(LogError::Busy)]), "{results:?}");
     assert_eq!(wait(log.append([0; 5_000])).unwrap(), 2, "a single change may exceed the limit");

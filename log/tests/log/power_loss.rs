@@ -136,9 +136,21 @@ impl Simulation<'_> {
         let unsynced = self.seed.happens(200).then(|| wait(logs[number].read_unsynced(.., usize::MAX)));
 
         let mut went_as_planned = true;
+        let mut has_failed_append = [false; LOGS];
         for (batch, result) in batches.into_iter().zip(commits.into_iter().map(wait).chain(last)) {
-            went_as_planned &= !matches!(result, Err(LogError::Store(_)));
-            self.check_result(batch, result);
+            let must_fail = batch.appended_logs().any(|number| has_failed_append[number]);
+            assert!(!must_fail || result.is_err(), "seed {}: an append follows a failed one", self.number);
+            for number in batch.appended_logs() {
+                has_failed_append[number] |= result.is_err();
+            }
+
+            let follows_failure = matches!(result, Err(LogError::EarlierAppendFailed(_)));
+            went_as_planned &= !follows_failure && !matches!(result, Err(LogError::Store(_)));
+            if follows_failure && must_fail {
+                self.count("batch after a failed append", true);
+            } else {
+                self.check_result(batch, result);
+            }
         }
 
         for (log, model) in logs.iter().zip(&self.model) {
@@ -215,6 +227,7 @@ fn successful_batches_survive_and_interrupted_ones_are_atomic() {
 
     println!("{counts:#?}");
     for kind in [
+        "batch after a failed append",
         "cut before intact records",
         "flush of unsynced batches",
         "interrupted batch that was stored",

@@ -108,6 +108,12 @@ impl Batch {
         self.changes.iter().all(|(number, change)| next[*number].apply(change)).then_some(next)
     }
 
+    /// Returns the number of the log of each append.
+    pub(super) fn appended_logs(&self) -> impl Iterator<Item = usize> {
+        let appends = self.changes.iter().filter(|(_, change)| matches!(change, Change::Append { .. }));
+        appends.map(|(number, _)| *number)
+    }
+
     pub(super) fn only_removes(&self) -> bool {
         !self.changes.iter().any(|(_, change)| matches!(change, Change::Append { .. } | Change::SetValue(_)))
     }
