@@ -1,11 +1,13 @@
 //! Tests of the log storage.
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
+#![allow(clippy::option_option, reason = "nested options are under test")]
 
 mod batches;
 mod committed;
 mod disk;
 mod encoding;
 mod format;
+mod full_disk;
 mod groups;
 mod pipelining;
 mod recovery;

@@ -3,10 +3,12 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use folio_log::LogStore;
+use folio_log::storage::StoreError;
 use folio_log::storage::layer::SimDirectory;
+use folio_log::{LogError, LogStore, wait};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use openraft::{RaftLogReader, Vote};
+use tokio::runtime;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -117,4 +119,28 @@ async fn open_waits_for_the_writes_of_a_dropped_storage() {
     let mut storage = opening.await.unwrap().unwrap();
     storage.blocking_append(entries(1, 0..1)).await.unwrap();
     assert_eq!(storage.get_log_reader().await.read_vote().await.unwrap(), Some(vote));
+}
+
+#[test]
+fn close_returns_the_error_that_no_callback_has_received() {
+    let disk = Disk::default();
+    let store = LogStore::builder().open_in(disk.clone()).unwrap();
+    let runtime = runtime::Builder::new_current_thread().build().unwrap();
+
+    let stall = runtime.block_on(async {
+        let mut storage = RaftLog::open(store.log("raft").await.unwrap()).unwrap();
+        storage.blocking_append(entries(1, 0..3)).await.unwrap();
+        disk.sim.set_room(Some(disk.sim.used() + (1 << 20)));
+
+        // The large entry waits for the sync of the small one, which outlasts the runtime.
+        let stall = disk.stall_syncs().await;
+        drop(append(&mut storage, entries(1, 3..4)).await);
+        drop(append(&mut storage, sized_entries(4..5, 4 << 20)).await);
+        stall
+    });
+    drop(runtime);
+    drop(stall);
+
+    let error = wait(store.close()).unwrap_err();
+    assert!(matches!(error, LogError::Store(StoreError::Full)), "{error}");
 }

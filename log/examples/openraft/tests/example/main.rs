@@ -2,4 +2,5 @@
 
 mod disk;
 mod power_loss;
+mod snapshots;
 mod writes;
