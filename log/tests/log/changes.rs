@@ -134,11 +134,11 @@ fn front_truncated_past_the_end_sets_the_next_index_and_keeps_the_value() {
 #[test]
 fn conditional_append_needs_the_next_index() {
     let log = open(small(), &SimDirectory::new());
-    let appends = [log.append_at(0, ["a", "b"]), log.append_at(3, ["x"]), log.append_at(2, ["c"])];
+    let appends = [log.append_at(0, ["a", "b"]), log.append_at(2, ["c"]), log.append_at(4, ["x"])];
 
-    let [first, wrong, third] = appends.map(wait);
-    assert_eq!((first.unwrap(), third.unwrap()), (0..2, 2..3));
-    assert!(matches!(wrong, Err(LogError::NotNext { index: 3, next: 2 })));
+    let [first, second, wrong] = appends.map(wait);
+    assert_eq!((first.unwrap(), second.unwrap()), (0..2, 2..3));
+    assert!(matches!(wrong, Err(LogError::NotNext { index: 4, next: 3 })));
     assert_eq!(wait(log.append_all([""; 0])).unwrap(), 3..3);
     assert_eq!(contents(&log), ["a", "b", "c"]);
 }
@@ -165,10 +165,10 @@ fn sizes_up_to_the_limits_are_stored_and_larger_ones_refused() {
         other => panic!("{other:?}"),
     };
 
-    let rest = (32 << 10) - 73 - (16 << 10) - 2 * 64;
-    let batch = |second: usize| ["a".repeat(16 << 10), "b".repeat(second)];
-    assert_eq!(limit(wait(log.append(vec![0; (16 << 10) + 1])).err()), ("entry", 16 << 10));
-    assert_eq!(limit(wait(log.append_all(batch(rest + 1))).err()), ("batch", (32 << 10) - 73));
+    let rest = (32 << 10) - 2 * 64;
+    let batch = |second: usize| ["a".repeat(512 << 10), "b".repeat(second)];
+    assert_eq!(limit(wait(log.append(vec![0; (512 << 10) + 1])).err()), ("entry", 512 << 10));
+    assert_eq!(limit(wait(log.append_all(batch(rest + 1))).err()), ("batch", 544 << 10));
     assert_eq!(limit(wait(log.append_all(std::iter::repeat(""))).err()).0, "batch");
     assert_eq!(limit(wait(log.set_value([0; (8 << 10) + 1])).err()), ("value", 8 << 10));
     assert_eq!(limit(wait(store.log(&"n".repeat(513))).err()), ("name", 512));

@@ -12,8 +12,12 @@ mod children;
 mod closing;
 mod damage;
 mod directories;
+mod failed_appends;
 mod followers;
+#[cfg(not(any(asan, tsan)))]
+mod full_disk;
 mod hooked;
+mod large_writes;
 mod last_writes;
 mod migration;
 mod mixing;

@@ -24,6 +24,7 @@ openraft::declare_raft_types!(Next: D = NextCommand, R = ());
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 enum Command {
     Put { key: String, value: String },
+    Update { dropped: Option<()>, flag: Option<()> },
     Numbers(Vec<u8>),
     Bytes(ByteBuf),
     Json(serde_json::Value),
@@ -59,7 +60,7 @@ struct Flat<T> {
     rest: BTreeMap<String, T>,
 }
 
-/// [`Command`] in a later release, with a new variant, a new field and another order.
+/// [`Command`] in a later release, with a new variant, new and removed fields, and another order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 enum NextCommand {
     Clear,
@@ -68,6 +69,10 @@ enum NextCommand {
         ttl: u32,
         value: String,
         key: String,
+    },
+    Update {
+        added: Option<()>,
+        flag: Option<()>,
     },
 }
 
@@ -109,6 +114,18 @@ async fn later_release_with_more_fields_reads_old_entries() {
 }
 
 #[tokio::test]
+async fn later_release_with_other_fields_reads_nested_options() {
+    for (dropped, flag) in [(None, Some(())), (Some(()), None)] {
+        let log = open_simulated(&SimDirectory::new()).await;
+        write(&log, Command::Update { dropped, flag }).await.unwrap();
+
+        let mut reader = RaftLog::<Next>::open(log).unwrap().get_log_reader().await;
+        let entries = reader.try_get_log_entries(..).await.unwrap();
+        assert_eq!(entries[0].payload, EntryPayload::Normal(NextCommand::Update { added: None, flag }));
+    }
+}
+
+#[tokio::test]
 async fn entry_that_cannot_be_read_back_is_not_written() {
     let log = open_simulated(&SimDirectory::new()).await;
     let command = Command::FlatWide(Flat { ttl: None, id: 1, rest: BTreeMap::from([("n".to_owned(), 1)]) });
@@ -136,6 +153,7 @@ fn sizes_are_those_in_the_readme() {
     let rows = [
         ("None (a blank entry)", blank_ent::<Current>(3, 1, 1_000_000)),
         ("A key of 16 bytes and a value of 100, as strings", entry(put)),
+        ("`Some(())` and `None`, in two fields", entry(Command::Update { dropped: None, flag: Some(()) })),
         ("1 KiB of evenly distributed bytes, as a `Vec<u8>`", entry(Command::Numbers(bytes.clone()))),
         ("The same with `serde_bytes`", entry(Command::Bytes(ByteBuf::from(bytes)))),
     ];

@@ -1,13 +1,17 @@
 //! Tests of the log storage.
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
+#![allow(clippy::option_option, reason = "nested options are under test")]
 
 mod batches;
+mod committed;
 mod disk;
 mod encoding;
 mod format;
+mod full_disk;
 mod groups;
 mod pipelining;
 mod recovery;
+mod round_trip;
 mod state_machine;
 mod suite;
 

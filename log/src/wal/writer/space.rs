@@ -1,6 +1,7 @@
 //! The sizes of segments, and the choice of their files.
 //!
-//! A segment has about an eighth of the live data, so the files shrink with the logs as they grow with them.
+//! A segment has about an eighth of the live data, so the files shrink with the logs as they grow with them. A write
+//! that exceeds the largest regular segment gets one of just its size.
 
 use super::reserves::Reserves;
 use super::{FreeFile, Writer};
@@ -42,12 +43,15 @@ pub(super) struct Demand {
     pub(super) purpose: Purpose,
     /// The size of its record and its rows.
     pub(super) bytes: u64,
-    /// How much its new logs, spans and values add to a snapshot.
+    /// How much its new logs, spans and values add to a snapshot and to its allowance.
     pub(super) snapshot_growth: u64,
+    /// Whether it also truncates each log that adds to a snapshot.
+    pub(super) grows_only_with_removals: bool,
 }
 
 impl Demand {
-    pub(super) const NOTHING: Self = Self { purpose: Purpose::State, bytes: 0, snapshot_growth: 0 };
+    pub(super) const NOTHING: Self =
+        Self { purpose: Purpose::State, bytes: 0, snapshot_growth: 0, grows_only_with_removals: true };
     pub(super) const RECLAIM: Self = Self { purpose: Purpose::Reclaim, ..Self::NOTHING };
 }
 
@@ -66,6 +70,11 @@ impl Writer {
         let summary_bytes =
             self.logs_snapshot_bytes + growth + SEGMENT_ITEM_BYTES * (self.sealed.len() as u64 + 2);
         CONTENT_OFFSET + HEADERS_BYTES + 2 * summary_bytes + watermark::PAYLOAD_BYTES
+    }
+
+    /// Returns the size that only the segment of a single, larger write exceeds.
+    pub(super) fn max_regular_segment_bytes(&self) -> u64 {
+        self.max_segment_bytes.max(SNAPSHOT_SHARE * self.snapshot_record_bytes(0))
     }
 
     /// Returns the size that the next segment should have, if it starts with `demand`.

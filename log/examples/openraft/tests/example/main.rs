@@ -1,4 +1,6 @@
-//! Tests of a cluster under power losses.
+//! Tests of a cluster of three nodes.
 
 mod disk;
 mod power_loss;
+mod snapshots;
+mod writes;
