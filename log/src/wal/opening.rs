@@ -19,7 +19,7 @@ use super::registry::Registry;
 use super::report::Recovery;
 use super::writer::{Writer, write_error};
 use crate::storage::file::{LOCK_FILE, is_ignored_file, is_store_file};
-use crate::storage::layer::{Directory, Mode, lock_mark};
+use crate::storage::layer::{Directory, Mode, StoreFile, lock_mark};
 use crate::storage::{OpenError, StoreError};
 
 /// The files of a directory, by their roles.
@@ -162,12 +162,17 @@ fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder)
     let old = if has_old_files { OldStore::open(directory)? } else { None };
 
     // Only the files of an interrupted migration can have changes, and then the old store has them too.
-    if old.is_none()
-        && let Some(number) = recovery::find_used_file(directory, &listing.numbers).map_err(io_error)?
+    let migrated_id = if old.is_some() && listing.is_creating {
+        read_migrated_id(directory).map_err(io_error)?
+    } else {
+        None
+    };
+    if let Some(number) =
+        recovery::find_used_file(directory, &listing.numbers, migrated_id).map_err(io_error)?
     {
         return Err(io_error(io::Error::other(format!(
-            "{} has a store's data, but {CREATING_FILE} remains from a start that was interrupted; restore the \
-             store into an empty directory",
+            "{} has a store's data, but {CREATING_FILE} remains from a start that was interrupted; move the \
+             numbered `wal-` files and {HEAD_FILE} into an empty directory",
             file_name(number)
         ))));
     }
@@ -188,8 +193,9 @@ fn create(directory: &AnyDirectory, listing: Listing, options: &LogStoreBuilder)
         return Err(OpenError::FilesMissing { path: String::new() }.into());
     }
 
-    create_marker(directory, CREATING_FILE).map_err(io_error)?;
+    // In this order, the marker keeps the ID of the unfinished store for as long as any of its files exists.
     remove_unfinished_store(directory).map_err(io_error)?;
+    create_marker(directory, CREATING_FILE).map_err(io_error)?;
     if let Err(error) = write_store(directory, old.as_ref(), options) {
         // The earlier release can then use the disk's space again. If this fails, the next open repeats it.
         let _removed = remove_unfinished_store(directory).and_then(|()| directory.remove(CREATING_FILE));
@@ -216,6 +222,10 @@ fn write_store(
 ) -> Result<(), StoreError> {
     let files = Arc::new(Files::new(directory.clone(), options.read_only));
     let recovered = recovery::empty(&files);
+    if old.is_some() {
+        write_migrated_id(directory, recovered.store_id)
+            .map_err(write_error("could not start the migration"))?;
+    }
     let mut writer = Writer::new(files, options, recovered);
 
     writer.write_snapshot()?;
@@ -226,6 +236,24 @@ fn write_store(
         }
     }
     writer.close()
+}
+
+/// Stores the ID of a migration's new store in the marker, so that the next attempt removes no other store's files.
+fn write_migrated_id(directory: &AnyDirectory, store_id: u64) -> io::Result<()> {
+    let marker = directory.open(CREATING_FILE, Mode::Create)?;
+    marker.write_at(0, &store_id.to_be_bytes())?;
+    marker.sync()
+}
+
+fn read_migrated_id(directory: &AnyDirectory) -> io::Result<Option<u64>> {
+    let marker = directory.open(CREATING_FILE, Mode::Read)?;
+    let mut store_id = [0; 8];
+    if marker.size()? < 8 {
+        return Ok(None);
+    }
+
+    marker.read_at(0, &mut store_id)?;
+    Ok(Some(u64::from_be_bytes(store_id)))
 }
 
 pub(crate) fn remove_unfinished_store(directory: &AnyDirectory) -> io::Result<()> {

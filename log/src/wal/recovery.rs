@@ -43,10 +43,17 @@ pub(crate) fn empty(files: &Arc<Files>) -> Recovered {
 }
 
 /// Returns the first of the files with these `numbers` that has more than the creation of an empty store writes.
-pub(crate) fn find_used_file(directory: &AnyDirectory, numbers: &[u64]) -> io::Result<Option<u64>> {
+///
+/// Skips the files of the store `skipped_id`.
+pub(crate) fn find_used_file(
+    directory: &AnyDirectory,
+    numbers: &[u64],
+    skipped_id: Option<u64>,
+) -> io::Result<Option<u64>> {
     let files = Files::new(directory.clone(), true);
     for &number in numbers {
         if let Some(header) = Header::read(&files.get(number)?)?
+            && header.lineage.is_none_or(|lineage| Some(lineage.store_id) != skipped_id)
             && (header.sequence != 1 || newest::has_commits(&files, number, header)?)
         {
             return Ok(Some(number));

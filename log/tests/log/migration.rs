@@ -64,6 +64,34 @@ fn store_in_format_1_opens_whole_wherever_its_migration_is_interrupted() {
 }
 
 #[test]
+fn store_that_is_moved_into_a_killed_migration_is_not_removed() {
+    let other = SimDirectory::new();
+    let store = small().open_in(other.clone()).unwrap();
+    fill(&wait(store.log("other")).unwrap(), 1, 0..3);
+    wait(store.close()).unwrap();
+    let files: Vec<_> = other.list().unwrap().into_iter().filter(|file| file.starts_with("wal-")).collect();
+
+    let mut refusals = 0;
+    for number in 0.. {
+        let directory = fixture();
+        directory.power_off_after(number);
+        let _interrupted = small().open_in(directory.clone());
+        directory.kill();
+        if directory.list().unwrap().iter().any(|file| file == "wal-migrated") {
+            break;
+        }
+
+        for file in &files {
+            directory.put(file, other.bytes(file));
+        }
+        assert!(small().open_in(directory.clone()).is_err(), "{number}");
+        assert!(files.iter().all(|file| directory.bytes(file) == other.bytes(file)), "{number}");
+        refusals += 1;
+    }
+    assert!(refusals > 10);
+}
+
+#[test]
 fn cut_of_the_old_store_is_reported_wherever_its_migration_is_interrupted() {
     let torn_fixture = || {
         let directory = fixture();

@@ -283,6 +283,7 @@ impl Clone for OpenError {
             }
             Self::MetadataMissing { path } => Self::MetadataMissing { path: path.clone() },
             Self::Backup { path } => Self::Backup { path: path.clone() },
+            Self::FilesMissing { path } => Self::FilesMissing { path: path.clone() },
         }
     }
 }
