@@ -104,6 +104,40 @@ fn full_disk_is_compacted_even_if_every_segment_is_a_third_live() {
     }
 }
 
+/// A backup has no free segment, and the active one can be too full for compaction.
+#[test]
+fn copy_without_free_segments_is_compacted_on_a_disk_that_fills_after_its_open() {
+    for rounds in (150..230).step_by(8) {
+        let original = SimDirectory::new();
+        let mut store = Stepped::open(&original, small());
+        for ledger in [QUIET, BUSY] {
+            store.call(|store, done| store.create("g", ledger, 1, done)).unwrap();
+        }
+        for round in 0..rounds {
+            store.call(|store, done| store.append(batch(BUSY, 1, round * 2, 2), done)).unwrap();
+            store.call(|store, done| store.append(batch(QUIET, 1, round, 1), done)).unwrap();
+        }
+
+        let restored = SimDirectory::new();
+        for file in original.list().unwrap() {
+            let bytes = original.bytes(&file);
+            if bytes.iter().any(|&byte| byte != 0) {
+                restored.put(&file, bytes);
+            }
+        }
+        let mut store = Stepped::open(&restored, small());
+        restored.set_room(Some(restored.used()));
+
+        store.call(|store, done| store.delete(BUSY, 1, done)).unwrap();
+        for entry in rounds..rounds + 20 {
+            store.compact_all();
+            let appended = store.call(|store, done| store.append(batch(QUIET, 1, entry, 1), done));
+            assert!(appended.is_ok(), "{rounds} rounds: {appended:?}");
+        }
+        store.assert_holds(rounds + 20);
+    }
+}
+
 #[test]
 fn disk_with_space_for_one_segment_is_reused() {
     let directory = SimDirectory::new();

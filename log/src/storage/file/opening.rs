@@ -87,7 +87,7 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         _lock: lock,
         options,
     });
-    let writer = active.filter(|_| !shared.options.read_only).map(|active| {
+    let mut writer = active.filter(|_| !shared.options.read_only).map(|active| {
         let mut writer = LogWriter::new(
             Arc::clone(&shared),
             table,
@@ -105,6 +105,9 @@ fn try_open<D: Directory>(directory: D, options: FileOptions) -> Result<OpenedSt
         }
         writer
     });
+    if let Some(writer) = &mut writer {
+        writer.restore_reserves().map_err(io::Error::other)?;
+    }
     Ok((shared, writer, report))
 }
 

@@ -10,7 +10,7 @@ use super::allocator::SegmentAllocator;
 use super::segment::{DATA_OFFSET, Segment};
 use super::writer::{LogWriter, capacity_error};
 use crate::storage::error::StoreError;
-use crate::storage::layer::Directory;
+use crate::storage::layer::{Directory, StoreFile};
 
 /// A store is busy for this long after it has filled a segment.
 const BUSY_PERIOD: Duration = Duration::from_secs(1);
@@ -100,6 +100,22 @@ impl<D: Directory> LogWriter<D> {
 
         if free.len() >= RESERVED_SEGMENTS {
             self.remove_ballast();
+        }
+    }
+
+    /// Allocates the space that a copy of a store lacks, as far as the disk has it. No append may come to do that.
+    ///
+    /// A backup has no free segments, and any copy can be sparse.
+    pub(super) fn restore_reserves(&mut self) -> Result<(), StoreError> {
+        self.active.file.fill_holes();
+
+        let has_sealed =
+            self.shared.state.lock().index.segments.range(..self.active.generation).next().is_some();
+        let control_reserve = self.shared.options.control_reserve(self.table.ledgers.len());
+        let needs_successor = has_sealed || !self.fits(self.compaction_reserve(), control_reserve);
+        match self.ensure_free_segments(self.reserved_segments() + usize::from(needs_successor)) {
+            Err(error) if error.is_retryable() => Ok(()),
+            ensured => ensured,
         }
     }
 
