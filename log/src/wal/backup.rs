@@ -4,7 +4,7 @@
 //! file until the copy is synced and verified, so an interrupted backup cannot pass for a store, nor for an empty
 //! directory in which a new one may be created.
 //!
-//! The copy also gets reserves, so that it can be truncated and compacted on a disk that is full when it is first opened.
+//! The copy also gets reserves, so that it can be truncated and compacted on a disk that fills before its first open.
 
 use std::{fmt, io};
 

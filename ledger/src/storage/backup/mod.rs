@@ -118,7 +118,9 @@ pub enum BackupError {
         error: io::Error,
     },
     /// The copy has failed its verification.
-    #[error("the copy is damaged: {0}; check the store with `folio inspect`")]
+    #[error(
+        "the copy is damaged: {0}; check the store with `folio inspect`, and if that is sound, the backup's disk"
+    )]
     Damaged(Damage),
     /// The store could not be read, or has ended the backup, for the given reason.
     #[error("{0}")]
