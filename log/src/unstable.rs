@@ -10,10 +10,10 @@ pub use crate::storage::file::{
     CheckedLog, LOCK_FILE, LogFindings, LogPinner, MemoryLimits, PinnedFile, PinnedLog, SalvageReader,
     capacity_error, is_ignored_file, peek_store_id, prepare_direct_writes, random_id,
 };
+#[cfg(all(feature = "unstable-ledger", not(any(loom, shuttle))))]
+pub use crate::storage::file::{allocate_reserves, has_records, is_log_file, verify_log, verify_records};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use crate::storage::file::{check_record_round_trip, mutate_record};
-#[cfg(all(feature = "unstable-ledger", not(any(loom, shuttle))))]
-pub use crate::storage::file::{has_records, is_log_file, verify_log, verify_records};
 #[cfg(any(not(any(loom, shuttle)), all(test, loom)))]
 pub use crate::storage::inbox::{Inbox, InboxLimits};
 #[cfg(not(any(loom, shuttle)))]

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use folio_log::unstable::{is_log_file, platform, resolve};
+use folio_log::unstable::{allocate_reserves, is_log_file, platform, resolve};
 
 use super::restored::{adopt, check_copy, lock_for_reading};
 use crate::storage::backup::extent::RESTORING_FILE;
@@ -232,6 +232,7 @@ impl StoredBackup {
             progress(COPIED_PERCENT + (100 - COPIED_PERCENT) * percent / 100);
         })?;
         adopt(target.path(), &self.marks)?;
+        allocate_reserves(target).map_err(io_error)?;
         Ok(cut)
     }
 

@@ -20,7 +20,7 @@ pub(super) const STARTED: usize = 2;
 
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Contents {
-    ledgers: BTreeMap<i64, Vec<Bytes>>,
+    pub(super) ledgers: BTreeMap<i64, Vec<Bytes>>,
     values: BTreeMap<String, Versioned>,
     /// The value that a backup adds, which is not among `values`.
     pub(super) restored: Option<Versioned>,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use folio_ledger::storage::backup::{Progress, back_up};
 use folio_ledger::storage::{LogStorage, METADATA_FILE, MetadataStore, RedbMetadata, RedbOptions};
+use folio_ledger::unstable::StoredBackup;
 use folio_ledger::{BackupError, BackupReport, LedgerFactory, ask, repair, wait};
 use folio_sync::time::Instant;
 use tempfile::TempDir;
@@ -389,6 +390,87 @@ fn backup_format_1_is_written_and_later_ones_are_refused() {
 
     fs::write(backup.join("FOLIO-BACKUP"), "folio-backup-format=2\n").unwrap();
     assert_fails(store.back_up(&backup), "backup format 2");
+}
+
+/// Returns the segments in `directory` that have holes, to which a write can fail on a full disk.
+#[cfg(target_os = "linux")]
+fn sparse_segments(directory: &Path) -> Vec<PathBuf> {
+    use std::os::unix::fs::MetadataExt;
+
+    let files = fs::read_dir(directory).unwrap().map(Result::unwrap);
+    files
+        .filter(|file| file.file_name().to_str().unwrap().starts_with("segment-"))
+        .filter(|file| file.metadata().is_ok_and(|found| found.blocks() * 512 < found.len()))
+        .map(|file| file.path())
+        .collect()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn restore_allocates_the_holes_and_the_free_segments_that_the_backup_lacks() {
+    use folio_ledger::storage::layer::RealDirectory;
+
+    use crate::support::segments;
+
+    let (root, mut store, backup) = set_up();
+    store.back_up(&backup).unwrap();
+    assert!(!sparse_segments(&backup.join("data")).is_empty());
+
+    let restored = root.path().join("restored");
+    StoredBackup::open(&backup).unwrap().restore(&restored, &mut |_| ()).unwrap();
+    assert!(sparse_segments(&restored).is_empty());
+
+    let before = segments(&RealDirectory::new(&restored));
+    assert_eq!(before, segments(&RealDirectory::new(backup.join("data"))) + 3);
+    assert!(Store::open(&restored).contents().ledgers == store.contents().ledgers);
+    assert_eq!(segments(&RealDirectory::new(&restored)), before);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn sparse_copy_of_a_closed_store_gets_its_space_back() {
+    let root = tempfile::tempdir().unwrap();
+    let mut store = Store::open(root.path());
+    store.fill(0..1, 1);
+    let Store { stepper, .. } = store;
+    stepper.finish();
+    let copy = tempfile::tempdir().unwrap();
+    fixture::copy_store(root.path(), copy.path());
+
+    let files = fs::read_dir(copy.path()).unwrap().map(|file| file.unwrap().path());
+    for path in files.filter(|path| path.metadata().unwrap().len() == u64::from(SEGMENT_BYTES)) {
+        let file = fs::File::options().write(true).open(path).unwrap();
+        file.set_len(32 << 10).and_then(|()| file.set_len(SEGMENT_BYTES.into())).unwrap();
+    }
+    assert!(!sparse_segments(copy.path()).is_empty());
+
+    let _store = Store::open(copy.path());
+    assert!(sparse_segments(copy.path()).is_empty());
+}
+
+#[test]
+#[ignore = "needs a small volume; run it with `ci/disk`"]
+fn real_full_disk_allows_a_backup_and_frees_space_in_a_restored_store() {
+    let volume = tempfile::tempdir_in(std::env::var_os("FOLIO_SMALL_VOLUME").unwrap()).unwrap();
+    let (root, mut original, backup) = set_up();
+    original.back_up(&backup).unwrap();
+    let restored = volume.path().join("restored");
+    StoredBackup::open(&backup).unwrap().restore(&restored, &mut |_| ()).unwrap();
+
+    let mut filler = fs::File::create(volume.path().join("filler")).unwrap();
+    std::io::copy(&mut std::io::repeat(1), &mut filler).unwrap_err();
+    let mut store = Store::open(&restored);
+
+    let second_backup = root.path().join("second");
+    store.back_up(&second_backup).unwrap();
+    assert_restores(&second_backup, &store.contents());
+
+    store.set(0..10, None);
+    store.delete(0..19);
+    for seconds in 0..20 {
+        store.stepper.maintain(Instant::ORIGIN + Duration::from_secs(60 * seconds));
+    }
+    store.fill(20..25, 2);
 }
 
 #[test]

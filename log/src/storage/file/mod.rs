@@ -110,6 +110,8 @@ mod refusal;
 mod replay;
 mod request;
 mod residency;
+#[cfg(feature = "unstable-ledger")]
+mod restored;
 mod roll;
 #[doc(hidden)]
 mod salvage;
@@ -165,6 +167,8 @@ pub(crate) use read_only::{ReadOnlyStore, is_store_file};
 #[cfg(feature = "test-util")]
 pub use record::{check_record_round_trip, mutate_record};
 pub use recovery::peek_store_id;
+#[cfg(feature = "unstable-ledger")]
+pub use restored::allocate_reserves;
 pub use salvage::SalvageReader;
 pub use segment::random_id;
 #[cfg(feature = "test-util")]
