@@ -10,6 +10,9 @@ use super::writer::capacity_error;
 use crate::storage::layer::{Directory, Mode, RealDirectory, StoreFile};
 
 /// Fills the holes in the segments of a closed log, and adds free segments as far as the disk has space.
+///
+/// # Errors
+/// Fails if a file cannot be opened, or cannot be allocated for another reason than a lack of space.
 pub fn allocate_reserves(directory: &RealDirectory) -> io::Result<()> {
     let listing = Listing::read(directory)?;
     let Some(last_slot) = listing.slots(FileKind::Log).next_back() else { return Ok(()) };
