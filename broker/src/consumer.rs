@@ -78,7 +78,7 @@ pub enum Filtered {
     /// Acknowledges the entry without delivering it.
     Drop,
     /// Filters the entry again after 1 second, plus up to one
-    /// [`delay_tick`](crate::SubscriptionOptions::delay_tick).
+    /// [`delay_tick`](crate::SubscriptionOptions::delay_tick) if delays are not strict.
     Later,
 }
 

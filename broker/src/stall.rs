@@ -79,7 +79,8 @@ pub enum StallCause {
     KeyQueueFull { entries: u64 },
     /// A number of `entries` are delayed, the earliest until `next_due_ms` after the Unix epoch.
     ///
-    /// With `pauses_reading`, so many entries are delayed that no later entry is read.
+    /// With `pauses_reading`, no later entry is read. Either too many entries are delayed, or an Exclusive or Failover
+    /// consumer waits for the one entry that is counted.
     #[non_exhaustive]
     Delayed { entries: u64, next_due_ms: u64, pauses_reading: bool },
     /// Delivery waits for the topic's dispatch `rate` if `is_topic_wide`, and otherwise for the subscription's.

@@ -7,6 +7,7 @@ use folio_sync::time::Instant;
 use folio_sync::unwind::{self, contained};
 use folio_sync::{Arc, Counter, OnceLock, arc_dyn, step};
 
+use super::TtlStart;
 use super::ack_gate::AckGate;
 use super::batches::{ClientTraits, EntryLimits};
 use super::key_filter::KeyFilter;
@@ -16,6 +17,11 @@ use crate::options::{ConsumerOptions, SubscriptionType};
 
 /// The value of `progress_at` and `acked_at_ms` after an acknowledgement whose time is not known.
 const UNTIMED: u64 = u64::MAX;
+
+/// What a dispatcher knows about a [client consumer](crate::client::Consumer), beyond its callbacks.
+pub(crate) struct EmbeddedClient {
+    pub(crate) is_reader: bool,
+}
 
 /// The callbacks, permits and status of a consumer that has joined a subscription.
 pub(crate) struct ConsumerState {
@@ -54,6 +60,8 @@ pub(crate) struct ConsumerState {
     pub(crate) is_shared: bool,
     /// Whether the consumer reads the compacted snapshot.
     pub(crate) is_compacted: bool,
+    /// `None` for a consumer of the callback API.
+    pub(super) embedded: Option<EmbeddedClient>,
     /// Set if an Exclusive consumer receives only some keys.
     pub(crate) key_filter: OnceLock<Arc<KeyFilter>>,
     /// Set if the consumer stands for a remote client.
@@ -75,6 +83,7 @@ impl ConsumerState {
         callbacks: Arc<dyn Consumer>,
         kind: SubscriptionType,
         is_compacted: bool,
+        embedded: Option<EmbeddedClient>,
     ) -> Self {
         Self {
             callbacks,
@@ -98,12 +107,29 @@ impl ConsumerState {
             acked_at_ms: Counter::default(),
             is_shared: kind.is_shared(),
             is_compacted,
+            embedded,
             key_filter: OnceLock::new(),
             batch_acks: OnceLock::new(),
             client_traits: OnceLock::new(),
             ack_gate: AckGate::default(),
             ring_distance: OnceLock::new(),
             index: AtomicU32::new(0),
+        }
+    }
+
+    /// Returns `true` if a delayed entry holds back all later entries for this consumer.
+    pub(super) fn waits_in_order(&self) -> bool {
+        !self.is_shared && self.embedded.as_ref().is_some_and(|client| !client.is_reader)
+    }
+
+    /// Returns the rule by which the consumer's messages expire.
+    pub(crate) fn ttl_start(&self) -> TtlStart {
+        if self.waits_in_order() {
+            TtlStart::AfterWait { until_ms: 0 }
+        } else if self.is_shared && self.embedded.is_some() {
+            TtlStart::Due
+        } else {
+            TtlStart::Publish
         }
     }
 

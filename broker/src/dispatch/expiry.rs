@@ -7,7 +7,7 @@ use folio_sync::Mutex;
 use folio_sync::time::Instant;
 use folio_sync::unwind::drop_all;
 
-use super::{DispatchState, subscription_event};
+use super::{DispatchState, TtlStart, subscription_event};
 use crate::consumer::Message;
 use crate::delivery_limits::Expiry;
 use crate::util::time::unix_millis;
@@ -27,13 +27,17 @@ pub(crate) enum EntryAge {
 }
 
 impl EntryAge {
-    pub(crate) fn of(payload: &[u8], expiry: Expiry) -> Self {
+    /// Returns the state of an encoded entry, and advances `start` to the rule for the entries after it.
+    pub(crate) fn of(payload: &[u8], expiry: Expiry, start: &mut TtlStart) -> Self {
         let Ok(entry) = folio_wire::Entry::parse_trusted(payload) else { return Self::Unknown };
         let published_ms = entry.metadata.publish_time_ms;
-        let due_ms = entry.metadata.deliver_at_ms.and_then(|due_ms| u64::try_from(due_ms).ok());
-        if published_ms >= expiry.cutoff_ms {
+        let due_ms = entry.metadata.deliver_at_ms.and_then(|due_ms| u64::try_from(due_ms).ok()).unwrap_or(0);
+        *start = start.after(due_ms);
+
+        let start_ms = start.of(published_ms, due_ms);
+        if start_ms >= expiry.cutoff_ms {
             Self::Live
-        } else if due_ms.is_some_and(|due_ms| due_ms > published_ms.saturating_add(expiry.ttl_ms)) {
+        } else if due_ms > start_ms.saturating_add(expiry.ttl_ms) {
             Self::ExpiredBeforeDue
         } else {
             Self::Expired
@@ -59,8 +63,9 @@ impl DispatchState {
     /// Acknowledges the expired entries and removes them from `messages`. Returns their positions.
     pub(super) fn remove_expired(&self, messages: &mut Vec<Message>, expiry: Expiry) -> Vec<Position> {
         let (mut expired, mut before_due) = (Vec::new(), 0);
+        let mut start = self.ttl_start();
         drop_all(messages.extract_if(.., |message| {
-            let age = EntryAge::of(&message.payload, expiry);
+            let age = EntryAge::of(&message.payload, expiry, &mut start);
             before_due += u64::from(age == EntryAge::ExpiredBeforeDue);
             let is_expired = matches!(age, EntryAge::Expired | EntryAge::ExpiredBeforeDue);
             expired.extend(is_expired.then_some(message.position));

@@ -42,6 +42,7 @@
 //! - When the active consumer of a Failover subscription changes, delivery pauses until [`FAILOVER`], so that
 //!   the previous consumer's acknowledgements can arrive.
 //! - A failed read is retried on [`RETRY`], or earlier on other demand such as new permits.
+//! - A delayed entry waits until [`DELAY_DUE`]. For an ordered consumer, so do the later ones. See [`ordered_wait`].
 //! - When a dispatch rate is exhausted, reading pauses until [`RATE`]. See [`throttle`].
 //! - If the ledger is closed or fenced, reading stops and the consumers are closed.
 //! - If the executor rejects the turn, its demand stays recorded and its ownership is released. The next
@@ -52,12 +53,14 @@ mod ack_gate;
 mod advance;
 mod batches;
 mod consumer_state;
+mod delay;
 mod expiry;
 mod flow;
 mod holds;
 mod key_filter;
 mod membership;
 mod notifier;
+mod ordered_wait;
 mod parse_cache;
 mod priority;
 mod reader;
@@ -69,6 +72,7 @@ mod snapshot;
 mod stalls;
 mod state;
 mod throttle;
+mod ttl_start;
 mod unacked_limiter;
 
 use folio_sync::{Arc, Executor, RejectReason};
@@ -82,7 +86,7 @@ use crate::options::SubscriptionOptions;
 pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::batches::{ClientId, Coverage, Selection};
 pub use self::batches::{ClientTraits, EntryLimits};
-pub(crate) use self::consumer_state::ConsumerState;
+pub(crate) use self::consumer_state::{ConsumerState, EmbeddedClient};
 pub(crate) use self::expiry::EntryAge;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::holds::acknowledge_stored;
@@ -97,6 +101,7 @@ pub use self::replication::SubscriptionReplication;
 pub(crate) use self::settings::{ConsumerSelection, DispatchSettings};
 pub(crate) use self::snapshot::start_property;
 pub(crate) use self::state::{DispatchContext, DispatchState, subscription_event};
+pub(crate) use self::ttl_start::TtlStart;
 pub(crate) use self::unacked_limiter::UnackedLimiter;
 
 /// More entries may be available to read.

@@ -6,6 +6,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
+use super::ordered_wait::OrderedWait;
 use super::priority::DispatchPriority;
 use super::snapshot::{CompactedEntries, CompactedSource, SnapshotRead};
 use super::throttle::Throttle;
@@ -100,6 +101,8 @@ pub(super) struct Reader {
     throttle: Option<Box<Throttle>>,
     /// Set while the active consumer is compacted.
     pub(super) compacted: Option<Box<CompactedSource>>,
+    /// Set while the active consumer waits for a delayed entry.
+    pub(super) ordered_wait: Option<Box<OrderedWait>>,
 }
 
 impl Reader {
@@ -118,6 +121,7 @@ impl Reader {
             priority: DispatchPriority::CatchingUp,
             throttle: None,
             compacted: None,
+            ordered_wait: None,
         }
     }
 
@@ -141,6 +145,11 @@ impl Reader {
     /// Returns the maximum number of entries for the next read.
     pub(super) fn batch_size(&self) -> usize {
         self.state.settings.read_batch(self.options.read_batch).min(self.batch_size)
+    }
+
+    /// Limits the next read to `entries`. The limit doubles with each successful read.
+    pub(super) fn limit_next_read(&mut self, entries: usize) {
+        self.batch_size = entries;
     }
 
     pub(super) fn is_reading(&self) -> bool {
@@ -257,12 +266,11 @@ impl Reader {
         self.state.counters.reading.set(0);
         self.state.counters.replaying.set(0);
         let is_from_log = matches!(result, ReadResult::Normal(_));
+        let waits_in_order = active.is_some_and(ConsumerState::waits_in_order);
         let result = match result {
             ReadResult::Normal(Ok(messages)) => Ok(ReadOutcome::Messages(messages)),
-            ReadResult::Snapshot(Ok(read)) => Ok(match self.compacted.as_mut().filter(|_| !is_stale) {
-                Some(source) => ReadOutcome::Compacted(source.accept_snapshot(&self.state, *read)),
-                None => ReadOutcome::Nothing,
-            }),
+            ReadResult::Snapshot(Ok(_)) if is_stale => Ok(ReadOutcome::Nothing),
+            ReadResult::Snapshot(Ok(read)) => Ok(self.accept_snapshot(*read, waits_in_order)),
             ReadResult::Replay(Ok(replayed)) => Ok(ReadOutcome::Replayed(replayed)),
             ReadResult::Normal(Err(error))
             | ReadResult::Replay(Err(error))
@@ -291,7 +299,13 @@ impl Reader {
                         key_filter.apply(&self.state, &mut outcome);
                     }
                     if let Some(throttle) = &mut self.throttle {
-                        throttle.charge(&self.state, &self.options, self.is_delay_enabled, &outcome);
+                        throttle.charge(
+                            &self.state,
+                            &self.options,
+                            self.is_delay_enabled,
+                            waits_in_order,
+                            &outcome,
+                        );
                     }
                     return outcome;
                 }
@@ -318,6 +332,17 @@ impl Reader {
                 }
                 ReadOutcome::Failed(error)
             }
+        }
+    }
+
+    /// Returns the entries of `read` that the compacted consumer receives now.
+    fn accept_snapshot(&mut self, mut read: SnapshotRead, waits_in_order: bool) -> ReadOutcome {
+        if waits_in_order && let Some(index) = self.wait_for_first_delayed(read.entries()) {
+            read.put_back_from(index);
+        }
+        match &mut self.compacted {
+            Some(source) => ReadOutcome::Compacted(source.accept_snapshot(&self.state, read)),
+            None => ReadOutcome::Nothing,
         }
     }
 
@@ -366,8 +391,10 @@ impl Reader {
         self.buffer = buffer;
     }
 
-    /// Marks the read in flight, if any, so that its entries are dropped.
+    /// Marks the read in flight, if any, so that its entries are dropped. Ends any wait for a delayed entry.
     pub(super) fn mark_stale(&mut self) {
+        self.end_ordered_wait();
+
         // The next consumers start by catching up.
         self.priority = DispatchPriority::CatchingUp;
         if let Some(pending) = &mut self.pending {

@@ -3,13 +3,14 @@
 use folio_ledger::Wait;
 use folio_sync::Arc;
 use folio_sync::atomic::Ordering;
+use folio_sync::unwind::drop_all;
 use folio_turn::{Demand, Next, Turn};
 
 use super::batches::Outgoing;
 use super::flow::ConsumerFlow;
 use super::reader::{ReadOutcome, Reader};
 use super::snapshot::{CompactedEntries, CompactedSource};
-use super::{ConsumerState, Dispatcher, FAILOVER, MEMBERSHIP, READ_DONE, REDELIVER};
+use super::{ConsumerState, Dispatcher, FAILOVER, MEMBERSHIP, POLICIES, READ_DONE, REDELIVER};
 use crate::consumer::Message;
 use crate::options::{SubscriptionOptions, SubscriptionType};
 use crate::util::retry::schedule;
@@ -87,12 +88,24 @@ impl SingleActiveDispatcher {
 
     /// Delivers the entries of a read of the log.
     fn deliver_from_log(&mut self, reader: &mut Reader, messages: &mut Vec<Message>) {
-        let end = messages.last().map(|last| last.position.next());
-        let used = reader.state.remove_markers_and_count(messages);
+        let mut end = messages.last().map(|last| last.position.next());
+        let mut summary = reader.state.remove_markers_and_count(messages);
+
+        if summary.has_delivery_time
+            && self.active.as_ref().is_some_and(|flow| flow.consumer.waits_in_order())
+            && let Some(index) = reader.wait_for_first_delayed(messages.iter().map(|entry| &entry.payload))
+        {
+            let delayed = messages[index].position;
+            reader.state.cursor.seek(delayed);
+            end = Some(delayed);
+            drop_all(messages.drain(index..));
+            summary = reader.state.remove_markers_and_count(messages);
+        }
+
         if let Some((source, end)) = reader.compacted.as_mut().zip(end) {
             source.accept_log(&reader.state, messages, end);
         }
-        self.deliver(reader, messages, used, Vec::new());
+        self.deliver(reader, messages, summary.permits, Vec::new());
     }
 
     /// Delivers `messages` to the active consumer, and charges it `used` permits.
@@ -120,9 +133,9 @@ impl SingleActiveDispatcher {
         }
     }
 
-    /// Returns how many entries to read: 0 unless there is an active consumer that is ready.
+    /// Returns how many entries to read: 0 unless there is an active consumer that is ready, and no wait.
     fn entries_to_read(&self, reader: &Reader) -> usize {
-        let flow = self.active.as_ref().filter(|flow| flow.is_ready());
+        let flow = self.active.as_ref().filter(|flow| flow.is_ready() && reader.ordered_wait.is_none());
         flow.map_or(0, |flow| reader.batch_size().min(flow.entries_for(flow.permits)))
     }
 
@@ -138,6 +151,12 @@ impl SingleActiveDispatcher {
         if demand.contains(REDELIVER) {
             self.rewind(reader);
         }
+        if demand.contains(POLICIES) {
+            let requested = reader.state.membership.lock().options;
+            reader.apply_policies(&requested);
+        }
+        reader.update_ordered_wait(demand);
+
         if demand.contains(READ_DONE) {
             match reader.take_result(self.active.as_ref().map(|flow| &*flow.consumer)) {
                 ReadOutcome::Messages(mut messages) => {

@@ -69,10 +69,17 @@ pub(crate) struct DispatchCounters {
     pub(super) read_at: Counter,
     /// The earliest delivery time of the delayed entries, in milliseconds since the Unix epoch, or 0.
     pub(super) next_due_ms: Counter,
-    /// The [flags](super::stalls) of the limits that pause a shared dispatcher's reading.
+    /// The [flags](super::stalls) of the limits that pause the dispatcher's reading.
     pub(super) pauses: Counter,
     /// Hashes that are currently draining.
     pub(crate) draining: Counter,
+}
+
+/// What the entries of a read for a single active consumer contain.
+pub(super) struct ReadSummary {
+    /// The permits that the entries use: one for each unacknowledged message.
+    pub(super) permits: i64,
+    pub(super) has_delivery_time: bool,
 }
 
 /// Number of buffered acknowledgements that wakes the dispatcher even if it is not waiting for one.
@@ -248,29 +255,32 @@ impl DispatchState {
             && !self.has_pending_compacted()
     }
 
-    /// Removes the markers from `messages`, and returns the number of permits that the other entries use.
-    ///
-    /// An entry uses one permit for each unacknowledged message in it.
+    /// Removes the markers from `messages`, and returns a summary of the other entries.
     #[inline]
-    pub(super) fn remove_markers_and_count(&self, messages: &mut Vec<Message>) -> i64 {
+    pub(super) fn remove_markers_and_count(&self, messages: &mut Vec<Message>) -> ReadSummary {
         if self.format == PayloadFormat::Raw {
-            return i64::try_from(messages.len()).unwrap_or(i64::MAX);
+            let permits = i64::try_from(messages.len()).unwrap_or(i64::MAX);
+            return ReadSummary { permits, has_delivery_time: false };
         }
 
         let mut permits = 0;
+        let mut has_delivery_time = false;
         let mut markers = Vec::new();
         let mut parser = RoutingParser::new(self.format, None, false);
-        self.parsed_entries.for_each(&mut parser, messages, |message, metadata| match metadata.messages {
-            _ if metadata.is_marker => markers.push(message.position),
-            1 => permits += 1,
-            count => permits += i64::from(self.unacked_messages(message, count)),
+        self.parsed_entries.for_each(&mut parser, messages, |message, metadata| {
+            has_delivery_time |= metadata.deliver_at_ms.is_some();
+            match metadata.messages {
+                _ if metadata.is_marker => markers.push(message.position),
+                1 => permits += 1,
+                count => permits += i64::from(self.unacked_messages(message, count)),
+            }
         });
 
         if !markers.is_empty() {
             drop_all(messages.extract_if(.., |message| markers.binary_search(&message.position).is_ok()));
             self.skip_markers(&markers);
         }
-        permits
+        ReadSummary { permits, has_delivery_time }
     }
 
     /// Acknowledges entries that are never delivered: markers, which are for brokers, and aborted entries.

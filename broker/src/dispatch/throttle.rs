@@ -18,6 +18,7 @@ use folio_sync::Arc;
 use folio_sync::time::Instant;
 use folio_sync::timers::TimerId;
 
+use super::delay::delivery_time_ms;
 use super::reader::ReadOutcome;
 use super::stalls::Throttled;
 use super::{DispatchState, RATE};
@@ -192,13 +193,14 @@ impl Throttle {
         }
     }
 
-    /// Charges both rates for the entries of a read.
+    /// Charges both rates for the entries of a read, except for those that wait and are read again.
     #[cold]
     pub(super) fn charge(
         &mut self,
         state: &DispatchState,
         options: &SubscriptionOptions,
         is_delay_enabled: bool,
+        waits_in_order: bool,
         read: &ReadOutcome,
     ) {
         let entries = match read {
@@ -216,7 +218,7 @@ impl Throttle {
             ReadOutcome::Nothing | ReadOutcome::Failed(_) => return,
         };
         let tick = if options.is_delay_strict { Duration::ZERO } else { options.delay_tick };
-        let due_ms = (options.kind.is_shared() && is_delay_enabled)
+        let due_ms = ((options.kind.is_shared() || waits_in_order) && is_delay_enabled)
             .then(|| unix_millis(&*state.clock).saturating_add(millis(tick)));
         let (mut count, mut messages, mut bytes) = (0, 0, 0);
         let mut exempt = std::mem::take(&mut self.exempt);
@@ -225,6 +227,9 @@ impl Throttle {
             exempt.clear();
         }
         for entry in entries.iter().filter(|entry| exempt.binary_search(&entry.position).is_err()) {
+            if waits_in_order && due_ms.is_some() && delivery_time_ms(&entry.payload) > due_ms {
+                break;
+            }
             if let Some(deliverable) = deliverable_messages(state, entry, due_ms) {
                 count += 1;
                 messages += u64::from(deliverable);

@@ -9,6 +9,10 @@ use crate::consumer::Filter;
 use crate::error::SubscribeError;
 
 /// Determines how a subscription distributes messages among its consumers.
+///
+/// Shared and `Key_Shared` subscriptions hold a delayed message until it is due, and deliver later messages
+/// meanwhile. In the other types, a [client consumer](crate::client::Consumer) waits for it, and receives the later
+/// messages after it. A reader, and an ordered [callback consumer](crate::Consumer), receive it at once.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum SubscriptionType {
@@ -114,7 +118,7 @@ impl InitialPosition {
 /// A subscription adopts the options of a request only while it has no consumers. They then apply for as long
 /// as it has any.
 ///
-/// The filter and the settings for queued, unacknowledged and delayed messages apply only to Shared and
+/// The filter and the limits on queued, unacknowledged and delayed messages apply only to Shared and
 /// `Key_Shared` subscriptions. For `read_batch` and all `max_*` limits, 0 is treated as 1.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscriptionOptions {
@@ -158,12 +162,10 @@ pub struct SubscriptionOptions {
     ///
     /// Redeliveries continue. Reading resumes below half of the limit.
     pub max_unacked: u64,
-    /// How early a delayed message may be delivered, so that one wake-up serves several. Defaults to 1
-    /// second.
-    ///
-    /// Exclusive and Failover subscriptions deliver delayed messages immediately.
+    /// How early a delayed message may be delivered if `is_delay_strict` is `false`, so that one wake-up serves
+    /// several. Defaults to 1 second.
     pub delay_tick: Duration,
-    /// Whether to ignore `delay_tick` and never deliver a delayed message early. Defaults to `false`.
+    /// Whether to ignore `delay_tick` and never deliver a delayed message early. Defaults to `true`.
     pub is_delay_strict: bool,
     /// Number of delayed entries at which reading pauses if they appear to have a fixed delay. Defaults to no
     /// limit.
@@ -206,7 +208,7 @@ impl SubscriptionOptions {
             max_unacked_per_consumer: 50_000,
             max_unacked: 200_000,
             delay_tick: Duration::from_secs(1),
-            is_delay_strict: false,
+            is_delay_strict: true,
             max_same_delay: usize::MAX,
             max_delayed: 1_000_000,
             filter: None,

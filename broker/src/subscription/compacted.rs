@@ -24,7 +24,7 @@ impl Subscription {
         options: ConsumerOptions,
         consumer: impl Consumer,
     ) -> Result<ConsumerHandle, SubscribeError> {
-        self.attach(options, arc_dyn!(consumer => dyn Consumer), true)
+        self.attach(options, arc_dyn!(consumer => dyn Consumer), true, None)
     }
 
     /// Returns the cursor's backlog, or 1 if that is 0 and a compacted consumer has yet to acknowledge something.

@@ -8,7 +8,7 @@ use folio_sync::{Arc, Mutex};
 
 use super::Subscription;
 use crate::delivery_limits::Expiry;
-use crate::dispatch::{ENTRIES, EntryAge, SKIPPED, subscription_event};
+use crate::dispatch::{DispatchState, ENTRIES, EntryAge, SKIPPED, TtlStart, subscription_event};
 use crate::publish_time;
 
 /// Returns the payload bytes from a position to the end of the topic. Exact for the start of a ledger.
@@ -85,9 +85,12 @@ impl Subscription {
     /// An entry that cannot be parsed has no publish time, and is included if a later entry has expired. Once its
     /// ledger has been closed for longer than the TTL, it expires by itself, as does a damaged entry or one that is
     /// dated in the future. A plausible publish time still counts then, because the broker's clock may have been behind.
+    ///
+    /// `ttl_start` is called for each entry, because a wait can end, and its entry be acknowledged, during the scan.
     fn find_expired(
         &self,
         expiry: Expiry,
+        ttl_start: fn(&DispatchState) -> TtlStart,
         limit: Position,
         done: impl FnOnce(&Self, Expired) + Send + 'static,
     ) {
@@ -100,9 +103,14 @@ impl Subscription {
             self.0.state.cursor.end_of_ledgers_closed_by(expiry.cutoff_ms, now_ms).min(limit);
 
         let scan_found = Arc::clone(&found);
+        let state = Arc::clone(&self.0.state);
         let visit = move |entry: &Entry| {
             let is_protected = entry.position >= limit;
-            let mut age = if is_protected { EntryAge::Live } else { EntryAge::of(&entry.payload, expiry) };
+            let mut age = if is_protected {
+                EntryAge::Live
+            } else {
+                EntryAge::of(&entry.payload, expiry, &mut ttl_start(&state))
+            };
             if matches!(age, EntryAge::Live | EntryAge::Unknown)
                 && entry.position < old_ledgers_end
                 && publish_time::of(&entry.payload).is_none_or(|published_ms| published_ms > now_ms)
@@ -136,6 +144,7 @@ impl Subscription {
     pub(crate) fn expire(&self, expiry: Expiry) {
         self.find_expired(
             expiry,
+            DispatchState::ttl_start,
             Position::LATEST,
             move |subscription, Expired { start, end, before_due, has_met_damage }| {
                 let state = &subscription.0.state;
@@ -166,7 +175,8 @@ impl Subscription {
         limit: Position,
         is_current: impl FnOnce() -> bool + Send + 'static,
     ) {
-        self.find_expired(cutoff, limit, move |subscription, found| {
+        let from_publish = |_: &DispatchState| TtlStart::Publish;
+        self.find_expired(cutoff, from_publish, limit, move |subscription, found| {
             if let Some(end) = found.end
                 && is_current()
             {

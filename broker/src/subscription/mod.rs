@@ -24,7 +24,8 @@ use folio_turn::Turn;
 use crate::consumer::Consumer;
 use crate::dispatch::{
     CLOSE, ConsumerState, DIAGNOSE, DeferredSeek, DispatchContext, DispatchState, Dispatcher, ENTRIES,
-    MEMBERSHIP, Notifier, POLICIES, SHRINK, SKIPPED, SubscriptionPhase, demand, subscription_event,
+    EmbeddedClient, MEMBERSHIP, Notifier, POLICIES, SHRINK, SKIPPED, SubscriptionPhase, demand,
+    subscription_event,
 };
 use crate::error::{CloseReason, SubscribeError};
 use crate::options::{ConsumerOptions, PayloadFormat, SubscriptionOptions};
@@ -103,14 +104,16 @@ impl Subscription {
         options: ConsumerOptions,
         consumer: impl Consumer,
     ) -> Result<ConsumerHandle, SubscribeError> {
-        self.attach(options, arc_dyn!(consumer => dyn Consumer), false)
+        self.attach(options, arc_dyn!(consumer => dyn Consumer), false, None)
     }
 
-    fn attach(
+    /// Attaches a consumer like [`consumer`](Self::consumer). `embedded` is set for a client consumer.
+    pub(crate) fn attach(
         &self,
         options: ConsumerOptions,
         consumer: Arc<dyn Consumer>,
         is_compacted: bool,
+        embedded: Option<EmbeddedClient>,
     ) -> Result<ConsumerHandle, SubscribeError> {
         let state = &self.0.state;
         state.check_holds().map_err(SubscribeError::Cursor)?;
@@ -150,10 +153,15 @@ impl Subscription {
         } else {
             state.attach_to_log();
         }
-        let attached = Arc::new(ConsumerState::new(options, consumer, membership.options.kind, is_compacted));
+        let SubscriptionOptions { kind, is_durable, .. } = membership.options;
+        let attached = Arc::new(ConsumerState::new(options, consumer, kind, is_compacted, embedded));
         attached.note_progress(state.clock.now());
         membership.consumers.push(Arc::clone(&attached));
         drop(membership);
+
+        if is_durable {
+            state.adopt_ttl_start(attached.ttl_start());
+        }
         subscription_event!(debug, state, consumer = attached.options.name, "consumer connected");
         self.0.demand(MEMBERSHIP | ENTRIES);
         Ok(ConsumerHandle { subscription: self.clone(), consumer: attached })

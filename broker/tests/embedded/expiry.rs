@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use folio_broker::{BacklogQuotaPolicy, SubscriptionType, TopicOptions, TopicPolicies};
+use folio_broker::{BacklogQuotaPolicy, Published, SubscriptionType, TopicOptions, TopicPolicies};
 
 use crate::helpers::{HOUR, MINUTE, SECOND, broker};
-use crate::support::node::TestNode;
+use crate::support::node::{TestNode, join};
 
 fn ten_minutes() -> TopicOptions {
     TopicOptions { message_ttl: Some(10 * MINUTE), ..TopicOptions::default() }
@@ -40,17 +40,24 @@ fn a_message_that_expires_while_it_awaits_redelivery_is_not_redelivered() {
 }
 
 #[test]
-fn a_delay_longer_than_the_ttl_is_counted() {
+fn for_a_callback_consumer_a_delay_longer_than_the_ttl_is_counted() {
     let node = TestNode::built(ten_minutes());
-    let (consumer, producer) = (node.ok(node.broker.consumer("orders", "billing").shared()), node.producer());
-    for delay in [HOUR, 5 * MINUTE, 2 * HOUR] {
-        node.ok(producer.message(format!("{delay:?}")).deliver_after(delay).send());
-    }
+    // The subscription follows the rule of its latest consumer.
+    drop(node.consumer());
+    let subscription = node.subscribe(&node.topic(), SubscriptionType::Shared);
+    let (recorder, handle) = join(&subscription, "one", 10);
+    let producer = node.producer();
+    let positions = [HOUR, 5 * MINUTE, 2 * HOUR]
+        .map(|delay| node.ok(producer.message("hello").deliver_after(delay).send()));
+
     node.pass(6 * MINUTE, SECOND);
-    assert_eq!(node.drain(&consumer), ["300s"]);
+    let received = recorder.positions();
+    assert_eq!(received.iter().copied().map(Published::At).collect::<Vec<_>>(), [positions[1]]);
+    assert_eq!(handle.acknowledge(received), Ok(1));
+
     node.pass(3 * HOUR, MINUTE);
-    let statistics = consumer.subscription().unwrap().statistics();
-    assert_eq!((node.drain(&consumer).len(), statistics.expired, statistics.expired_before_due), (0, 2, 2));
+    let statistics = subscription.statistics();
+    assert_eq!((recorder.positions().len(), statistics.expired, statistics.expired_before_due), (0, 2, 2));
 }
 
 #[test]

@@ -6,13 +6,14 @@ use std::time::Duration;
 use folio_ledger::{Done, Position, ReadError};
 use folio_sync::time::Instant;
 use folio_sync::unwind::contained;
-use folio_sync::{Arc, Job, RejectReason};
+use folio_sync::{Arc, Job, RejectReason, arc_dyn};
 
 use super::message::{Origin, Received};
 use super::queue::{ConsumerInner, ReceiverQueue};
 use super::settings::{ReceiveError, StartAt};
 use crate::client::reconnect;
 use crate::consumer::{Batch, Consumer, WriteStatus};
+use crate::dispatch::EmbeddedClient;
 use crate::error::{CloseReason, SubscribeError, TopicError};
 use crate::options::PayloadFormat;
 use crate::subscription::{ConsumerHandle, Subscription};
@@ -187,11 +188,9 @@ impl ConsumerInner {
         let join = |subscription: Subscription| {
             let (inner, format) = (StdArc::clone(this), subscription.0.state.format);
             let listener = DeliveryListener { inner, connection_id, origin, format };
-            if this.config.is_compacted {
-                subscription.compacted_consumer(options, listener)
-            } else {
-                subscription.consumer(options, listener)
-            }
+            let client = EmbeddedClient { is_reader: this.config.is_reader };
+            let listener = arc_dyn!(listener => dyn Consumer);
+            subscription.attach(options, listener, this.config.is_compacted, Some(client))
         };
         match subscription.and_then(join) {
             Ok(handle) => this.on_attached(&Arc::new(handle), connection_id),

@@ -42,6 +42,8 @@ pub(super) struct Source {
     pub(super) origin: Origin,
     /// The whole entry, or for a batched message its own part of the entry's payload. Empty if the topic is raw.
     pub(super) encoded: Bytes,
+    /// The entry's delivery time, in milliseconds since the Unix epoch, or 0 if it has none.
+    pub(super) due_ms: u64,
 }
 
 impl PartialEq for Source {
@@ -123,7 +125,7 @@ impl Origin {
         output: &mut VecDeque<Received>,
     ) {
         let Message { position, payload: encoded, .. } = entry;
-        let received = |payload, (number, publish_time_ms), key, encoded| Received {
+        let received = |payload, (number, publish_time_ms, due_ms), key, encoded| Received {
             payload,
             number,
             publish_time_ms,
@@ -131,15 +133,16 @@ impl Origin {
             position,
             part: None,
             redeliveries,
-            source: Source { origin: self, encoded },
+            source: Source { origin: self, encoded, due_ms },
         };
         if format == PayloadFormat::Raw {
-            return output.push_back(received(encoded, (0, 0), None, Bytes::new()));
+            return output.push_back(received(encoded, (0, 0, 0), None, Bytes::new()));
         }
         let Ok(Entry { metadata, payload, .. }) = Entry::parse_trusted(&encoded) else {
-            return output.push_back(received(encoded.clone(), (0, 0), None, encoded));
+            return output.push_back(received(encoded.clone(), (0, 0, 0), None, encoded));
         };
         let (sequence_id, publish_time_ms) = (metadata.sequence_id, metadata.publish_time_ms);
+        let due_ms = metadata.deliver_at_ms.and_then(|due_ms| u64::try_from(due_ms).ok()).unwrap_or(0);
         // A compressed or encrypted batch is delivered as one message, for the application to decode.
         if let (Some(batch_size), 0, false) =
             (metadata.messages_in_batch, metadata.compression, metadata.is_encrypted())
@@ -159,7 +162,7 @@ impl Origin {
                     let key = key_of(&encoded, message.partition_key, message.partition_key_is_base64);
                     let [payload, own_part] =
                         [message.payload, own_part].map(|bytes| encoded.slice_ref(bytes));
-                    let message = received(payload, (number, publish_time_ms), key, own_part);
+                    let message = received(payload, (number, publish_time_ms, due_ms), key, own_part);
                     output.push_back(Received { part: Some((index, batch_size)), ..message });
                 }
                 true
@@ -173,7 +176,7 @@ impl Origin {
         }
         let key = key_of(&encoded, metadata.partition_key, metadata.partition_key_is_base64);
         let payload = encoded.slice_ref(payload);
-        output.push_back(received(payload, (sequence_id, publish_time_ms), key, encoded));
+        output.push_back(received(payload, (sequence_id, publish_time_ms, due_ms), key, encoded));
     }
 }
 

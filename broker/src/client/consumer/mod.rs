@@ -42,6 +42,10 @@ pub use self::table_view::TableView;
 ///
 /// After a seek or a topic unload, the consumer clears its queue and resubscribes, and unacknowledged
 /// messages are redelivered. Dropping the consumer detaches it from the subscription.
+///
+/// A [delayed](super::MessageBuilder::deliver_at) message is not received before it is due. An Exclusive or Failover
+/// consumer keeps the order, so the later messages wait too, and [`Subscription::stalls`] reports that. Such a wait
+/// does not count towards the [TTL](crate::TopicOptions::message_ttl). A reader never waits.
 pub struct Consumer {
     inner: StdArc<ConsumerInner>,
     stream_waiter: Waiter,

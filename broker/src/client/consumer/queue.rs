@@ -141,13 +141,19 @@ impl ConsumerInner {
     #[cold]
     fn discard_if_expired(&self, message: &Received, handle: &ConsumerHandle) -> bool {
         let state = &handle.subscription().0.state;
-        let expiry = state.delivery_limits.expiry(self.broker.clock());
-        let is_live = expiry.is_none_or(|expiry| message.publish_time_ms >= expiry.cutoff_ms);
-        if is_live || message.is_malformed() || handle.is_exempt_from_ttl() {
+        let Some(expiry) = state.delivery_limits.expiry(self.broker.clock()) else { return false };
+        let is_recent = message.publish_time_ms >= expiry.cutoff_ms;
+        if is_recent || message.is_malformed() || handle.is_exempt_from_ttl() {
             return false;
         }
+
         // Maintenance may have expired and counted the entry already.
         let is_counted = state.cursor.is_deleted(message.position);
+        let start_ms = state.ttl_start().of(message.publish_time_ms, message.source.due_ms);
+        if !is_counted && start_ms >= expiry.cutoff_ms {
+            return false;
+        }
+
         // If this fails, the entry expires when it is next read.
         let _acknowledged = self.acknowledge(message);
         state.count_expired((!is_counted && state.cursor.is_deleted(message.position)).into(), 0);

@@ -4,9 +4,9 @@ use folio_ledger::Replayed;
 use folio_sync::unwind::contained;
 
 use super::SharedDispatcher;
-use super::delay::{due_cutoff_ms, has_passed};
 use super::routing::{ConsumerIndex, EntryInfo, NO_HASH, QueuedEntry, RoutingMetadata};
 use crate::consumer::{Filtered, Message};
+use crate::dispatch::delay::{due_cutoff_ms, has_passed};
 use crate::dispatch::holds::Withheld;
 use crate::dispatch::reader::Reader;
 

@@ -34,6 +34,22 @@ pub(crate) struct SnapshotRead {
     end: Position,
 }
 
+impl SnapshotRead {
+    /// Returns the encoded entry of each record.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &[u8]> {
+        self.records.iter().map(|record| &record.entry[..])
+    }
+
+    /// Leaves the record at `index`, and all later ones, to the next read.
+    pub(super) fn put_back_from(&mut self, index: usize) {
+        let Some(reader) = &mut self.reader else { return };
+        for record in self.records.drain(index..).rev() {
+            self.end = record.position;
+            reader.records.push_front(record);
+        }
+    }
+}
+
 /// Entries from a snapshot, with their [ack sets](crate::Batch::ack_sets) and their number of messages.
 #[derive(Default)]
 pub(super) struct CompactedEntries {

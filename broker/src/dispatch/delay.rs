@@ -5,8 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use folio_sync::Arc;
 use folio_sync::timers::TimerId;
 
-use crate::dispatch::reader::Reader;
-use crate::dispatch::{DELAY_DUE, DispatchState};
+use super::reader::Reader;
+use super::{DELAY_DUE, DispatchState};
 use crate::util::retry::{cancel, schedule};
 use crate::util::time::millis;
 
@@ -41,6 +41,12 @@ impl DelayTimer {
 
 fn unix_time(state: &DispatchState) -> Duration {
     state.clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Returns the delivery time of an encoded entry, in milliseconds since the Unix epoch, if it has one.
+pub(super) fn delivery_time_ms(payload: &[u8]) -> Option<u64> {
+    let entry = folio_wire::Entry::parse_trusted(payload).ok()?;
+    u64::try_from(entry.metadata.deliver_at_ms?).ok()
 }
 
 /// Returns `true` if the wall clock has reached `due_ms`.
