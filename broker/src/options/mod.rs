@@ -168,8 +168,8 @@ pub struct TopicOptions {
     pub publish_rate: PublishRate,
     /// The age at which unacknowledged messages expire. Defaults to `None` (never).
     ///
-    /// Age is measured from the publish time that the producer set, regardless of any delivery delay. A
-    /// message that is delayed for longer than the TTL therefore [expires
+    /// Age is measured from the publish time that the producer set. For a [client consumer](crate::client::Consumer),
+    /// the wait for a delayed message does not count. For a callback consumer it does, so a message can [expire
     /// undelivered](crate::SubscriptionStatistics::expired_before_due). Set `max_delay` to reject it instead.
     ///
     /// For messages that all subscriptions have acknowledged, see [`LedgerOptions::retention_time`].

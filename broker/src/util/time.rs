@@ -15,6 +15,13 @@ pub(crate) fn to_unix_millis(time: std::time::SystemTime) -> u64 {
     millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
+/// Returns the first whole millisecond since the Unix epoch that is at least `delay` after `time`.
+#[expect(clippy::disallowed_types, reason = "the caller supplies the time; no clock is read")]
+pub(crate) fn unix_millis_after(time: std::time::SystemTime, delay: Duration) -> u64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_add(delay);
+    u64::try_from(since_epoch.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
 /// Returns the wall-clock time in milliseconds since the Unix epoch.
 pub(crate) fn unix_millis(clock: &dyn Clock) -> u64 {
     to_unix_millis(clock.wall())

@@ -17,7 +17,7 @@ use crate::error::{Cause, Error, ErrorKind, TopicError};
 use crate::publish::Published;
 use crate::util::StdArc;
 use crate::util::task::spawn;
-use crate::util::time::{millis, to_unix_millis, unix_millis};
+use crate::util::time::{to_unix_millis, unix_millis_after};
 
 impl Producer {
     /// Returns a builder for a message with `payload`. Finish it with [`send`](MessageBuilder::send).
@@ -76,17 +76,17 @@ impl<'a> MessageBuilder<'a> {
         self
     }
 
-    /// Delays delivery until `time`. Only Shared and `Key_Shared` subscriptions
-    /// [delay messages](super::Outgoing::deliver_at_ms).
+    /// Delays delivery until `time`. See [`Outgoing::deliver_at_ms`](super::Outgoing::deliver_at_ms) for the
+    /// consumers that wait.
     pub fn deliver_at(mut self, time: std::time::SystemTime) -> Self {
-        self.extras().deliver_at_ms = Some(to_unix_millis(time));
+        self.extras().deliver_at_ms = Some(unix_millis_after(time, Duration::ZERO));
         self
     }
 
     /// [Delays delivery](Self::deliver_at) until `delay` from now.
     pub fn deliver_after(mut self, delay: Duration) -> Self {
-        let now_ms = unix_millis(self.producer.0.broker.clock());
-        self.extras().deliver_at_ms = Some(now_ms.saturating_add(millis(delay)));
+        let now = self.producer.0.broker.clock().wall();
+        self.extras().deliver_at_ms = Some(unix_millis_after(now, delay));
         self
     }
 

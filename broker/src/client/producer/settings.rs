@@ -80,9 +80,8 @@ pub struct Outgoing {
     pub key: Option<Bytes>,
     /// The delivery time, in milliseconds since the Unix epoch, or `None` for no delay.
     ///
-    /// Only `Shared` and `Key_Shared` subscriptions delay messages. They may deliver up to one
-    /// [`delay_tick`](crate::SubscriptionOptions::delay_tick) early, unless
-    /// [`is_delay_strict`](crate::SubscriptionOptions::is_delay_strict) is set.
+    /// A [consumer](crate::client::Consumer) does not receive the message earlier. If it is Exclusive or Failover, the
+    /// later messages wait too. Readers and table views ignore the delay.
     pub deliver_at_ms: Option<u64>,
 }
 
