@@ -9,12 +9,13 @@
 //! | Standing and elastic memory | 3/4, of which standing memory may take up to 5/8 of the budget |
 //! | Compaction | 1/16 |
 //! | Metadata cache, and messages being stored | 1/32 each |
-//! | The application's buffers | 1/8 |
+//! | The application's buffers, or the queues of its client consumers | 1/8 |
 //!
-//! Each buffer has a limit of its own, so no buffer waits for another to be released, and none can deadlock.
+//! Each buffer has a limit of its own, so no buffer waits for another to be released, and none can deadlock. The
+//! limits on queues also have a maximum, which applies to a broker without a budget too.
 //!
-//! The counters change when a topic, subscription or client comes or goes, and at most once in a step of a dispatcher
-//! whose queue has changed. They are `Relaxed`, because they publish no other data.
+//! The counters change when a topic, subscription or client comes or goes, and with each read for a client consumer,
+//! and when a queue has changed by many bytes. They are `Relaxed`, because they publish no other data.
 
 use std::fmt;
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub(crate) const LEDGER_BYTES: u64 = 128;
 /// The estimated memory of an open subscription, without its indexes.
 pub(crate) const SUBSCRIPTION_BYTES: u64 = 8 << 10;
 
-/// More queued payloads than this do not make delivery faster.
+/// More queued payloads than this do not make delivery faster. Applies to each kind of queue.
 const MAX_QUEUED_BYTES: u64 = 128 << 20;
 /// Lets a few reads of the largest size run at once.
 const MIN_READ_BYTES: u64 = 16 << 20;
@@ -53,8 +54,16 @@ pub(crate) enum Purpose {
     Indexes,
     /// The application's [reservations](MemoryReservation).
     Reserved,
-    /// The payloads of queued entries. This is the only purpose that is not standing.
+    /// The payloads of the entries that shared dispatchers have queued.
     Queued,
+    /// The queues of client consumers, and the reads that are in flight for them.
+    Prefetched,
+}
+
+impl Purpose {
+    fn is_standing(self) -> bool {
+        matches!(self, Self::Topics | Self::Indexes | Self::Reserved)
+    }
 }
 
 /// The limits on elastic memory, for the current standing memory.
@@ -68,7 +77,7 @@ pub(crate) struct ElasticLimits {
 pub(crate) struct Memory {
     budget: u64,
     /// The bytes that are charged, by [`Purpose`].
-    charged: [AtomicU64; 4],
+    charged: [AtomicU64; 5],
     timers: Arc<dyn Timers>,
     /// Resizes the cache and unloads idle topics. Runs on a timer.
     balance: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -87,6 +96,11 @@ impl Memory {
             is_balance_scheduled: AtomicBool::new(false),
             futile_passes: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the counters for the queues of a broker that has no budget.
+    pub(crate) fn without_budget(timers: Arc<dyn Timers>) -> Self {
+        Self::new(u64::MAX, timers)
     }
 
     pub(crate) fn budget(&self) -> u64 {
@@ -126,6 +140,18 @@ impl Memory {
         }
     }
 
+    /// Returns the limit on the queues of all client consumers together.
+    pub(crate) fn prefetch_limit(&self) -> u64 {
+        (self.budget / 8).min(MAX_QUEUED_BYTES)
+    }
+
+    /// Returns `true` if messages may be read for a client consumer before its application asks for them.
+    ///
+    /// The second half of the limit is left for the consumers whose applications are waiting.
+    pub(crate) fn allows_prefetch(&self) -> bool {
+        self.charged(Purpose::Prefetched) < self.prefetch_limit() / 2
+    }
+
     /// Returns `true` if `bytes` more of standing memory stay within the limit. Otherwise tries to make room.
     pub(crate) fn admits(this: &Arc<Self>, bytes: u64) -> bool {
         let has_room = this.standing().saturating_add(bytes) <= this.standing_limit();
@@ -141,7 +167,7 @@ impl Memory {
 
         let step = (this.budget / 64).max(1);
         let has_crossed_step = previous / step != (previous + bytes) / step;
-        if purpose != Purpose::Queued && (has_crossed_step || this.excess() > 0) {
+        if purpose.is_standing() && (has_crossed_step || this.excess() > 0) {
             Self::request_balance(this);
         }
     }
@@ -264,12 +290,14 @@ pub struct MemoryUsage {
     pub budget: u64,
     /// Cached entries.
     pub cache: u64,
-    /// Entries that are being read from the store, or that consumers hold since.
+    /// Entries that are being read from the store, or that callback consumers hold since.
     pub reads: u64,
     /// Messages that are being stored.
     pub publishing: u64,
     /// Entries that wait for a Shared or `Key_Shared` consumer.
     pub queued: u64,
+    /// Messages in the queues of [client consumers](crate::client::Consumer), and the reads in flight for them.
+    pub prefetched: u64,
     /// The positions of queued, delayed and unacknowledged entries, and the tables of `Key_Shared` subscriptions.
     pub indexes: u64,
     /// An estimate for the open topics and subscriptions.

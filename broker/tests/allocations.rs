@@ -1,6 +1,7 @@
 //! A message that is published, dispatched, delivered and acknowledged allocates nothing beyond its payload.
 //!
-//! Allocations depend on batch sizes, so everything runs on this thread in rounds of a fixed size.
+//! Allocations depend on batch sizes, so everything runs on this thread in rounds of a fixed size. The tests of
+//! [`backlogs`] measure the heap of a broker that has its own threads and files.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -10,6 +11,10 @@
 
 #[cfg(not(any(loom, shuttle)))]
 mod support;
+
+#[cfg(not(any(loom, shuttle)))]
+#[path = "allocations/backlogs.rs"]
+mod backlogs;
 
 #[cfg(any(loom, shuttle))]
 fn main() {}
@@ -27,6 +32,8 @@ fn main() {
     }
     count::an_idle_topic_frees_its_cache();
     count::a_new_store_does_not_load_its_empty_segment();
+    backlogs::the_heap_does_not_grow_with_the_number_of_backlogs();
+    backlogs::an_application_can_keep_all_messages_of_a_stored_backlog();
     println!("allocations: ok");
 }
 

@@ -26,6 +26,7 @@ impl Broker {
             reads: cache.reads.in_use,
             publishing: context.publish_buffers.reserved(),
             queued: memory.charged(Purpose::Queued),
+            prefetched: memory.charged(Purpose::Prefetched),
             indexes: memory.charged(Purpose::Indexes),
             topics: memory.charged(Purpose::Topics),
             reserved: memory.charged(Purpose::Reserved),
@@ -49,6 +50,11 @@ impl Broker {
         let Some(memory) = &self.0.context.memory else { return Some(MemoryReservation(None)) };
         Memory::admits(memory, bytes)
             .then(|| MemoryReservation(Some(Charge::new(memory, Purpose::Reserved, bytes))))
+    }
+
+    /// Returns the counters that the queues of all dispatchers and clients share.
+    pub(crate) fn queue_memory(&self) -> &Arc<Memory> {
+        &self.0.context.dispatch.queue_memory
     }
 
     /// Applies the budget to the cache, and again whenever the standing memory has grown.

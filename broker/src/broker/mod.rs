@@ -143,6 +143,8 @@ impl Broker {
         ));
         let budget = housekeeping.as_ref().and_then(|housekeeping| housekeeping.budget.as_ref());
         let memory = budget.map(|budget| Arc::new(Memory::new(budget.bytes, Arc::clone(&timers))));
+        let queue_memory =
+            memory.clone().unwrap_or_else(|| Arc::new(Memory::without_budget(Arc::clone(&timers))));
         let selection = housekeeping.as_ref().map(|housekeeping| housekeeping.selection).unwrap_or_default();
         let context = TopicContext {
             memory,
@@ -157,7 +159,7 @@ impl Broker {
             unacked_limiter,
             parse_cache: Arc::default(),
             clusters: Arc::default(),
-            dispatch: Arc::new(DispatchSettings::new(selection)),
+            dispatch: Arc::new(DispatchSettings::new(selection, queue_memory)),
             policy_changes: SerialQueue::default(),
         };
         Ok(Self(StdArc::new(Inner {

@@ -21,6 +21,9 @@ const UNTIMED: u64 = u64::MAX;
 /// What a dispatcher knows about a [client consumer](crate::client::Consumer), beyond its callbacks.
 pub(crate) struct EmbeddedClient {
     pub(crate) is_reader: bool,
+    /// Returns `false` if the application is waiting for a message. Otherwise returns `true`, which the dispatcher
+    /// must treat like [`WriteStatus::Later`].
+    pub(crate) pause_unless_awaited: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The callbacks, permits and status of a consumer that has joined a subscription.

@@ -26,6 +26,8 @@ pub(crate) struct Membership {
     pub(crate) options: SubscriptionOptions,
     pub(crate) phase: SubscriptionPhase,
     pub(crate) consumers: Vec<Arc<ConsumerState>>,
+    /// Whether a client consumer has joined since the subscription last had no consumers.
+    pub(super) has_clients: bool,
     /// Incremented each time the subscription loses all of its consumers.
     generation: u64,
 }
@@ -34,6 +36,7 @@ pub(crate) struct Membership {
 pub(crate) struct MembershipUpdate {
     pub(crate) options: SubscriptionOptions,
     pub(crate) generation: u64,
+    pub(super) has_clients: bool,
     pub(crate) joined: Vec<Arc<ConsumerState>>,
 }
 
@@ -42,7 +45,13 @@ const RING_POINTS: u32 = 100;
 
 impl Membership {
     pub(crate) fn new(options: SubscriptionOptions) -> Self {
-        Self { options, phase: SubscriptionPhase::Open, consumers: Vec::new(), generation: 0 }
+        Self {
+            options,
+            phase: SubscriptionPhase::Open,
+            consumers: Vec::new(),
+            has_clients: false,
+            generation: 0,
+        }
     }
 
     /// Adopts `options` if there are no consumers. Otherwise, fails if their type is incompatible.
@@ -96,12 +105,23 @@ impl Membership {
         let mut joined: Vec<_> =
             unattached.filter(|consumer| !consumer.is_closed()).map(Arc::clone).collect();
         joined.reverse();
-        MembershipUpdate { options: self.options, generation: self.generation, joined }
+        MembershipUpdate {
+            options: self.options,
+            generation: self.generation,
+            has_clients: self.has_clients,
+            joined,
+        }
     }
 
     /// Returns `true` if the subscription has no consumer other than `consumer`.
     pub(crate) fn is_alone(&self, consumer: &Arc<ConsumerState>) -> bool {
         self.consumers.iter().all(|other| Arc::ptr_eq(other, consumer))
+    }
+
+    /// Adds a consumer that the caller has admitted.
+    pub(crate) fn add(&mut self, consumer: &Arc<ConsumerState>) {
+        self.has_clients = consumer.embedded.is_some() || self.has_clients && !self.consumers.is_empty();
+        self.consumers.push(Arc::clone(consumer));
     }
 
     /// Removes `consumer`, and starts a new generation if it was the last one.

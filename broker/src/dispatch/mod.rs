@@ -62,6 +62,7 @@ mod membership;
 mod notifier;
 mod ordered_wait;
 mod parse_cache;
+mod prefetch;
 mod priority;
 mod reader;
 mod replication;
@@ -171,6 +172,8 @@ impl Dispatcher {
     /// The type can change only while the subscription has no consumers.
     fn update_membership(&mut self) {
         let update = self.reader.state.membership.lock().pending_update();
+        self.reader.count_prefetches(update.has_clients);
+
         let (reader, kind) = (&mut self.reader, update.options.kind);
         match &mut self.mode {
             Mode::SingleActive(single) if kind.is_shared() => {
@@ -229,7 +232,10 @@ impl Work for Dispatcher {
         match next {
             Next::Again => {}
             _ if self.reader.is_reading() => self.reader.priority.start_wait(&self.reader.state),
-            _ => self.reader.priority.on_idle(&self.reader.state),
+            _ => {
+                self.reader.release_prefetch();
+                self.reader.priority.on_idle(&self.reader.state);
+            }
         }
         next
     }

@@ -14,6 +14,7 @@ use super::{ConsumerState, DispatchState, Dispatcher, READ_DONE, RETRY, demand, 
 use crate::consumer::Message;
 use crate::delivery_limits::ReadLimits;
 use crate::error::CloseReason;
+use crate::memory::Charge;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
 
@@ -103,6 +104,8 @@ pub(super) struct Reader {
     pub(super) compacted: Option<Box<CompactedSource>>,
     /// Set while the active consumer waits for a delayed entry.
     pub(super) ordered_wait: Option<Box<OrderedWait>>,
+    /// The memory that is reserved for the read in flight. Set while the subscription has client consumers.
+    pub(super) prefetch: Option<Charge>,
 }
 
 impl Reader {
@@ -122,6 +125,7 @@ impl Reader {
             throttle: None,
             compacted: None,
             ordered_wait: None,
+            prefetch: None,
         }
     }
 
@@ -186,6 +190,7 @@ impl Reader {
     pub(super) fn bounds(&mut self, max_entries: usize) -> Option<ReadBounds> {
         let ReadLimits { max_position, rates } = self.state.delivery_limits.reads();
         let bounds = ReadBounds { max_entries, max_bytes: self.options.max_read_bytes.max(1), max_position };
+        let bounds = self.reserve_prefetch(bounds);
         if rates.is_none() && self.throttle.is_none() {
             return Some(bounds);
         }
@@ -460,6 +465,7 @@ impl Reader {
     pub(super) fn clear(&mut self) {
         Throttle::update(&mut self.throttle, None, &self.state);
         self.cancel_retry();
+        self.prefetch = None;
         let result = self.state.read_result.lock().take();
         let events = std::mem::take(&mut *self.state.events.lock());
         let buffer = std::mem::take(&mut self.buffer);

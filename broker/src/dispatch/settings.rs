@@ -2,7 +2,10 @@
 
 use std::num::NonZeroUsize;
 
+use folio_sync::Arc;
 use folio_sync::atomic::{AtomicUsize, Ordering};
+
+use crate::memory::Memory;
 
 /// How subscriptions choose among their consumers.
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,14 +18,16 @@ pub(crate) struct ConsumerSelection {
 
 pub(crate) struct DispatchSettings {
     pub(super) selection: ConsumerSelection,
+    /// Counts the queues of all dispatchers and clients, even if the broker has no budget.
+    pub(crate) queue_memory: Arc<Memory>,
     /// Replaces the `read_batch` of every subscription, unless it is 0.
     read_batch: AtomicUsize,
 }
 
 // Relaxed throughout: the batch size publishes no other data.
 impl DispatchSettings {
-    pub(crate) fn new(selection: ConsumerSelection) -> Self {
-        Self { selection, read_batch: AtomicUsize::new(0) }
+    pub(crate) fn new(selection: ConsumerSelection, queue_memory: Arc<Memory>) -> Self {
+        Self { selection, queue_memory, read_batch: AtomicUsize::new(0) }
     }
 
     pub(crate) fn override_read_batch(&self, entries: Option<NonZeroUsize>) {

@@ -183,6 +183,8 @@ impl SingleActiveDispatcher {
         if let Some(flow) = &mut self.active {
             flow.take_permits();
         }
+        reader.pause_prefetching(self.active.iter());
+
         // Checked even without permits, so that a caught-up consumer is notified of the end of the topic.
         match reader.wait() {
             Wait::More => match self.entries_to_read(reader) {

@@ -156,7 +156,7 @@ impl Subscription {
         let SubscriptionOptions { kind, is_durable, .. } = membership.options;
         let attached = Arc::new(ConsumerState::new(options, consumer, kind, is_compacted, embedded));
         attached.note_progress(state.clock.now());
-        membership.consumers.push(Arc::clone(&attached));
+        membership.add(&attached);
         drop(membership);
 
         if is_durable {

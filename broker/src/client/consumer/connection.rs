@@ -188,7 +188,11 @@ impl ConsumerInner {
         let join = |subscription: Subscription| {
             let (inner, format) = (StdArc::clone(this), subscription.0.state.format);
             let listener = DeliveryListener { inner, connection_id, origin, format };
-            let client = EmbeddedClient { is_reader: this.config.is_reader };
+            let inner = StdArc::downgrade(this);
+            let pause =
+                move || inner.upgrade().is_some_and(|inner| inner.pause_unless_awaited(connection_id));
+            let client =
+                EmbeddedClient { is_reader: this.config.is_reader, pause_unless_awaited: Box::new(pause) };
             let listener = arc_dyn!(listener => dyn Consumer);
             subscription.attach(options, listener, this.config.is_compacted, Some(client))
         };

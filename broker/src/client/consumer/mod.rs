@@ -18,7 +18,7 @@ use folio_ledger::{Position, ask};
 use folio_sync::{Arc, Mutex};
 
 use self::message::ack_set_without;
-use self::queue::ConsumerInner;
+use self::queue::{ConsumerInner, ReceiverQueue};
 use self::redelivery::RedeliverySchedule;
 use self::settings::ConsumerConfig;
 use super::wait_list::Waiter;
@@ -68,7 +68,7 @@ impl Consumer {
             topic: topic.to_owned(),
             subscription: subscription.to_owned(),
             config,
-            queue: Mutex::default(),
+            queue: Mutex::new(ReceiverQueue::new(broker.queue_memory())),
         });
         ConsumerInner::subscribe(&inner);
         Self { inner, stream_waiter: Waiter::default(), ended_in: None }
@@ -122,6 +122,8 @@ impl Consumer {
     }
 
     /// Returns the next message without waiting, or `None` if the receiver queue is empty.
+    ///
+    /// The queue can be empty although the subscription has a backlog. The call then has the next messages read.
     ///
     /// # Errors
     /// Returns a [`ReceiveError`] if the consumer is closed, has failed to subscribe or to read, or has

@@ -16,20 +16,27 @@ use crate::broker::Broker;
 use crate::client::wait_list::{WaitList, Waiter};
 use crate::consumer::{Batch, WriteStatus};
 use crate::error::CloseReason;
+use crate::memory::{Charge, Memory, Purpose};
 use crate::options::PayloadFormat;
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::StdArc;
 
+/// A shrinking queue lowers its charge by at least this much at a time, so that most receives change no shared counter.
+const RELEASE_STEP_BYTES: u64 = 32 << 10;
+
 type Popped = (Received, Option<Arc<ConsumerHandle>>);
 
 /// The mutable state of a client consumer.
-#[derive(Default)]
 pub(super) struct ReceiverQueue {
     pub(super) messages: VecDeque<Received>,
     /// The size of `messages` and of the dead letters that are not stored yet.
     pub(super) bytes: usize,
-    /// Whether deliveries are paused because `bytes` reached its limit.
+    /// Counts the queue against the limit that all consumers of the broker share.
+    charge: Charge,
+    /// Whether deliveries are paused, because of the limit on `bytes` or the shared limit.
     is_paused: bool,
+    /// Whether a receive has found the queue empty, and no message has arrived since.
+    is_awaited: bool,
     pub(super) waiters: WaitList,
     pub(super) handle: Option<Arc<ConsumerHandle>>,
     /// Permits that were consumed and have not been granted again yet.
@@ -79,12 +86,65 @@ impl Refill {
 }
 
 impl ReceiverQueue {
+    pub(super) fn new(memory: &Arc<Memory>) -> Self {
+        Self {
+            messages: VecDeque::new(),
+            bytes: 0,
+            charge: Charge::new(memory, Purpose::Prefetched, 0),
+            is_paused: false,
+            is_awaited: false,
+            waiters: WaitList::default(),
+            handle: None,
+            used_permits: 0,
+            consumer_epoch: 0,
+            transient_error: None,
+            terminal_error: None,
+            is_stopped: false,
+            is_dropped: false,
+            link: Link::default(),
+            redeliveries: RedeliverySchedule::default(),
+            dead_letters: DeadLetters::default(),
+        }
+    }
+
+    /// Charges the queue's current memory to the shared limit.
+    #[inline]
+    fn update_charge(&mut self) {
+        if self.messages.is_empty() {
+            // The next delivery brings its own buffer.
+            self.messages = VecDeque::new();
+        }
+
+        let bytes = (self.bytes + self.messages.capacity() * size_of::<Received>()) as u64;
+        let charged = self.charge.bytes();
+        if bytes == 0 || bytes > charged || charged - bytes >= RELEASE_STEP_BYTES {
+            self.charge.set(bytes);
+        }
+    }
+
+    /// Ends a pause if the limits allow that. Returns `true` if the caller must notify the dispatcher.
+    #[inline]
+    fn try_resume(&mut self, config: &ConsumerConfig) -> bool {
+        let resumes = self.is_paused
+            && self.bytes <= config.max_queue_bytes / 2
+            && (self.is_awaited || self.charge.memory().allows_prefetch());
+        self.is_paused &= !resumes;
+        resumes
+    }
+
+    /// Records that a receive has found the queue empty, which entitles the consumer to a read.
+    fn await_message(&mut self, config: &ConsumerConfig) -> Option<Refill> {
+        self.is_awaited = true;
+        self.try_resume(config).then(|| Refill { handle: self.handle.clone(), permits: 0, resumes: true })
+    }
+
     /// Empties the queue, and returns its messages and what the dispatcher gets back for them.
     pub(super) fn take_all(&mut self) -> (VecDeque<Received>, Refill) {
         let dropped = std::mem::take(&mut self.messages);
         let dead_letters = self.dead_letters.clear();
         let permits = dropped.len() as u64 + dead_letters + std::mem::take(&mut self.used_permits);
         (self.bytes, self.link.has_reached_end) = (0, false);
+        self.update_charge();
         self.redeliveries.clear();
         (
             dropped,
@@ -97,8 +157,9 @@ impl ReceiverQueue {
     pub(super) fn release(&mut self, bytes: usize, config: &ConsumerConfig) -> Option<Refill> {
         self.bytes -= bytes;
         self.used_permits += 1;
-        let resumes = self.is_paused && self.bytes <= config.max_queue_bytes / 2;
-        self.is_paused &= !resumes;
+        self.update_charge();
+
+        let resumes = self.try_resume(config);
         (resumes || self.used_permits >= config.settings.queue.div_ceil(2).into()).then(|| Refill {
             handle: self.handle.clone(),
             permits: std::mem::take(&mut self.used_permits),
@@ -171,7 +232,12 @@ impl ConsumerInner {
         let Some(message) = queue.messages.pop_front() else {
             let error = queue.take_error();
             let must_watch = error.is_none() && !this.broker.owns_threads() && queue.link.start_watch();
+            let refill = queue.await_message(&this.config);
             drop(queue);
+
+            if let Some(refill) = refill {
+                refill.apply();
+            }
             if must_watch {
                 Self::watch_executor(this);
             }
@@ -213,7 +279,9 @@ impl ConsumerInner {
             if let Some(message) = Self::try_receive(this)? {
                 return Poll::Ready(Ok(message));
             }
-            if this.register_unless(waiter, context, |queue| !queue.messages.is_empty()) {
+            // If another task has taken a new message meanwhile, this one must ask again, or it may get no read.
+            if this.register_unless(waiter, context, |queue| !queue.messages.is_empty() || !queue.is_awaited)
+            {
                 return Poll::Pending;
             }
         }
@@ -325,6 +393,9 @@ impl ConsumerInner {
         } else {
             queue.messages.append(&mut messages);
         }
+        queue.is_awaited &= queue.messages.is_empty();
+        queue.update_charge();
+
         let pauses = !queue.is_paused && queue.bytes >= this.config.max_queue_bytes.max(1);
         queue.is_paused |= pauses;
         let waiters = queue.waiters.take();
@@ -334,6 +405,14 @@ impl ConsumerInner {
             Self::forward_dead_letters(this);
         }
         if pauses { WriteStatus::Later } else { WriteStatus::On }
+    }
+
+    /// Pauses the deliveries on the connection `connection_id` and returns `true`, unless a message is awaited.
+    pub(super) fn pause_unless_awaited(&self, connection_id: u64) -> bool {
+        let mut queue = self.queue.lock();
+        let pauses = !queue.is_awaited && !queue.is_paused && queue.link.connection_id == connection_id;
+        queue.is_paused |= pauses;
+        pauses
     }
 
     /// Clears the queue and requests redelivery of all unacknowledged messages.

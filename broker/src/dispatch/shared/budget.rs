@@ -1,4 +1,6 @@
 //! Keeps the queue and the indexes of a shared dispatcher within the broker's memory budget.
+//!
+//! Without a budget, the payloads of all queues still share one limit.
 
 use bytes::Bytes;
 use folio_sync::unwind::contained;
@@ -28,23 +30,25 @@ const DUE_ENTRIES_PER_STEP: usize = 20_000;
 /// What a dispatcher has charged to the budget.
 pub(super) struct Charges {
     payloads: Charge,
-    indexes: Charge,
+    /// `None` if the broker has no budget.
+    indexes: Option<Charge>,
 }
 
 impl Charges {
-    /// Returns `None` if the broker has no budget.
-    pub(super) fn new(state: &DispatchState) -> Option<Self> {
-        let memory = state.charge.as_ref()?.memory();
-        Some(Self {
+    pub(super) fn new(state: &DispatchState) -> Self {
+        let memory = &state.settings.queue_memory;
+        Self {
             payloads: Charge::new(memory, Purpose::Queued, 0),
-            indexes: Charge::new(memory, Purpose::Indexes, 0),
-        })
+            indexes: state.charge.is_some().then(|| Charge::new(memory, Purpose::Indexes, 0)),
+        }
     }
 }
 
 /// Returns the payload bytes that all queues together may still add.
 fn queue_room(memory: &Memory) -> u64 {
-    memory.elastic_limits().queued.saturating_sub(memory.charged(Purpose::Queued))
+    // Queued payloads move to client consumers without a read, so they can exceed the limit on prefetching.
+    let moved = memory.charged(Purpose::Prefetched).saturating_sub(memory.prefetch_limit());
+    memory.elastic_limits().queued.saturating_sub(memory.charged(Purpose::Queued) + moved)
 }
 
 impl DispatchState {
@@ -52,21 +56,20 @@ impl DispatchState {
     ///
     /// Otherwise one stuck consumer could keep the share, and make all others read their entries twice.
     pub(crate) fn should_shed_payloads(&self) -> bool {
-        let is_nearly_full = |memory: &Memory| queue_room(memory) < memory.charged(Purpose::Queued) / 4;
-        self.counters.held.get() > 0
-            && self.charge.as_ref().is_some_and(|charge| is_nearly_full(charge.memory()))
+        let memory = &self.settings.queue_memory;
+        self.counters.held.get() > 0 && queue_room(memory) < memory.charged(Purpose::Queued) / 4
     }
 }
 
 impl SharedDispatcher {
-    fn memory(&self) -> Option<&Memory> {
-        Some(self.charges.as_ref()?.payloads.memory())
+    fn has_budget(&self) -> bool {
+        self.charges.indexes.is_some()
     }
 
     /// Returns the payload bytes that this queue may hold. Reads shared counters, so call it once for each read.
     pub(super) fn max_payload_bytes(&self, reader: &Reader) -> usize {
         let max_bytes = reader.options.max_held_bytes;
-        let Some(Charges { payloads, .. }) = &self.charges else { return max_bytes };
+        let payloads = &self.charges.payloads;
 
         let share = payloads.bytes() + queue_room(payloads.memory());
         max_bytes.min(share.try_into().unwrap_or(usize::MAX))
@@ -76,7 +79,7 @@ impl SharedDispatcher {
     #[inline]
     pub(super) fn payload_to_queue(&self, payload: Bytes, max_bytes: usize) -> Option<Bytes> {
         let queued = self.queue.size();
-        let is_copying = self.charges.is_some() && queued.entries >= MIN_COPYING_ENTRIES;
+        let is_copying = self.has_budget() && queued.entries >= MIN_COPYING_ENTRIES;
         let replacement = if queued.payload_bytes + payload.len() > max_bytes {
             None
         } else if is_copying && payload.len() < MAX_COPIED_BYTES {
@@ -90,7 +93,7 @@ impl SharedDispatcher {
 
     /// Returns `true` if the budget has no room for indexes that delivery can do without.
     pub(super) fn are_indexes_full(&self) -> bool {
-        self.memory().is_some_and(Memory::are_indexes_full)
+        self.charges.indexes.as_ref().is_some_and(|indexes| indexes.memory().are_indexes_full())
     }
 
     /// Returns `true` if the budget has no room for more delayed entries.
@@ -102,7 +105,7 @@ impl SharedDispatcher {
 
     /// Returns the length up to which due entries are queued. They take ten times as much memory as delayed ones.
     pub(super) fn max_due_entries(&self, reader: &Reader) -> usize {
-        if self.charges.is_none() {
+        if !self.has_budget() {
             return usize::MAX;
         }
         let usual = reader.options.max_held.max(DUE_ENTRIES_PER_STEP);
@@ -123,14 +126,14 @@ impl SharedDispatcher {
     /// Reports the current size of the queue and indexes to the memory budget.
     #[inline]
     pub(super) fn update_charges(&mut self) {
-        let Some(charges) = &mut self.charges else { return };
         let queued = self.queue.size();
-        charges.payloads.set(queued.payload_bytes as u64);
+        self.charges.payloads.set(queued.payload_bytes as u64);
 
+        let Some(indexes) = &mut self.charges.indexes else { return };
         let index_bytes = queued.entries * size_of::<QueuedEntry>()
             + self.delayed.memory_bytes()
             + self.pending.memory_bytes()
             + self.router.memory_bytes();
-        charges.indexes.set((index_bytes - index_bytes % INDEX_STEP_BYTES) as u64);
+        indexes.set((index_bytes - index_bytes % INDEX_STEP_BYTES) as u64);
     }
 }

@@ -67,8 +67,7 @@ pub(super) struct SharedDispatcher {
     returned: ReturnedBatches,
     has_logged_max_delayed: bool,
     limits: UnackedLimits,
-    /// `None` if the broker has no memory budget.
-    charges: Option<Charges>,
+    charges: Charges,
     parser: RoutingParser,
     /// The membership generation that the attached consumers belong to.
     generation: Option<u64>,

@@ -12,6 +12,8 @@ impl SharedDispatcher {
     /// Starts a replay or a read of new entries if a consumer can use it, and otherwise goes idle.
     pub(super) fn read_more(&mut self, reader: &mut Reader, turn: &Turn<Dispatcher>) -> Next {
         self.is_full = false;
+        reader.pause_prefetching(self.consumers.iter().map(|(_, flow)| flow));
+
         // Replays go first, because the wait for new entries may never end.
         if self.queue.size().to_replay > 0 && !reader.is_ledger_closed {
             let Some(bounds) = reader.bounds(reader.batch_size()) else { return self.idle(reader) };

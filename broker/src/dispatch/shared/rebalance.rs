@@ -15,7 +15,7 @@ use crate::options::SubscriptionType;
 impl SharedDispatcher {
     /// Detaches the consumers that have closed and attaches those that have joined.
     pub(in crate::dispatch) fn update_membership(&mut self, reader: &mut Reader, update: &MembershipUpdate) {
-        let MembershipUpdate { options, generation, joined } = update;
+        let MembershipUpdate { options, generation, joined, .. } = update;
         if self.generation != Some(*generation) {
             // The subscription had no consumers at some point, so everything unacknowledged is redelivered.
             self.clear(reader, options.kind);

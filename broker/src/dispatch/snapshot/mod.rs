@@ -65,6 +65,8 @@ pub(super) struct CompactedSource {
     next: Position,
     /// Continues where the last read of the snapshot has ended.
     reader: Option<SnapshotReader>,
+    /// The approximate memory of the records that `reader` has read ahead.
+    pub(super) buffered_bytes: u64,
     /// Whether the cursor's read position corresponds to `next`.
     pub(super) is_cursor_placed: bool,
 }
@@ -75,6 +77,7 @@ impl CompactedSource {
             consumer: Arc::clone(consumer),
             next: Position::EARLIEST,
             reader: None,
+            buffered_bytes: 0,
             is_cursor_placed: false,
         }
     }
@@ -82,6 +85,7 @@ impl CompactedSource {
     pub(super) fn rewind(&mut self) {
         self.next = Position::EARLIEST;
         self.reader = None;
+        self.buffered_bytes = 0;
         self.is_cursor_placed = false;
     }
 
@@ -94,6 +98,7 @@ impl CompactedSource {
 
         if snapshots.is_none() {
             self.reader = None;
+            self.buffered_bytes = 0;
             if !std::mem::replace(&mut self.is_cursor_placed, true) {
                 state.cursor.seek(self.next);
             }
@@ -150,6 +155,7 @@ impl CompactedSource {
         let mut entries = CompactedEntries::default();
         let Some(summary) = reader.as_ref().map(|reader| reader.snapshot.summary) else { return entries };
         let start = std::mem::replace(&mut self.next, end);
+        self.buffered_bytes = reader.as_ref().map_or(0, buffered_bytes);
         self.reader = reader;
 
         state.update_progress(|progress| {
@@ -226,6 +232,11 @@ impl CompactedSource {
             progress.record_read(start..end, unacked);
         });
     }
+}
+
+/// Estimates the memory of the records that `reader` has read ahead.
+fn buffered_bytes(reader: &SnapshotReader) -> u64 {
+    reader.records.iter().map(|record| (size_of::<Record>() + record.entry.len()) as u64).sum()
 }
 
 /// Takes the records from `start` on that `bounds` allow. Also returns the position of the next read.
