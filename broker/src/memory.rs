@@ -10,6 +10,7 @@
 //! | Compaction | 1/16 |
 //! | Metadata cache, and messages being stored | 1/32 each |
 //! | The application's buffers, or the queues of its client consumers | 1/8 |
+//! | The queues of client producers, in addition to the whole | 1/16 |
 //!
 //! Each buffer has a limit of its own, so no buffer waits for another to be released, and none can deadlock. The
 //! limits on queues also have a maximum, which applies to a broker without a budget too.
@@ -58,6 +59,8 @@ pub(crate) enum Purpose {
     Queued,
     /// The queues of client consumers, and the reads that are in flight for them.
     Prefetched,
+    /// The messages that client producers have in flight.
+    Sending,
 }
 
 impl Purpose {
@@ -77,7 +80,7 @@ pub(crate) struct ElasticLimits {
 pub(crate) struct Memory {
     budget: u64,
     /// The bytes that are charged, by [`Purpose`].
-    charged: [AtomicU64; 5],
+    charged: [AtomicU64; 6],
     timers: Arc<dyn Timers>,
     /// Resizes the cache and unloads idle topics. Runs on a timer.
     balance: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -150,6 +153,11 @@ impl Memory {
     /// The second half of the limit is left for the consumers whose applications are waiting.
     pub(crate) fn allows_prefetch(&self) -> bool {
         self.charged(Purpose::Prefetched) < self.prefetch_limit() / 2
+    }
+
+    /// Returns `true` if the queues of all client producers together are below their limit.
+    pub(crate) fn allows_sending(&self) -> bool {
+        self.charged(Purpose::Sending) < (self.budget / 16).min(MAX_QUEUED_BYTES)
     }
 
     /// Returns `true` if `bytes` more of standing memory stay within the limit. Otherwise tries to make room.
@@ -298,6 +306,8 @@ pub struct MemoryUsage {
     pub queued: u64,
     /// Messages in the queues of [client consumers](crate::client::Consumer), and the reads in flight for them.
     pub prefetched: u64,
+    /// Messages that [client producers](crate::client::Producer) have in flight, except for the first few of each.
+    pub sending: u64,
     /// The positions of queued, delayed and unacknowledged entries, and the tables of `Key_Shared` subscriptions.
     pub indexes: u64,
     /// An estimate for the open topics and subscriptions.

@@ -163,9 +163,11 @@ impl BrokerBuilder {
     /// No message is lost that a subscription or a retention policy needs, and acknowledgements and deletions still
     /// work. The budget also limits the metadata cache, the [log's tables](FactoryBuilder::log_memory_bytes),
     /// the keys of a compaction run unless its [options](Self::compaction) are set, and the default of
-    /// [`BrokerOptions::max_publish_bytes`] unless that is [tuned for the log](BrokerOptions::tuned_for_log). It does
-    /// not cover the messages of an [in-memory](Self::in_memory) store, or those that client producers and consumers
-    /// buffer. Below about 128 MiB, the buffers that have a minimum size can exceed it.
+    /// [`BrokerOptions::max_publish_bytes`] unless that is [tuned for the log](BrokerOptions::tuned_for_log). The
+    /// queues of client [consumers](crate::client::ConsumerBuilder::queue_bytes) and
+    /// [producers](crate::client::ProducerBuilder::max_pending_bytes) share a part of it. It does not cover the
+    /// messages of an [in-memory](Self::in_memory) store.
+    /// Below about 128 MiB, the buffers that have a minimum size can exceed it.
     ///
     /// ```
     /// let broker = folio_broker::Broker::builder().memory_budget(256 << 20).in_memory()?;

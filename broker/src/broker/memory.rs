@@ -27,6 +27,7 @@ impl Broker {
             publishing: context.publish_buffers.reserved(),
             queued: memory.charged(Purpose::Queued),
             prefetched: memory.charged(Purpose::Prefetched),
+            sending: memory.charged(Purpose::Sending),
             indexes: memory.charged(Purpose::Indexes),
             topics: memory.charged(Purpose::Topics),
             reserved: memory.charged(Purpose::Reserved),

@@ -22,6 +22,7 @@ mod lifecycle;
 mod memory;
 mod ownership;
 mod producers;
+mod queues;
 mod quotas;
 mod readers;
 mod redelivery;

@@ -56,6 +56,9 @@ impl ProducerBuilder {
     }
 
     /// Sets the number of bytes in flight at which sends wait. 0 is treated as 1. Defaults to 32 MiB.
+    ///
+    /// All producers of a broker also share 1/16 of its [memory budget](crate::BrokerBuilder::memory_budget), and at
+    /// most 128 MiB. At that limit, each can still have 16 KiB or one message in flight.
     pub fn max_pending_bytes(mut self, bytes: usize) -> Self {
         self.config.max_pending_bytes = bytes;
         self

@@ -103,6 +103,7 @@ impl Completions {
             let mut inbox = inbox.lock();
             inbox.in_flight -= count;
             inbox.in_flight_bytes -= bytes;
+            inbox.update_charge();
             let waiters = inbox.capacity_waiters.take();
             if inbox.in_flight == 0 {
                 shutdown_guard = inbox.shutdown_guard.take();

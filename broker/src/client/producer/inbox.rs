@@ -13,8 +13,14 @@ use super::settings::SendError;
 use crate::broker::SenderGuard;
 use crate::client::wait_list::WaitList;
 use crate::error::{CloseReason, PublishError};
+use crate::memory::Charge;
 use crate::options::PayloadFormat;
 use crate::publish::{self as broker, ProducerListener, Published, Publisher, Stored};
+
+/// The approximate memory of a message in flight, without its payload.
+const MESSAGE_BYTES: usize = 256;
+/// A producer is charged in multiples of this size, so that most sends change no shared counter.
+const CHARGE_STEP_BYTES: usize = 16 << 10;
 
 /// A send that has not completed.
 pub(super) struct InFlight {
@@ -57,6 +63,8 @@ pub(super) struct ProducerInbox {
     /// Number of messages that were sent and have not completed.
     pub(super) in_flight: usize,
     pub(super) in_flight_bytes: usize,
+    /// Counts the messages in flight against the limit that all producers of the broker share.
+    pub(super) charge: Option<Charge>,
     /// Delays broker shutdown while `in_flight` is greater than 0.
     pub(super) shutdown_guard: Option<SenderGuard>,
     pub(super) capacity_waiters: WaitList,
@@ -64,6 +72,29 @@ pub(super) struct ProducerInbox {
     pub(super) is_closed: bool,
     /// The error with which the driver has stopped.
     pub(super) terminal_error: Option<SendError>,
+}
+
+impl ProducerInbox {
+    /// Charges the messages in flight to the shared limit.
+    #[inline]
+    pub(super) fn update_charge(&mut self) {
+        let bytes = self.in_flight_bytes + self.in_flight * MESSAGE_BYTES;
+        if let Some(charge) = &mut self.charge {
+            charge.set((bytes - bytes % CHARGE_STEP_BYTES) as u64);
+        }
+    }
+
+    /// Returns `true` if a send must wait, because of `max_bytes` or the shared limit.
+    ///
+    /// Only a producer with messages in flight waits, so that their completion wakes it, whatever the others do.
+    #[inline]
+    pub(super) fn is_out_of_bytes(&self, max_bytes: usize) -> bool {
+        self.in_flight_bytes >= max_bytes
+            || self
+                .charge
+                .as_ref()
+                .is_some_and(|charge| charge.bytes() > 0 && !charge.memory().allows_sending())
+    }
 }
 
 /// Signals that the inbox has events.

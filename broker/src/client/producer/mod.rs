@@ -25,6 +25,7 @@ use self::settings::ProducerConfig;
 use super::wait_list::Waiter;
 use crate::broker::{ActiveSenders, Broker};
 use crate::error::{CloseReason, Error, TopicError};
+use crate::memory::{Charge, Purpose};
 use crate::publish::Published;
 use crate::util::StdArc;
 
@@ -83,7 +84,8 @@ impl Producer {
     }
 
     fn with_config(broker: &Broker, topic: &str, config: ProducerConfig) -> Self {
-        let inbox: Arc<Mutex<ProducerInbox>> = Arc::default();
+        let charge = Some(Charge::new(broker.queue_memory(), Purpose::Sending, 0));
+        let inbox = Arc::new(Mutex::new(ProducerInbox { charge, ..ProducerInbox::default() }));
         let executor = broker.producer_executor(topic);
         let (max_pending, max_pending_bytes) =
             (config.settings.max_pending.max(1), config.max_pending_bytes.max(1));
@@ -152,7 +154,7 @@ impl Producer {
         let (promise, sent) = Promise::new();
         let bytes = draft.bytes();
         let mut inbox = event_sender.inbox.lock();
-        if inbox.in_flight >= *max_pending || is_awaited && inbox.in_flight_bytes >= *max_pending_bytes {
+        if inbox.in_flight >= *max_pending || is_awaited && inbox.is_out_of_bytes(*max_pending_bytes) {
             return Admission::Full;
         }
         let mut error = match &inbox.terminal_error {
@@ -177,6 +179,7 @@ impl Producer {
         let is_busy = inbox.in_flight >= BUSY_MESSAGES;
         inbox.in_flight += 1;
         inbox.in_flight_bytes += bytes;
+        inbox.update_charge();
         let in_flight = InFlight { promise, bytes, always_fails_flush: !is_awaited };
         inbox.events.push_back(ProducerEvent::Send(std::mem::take(draft), in_flight));
         drop(inbox);
@@ -258,7 +261,7 @@ impl Producer {
         // Cloning or dropping a waker runs arbitrary code, so do neither under the lock.
         let waker = context.waker().clone();
         let mut inbox = self.0.event_sender.inbox.lock();
-        if inbox.in_flight < self.0.max_pending && inbox.in_flight_bytes < self.0.max_pending_bytes {
+        if inbox.in_flight < self.0.max_pending && !inbox.is_out_of_bytes(self.0.max_pending_bytes) {
             return Poll::Ready(());
         }
         let previous = waiter.register(&mut inbox.capacity_waiters, waker);
