@@ -269,3 +269,16 @@ fn a_message_of_another_store_without_an_id_is_not_acknowledged() {
     let node = node.restart();
     assert_eq!(node.consumer().acknowledge(&own), Ok(()));
 }
+
+#[test]
+fn close_fails_if_acknowledgements_exceed_the_size_of_the_cursor() {
+    let mut options = TopicOptions::default();
+    options.ledger.max_cursor_bytes = 1;
+    let node = TestNode::built(options);
+    let consumer = node.consumer();
+    node.send_numbers(&node.producer(), 0..3);
+    consumer.acknowledge(&node.available(&consumer)[1]).unwrap();
+
+    assert_eq!(node.error_kind(consumer.close()), ErrorKind::LimitExceeded);
+    node.ok(node.ok(node.broker.reader("orders")).close());
+}

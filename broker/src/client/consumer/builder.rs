@@ -31,8 +31,9 @@ impl Broker {
     /// Returns a builder for a reader: a consumer with no stored subscription that needs no acknowledgements.
     ///
     /// A reader receives each message once, in order, from its [start position](ConsumerBuilder::start_at),
-    /// by default the oldest retained message. It does not retain messages across a restart or an unload, so
-    /// give the topic a [retention](crate::TopicPolicies::retention()).
+    /// by default the oldest retained message. It does not retain messages across a restart or an unload. To read
+    /// what the topic's subscriptions have acknowledged, give the topic a
+    /// [retention](crate::TopicPolicies::retention()).
     ///
     /// ```
     /// # use folio_broker::{Broker, Error, TopicPolicies, wait};

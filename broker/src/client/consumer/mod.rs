@@ -14,7 +14,7 @@ mod transaction;
 use std::fmt;
 use std::time::Duration;
 
-use folio_ledger::{Position, ask};
+use folio_ledger::{PersistStatus, Position, ask};
 use folio_sync::{Arc, Mutex};
 
 use self::message::ack_set_without;
@@ -23,7 +23,7 @@ use self::redelivery::RedeliverySchedule;
 use self::settings::ConsumerConfig;
 use super::wait_list::Waiter;
 use crate::broker::Broker;
-use crate::error::{AckError, Cause, CompactionError, Error, SubscribeError};
+use crate::error::{AckError, Cause, CompactionError, Error, ErrorKind, SubscribeError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::StdArc;
 use crate::util::retry::cancel;
@@ -251,7 +251,8 @@ impl Consumer {
     /// Detaches the consumer, as dropping it does, and waits until its acknowledgements are persisted.
     ///
     /// # Errors
-    /// Fails if the acknowledgements cannot be stored. Their messages may then be redelivered.
+    /// Fails if the acknowledgements cannot be stored, or if some exceed
+    /// [`max_cursor_bytes`](crate::LedgerOptions::max_cursor_bytes). Their messages may then be redelivered.
     ///
     /// # Cancel safety
     /// If the future is dropped, the consumer is still detached, and its acknowledgements are persisted
@@ -263,7 +264,26 @@ impl Consumer {
         };
         drop(self);
         let flushed = ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor);
-        flushed.map(drop).map_err(Error::of_subscription(&inner.topic, &inner.subscription))
+        match flushed.map_err(Error::of_subscription(&inner.topic, &inner.subscription))? {
+            PersistStatus::Partly { left_out } => {
+                Err(Error::of_subscription(&inner.topic, &inner.subscription)(AcksLeftOut(left_out)))
+            }
+            // A reader has nothing to persist.
+            PersistStatus::Persisted | PersistStatus::InMemory => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the acknowledgements of {0} entries exceed the cursor's size limit, and are not persisted; acknowledge the \
+     oldest messages"
+)]
+struct AcksLeftOut(u64);
+
+impl Cause for AcksLeftOut {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::LimitExceeded, false)
     }
 }
 
