@@ -71,6 +71,7 @@ fn disabling_delays_delivers_the_waiting_messages_in_order() {
         let (topic, mut producer) = node.topic_with(0);
         let mut options = SubscriptionOptions::new(kind);
         (options.read_batch, options.max_delayed) = (1, 2);
+        options.is_delay_strict = false;
         let subscription = node.try_subscribe(&topic, options).unwrap();
         let (recorder, _handle) = join(&subscription, "one", 100);
         for (sequence, hours) in [(0, 3), (1, 2), (2, 1)] {
