@@ -1,6 +1,6 @@
 //! A message that is published, dispatched, delivered and acknowledged allocates nothing beyond its payload.
 //!
-//! Allocations depend on batch sizes, so everything runs on this thread in rounds of a fixed size. The tests of
+//! Allocations depend on batch sizes, so everything runs on this thread in rounds of a fixed size. Some tests of
 //! [`backlogs`] measure the heap of a broker that has its own threads and files.
 #![allow(
     clippy::disallowed_types,
@@ -32,6 +32,9 @@ fn main() {
     }
     count::an_idle_topic_frees_its_cache();
     count::a_new_store_does_not_load_its_empty_segment();
+    for kind in [folio_broker::SubscriptionType::Exclusive, folio_broker::SubscriptionType::Shared] {
+        backlogs::a_client_consumer_retains_no_read_buffers_once_it_has_caught_up(kind);
+    }
     backlogs::the_heap_does_not_grow_with_the_number_of_backlogs();
     backlogs::an_application_can_keep_all_messages_of_a_stored_backlog();
     println!("allocations: ok");

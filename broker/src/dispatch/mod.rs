@@ -192,6 +192,20 @@ impl Dispatcher {
         }
     }
 
+    /// Releases what only a dispatcher with a read in flight needs.
+    fn on_idle(&mut self) {
+        self.reader.priority.on_idle(&self.reader.state);
+        self.reader.release_prefetch();
+
+        // The budget does not count these buffers, and the next maintenance may be a minute away.
+        if self.reader.has_large_buffer() {
+            self.reader.free_buffers();
+            if let Mode::Shared(shared) = &mut self.mode {
+                shared.free_read_buffers();
+            }
+        }
+    }
+
     /// Drops the consumers and buffered entries of a closed subscription.
     fn clear(&mut self) {
         let kind = self.reader.options.kind;
@@ -223,8 +237,7 @@ impl Work for Dispatcher {
             Mode::Shared(shared) => shared.step(&mut self.reader, turn, demand),
         };
         if demand.contains(SHRINK) {
-            self.reader.recycle(Vec::new());
-            self.reader.state.cursor.shrink_to_fit();
+            self.reader.free_buffers();
             if let Mode::Shared(shared) = &mut self.mode {
                 shared.shrink(&self.reader.state);
             }
@@ -232,10 +245,7 @@ impl Work for Dispatcher {
         match next {
             Next::Again => {}
             _ if self.reader.is_reading() => self.reader.priority.start_wait(&self.reader.state),
-            _ => {
-                self.reader.release_prefetch();
-                self.reader.priority.on_idle(&self.reader.state);
-            }
+            _ => self.on_idle(),
         }
         next
     }

@@ -18,6 +18,9 @@ use crate::memory::Charge;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
 
+/// The capacity up to which an idle dispatcher of client consumers retains the buffers of its reads.
+const MAX_IDLE_ENTRIES: usize = 32;
+
 /// The cursor's result for a read of new entries or a replay.
 pub(crate) enum ReadResult {
     Normal(Result<Vec<Message>, ReadError>),
@@ -389,6 +392,17 @@ impl Reader {
         for consumer in consumers {
             consumer.call(|consumer| consumer.read_failed(&ReadError::Rejected(RejectReason::Closed)));
         }
+    }
+
+    /// Frees the buffers of past reads.
+    pub(super) fn free_buffers(&mut self) {
+        self.buffer = Vec::new();
+        self.state.cursor.shrink_to_fit();
+    }
+
+    /// Returns `true` if a read for client consumers has left a buffer that is too large for every topic to retain.
+    pub(super) fn has_large_buffer(&self) -> bool {
+        self.prefetch.is_some() && self.buffer.capacity() > MAX_IDLE_ENTRIES
     }
 
     /// Stores a read's buffer for reuse by the next read.

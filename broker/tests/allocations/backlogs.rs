@@ -1,13 +1,15 @@
-//! The heap of a broker whose consumers read backlogs from the disk.
+//! The heap of a broker whose consumers read backlogs.
 
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use folio_broker::client::{Consumer, ConsumerBuilder, Received};
-use folio_broker::{Broker, TopicPolicies, wait};
+use folio_broker::client::{Consumer, ConsumerBuilder, ConsumerSettings, Received};
+use folio_broker::{Broker, SubscriptionType, TopicPolicies, wait};
 use folio_sync::test_util::alloc::Counts;
 use folio_test_support::TempDir;
+
+use crate::support::node::{TestNode, retain_all};
 
 const MIB: u64 = 1 << 20;
 const BUDGET: u64 = 128 * MIB;
@@ -92,7 +94,7 @@ fn receive(consumer: &Consumer) -> Received {
 
 pub(super) fn the_heap_does_not_grow_with_the_number_of_backlogs() {
     let few_large = Backlogs { topics: 40, messages: 400, message_bytes: 52 << 10 };
-    let many_small = Backlogs { topics: 400, messages: 64, message_bytes: 16 << 10 };
+    let many_small = Backlogs { topics: 400, messages: 16, message_bytes: 64 << 10 };
 
     for backlogs in [few_large, many_small] {
         let directory = TempDir::new("backlogs");
@@ -119,4 +121,32 @@ pub(super) fn an_application_can_keep_all_messages_of_a_stored_backlog() {
         assert!(all.iter().map(|message| message.number).eq(0..2_000));
     }
     wait(broker.close()).unwrap();
+}
+
+pub(super) fn a_client_consumer_retains_no_read_buffers_once_it_has_caught_up(kind: SubscriptionType) {
+    const CONSUMERS: i64 = 20;
+    const MESSAGES: u64 = 700;
+
+    let node = TestNode::built(retain_all());
+    let _topic = node.topic_with(MESSAGES);
+    let catch_up = |index: i64| {
+        let consumer =
+            Consumer::join(&node.broker, "orders", &index.to_string(), ConsumerSettings::new(kind));
+        for _ in 0..MESSAGES {
+            node.run();
+            consumer.acknowledge(&consumer.try_receive().unwrap().unwrap()).unwrap();
+        }
+        consumer
+    };
+
+    // The first subscriptions also allocate what all of them share.
+    let _first = [-2, -1].map(catch_up);
+    let before = Counts::now();
+    let _consumers: Vec<_> = (0..CONSUMERS).map(catch_up).collect();
+    let bytes = (Counts::now() - before).live_bytes() / CONSUMERS;
+    println!("{bytes} bytes for a client consumer that has caught up");
+
+    // A shared dispatcher also has its index of pending entries, and the buffered acknowledgements.
+    let max_kib = if matches!(kind, SubscriptionType::Shared) { 48 } else { 12 };
+    assert!(bytes <= max_kib << 10);
 }

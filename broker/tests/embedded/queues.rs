@@ -4,9 +4,11 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use folio_broker::client::{Consumer, Received};
-use folio_broker::{BacklogQuotaPolicy, MemoryUsage, StallCause, SubscriptionType, TopicPolicies};
+use folio_broker::{
+    BacklogQuotaPolicy, Broker, MemoryUsage, StallCause, SubscriptionType, TopicPolicies, wait,
+};
 
-use crate::helpers::{SECOND, broker};
+use crate::helpers::{MINUTE, SECOND, broker};
 use crate::support::KEY_SHARED;
 use crate::support::node::TestNode;
 
@@ -121,6 +123,38 @@ fn at_the_shared_limit_a_shared_subscription_serves_only_the_consumer_that_asks(
 
     let [_idle, busy] = [(); 2].map(|()| node.ok(node.broker.consumer("orders", "billing").shared()));
     assert_eq!(numbers(&node.available(&busy)), Vec::from_iter(0..100));
+}
+
+#[test]
+fn threads_that_share_a_consumer_miss_no_wakeup_at_the_shared_limit() {
+    const THREADS: usize = 4;
+    const MESSAGES_EACH: usize = 250;
+
+    let broker = Broker::builder().memory_budget(BUDGET).in_memory().unwrap();
+    // This one message takes the whole limit, so that each read returns one entry.
+    let holder = wait(broker.consumer("large", "billing")).unwrap();
+    wait(wait(broker.producer("large")).unwrap().message(vec![0; 3 << 20]).send()).unwrap();
+
+    for (index, kind) in KINDS.into_iter().enumerate() {
+        let topic = index.to_string();
+        let consumer =
+            wait(broker.consumer(&topic, "billing").configure(|options| options.kind = kind)).unwrap();
+        let producer = wait(broker.producer(&topic)).unwrap();
+        for _ in 0..THREADS * MESSAGES_EACH {
+            wait(producer.message("hello").enqueue()).unwrap();
+        }
+
+        std::thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(|| {
+                    for _ in 0..MESSAGES_EACH {
+                        assert!(wait(consumer.receive_timeout(MINUTE)).unwrap().is_some(), "{kind:?}");
+                    }
+                });
+            }
+        });
+    }
+    assert_eq!(delivered(&holder), 1);
 }
 
 #[test]

@@ -27,6 +27,7 @@ const RELEASE_STEP_BYTES: u64 = 32 << 10;
 type Popped = (Received, Option<Arc<ConsumerHandle>>);
 
 /// The mutable state of a client consumer.
+#[expect(clippy::struct_excessive_bools, reason = "the conditions are independent")]
 pub(super) struct ReceiverQueue {
     pub(super) messages: VecDeque<Received>,
     /// The size of `messages` and of the dead letters that are not stored yet.

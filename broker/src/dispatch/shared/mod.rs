@@ -207,11 +207,17 @@ impl SharedDispatcher {
         }
     }
 
+    /// Frees the buffers that the entries of a read pass through.
+    pub(super) fn free_read_buffers(&mut self) {
+        self.parsed = Vec::new();
+        self.consumers.shrink();
+    }
+
     /// Frees the capacity that is not in use. A busy dispatcher allocates it again.
     pub(super) fn shrink(&mut self, state: &DispatchState) {
-        (self.parsed, self.spare_events) = Default::default();
+        self.free_read_buffers();
+        self.spare_events = ConsumerEvents::default();
         state.events.lock().shrink_to_fit();
-        self.consumers.shrink();
         if self.pending.shrink() {
             // Their acknowledgements will leave spare capacity again, so ask for another call.
             state.counters.delivered_at_shrink.set(0);
