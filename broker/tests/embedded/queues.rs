@@ -63,7 +63,7 @@ fn every_consumer_receives_its_backlog_while_the_others_hold_the_shared_limit() 
         assert_eq!(delivered(&consumers[39]), 0);
 
         for consumer in &consumers[36..] {
-            assert_eq!(numbers(&node.available(consumer)), Vec::from_iter(0..messages));
+            assert_eq!(numbers(&node.available(consumer)), (0..messages).collect::<Vec<_>>());
         }
 
         drop(consumers);
@@ -122,7 +122,7 @@ fn at_the_shared_limit_a_shared_subscription_serves_only_the_consumer_that_asks(
     let _others = idle_consumers(&node, 4);
 
     let [_idle, busy] = [(); 2].map(|()| node.ok(node.broker.consumer("orders", "billing").shared()));
-    assert_eq!(numbers(&node.available(&busy)), Vec::from_iter(0..100));
+    assert_eq!(numbers(&node.available(&busy)), (0..100).collect::<Vec<_>>());
 }
 
 #[test]
