@@ -42,6 +42,7 @@
 //! - When the active consumer of a Failover subscription changes, delivery pauses until [`FAILOVER`], so that
 //!   the previous consumer's acknowledgements can arrive.
 //! - A failed read is retried on [`RETRY`], or earlier on other demand such as new permits.
+//! - A delayed entry waits until [`DELAY_DUE`]. For an ordered consumer, so do the later ones. See [`ordered_wait`].
 //! - When a dispatch rate is exhausted, reading pauses until [`RATE`]. See [`throttle`].
 //! - If the ledger is closed or fenced, reading stops and the consumers are closed.
 //! - If the executor rejects the turn, its demand stays recorded and its ownership is released. The next
@@ -52,13 +53,16 @@ mod ack_gate;
 mod advance;
 mod batches;
 mod consumer_state;
+mod delay;
 mod expiry;
 mod flow;
 mod holds;
 mod key_filter;
 mod membership;
 mod notifier;
+mod ordered_wait;
 mod parse_cache;
+mod prefetch;
 mod priority;
 mod reader;
 mod replication;
@@ -69,6 +73,7 @@ mod snapshot;
 mod stalls;
 mod state;
 mod throttle;
+mod ttl_start;
 mod unacked_limiter;
 
 use folio_sync::{Arc, Executor, RejectReason};
@@ -82,7 +87,7 @@ use crate::options::SubscriptionOptions;
 pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::batches::{ClientId, Coverage, Selection};
 pub use self::batches::{ClientTraits, EntryLimits};
-pub(crate) use self::consumer_state::ConsumerState;
+pub(crate) use self::consumer_state::{ConsumerState, EmbeddedClient};
 pub(crate) use self::expiry::EntryAge;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::holds::acknowledge_stored;
@@ -97,6 +102,7 @@ pub use self::replication::SubscriptionReplication;
 pub(crate) use self::settings::{ConsumerSelection, DispatchSettings};
 pub(crate) use self::snapshot::start_property;
 pub(crate) use self::state::{DispatchContext, DispatchState, subscription_event};
+pub(crate) use self::ttl_start::TtlStart;
 pub(crate) use self::unacked_limiter::UnackedLimiter;
 
 /// More entries may be available to read.
@@ -166,6 +172,8 @@ impl Dispatcher {
     /// The type can change only while the subscription has no consumers.
     fn update_membership(&mut self) {
         let update = self.reader.state.membership.lock().pending_update();
+        self.reader.count_prefetches(update.has_clients);
+
         let (reader, kind) = (&mut self.reader, update.options.kind);
         match &mut self.mode {
             Mode::SingleActive(single) if kind.is_shared() => {
@@ -181,6 +189,20 @@ impl Dispatcher {
                 self.mode = Mode::SingleActive(SingleActiveDispatcher::default());
             }
             Mode::SingleActive(_) => {}
+        }
+    }
+
+    /// Releases what only a dispatcher with a read in flight needs.
+    fn on_idle(&mut self) {
+        self.reader.priority.on_idle(&self.reader.state);
+        self.reader.release_prefetch();
+
+        // The budget does not count these buffers, and the next maintenance may be a minute away.
+        if self.reader.has_large_buffer() {
+            self.reader.free_buffers();
+            if let Mode::Shared(shared) = &mut self.mode {
+                shared.free_read_buffers();
+            }
         }
     }
 
@@ -215,8 +237,7 @@ impl Work for Dispatcher {
             Mode::Shared(shared) => shared.step(&mut self.reader, turn, demand),
         };
         if demand.contains(SHRINK) {
-            self.reader.recycle(Vec::new());
-            self.reader.state.cursor.shrink_to_fit();
+            self.reader.free_buffers();
             if let Mode::Shared(shared) = &mut self.mode {
                 shared.shrink(&self.reader.state);
             }
@@ -224,7 +245,7 @@ impl Work for Dispatcher {
         match next {
             Next::Again => {}
             _ if self.reader.is_reading() => self.reader.priority.start_wait(&self.reader.state),
-            _ => self.reader.priority.on_idle(&self.reader.state),
+            _ => self.on_idle(),
         }
         next
     }

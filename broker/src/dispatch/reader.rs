@@ -6,6 +6,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, RejectReason, step};
 use folio_turn::Turn;
 
+use super::ordered_wait::OrderedWait;
 use super::priority::DispatchPriority;
 use super::snapshot::{CompactedEntries, CompactedSource, SnapshotRead};
 use super::throttle::Throttle;
@@ -13,8 +14,12 @@ use super::{ConsumerState, DispatchState, Dispatcher, READ_DONE, RETRY, demand, 
 use crate::consumer::Message;
 use crate::delivery_limits::ReadLimits;
 use crate::error::CloseReason;
+use crate::memory::Charge;
 use crate::options::SubscriptionOptions;
 use crate::util::retry::{Backoff, cancel, schedule};
+
+/// The capacity up to which an idle dispatcher of client consumers retains the buffers of its reads.
+const MAX_IDLE_ENTRIES: usize = 32;
 
 /// The cursor's result for a read of new entries or a replay.
 pub(crate) enum ReadResult {
@@ -100,6 +105,10 @@ pub(super) struct Reader {
     throttle: Option<Box<Throttle>>,
     /// Set while the active consumer is compacted.
     pub(super) compacted: Option<Box<CompactedSource>>,
+    /// Set while the active consumer waits for a delayed entry.
+    pub(super) ordered_wait: Option<Box<OrderedWait>>,
+    /// The memory that is reserved for the read in flight. Set while the subscription has client consumers.
+    pub(super) prefetch: Option<Charge>,
 }
 
 impl Reader {
@@ -118,6 +127,8 @@ impl Reader {
             priority: DispatchPriority::CatchingUp,
             throttle: None,
             compacted: None,
+            ordered_wait: None,
+            prefetch: None,
         }
     }
 
@@ -141,6 +152,11 @@ impl Reader {
     /// Returns the maximum number of entries for the next read.
     pub(super) fn batch_size(&self) -> usize {
         self.state.settings.read_batch(self.options.read_batch).min(self.batch_size)
+    }
+
+    /// Limits the next read to `entries`. The limit doubles with each successful read.
+    pub(super) fn limit_next_read(&mut self, entries: usize) {
+        self.batch_size = entries;
     }
 
     pub(super) fn is_reading(&self) -> bool {
@@ -177,6 +193,7 @@ impl Reader {
     pub(super) fn bounds(&mut self, max_entries: usize) -> Option<ReadBounds> {
         let ReadLimits { max_position, rates } = self.state.delivery_limits.reads();
         let bounds = ReadBounds { max_entries, max_bytes: self.options.max_read_bytes.max(1), max_position };
+        let bounds = self.reserve_prefetch(bounds);
         if rates.is_none() && self.throttle.is_none() {
             return Some(bounds);
         }
@@ -257,12 +274,11 @@ impl Reader {
         self.state.counters.reading.set(0);
         self.state.counters.replaying.set(0);
         let is_from_log = matches!(result, ReadResult::Normal(_));
+        let waits_in_order = active.is_some_and(ConsumerState::waits_in_order);
         let result = match result {
             ReadResult::Normal(Ok(messages)) => Ok(ReadOutcome::Messages(messages)),
-            ReadResult::Snapshot(Ok(read)) => Ok(match self.compacted.as_mut().filter(|_| !is_stale) {
-                Some(source) => ReadOutcome::Compacted(source.accept_snapshot(&self.state, *read)),
-                None => ReadOutcome::Nothing,
-            }),
+            ReadResult::Snapshot(Ok(_)) if is_stale => Ok(ReadOutcome::Nothing),
+            ReadResult::Snapshot(Ok(read)) => Ok(self.accept_snapshot(*read, waits_in_order)),
             ReadResult::Replay(Ok(replayed)) => Ok(ReadOutcome::Replayed(replayed)),
             ReadResult::Normal(Err(error))
             | ReadResult::Replay(Err(error))
@@ -291,7 +307,13 @@ impl Reader {
                         key_filter.apply(&self.state, &mut outcome);
                     }
                     if let Some(throttle) = &mut self.throttle {
-                        throttle.charge(&self.state, &self.options, self.is_delay_enabled, &outcome);
+                        throttle.charge(
+                            &self.state,
+                            &self.options,
+                            self.is_delay_enabled,
+                            waits_in_order,
+                            &outcome,
+                        );
                     }
                     return outcome;
                 }
@@ -318,6 +340,17 @@ impl Reader {
                 }
                 ReadOutcome::Failed(error)
             }
+        }
+    }
+
+    /// Returns the entries of `read` that the compacted consumer receives now.
+    fn accept_snapshot(&mut self, mut read: SnapshotRead, waits_in_order: bool) -> ReadOutcome {
+        if waits_in_order && let Some(index) = self.wait_for_first_delayed(read.entries()) {
+            read.put_back_from(index);
+        }
+        match &mut self.compacted {
+            Some(source) => ReadOutcome::Compacted(source.accept_snapshot(&self.state, read)),
+            None => ReadOutcome::Nothing,
         }
     }
 
@@ -361,13 +394,26 @@ impl Reader {
         }
     }
 
+    /// Frees the buffers of past reads.
+    pub(super) fn free_buffers(&mut self) {
+        self.buffer = Vec::new();
+        self.state.cursor.shrink_to_fit();
+    }
+
+    /// Returns `true` if a read for client consumers has left a buffer that is too large for every topic to retain.
+    pub(super) fn has_large_buffer(&self) -> bool {
+        self.prefetch.is_some() && self.buffer.capacity() > MAX_IDLE_ENTRIES
+    }
+
     /// Stores a read's buffer for reuse by the next read.
     pub(super) fn recycle(&mut self, buffer: Vec<Message>) {
         self.buffer = buffer;
     }
 
-    /// Marks the read in flight, if any, so that its entries are dropped.
+    /// Marks the read in flight, if any, so that its entries are dropped. Ends any wait for a delayed entry.
     pub(super) fn mark_stale(&mut self) {
+        self.end_ordered_wait();
+
         // The next consumers start by catching up.
         self.priority = DispatchPriority::CatchingUp;
         if let Some(pending) = &mut self.pending {
@@ -433,6 +479,7 @@ impl Reader {
     pub(super) fn clear(&mut self) {
         Throttle::update(&mut self.throttle, None, &self.state);
         self.cancel_retry();
+        self.prefetch = None;
         let result = self.state.read_result.lock().take();
         let events = std::mem::take(&mut *self.state.events.lock());
         let buffer = std::mem::take(&mut self.buffer);

@@ -14,16 +14,16 @@ mod transaction;
 use std::fmt;
 use std::time::Duration;
 
-use folio_ledger::{Position, ask};
+use folio_ledger::{PersistStatus, Position, ask};
 use folio_sync::{Arc, Mutex};
 
 use self::message::ack_set_without;
-use self::queue::ConsumerInner;
+use self::queue::{ConsumerInner, ReceiverQueue};
 use self::redelivery::RedeliverySchedule;
 use self::settings::ConsumerConfig;
 use super::wait_list::Waiter;
 use crate::broker::Broker;
-use crate::error::{AckError, Cause, CompactionError, Error, SubscribeError};
+use crate::error::{AckError, Cause, CompactionError, Error, ErrorKind, SubscribeError};
 use crate::subscription::{ConsumerHandle, Subscription};
 use crate::util::StdArc;
 use crate::util::retry::cancel;
@@ -42,6 +42,10 @@ pub use self::table_view::TableView;
 ///
 /// After a seek or a topic unload, the consumer clears its queue and resubscribes, and unacknowledged
 /// messages are redelivered. Dropping the consumer detaches it from the subscription.
+///
+/// A [delayed](super::MessageBuilder::deliver_at) message is not received before it is due. An Exclusive or Failover
+/// consumer keeps the order, so the later messages wait too, and [`Subscription::stalls`] reports that. Such a wait
+/// does not count towards the [TTL](crate::TopicOptions::message_ttl). A reader never waits.
 pub struct Consumer {
     inner: StdArc<ConsumerInner>,
     stream_waiter: Waiter,
@@ -64,7 +68,7 @@ impl Consumer {
             topic: topic.to_owned(),
             subscription: subscription.to_owned(),
             config,
-            queue: Mutex::default(),
+            queue: Mutex::new(ReceiverQueue::new(broker.queue_memory())),
         });
         ConsumerInner::subscribe(&inner);
         Self { inner, stream_waiter: Waiter::default(), ended_in: None }
@@ -118,6 +122,8 @@ impl Consumer {
     }
 
     /// Returns the next message without waiting, or `None` if the receiver queue is empty.
+    ///
+    /// The queue can be empty although the subscription has a backlog. The call then has the next messages read.
     ///
     /// # Errors
     /// Returns a [`ReceiveError`] if the consumer is closed, has failed to subscribe or to read, or has
@@ -245,7 +251,8 @@ impl Consumer {
     /// Detaches the consumer, as dropping it does, and waits until its acknowledgements are persisted.
     ///
     /// # Errors
-    /// Fails if the acknowledgements cannot be stored. Their messages may then be redelivered.
+    /// Fails if the acknowledgements cannot be stored, or if some exceed
+    /// [`max_cursor_bytes`](crate::LedgerOptions::max_cursor_bytes). Their messages may then be redelivered.
     ///
     /// # Cancel safety
     /// If the future is dropped, the consumer is still detached, and its acknowledgements are persisted
@@ -257,7 +264,26 @@ impl Consumer {
         };
         drop(self);
         let flushed = ask(|done| subscription.flush(done)).await.map_err(SubscribeError::Cursor);
-        flushed.map(drop).map_err(Error::of_subscription(&inner.topic, &inner.subscription))
+        match flushed.map_err(Error::of_subscription(&inner.topic, &inner.subscription))? {
+            PersistStatus::Partly { left_out } => {
+                Err(Error::of_subscription(&inner.topic, &inner.subscription)(AcksLeftOut(left_out)))
+            }
+            // A reader has nothing to persist.
+            PersistStatus::Persisted | PersistStatus::InMemory => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the acknowledgements of {0} entries exceed the cursor's size limit, and are not persisted; acknowledge the \
+     oldest messages"
+)]
+struct AcksLeftOut(u64);
+
+impl Cause for AcksLeftOut {
+    fn classify(&self) -> (ErrorKind, bool) {
+        (ErrorKind::LimitExceeded, false)
     }
 }
 

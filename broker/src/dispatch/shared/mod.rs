@@ -15,7 +15,6 @@ mod acked;
 mod assign;
 mod budget;
 mod consumers;
-mod delay;
 mod events;
 mod reading;
 mod rebalance;
@@ -35,11 +34,11 @@ use folio_turn::{Demand, Next, Turn};
 use self::acked::AckedRange;
 use self::budget::Charges;
 use self::consumers::Consumers;
-use self::delay::DelayTimer;
 use self::redelivery_queue::RedeliveryQueue;
 use self::returned::ReturnedBatches;
 use self::routing::{DelayedEntries, EntryInfo, KeyRouter, PendingAcks, QueuedEntry};
 use self::unacked_limits::UnackedLimits;
+use super::delay::DelayTimer;
 use super::reader::{ReadOutcome, Reader};
 use super::stalls::WaitingKeys;
 use super::state::{ConsumerEvents, DispatchState};
@@ -68,8 +67,7 @@ pub(super) struct SharedDispatcher {
     returned: ReturnedBatches,
     has_logged_max_delayed: bool,
     limits: UnackedLimits,
-    /// `None` if the broker has no memory budget.
-    charges: Option<Charges>,
+    charges: Charges,
     parser: RoutingParser,
     /// The membership generation that the attached consumers belong to.
     generation: Option<u64>,
@@ -209,11 +207,17 @@ impl SharedDispatcher {
         }
     }
 
+    /// Frees the buffers that the entries of a read pass through.
+    pub(super) fn free_read_buffers(&mut self) {
+        self.parsed = Vec::new();
+        self.consumers.shrink();
+    }
+
     /// Frees the capacity that is not in use. A busy dispatcher allocates it again.
     pub(super) fn shrink(&mut self, state: &DispatchState) {
-        (self.parsed, self.spare_events) = Default::default();
+        self.free_read_buffers();
+        self.spare_events = ConsumerEvents::default();
         state.events.lock().shrink_to_fit();
-        self.consumers.shrink();
         if self.pending.shrink() {
             // Their acknowledgements will leave spare capacity again, so ask for another call.
             state.counters.delivered_at_shrink.set(0);

@@ -34,6 +34,22 @@ pub(crate) struct SnapshotRead {
     end: Position,
 }
 
+impl SnapshotRead {
+    /// Returns the encoded entry of each record.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &[u8]> {
+        self.records.iter().map(|record| &record.entry[..])
+    }
+
+    /// Leaves the record at `index`, and all later ones, to the next read.
+    pub(super) fn put_back_from(&mut self, index: usize) {
+        let Some(reader) = &mut self.reader else { return };
+        for record in self.records.drain(index..).rev() {
+            self.end = record.position;
+            reader.records.push_front(record);
+        }
+    }
+}
+
 /// Entries from a snapshot, with their [ack sets](crate::Batch::ack_sets) and their number of messages.
 #[derive(Default)]
 pub(super) struct CompactedEntries {
@@ -49,6 +65,8 @@ pub(super) struct CompactedSource {
     next: Position,
     /// Continues where the last read of the snapshot has ended.
     reader: Option<SnapshotReader>,
+    /// The approximate memory of the records that `reader` has read ahead.
+    pub(super) buffered_bytes: u64,
     /// Whether the cursor's read position corresponds to `next`.
     pub(super) is_cursor_placed: bool,
 }
@@ -59,6 +77,7 @@ impl CompactedSource {
             consumer: Arc::clone(consumer),
             next: Position::EARLIEST,
             reader: None,
+            buffered_bytes: 0,
             is_cursor_placed: false,
         }
     }
@@ -66,6 +85,7 @@ impl CompactedSource {
     pub(super) fn rewind(&mut self) {
         self.next = Position::EARLIEST;
         self.reader = None;
+        self.buffered_bytes = 0;
         self.is_cursor_placed = false;
     }
 
@@ -78,6 +98,7 @@ impl CompactedSource {
 
         if snapshots.is_none() {
             self.reader = None;
+            self.buffered_bytes = 0;
             if !std::mem::replace(&mut self.is_cursor_placed, true) {
                 state.cursor.seek(self.next);
             }
@@ -134,6 +155,7 @@ impl CompactedSource {
         let mut entries = CompactedEntries::default();
         let Some(summary) = reader.as_ref().map(|reader| reader.snapshot.summary) else { return entries };
         let start = std::mem::replace(&mut self.next, end);
+        self.buffered_bytes = reader.as_ref().map_or(0, buffered_bytes);
         self.reader = reader;
 
         state.update_progress(|progress| {
@@ -210,6 +232,11 @@ impl CompactedSource {
             progress.record_read(start..end, unacked);
         });
     }
+}
+
+/// Estimates the memory of the records that `reader` has read ahead.
+fn buffered_bytes(reader: &SnapshotReader) -> u64 {
+    reader.records.iter().map(|record| (size_of::<Record>() + record.entry.len()) as u64).sum()
 }
 
 /// Takes the records from `start` on that `bounds` allow. Also returns the position of the next read.
