@@ -199,8 +199,7 @@ impl Default for Settings {
     fn default() -> Self {
         let host = IpAddr::from(Ipv4Addr::LOCALHOST);
         let any_port = Listeners { plain: Some((host, 0).into()), tls: None, host };
-        let mut subscription = SubscriptionOptions::new(SubscriptionType::Exclusive);
-        subscription.is_delay_strict = true;
+        let subscription = SubscriptionOptions::new(SubscriptionType::Exclusive);
         Self {
             data_directory: None,
             binary: any_port,
