@@ -368,16 +368,13 @@ impl ManagedCursor {
         report_persist_status(&self.ledger, &self.core.ack_state, true, done);
     }
 
-    /// Flushes and closes the cursor, so that it can be opened again. `done` receives the result of the
-    /// flush.
+    /// Closes and flushes the cursor. `done` receives the result of the flush.
+    ///
+    /// The cursor can be opened again at once, with all its acknowledgements.
     pub fn close(self, done: Done<PersistStatus, CursorError>) {
         let ledger = Arc::clone(&self.ledger);
         let ack_state = Arc::clone(&self.core.ack_state);
-        // The cursor stays open until the flush completes.
-        let done = Done::new(move |result| {
-            drop(self);
-            done.complete(result);
-        });
+        drop(self);
         report_persist_status(&ledger, &ack_state, true, done);
     }
 

@@ -405,6 +405,18 @@ impl LedgerWriter {
         let waiters = std::mem::take(&mut persist.in_flight_waiters);
         // A reset that was requested during this write belongs to the next one.
         let reset = if snapshot.is_reset { persist.pending_reset.take() } else { None };
+
+        // The version is unknown after a failure, so only the first of consecutive failures is logged.
+        #[cfg(not(any(loom, shuttle)))]
+        if let (Some(_), Err(error)) = (persist.version, result) {
+            tracing::warn!(
+                ledger = &*self.core.name,
+                cursor = persist.name,
+                %error,
+                "failed to persist acknowledgements; their entries are redelivered after a restart unless a \
+                 retry succeeds"
+            );
+        }
         persist.version = result.as_ref().ok().copied();
 
         // Relaxed: only the writer changes `trim_at`.
@@ -494,6 +506,11 @@ impl LedgerWriter {
 
     /// Stops all cursor writes permanently, and fails their callbacks with `error`.
     pub(super) fn abort_cursor_writes(&mut self, error: &LedgerError) {
+        if *error == LedgerError::Closed && self.cursor_writes.is_busy() {
+            let reason = "the close timed out while acknowledgements were being persisted";
+            self.cursor_writes.failure = Some(Box::new(StoreError::Failed(reason.to_owned())));
+        }
+
         for (_, mut write) in std::mem::take(&mut self.cursor_writes.in_flight) {
             self.cancel_timer(&mut write.timer);
         }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Ledger;
-use crate::harness::{Fault, Harness, Op, at, cursor, flush};
+use crate::harness::{Fault, Harness, Op, ask, at, cursor, flush};
 use folio_ledger::storage::StoreError;
-use folio_ledger::{LedgerOptions, ManagedCursor, Properties};
+use folio_ledger::{LedgerError, LedgerOptions, ManagedCursor, PersistStatus, Properties};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -80,4 +80,37 @@ fn flush_restarts_the_cursor_interval_without_adding_timers() {
     harness.advance(INTERVAL / 2);
     assert_eq!(harness.stores.take_calls_of(Op::Commit).len(), 1);
     drop(ledger);
+}
+
+#[test]
+fn cursor_reopens_while_its_close_is_being_persisted() {
+    let (harness, ledger, billing) = filled(options());
+    billing.delete([at(0, 1)]).unwrap();
+    harness.stores.inject(Op::Commit, Fault::HoldResponse);
+    let closed = ask(|done| billing.close(done));
+
+    let again = cursor(&harness, &ledger);
+    assert_eq!(again.position(), at(0, 2));
+    assert!(closed.is_pending());
+    harness.stores.release_all();
+    harness.worker.run_all();
+    assert_eq!(closed.result(), Ok(PersistStatus::Persisted));
+}
+
+#[test]
+fn close_fails_if_it_abandons_a_cursor_write() {
+    let (harness, ledger, billing) = filled(options());
+    let timeout = options().metadata_timeout;
+    billing.delete([at(0, 1)]).unwrap();
+
+    // The append delays the cursor's write, so that the close times out before the write does.
+    harness.stores.inject(Op::Append, Fault::Stall);
+    harness.append(&ledger, 20..21);
+    let closed = harness.ask(|done| ledger.close(done));
+    harness.stores.inject(Op::Commit, Fault::Stall);
+    harness.stores.inject(Op::Get, Fault::Stall);
+    harness.advance(timeout);
+    harness.advance(timeout);
+
+    assert!(matches!(closed.result(), Err(LedgerError::Storage(_))));
 }
