@@ -6,10 +6,8 @@ use folio_log::storage::Position;
 
 /// An entry returned by a read.
 ///
-/// The bytes of a read that needs storage count as in flight until the last of its entries is dropped. All
-/// managed ledgers of a [`CacheManager`](crate::CacheManager) share one limit on these bytes, 64 MiB by
-/// default. At the limit, their storage reads wait, for up to 60 seconds by default, and then fail with
-/// [`ReadError::Busy`](crate::ReadError::Busy). [Detach](Self::detach) entries that you hold for a long time.
+/// An entry can be held for any time without delaying other reads, unless its cursor
+/// [keeps entries in flight](crate::ManagedCursor::keep_entries_in_flight).
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The position of the entry.
@@ -25,7 +23,9 @@ impl Entry {
         Self { position, payload, in_flight: InFlight::default() }
     }
 
-    /// Returns `true` if the entry counts as in flight. One that was found in the cache does not.
+    /// Returns `true` if the entry [counts as in flight](crate::ManagedCursor::keep_entries_in_flight).
+    ///
+    /// One that was found in the cache does not.
     pub fn is_in_flight(&self) -> bool {
         self.in_flight.has_permit()
     }
@@ -42,6 +42,20 @@ impl Entry {
     #[must_use]
     pub fn detach(self) -> Self {
         Self::new(self.position, self.payload)
+    }
+
+    /// Detaches the entry in place, and returns its share of the read's permit.
+    #[inline]
+    pub(crate) fn take_in_flight(&mut self) -> InFlight {
+        std::mem::take(&mut self.in_flight)
+    }
+
+    /// Detaches `entries` in place.
+    #[inline]
+    pub(crate) fn detach_all(entries: &mut [Self]) {
+        for entry in entries {
+            drop(entry.take_in_flight());
+        }
     }
 }
 

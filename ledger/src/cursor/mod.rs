@@ -4,6 +4,7 @@
 
 mod ack_state;
 mod acks;
+mod claim;
 mod delete;
 mod entry_set;
 mod error;
@@ -64,7 +65,7 @@ pub(crate) struct CursorCore {
     read_offset: AtomicI64,
     pub(crate) ack_state: Arc<AckState>,
     reader: Mutex<ReaderState>,
-    /// The pending `read_or_wait` call, if any. The lock is held only briefly.
+    /// The reads that wait at the tail. The lock is held only briefly.
     wait_slot: Mutex<WaitSlot>,
 }
 
@@ -80,6 +81,10 @@ struct ReaderState {
     span: Arc<LedgerSpan>,
     /// Incremented by every seek. A read from an earlier generation does not advance the read position.
     seek_generation: u32,
+    /// Incremented whenever a read claims entries or returns them to the cursor. See [`claim`].
+    claims: u32,
+    /// Whether the entries that are read keep their permits.
+    keeps_in_flight: bool,
     /// Set when the cursor is dropped or deleted. Later reads fail.
     is_closed: bool,
 }
@@ -131,9 +136,7 @@ impl CursorCore {
     pub(crate) fn seek_to(core: &Arc<Self>, ledger: &LedgerCore, next: i64, position: Position) {
         let mut reader = core.reader.lock();
         reader.seek_generation = reader.seek_generation.wrapping_add(1);
-        // Relaxed: `has_waiter` below publishes the store.
-        core.read_offset.store(next, Ordering::Relaxed);
-        reader.active.advance_to((position.ledger, position.entry));
+        core.set_read_position(&mut reader, next, position);
         drop(reader);
 
         if core.tail.has_waiter() {
@@ -175,8 +178,10 @@ impl CursorCore {
 /// as this handle. [`open_cursor`](crate::ManagedLedger::open_cursor) opens a named, durable cursor, whose
 /// acknowledgements are persisted and survive a restart.
 ///
-/// The caller must issue only one read at a time. [`next_entries`](Self::next_entries) advances the read
-/// position when it returns. The reads with a callback advance it before the callback runs.
+/// Any number of tasks may read from one cursor, and each entry goes to one of them.
+/// [`next_entries`](Self::next_entries) advances the read position when it returns. The reads with a callback
+/// advance it before the callback runs. Readers that share a cursor acknowledge with [`delete`](Self::delete),
+/// because [`mark_delete`](Self::mark_delete) also acknowledges the entries of the others.
 ///
 /// # Acknowledgements
 /// As in Pulsar's managed ledger, to *delete* an entry means to acknowledge it for this cursor. Other cursors
@@ -260,6 +265,8 @@ impl ManagedCursor {
                 spare_buffer: Vec::new(),
                 span,
                 seek_generation: 0,
+                claims: 0,
+                keeps_in_flight: false,
                 is_closed: false,
             }),
             wait_slot: Mutex::new(WaitSlot::default()),
@@ -282,6 +289,17 @@ impl ManagedCursor {
             self.core.on_trimmed.get_or_init(|| arc_dyn!(on_trimmed => Listener));
             self.ledger.send_request(WriterRequest::Trim);
         }
+    }
+
+    /// Makes the entries that this cursor reads from storage count as in flight until they are dropped.
+    ///
+    /// By default, they count only until the read completes. Use this to bound the memory of entries that wait
+    /// in your own queues, across cursors. All managed ledgers of a [`CacheManager`](crate::CacheManager) share one
+    /// limit, 64 MiB by default. At the limit, their storage reads wait, for up to 60 seconds by default, and then
+    /// fail with [`Busy`](crate::ReadError::Busy). A reader must therefore drop or [detach](Entry::detach) its
+    /// entries without waiting for a later read.
+    pub fn keep_entries_in_flight(&self) {
+        self.core.reader.lock().keeps_in_flight = true;
     }
 
     /// Passes each unacknowledged entry to `visitor`, in order, until it returns `false`.

@@ -7,10 +7,10 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use folio_log::storage::{Position, ask};
-use folio_sync::atomic::Ordering;
 
+use super::ManagedCursor;
+use super::claim::ReadVersion;
 use super::read::{ReadBounds, start_peek};
-use super::{CursorCore, ManagedCursor};
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::tail::Wait;
@@ -22,8 +22,7 @@ impl ManagedCursor {
     /// the cursor has passed [`max_position`](ReadBounds::max_position). While this method waits, new entries
     /// wake its task instead of calling the listener.
     ///
-    /// Entries read from storage count as in flight until they are dropped. [Detach](Entry::detach) any
-    /// entries that you hold across reads.
+    /// Any number of tasks may call this concurrently, and each entry goes to one of them.
     ///
     /// # Cancel safety
     /// This method is cancel-safe. If the future is dropped, for example by a timeout or a `select!`, the read
@@ -32,8 +31,8 @@ impl ManagedCursor {
     ///
     /// # Errors
     /// Fails with [`NoMoreEntries`](ReadError::NoMoreEntries) at the end of a terminated or finished managed
-    /// ledger, with [`AlreadyWaiting`](ReadError::AlreadyWaiting) if another read is waiting, and otherwise like
-    /// [`read`](Self::read).
+    /// ledger, with [`AlreadyWaiting`](ReadError::AlreadyWaiting) if a [`read_or_wait`](Self::read_or_wait)
+    /// is waiting, and otherwise like [`read`](Self::read).
     ///
     /// # Examples
     /// ```
@@ -49,13 +48,13 @@ impl ManagedCursor {
     pub async fn next_entries(&self, bounds: impl Into<ReadBounds>) -> Result<Vec<Entry>, ReadError> {
         let bounds = bounds.into();
         while bounds.max_entries > 0 && !self.core.has_passed(&self.ledger, bounds.max_position) {
-            let mut waiter = TailWaiter { core: &self.core, id: None };
+            let mut waiter = TailWaiter { cursor: self, max_position: bounds.max_position, id: None };
             if poll_fn(|context| waiter.poll(context)).await? == Wait::Closed {
                 return Err(self.core.closed_error(&self.ledger));
             }
             drop(waiter);
 
-            // The new entries may have been acknowledged meanwhile.
+            // The new entries may have been acknowledged, or claimed by another read, meanwhile.
             let entries = self.try_next_entries(bounds).await?;
             if !entries.is_empty() {
                 return Ok(entries);
@@ -73,58 +72,67 @@ impl ManagedCursor {
     pub async fn try_next_entries(&self, bounds: impl Into<ReadBounds>) -> Result<Vec<Entry>, ReadError> {
         let bounds = bounds.into();
         loop {
-            let seek_generation = self.core.reader.lock().seek_generation;
+            let version = self.core.reader.lock().version();
             let peek = ask(|done| start_peek(&self.ledger, &self.core, bounds, |read| done.complete(read)));
             let entries = peek.await?;
 
-            if self.try_advance(seek_generation, entries.last().map(|entry| entry.position)) {
+            if self.try_claim(version, &entries) {
                 return Ok(entries);
             }
         }
     }
 
-    /// Moves the read position past `last`. Returns `false`, and does nothing, if there has been a seek.
-    fn try_advance(&self, seek_generation: u32, last: Option<Position>) -> bool {
+    /// Moves the read position past `entries`. Returns `false`, and does nothing, if it has moved since `version`.
+    fn try_claim(&self, version: ReadVersion, entries: &[Entry]) -> bool {
+        let last = entries.last().map(|entry| entry.position);
         let next_offset = last.map(|last| self.ledger.offset_after(last));
 
         let mut reader = self.core.reader.lock();
-        if reader.seek_generation != seek_generation {
+        if reader.version() != version {
             return false;
         }
 
         if let Some((last, next_offset)) = last.zip(next_offset) {
-            // Relaxed: the next read happens after this one.
-            self.core.read_offset.store(next_offset, Ordering::Relaxed);
-            reader.active.advance_to((last.ledger, last.entry + 1));
+            reader.count_claim();
+            self.core.set_read_position(&mut reader, next_offset, last.next());
         }
+        drop(reader);
+
+        self.ledger.counters.read_entries.add(entries.len() as u64);
         true
     }
 }
 
 /// Waits at the tail, and removes its waker from the cursor when it is dropped.
 struct TailWaiter<'a> {
-    core: &'a CursorCore,
-    /// Set once the future has waited.
-    id: Option<u32>,
+    cursor: &'a ManagedCursor,
+    max_position: Position,
+    /// Identifies the waker that the future last stored.
+    id: Option<u64>,
 }
 
 impl TailWaiter<'_> {
-    /// Returns [`Wait::More`] or [`Wait::Closed`] once either applies.
+    /// Returns [`Wait::Closed`] at the end of the log, and [`Wait::More`] once a read would not need to wait.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Wait, ReadError>> {
+        let ManagedCursor { ledger, core, .. } = self.cursor;
         // Cloning or dropping a waker runs arbitrary code, so do both outside the lock.
         let waker = context.waker().clone();
 
         // The lock ensures that the waker is in the slot before `notify_reader` looks for it.
-        let mut slot = self.core.wait_slot.lock();
-        if slot.has_read() || (slot.waker.is_some() && self.id != Some(slot.last_waiter)) {
+        let mut slot = core.wait_slot.lock();
+        if slot.has_read() {
             return Poll::Ready(Err(ReadError::AlreadyWaiting));
         }
 
-        match self.core.wait() {
+        match core.tail.wait(core.next_unacked()) {
+            // A seek, or another read, has moved the read position. The waiter flag stays set, because other
+            // futures may depend on it.
+            Wait::Waiting if core.has_more() || core.has_passed(ledger, self.max_position) => {
+                Poll::Ready(Ok(Wait::More))
+            }
             Wait::Waiting => {
-                slot.last_waiter = slot.last_waiter.wrapping_add(1);
-                self.id = Some(slot.last_waiter);
-                let previous = slot.waker.replace(waker);
+                let previous = self.id.and_then(|id| slot.remove_waker(id));
+                self.id = Some(slot.add_waker(waker));
                 drop(slot);
                 drop(previous);
                 Poll::Pending
@@ -138,10 +146,7 @@ impl Drop for TailWaiter<'_> {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
 
-        // After this future was woken, another one may have started to wait.
-        let mut slot = self.core.wait_slot.lock();
-        let waker = if slot.last_waiter == id { slot.waker.take() } else { None };
-        drop(slot);
-        drop(waker);
+        // Dropped outside the lock.
+        let _waker = self.cursor.core.wait_slot.lock().remove_waker(id);
     }
 }

@@ -1,15 +1,16 @@
 //! Sequential cursor reads from the cache or from storage, across ledger boundaries.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::{EntryCache, ReadEntry, ReadRequest};
 use folio_log::storage::Position;
-use folio_sync::atomic::Ordering;
 use folio_sync::timers::TimerId;
 use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Job, Mutex};
 
+use super::claim::ReadVersion;
 use super::{CursorCore, ManagedCursor};
 use crate::entry::Entry;
 use crate::error::ReadError;
@@ -67,9 +68,9 @@ impl ManagedCursor {
     /// policy](crate::LedgerOptions::completion), possibly before this method returns. A panic in `done` is
     /// caught.
     ///
-    /// Entries read from storage count as in flight until they are dropped. A read waits while too many bytes
-    /// are in flight, and fails with [`Busy`](ReadError::Busy) if it waits too long. [Detach](Entry::detach)
-    /// any entries that you hold across reads.
+    /// Overlapping reads return different entries. A read that fails leaves the read position unchanged. A read
+    /// from storage waits while too many bytes are in flight, and fails with [`Busy`](ReadError::Busy) if it
+    /// waits too long.
     ///
     /// In async code, use [`try_next_entries`](Self::try_next_entries), which is cancel-safe.
     pub fn read(
@@ -99,23 +100,11 @@ pub(super) fn start_read(
     buffer: Vec<Entry>,
     done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
 ) {
-    let ledger = Arc::clone(ledger);
-    let core = Arc::clone(core);
     match ledger.read_timeout {
-        None => ReadOp {
-            ledger,
-            core,
-            seek_generation: None,
-            remaining: max_entries,
-            limits,
-            buffer,
-            callback: DirectCallback(done),
-        }
-        .read_next(),
+        None => ReadOp::new(ledger, core, max_entries, limits, buffer, DirectCallback(done)).read_next(),
         Some(timeout) => {
-            let callback = TimedCallback::new(&ledger, timeout, done);
-            ReadOp { ledger, core, seek_generation: None, remaining: max_entries, limits, buffer, callback }
-                .read_next();
+            let callback = TimedCallback::new(ledger, timeout, done);
+            ReadOp::new(ledger, core, max_entries, limits, buffer, callback).read_next();
         }
     }
 }
@@ -127,28 +116,15 @@ pub(super) fn start_peek(
     bounds: ReadBounds,
     done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
 ) {
-    fn start(
-        ledger: &Arc<LedgerCore>,
-        core: &Arc<CursorCore>,
-        bounds: ReadBounds,
-        callback: impl ReadCompletion,
-    ) {
-        let (remaining, limits) = bounds.split();
-        ReadOp {
-            ledger: Arc::clone(ledger),
-            core: Arc::clone(core),
-            seek_generation: None,
-            remaining,
-            limits,
-            buffer: Vec::new(),
-            callback: Peek(callback),
-        }
-        .read_next();
-    }
-
+    let (max_entries, limits) = bounds.split();
     match ledger.read_timeout {
-        None => start(ledger, core, bounds, DirectCallback(done)),
-        Some(timeout) => start(ledger, core, bounds, TimedCallback::new(ledger, timeout, done)),
+        None => {
+            ReadOp::new(ledger, core, max_entries, limits, Vec::new(), Peek(DirectCallback(done))).read_next()
+        }
+        Some(timeout) => {
+            let callback = Peek(TimedCallback::new(ledger, timeout, done));
+            ReadOp::new(ledger, core, max_entries, limits, Vec::new(), callback).read_next();
+        }
     }
 }
 
@@ -160,20 +136,12 @@ pub(super) trait ReadCompletion: Send + 'static {
     const ADVANCES: bool = true;
 
     /// Reserves the callback for this read. Returns `false` if the read has already timed out.
+    ///
+    /// Runs under the reader lock.
     fn claim(&mut self) -> bool;
 
     /// Returns the callback, or `None` if the read has already timed out.
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static>;
-
-    /// Runs the callback that `take` has returned, by default as the ledger's completion policy says.
-    #[inline]
-    fn deliver(
-        ledger: &LedgerCore,
-        result: Result<Vec<Entry>, ReadError>,
-        done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
-    ) {
-        ledger.complete_read(result, done);
-    }
 }
 
 pub(super) struct DirectCallback<F>(pub(super) F);
@@ -205,16 +173,6 @@ impl<A: ReadCompletion> ReadCompletion for Peek<A> {
 
     fn take(self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> {
         self.0.take()
-    }
-
-    /// Completes the future at once, so that a read of cached entries is ready in its first poll. A `select!`
-    /// could otherwise drop it each time.
-    fn deliver(
-        _ledger: &LedgerCore,
-        result: Result<Vec<Entry>, ReadError>,
-        done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
-    ) {
-        done(result);
     }
 }
 
@@ -255,17 +213,16 @@ impl ReadCompletion for TimedCallback {
 
     fn claim(&mut self) -> bool {
         self.claimed = self.pending.lock().take();
-        if self.claimed.is_some()
-            && let Some(timer) = self.timer
-        {
-            let _cancelled = self.ledger.timers.cancel(timer);
-        }
         self.claimed.is_some()
     }
 
     fn take(mut self) -> Option<impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static> {
-        if self.claimed.is_none() {
-            self.claim();
+        if self.claimed.is_none() && !self.claim() {
+            return None;
+        }
+
+        if let Some(timer) = self.timer {
+            let _cancelled = self.ledger.timers.cancel(timer);
         }
         self.claimed
     }
@@ -277,15 +234,27 @@ struct SpanSnapshot {
     ledger: i64,
     base: i64,
     end: i64,
-    /// The cursor's seek generation when the read started.
-    seek_generation: u32,
 }
 
 impl SpanSnapshot {
     #[inline]
-    fn new(span: &LedgerSpan, seek_generation: u32) -> Self {
-        Self { ledger: span.ledger, base: span.base, end: span.end(), seek_generation }
+    fn new(span: &LedgerSpan) -> Self {
+        Self { ledger: span.ledger, base: span.base, end: span.end() }
     }
+
+    #[inline]
+    fn position(self, offset: i64) -> Position {
+        Position { ledger: self.ledger, entry: offset - self.base }
+    }
+}
+
+/// The outcome of a read's attempt to claim the entries that it has fetched.
+#[must_use]
+enum Claim {
+    Claimed,
+    /// Another read has claimed entries first, so this one must start again.
+    Overtaken,
+    TimedOut,
 }
 
 /// An in-flight read.
@@ -294,6 +263,12 @@ struct ReadOp<A> {
     core: Arc<CursorCore>,
     /// The cursor's seek generation when the read started. Set by the first `read_next`.
     seek_generation: Option<u32>,
+    /// The cursor's count of claims when this read started or last claimed entries.
+    claims: u32,
+    /// The offset of the first entry in `buffer`, or of acknowledged entries just before it.
+    first: i64,
+    /// Whether the entries keep their permits after the read has completed.
+    keeps_in_flight: bool,
     /// The number of entries that may still be read.
     remaining: i64,
     limits: ExtraBounds,
@@ -302,6 +277,29 @@ struct ReadOp<A> {
 }
 
 impl<A: ReadCompletion> ReadOp<A> {
+    #[inline]
+    fn new(
+        ledger: &Arc<LedgerCore>,
+        core: &Arc<CursorCore>,
+        max_entries: i64,
+        limits: ExtraBounds,
+        buffer: Vec<Entry>,
+        callback: A,
+    ) -> Self {
+        Self {
+            ledger: Arc::clone(ledger),
+            core: Arc::clone(core),
+            seek_generation: None,
+            claims: 0,
+            first: 0,
+            keeps_in_flight: false,
+            remaining: max_entries,
+            limits,
+            buffer,
+            callback,
+        }
+    }
+
     /// Requests the next entries from the cache, within a single ledger.
     #[inline]
     fn read_next(mut self) {
@@ -324,13 +322,20 @@ impl<A: ReadCompletion> ReadOp<A> {
             drop(reader);
             return self.complete();
         }
+        // Nor may it enclose the entries of another read, or its claim could not be undone.
+        if !self.buffer.is_empty() && self.claims != reader.claims {
+            drop(reader);
+            return self.complete();
+        }
+        self.claims = reader.claims;
+        self.keeps_in_flight = reader.keeps_in_flight;
 
         // Loaded under the lock, so that the position belongs to this seek generation.
         let first = self.core.next_unacked();
         if !reader.span.contains(first) {
             reader.span = self.ledger.span_at(first);
         }
-        let snapshot = SpanSnapshot::new(&reader.span, reader.seek_generation);
+        let snapshot = SpanSnapshot::new(&reader.span);
         let max_entries = if self.limits.is_some() {
             self.estimate_max_entries(&reader.span, confirmed)
         } else {
@@ -394,41 +399,79 @@ impl<A: ReadCompletion> ReadOp<A> {
             return self.skip_acked(cache, entries);
         }
 
-        // Claim before advancing, because a read that has timed out must not move the read position.
-        if !self.callback.claim() {
-            return drop_all(entries);
+        let claimed_before = self.buffer.len();
+        if claimed_before == 0 {
+            self.first = first;
         }
 
         cache.mark_read(&entries);
-        self.ledger.counters.read_entries.add(count.cast_unsigned());
         if has_acks {
             self.collect_unacked(first, &mut entries);
         } else {
             self.buffer.extend(entries.drain(..).map(Entry::from));
         }
-        self.advance_cursor(next, entries, snapshot);
+
+        match self.claim(first..next, entries, snapshot) {
+            Claim::Claimed => {}
+            Claim::Overtaken => return self.start_again(claimed_before),
+            Claim::TimedOut => return drop_all(self.buffer),
+        }
 
         if A::CROSSES_LEDGERS && next == snapshot.end && 0 < count && count < self.remaining {
             self.remaining -= count;
             return self.schedule_next_ledger();
         }
 
-        let Self { ledger, buffer, callback, .. } = self;
-        if let Some(done) = callback.take() {
-            A::deliver(&ledger, Ok(buffer), done);
-        }
+        self.complete();
     }
 
-    /// Advances the read position to `next` unless a seek intervened, and saves the buffer for reuse.
+    /// Claims the entries at `offsets`, and advances the read position unless a seek intervened.
+    ///
+    /// Also saves `spare_buffer` for reuse. The receiver of a peek claims the entries itself.
     #[inline]
-    fn advance_cursor(&self, next: i64, spare_buffer: Vec<ReadEntry<Bytes>>, snapshot: SpanSnapshot) {
+    fn claim(
+        &mut self,
+        offsets: Range<i64>,
+        spare_buffer: Vec<ReadEntry<Bytes>>,
+        span: SpanSnapshot,
+    ) -> Claim {
         let mut reader = self.core.reader.lock();
-        if A::ADVANCES && reader.seek_generation == snapshot.seek_generation {
-            // Relaxed: the next read happens after this one.
-            self.core.read_offset.store(next, Ordering::Relaxed);
-            reader.active.advance_to((snapshot.ledger, next - snapshot.base));
-        }
         reader.spare_buffer = spare_buffer;
+        if !A::ADVANCES {
+            return Claim::Claimed;
+        }
+
+        if reader.claims != self.claims {
+            return Claim::Overtaken;
+        }
+        // A read that has timed out must not move the read position.
+        if !self.callback.claim() {
+            return Claim::TimedOut;
+        }
+
+        if !offsets.is_empty() {
+            reader.count_claim();
+            self.claims = reader.claims;
+        }
+        if self.seek_generation == Some(reader.seek_generation) {
+            self.core.set_read_position(&mut reader, offsets.end, span.position(offsets.end));
+        }
+        drop(reader);
+
+        self.ledger.counters.read_entries.add((offsets.end - offsets.start).cast_unsigned());
+        Claim::Claimed
+    }
+
+    /// Discards all but the first `claimed` entries, and reads again from the new read position.
+    #[cold]
+    fn start_again(mut self, claimed: usize) {
+        drop_all(self.buffer.drain(claimed..));
+
+        // The completer bounds the recursion depth of a read that is overtaken repeatedly.
+        Arc::clone(&self.ledger).complete_read(Ok(()), move |scheduled| match scheduled {
+            Ok(()) => self.read_next(),
+            Err(error) => self.fail(error),
+        });
     }
 
     /// Discards entries that were all acknowledged while the read was in flight, and reads again.
@@ -502,12 +545,39 @@ impl<A: ReadCompletion> ReadOp<A> {
     }
 
     /// Completes the read with the entries so far.
-    #[cold]
+    #[inline]
     fn complete(self) {
-        let Self { ledger, buffer, callback, .. } = self;
-        if let Some(done) = callback.take() {
-            A::deliver(&ledger, Ok(buffer), done);
+        let Self {
+            ledger, core, seek_generation, claims, first, keeps_in_flight, mut buffer, callback, ..
+        } = self;
+        let Some(done) = callback.take() else { return drop_all(buffer) };
+
+        // A future is completed at once, so that a read of cached entries is ready in its first poll. A `select!`
+        // could otherwise drop it each time.
+        if !A::ADVANCES {
+            if !keeps_in_flight {
+                Entry::detach_all(&mut buffer);
+            }
+            return done(Ok(buffer));
         }
+
+        let claimed = ReadVersion { seek_generation: seek_generation.unwrap_or_default(), claims };
+        ledger.complete_read(Ok(()), move |scheduled| {
+            // If the claim cannot be undone, the entries are delivered on this thread, because they would be lost.
+            if let Err(error) = scheduled
+                && buffer
+                    .first()
+                    .is_none_or(|entry| CursorCore::undo_claim(&core, claimed, first, entry.position))
+            {
+                drop_all(buffer);
+                return done(Err(error));
+            }
+
+            if !keeps_in_flight {
+                Entry::detach_all(&mut buffer);
+            }
+            done(Ok(buffer));
+        });
     }
 
     /// Fails the read with `error`, or completes it successfully if it already has entries.
@@ -518,9 +588,13 @@ impl<A: ReadCompletion> ReadOp<A> {
         }
 
         let Self { ledger, callback, .. } = self;
-        if let Some(done) = callback.take() {
-            ledger.counters.failed_reads.add(1);
-            A::deliver(&ledger, Err(error), done);
+        let Some(done) = callback.take() else { return };
+
+        ledger.counters.failed_reads.add(1);
+        if A::ADVANCES {
+            ledger.complete_read(Err(error), done);
+        } else {
+            done(Err(error));
         }
     }
 }

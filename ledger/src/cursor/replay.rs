@@ -4,7 +4,7 @@ use folio_cache::{ReadEntry, ReadRequest};
 use folio_log::storage::Position;
 use folio_sync::{Arc, Mutex};
 
-use super::ManagedCursor;
+use super::{ManagedCursor, ReaderState};
 use crate::entry::Entry;
 use crate::error::ReadError;
 use crate::managed::LedgerCore;
@@ -37,6 +37,8 @@ struct EntryRange {
     first: i64,
     count: u32,
     last_confirmed: i64,
+    /// Whether the entries keep their permits.
+    keeps_in_flight: bool,
 }
 
 impl EntryRange {
@@ -47,11 +49,11 @@ impl EntryRange {
         mut entries: Vec<Entry>,
         done: impl FnOnce(Result<Vec<Entry>, ReadError>) + Send + 'static,
     ) {
-        let Self { ledger, first, count, last_confirmed } = self;
+        let Self { ledger, first, count, last_confirmed, keeps_in_flight } = self;
         let request = ReadRequest { ledger, first, count, last_confirmed: (ledger, last_confirmed) };
 
-        // Entries already read hold a permit that cannot be released while this read waits for another.
-        let may_wait = entries.is_empty();
+        // A permit that the earlier entries hold cannot be released while this read waits for another.
+        let may_wait = entries.is_empty() || !keeps_in_flight;
         let callback_core = Arc::clone(core);
         let on_read = move |read: Result<Vec<ReadEntry<_>>, _>| {
             let read = match read {
@@ -60,7 +62,9 @@ impl EntryRange {
             };
 
             let received = u32::try_from(read.len()).unwrap_or(u32::MAX);
-            entries.extend(read.into_iter().map(Entry::from));
+            let read = read.into_iter().map(Entry::from);
+            entries.extend(read.map(|entry| if keeps_in_flight { entry } else { entry.detach() }));
+
             let first = first + i64::from(received);
             let remaining = count.saturating_sub(received);
             if remaining == 0 {
@@ -68,7 +72,7 @@ impl EntryRange {
             } else if received == 0 {
                 done(Err(ReadError::Storage(StoreError::NoSuchEntry(Position { ledger, entry: first }))));
             } else {
-                let rest = Self { ledger, first, count: remaining, last_confirmed };
+                let rest = Self { first, count: remaining, ..self };
                 let core = Arc::clone(&callback_core);
                 // Continue through the completer, which bounds the recursion depth of many short reads.
                 callback_core.complete_read(Ok(entries), move |entries| match entries {
@@ -90,8 +94,8 @@ impl ManagedCursor {
     /// Reads the entries at `positions` without moving the read position.
     ///
     /// The positions may be in any order, and duplicates are ignored. Those that are acknowledged, or whose
-    /// ledger was trimmed or lost, are reported in [`Replayed::deleted`] instead of being read. Unless the
-    /// positions are consecutive, the entries are [detached](Entry::detach).
+    /// ledger was trimmed or lost, are reported in [`Replayed::deleted`] instead of being read. Only the entries
+    /// of consecutive positions can [stay in flight](Self::keep_entries_in_flight).
     ///
     /// `done` is called once, with the complete result or an error. It runs on the thread chosen by the
     /// [completion policy](crate::LedgerOptions::completion) and must not block.
@@ -119,7 +123,10 @@ impl ManagedCursor {
         let op = Arc::new(Mutex::new(op));
 
         let is_split = ranges.len() > 1;
-        for (index, range) in ranges.into_iter().enumerate() {
+        for (index, mut range) in ranges.into_iter().enumerate() {
+            // The other ranges may be waiting for this one's permit.
+            range.keeps_in_flight &= !is_split;
+
             let op = Arc::clone(&op);
             let core = Arc::clone(&self.ledger);
             let ledger = range.ledger;
@@ -134,12 +141,7 @@ impl ManagedCursor {
                     Vec::new()
                 };
 
-                let read = match read {
-                    Err(_) if is_removed => Ok(Vec::new()),
-                    // The other ranges may be waiting for this one's permit.
-                    Ok(entries) if is_split => Ok(entries.into_iter().map(Entry::detach).collect()),
-                    read => read,
-                };
+                let read = if is_removed { Ok(Vec::new()) } else { read };
                 on_range_read(&core, &op, index, (read, removed));
             });
         }
@@ -148,7 +150,8 @@ impl ManagedCursor {
     /// Splits sorted positions into the ranges to read and the positions that are already acknowledged.
     fn plan_replay(&self, positions: Vec<Position>) -> Result<(Vec<EntryRange>, Vec<Position>), ReadError> {
         self.ledger.check_readable()?;
-        if self.core.reader.lock().is_closed {
+        let ReaderState { is_closed, keeps_in_flight, .. } = *self.core.reader.lock();
+        if is_closed {
             return Err(ReadError::Closed);
         }
 
@@ -176,7 +179,13 @@ impl ManagedCursor {
                 }
                 _ => {
                     let last_confirmed = confirmed.min(spans.span_at(offset).end()) - 1 - offset + entry;
-                    ranges.push(EntryRange { ledger, first: entry, count: 1, last_confirmed });
+                    ranges.push(EntryRange {
+                        ledger,
+                        first: entry,
+                        count: 1,
+                        last_confirmed,
+                        keeps_in_flight,
+                    });
                 }
             }
         }

@@ -178,7 +178,9 @@ where
         };
 
         let mut entries = entries.into_iter();
-        while let Some(entry) = entries.next() {
+        while let Some(mut entry) = entries.next() {
+            // The visitor may keep a clone, which must not hold the permit that the next read waits for.
+            let _in_flight = entry.take_in_flight();
             let offset = self.next_offset;
             self.next_offset += 1;
             self.remaining -= 1;

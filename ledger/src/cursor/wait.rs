@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use folio_log::storage::Position;
 use folio_sync::Arc;
-use folio_sync::unwind::{self, contained};
+use folio_sync::unwind::{self, contained, for_each_contained};
 
 use super::read::{ExtraBounds, ReadBounds};
 use super::{CursorCore, ManagedCursor};
@@ -15,14 +15,13 @@ use crate::tail::Wait;
 
 type ReadCallback = Box<dyn FnOnce(Result<Vec<Entry>, ReadError>) + Send>;
 
-/// Holds a cursor's waiting read, if it has one.
+/// Holds a cursor's waiting `read_or_wait` call, or else its waiting futures.
 #[derive(Default)]
 pub(super) struct WaitSlot {
     read: Option<WaitingRead>,
-    /// Wakes the task that waits in `next_entries`.
-    pub(super) waker: Option<Waker>,
-    /// The wrapping count of the wakers that were stored, which identifies the present one.
-    pub(super) last_waiter: u32,
+    /// The wakers of the tasks that wait in `next_entries`, sorted by their IDs.
+    wakers: Vec<(u64, Waker)>,
+    last_waker_id: u64,
     /// The wrapping count of `cancel_read` calls that found no waiting read.
     missed_cancels: u32,
 }
@@ -47,6 +46,19 @@ impl WaitSlot {
         self.read.is_some()
     }
 
+    /// Stores `waker` until the next notification, and returns its ID.
+    pub(super) fn add_waker(&mut self, waker: Waker) -> u64 {
+        self.last_waker_id += 1;
+        self.wakers.push((self.last_waker_id, waker));
+        self.last_waker_id
+    }
+
+    /// Removes and returns the waker `id`, unless it has been woken.
+    pub(super) fn remove_waker(&mut self, id: u64) -> Option<Waker> {
+        let index = self.wakers.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        Some(self.wakers.remove(index).1)
+    }
+
     /// Removes and returns the waiting read.
     fn take(&mut self) -> Option<WaitingRead> {
         let mut read = self.read.take()?;
@@ -60,7 +72,7 @@ impl WaitingRead {
     fn read_or_wait(mut self, core: &Arc<CursorCore>) {
         // The lock ensures that the read is in the slot before `notify_reader` looks for it.
         let mut slot = core.wait_slot.lock();
-        if slot.read.is_some() || slot.waker.is_some() {
+        if slot.read.is_some() || !slot.wakers.is_empty() {
             drop(slot);
             return self.complete(Err(ReadError::AlreadyWaiting));
         }
@@ -70,9 +82,10 @@ impl WaitingRead {
             Wait::Waiting
                 if missed_cancels_seen != slot.missed_cancels || self.reached_max_position(core) =>
             {
-                drop(slot);
-                // If another thread has already taken the waiter flag, it calls the listener.
+                // The flag is cleared under the lock, before another read can depend on it. If another thread
+                // has already taken it, that thread calls the listener.
                 let _had_waiter = core.tail.take_waiter();
+                drop(slot);
                 let empty = std::mem::take(&mut self.buffer);
                 self.complete(Ok(empty));
             }
@@ -102,8 +115,8 @@ impl WaitingRead {
         let retry_limits = limits.clone();
 
         super::read::start_read(&ledger, core, max_entries, limits, buffer, move |result| match result {
-            // The new entries were acknowledged concurrently, so wait again. After a seek, return the empty
-            // result instead.
+            // The new entries were acknowledged, or claimed by another read, so wait again. After a seek,
+            // return the empty result instead.
             Ok(buffer)
                 if buffer.is_empty()
                     && !retry_core.has_more()
@@ -130,16 +143,22 @@ impl WaitingRead {
 }
 
 impl CursorCore {
-    /// Resumes the waiting read, or calls the listener if there is none.
+    /// Resumes the waiting read or wakes the waiting futures, or calls the listener if there are none.
+    ///
+    /// All futures are woken, because any of them may be dropped before it reads.
     pub(crate) fn notify_reader(core: &Arc<Self>) {
         let mut slot = core.wait_slot.lock();
         let read = slot.take();
-        let waker = slot.waker.take();
+        // The last waker is taken separately, so that a single reader causes no allocation.
+        let last = slot.wakers.pop();
+        let earlier: Vec<_> = slot.wakers.drain(..).collect();
         drop(slot);
 
-        match (read, waker) {
+        match (read, last) {
             (Some(read), _) => read.read_or_wait(core),
-            (None, Some(waker)) => contained(|| waker.wake()),
+            (None, Some(last)) => {
+                for_each_contained(earlier.into_iter().chain([last]), |(_, waker)| waker.wake())
+            }
             (None, None) => (core.listener)(),
         }
     }

@@ -208,14 +208,13 @@ fn sequential_reads_do_not_count_toward_the_depth_limit() {
 }
 
 #[test]
-fn read_rejected_by_the_worker_fails_once_and_advances_the_cursor() {
+fn read_rejected_by_the_worker_fails_once_and_can_be_retried() {
     let harness = Harness::with(|options| options.completion = Policy::Affine);
     harness.fill(0..10);
     let (cursor, _) = harness.cursor(0);
     harness.worker.refuse_next(1);
     assert_eq!(read(&cursor, 4), Err(ReadError::Rejected(RejectReason::Refused)));
-    assert_eq!(cursor.position(), at(4));
-    cursor.seek(at(0));
+    assert_eq!(cursor.position(), at(0));
     let reply = ReadReply::start(&cursor, 4);
     harness.worker.run_all();
     assert_eq!(reply.result(), Ok(entries(0..4)));
@@ -275,7 +274,7 @@ fn read_callback_panic_is_contained_and_the_cursor_advances() {
         assert_eq!(result, Err(ReadError::Rejected(RejectReason::Closed)));
         panic_quietly();
     });
-    assert_eq!(cursor.position(), at(4));
+    assert_eq!(cursor.position(), at(0), "a rejected read does not advance");
 }
 
 #[test]

@@ -149,18 +149,109 @@ fn completion_policy_defaults_to_affine_and_is_fixed_at_open() {
     }
 }
 
-/// The caller must seek back to get the entries.
 #[test]
-fn rejected_read_completion_still_advances_the_cursor() {
+fn rejected_read_completion_leaves_the_cursor_in_place() {
     let harness = Harness::new();
     let ledger = harness.open(retain_all());
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     harness.append(&ledger, 0..4);
     harness.worker.close();
     assert_eq!(read(&cursor, 2).result(), Err(ReadError::Rejected(RejectReason::Closed)));
-    assert_eq!(cursor.position(), at(0, 2));
-    cursor.seek(at(0, 0));
     assert_eq!(cursor.position(), at(0, 0));
+}
+
+#[test]
+fn rejected_read_of_several_ledgers_leaves_the_cursor_in_place_and_notifies_a_waiter() {
+    let harness = Harness::new();
+    let ledger = harness.open(small_ledgers());
+    let calls = Arc::new(Mutex::new(0));
+    let counter = Arc::clone(&calls);
+    let cursor = ledger.cursor(Position::EARLIEST, move || *counter.lock() += 1);
+    harness.append(&ledger, 0..6);
+
+    let rejected = read(&cursor, 9);
+    harness.worker.take_next().expect("the read continues on the worker").run();
+    assert_eq!(cursor.wait(), Wait::Waiting);
+    drop(harness.worker.take_next());
+
+    assert_eq!(rejected.result(), Err(ReadError::Rejected(RejectReason::Closed)));
+    assert_eq!((cursor.position(), *calls.lock()), (at(0, 0), 1));
+}
+
+#[test]
+fn rejected_read_returns_its_entries_if_a_later_read_has_moved_the_cursor() {
+    let harness = Harness::new();
+    let ledger = harness.open(retain_all());
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    harness.append(&ledger, 0..4);
+
+    let first = read(&cursor, 2);
+    let second = read(&cursor, 2);
+    drop(harness.worker.take_next());
+    harness.worker.run_all();
+
+    assert_eq!(numbers(&first.result().unwrap()), [0, 1]);
+    assert_eq!(numbers(&second.result().unwrap()), [2, 3]);
+    assert_eq!(cursor.position(), at(0, 4));
+}
+
+#[test]
+fn overlapping_reads_return_different_entries() {
+    for read_timeout in [None, Some(Duration::from_secs(9))] {
+        for seeks in [false, true] {
+            let harness = Harness::uncached();
+            let ledger = harness.open(LedgerOptions { read_timeout, ..retain_all() });
+            let cursor = ledger.cursor(Position::EARLIEST, || ());
+            harness.append(&ledger, 0..8);
+
+            harness.stores.inject(Op::Read, Fault::HoldResponse);
+            let reads = [read(&cursor, 2), read(&cursor, 2), read(&cursor, 2)];
+            if seeks {
+                cursor.seek(at(0, 7));
+            }
+            harness.stores.release_all();
+            harness.worker.run_all();
+
+            let mut all: Vec<_> = reads.iter().flat_map(|read| numbers(&read.result().unwrap())).collect();
+            all.sort_unstable();
+            let (end, position) = if seeks { (2, 7) } else { (6, 6) };
+            assert_eq!((all, cursor.position()), ((0..end).collect(), at(0, position)));
+        }
+    }
+}
+
+#[test]
+fn entries_of_reads_scans_and_replays_can_be_collected_beyond_the_read_budget() {
+    let harness = Harness::uncached();
+    let mut options = CacheOptions::default();
+    options.budget = 0;
+    options.reads.budget = 1;
+    harness.cache.set_options(options).unwrap();
+    let ledger = harness.open(small_ledgers());
+    let cursor = ledger.cursor(Position::EARLIEST, || ());
+    harness.append(&ledger, 0..3);
+
+    let all = Arc::new(Mutex::new(Vec::new()));
+    for _ in 0..3 {
+        all.lock().extend(harness.read(&cursor, 1).unwrap());
+    }
+
+    let scanned = Arc::clone(&all);
+    let visit = move |entry: &Entry| {
+        scanned.lock().push(entry.clone());
+        true
+    };
+    cursor.scan(ScanOptions::default(), visit, |_| ());
+    harness.worker.run_all();
+
+    let replayed = Arc::clone(&all);
+    cursor.replay([at(0, 0), at(0, 1), at(0, 2)], move |result| {
+        replayed.lock().extend(result.unwrap().entries)
+    });
+    harness.worker.run_all();
+
+    assert_eq!(numbers(&all.lock()), [0, 1, 2].repeat(3));
+    assert_eq!(harness.cache.permits().in_use(), 0);
 }
 
 #[test]
@@ -223,6 +314,7 @@ fn detaching_entries_releases_their_read_permits() {
     harness.cache.set_options(options).unwrap();
     let ledger = harness.open(inline());
     let cursor = ledger.cursor(Position::EARLIEST, || ());
+    cursor.keep_entries_in_flight();
     harness.append(&ledger, 0..3);
     let first = harness.read(&cursor, 1).unwrap();
     let next = read(&cursor, 1);
@@ -245,6 +337,7 @@ fn replay_of_several_ranges_does_not_wait_for_its_own_permits() {
     harness.cache.set_options(options).unwrap();
     let ledger = harness.open(inline());
     let cursor = ledger.cursor(Position::EARLIEST, || ());
+    cursor.keep_entries_in_flight();
     harness.append(&ledger, 0..8);
 
     let replayed = Arc::new(Mutex::new(None));

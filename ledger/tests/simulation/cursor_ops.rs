@@ -34,6 +34,9 @@ impl Run {
 
     /// Adds an open cursor and its model to the run.
     pub(crate) fn register_cursor(&mut self, id: usize, cursor: ManagedCursor, reader: Reader) {
+        if id.is_multiple_of(2) {
+            cursor.keep_entries_in_flight();
+        }
         self.cursors.insert(id, cursor);
         self.model.readers.insert(id, reader);
         self.counts.add("cursors");
