@@ -12,8 +12,8 @@ use folio_log::storage::ask;
 use folio_log::storage::callback::Done;
 use folio_sync::time::Instant;
 use folio_sync::timers::Timers;
-use folio_sync::unwind::contained;
-use folio_sync::{Arc, Mutex, SerialExecutor, arc_dyn};
+use folio_sync::unwind::{contained, for_each_contained};
+use folio_sync::{Arc, Job, Mutex, SerialExecutor, arc_dyn};
 
 use super::budget::WriteBudget;
 use super::core::{LedgerCore, WriterRequest};
@@ -148,6 +148,8 @@ enum LedgerSlot {
 #[derive(Default)]
 struct LedgerRegistry {
     slots: HashMap<Box<str>, LedgerSlot>,
+    /// For each name in `slots` whose managed ledger is closing, the opens that wait for it.
+    closing: HashMap<Box<str>, Vec<Job>>,
     is_shut_down: bool,
     /// The callbacks to complete once shutdown has closed all managed ledgers.
     shutdown_waiters: Vec<Done<(), LedgerError>>,
@@ -158,6 +160,19 @@ struct LedgerRegistry {
 }
 
 impl LedgerRegistry {
+    /// Reserves `name` in the registry of `factory`.
+    fn reserve(&mut self, factory: &LedgerFactory, name: &str) -> Result<Registration, LedgerOpenError> {
+        if self.is_shut_down {
+            return Err(LedgerOpenError::Shut);
+        }
+        if self.slots.contains_key(name) {
+            return Err(LedgerOpenError::AlreadyOpen);
+        }
+
+        self.slots.insert(name.into(), LedgerSlot::Opening);
+        Ok(Registration { factory: factory.clone(), name: name.into(), is_released: Mutex::new(false) })
+    }
+
     /// Returns the open managed ledgers in a fixed order, which keeps simulations reproducible.
     fn open_ledgers(&self) -> Vec<(Arc<CloseFn>, Arc<LedgerCore>)> {
         let mut open = Vec::new();
@@ -296,7 +311,8 @@ impl LedgerFactory {
     /// Opens the managed ledger `name` with the default options, and passes it or the error to `done`.
     ///
     /// `sink` receives the result of each append. Opening fences the previous owner, even one in another
-    /// process.
+    /// process. If the managed ledger is closing in this factory, or its handle has been dropped, the open waits
+    /// for the close.
     ///
     /// The first open checks that the log and the metadata belong together, and pairs them if they are new.
     /// If they do not match, every open fails with [`LedgerOpenError::Mismatch`].
@@ -362,7 +378,16 @@ impl LedgerFactory {
             return done.complete(Err(LedgerOpenError::Config(error)));
         }
 
-        let registration = match self.register(name) {
+        let mut registry = self.0.registry.lock();
+        if let Some(opens) = registry.closing.get_mut(name) {
+            let factory = self.clone();
+            let name = name.to_owned();
+            return opens.push(Job::new(move || factory.start_open(&name, options, is_dated, done)));
+        }
+
+        let reserved = registry.reserve(self, name);
+        drop(registry);
+        let registration = match reserved {
             Ok(registration) => registration,
             Err(error) => return done.complete(Err(error)),
         };
@@ -384,16 +409,7 @@ impl LedgerFactory {
     }
 
     pub(super) fn register(&self, name: &str) -> Result<Registration, LedgerOpenError> {
-        let mut registry = self.0.registry.lock();
-        if registry.is_shut_down {
-            return Err(LedgerOpenError::Shut);
-        }
-        if registry.slots.contains_key(name) {
-            return Err(LedgerOpenError::AlreadyOpen);
-        }
-
-        registry.slots.insert(name.into(), LedgerSlot::Opening);
-        Ok(Registration { factory: self.clone(), name: name.into(), is_released: Mutex::new(false) })
+        self.0.registry.lock().reserve(self, name)
     }
 
     pub(super) fn stores(&self) -> Stores {
@@ -524,6 +540,15 @@ impl Registration {
         }
     }
 
+    /// Makes later opens of the name wait for its release, instead of failing.
+    pub(super) fn mark_closing(&self) {
+        // Held throughout, because a released name may belong to another handle.
+        let is_released = self.is_released.lock();
+        if !*is_released {
+            self.factory.0.registry.lock().closing.entry(self.name.clone()).or_default();
+        }
+    }
+
     /// Releases the name so that it can be opened again.
     pub(super) fn release(&self) {
         self.release_with_result(&Ok(()));
@@ -539,10 +564,12 @@ impl Registration {
                 registry.close_error = Some(error.clone());
             }
             let slot = registry.slots.remove(&self.name);
+            let opens = registry.closing.remove(&self.name).unwrap_or_default();
             drop(registry);
 
             // Drop the slot outside the lock, because it may hold the last reference to the managed ledger.
             drop(slot);
+            for_each_contained(opens, Job::run);
             self.factory.complete_shutdown_if_empty();
         }
     }

@@ -259,16 +259,51 @@ fn name_cannot_be_opened_twice_in_one_factory() {
     let again = harness.open(retain_all());
     drop(ledger);
     assert_eq!(harness.factory.open_ledgers(), 1, "dropping the old handle does not unregister the new one");
-    harness.stores.inject(Op::Close, Fault::HoldResponse);
+    assert_eq!(harness.try_open(retain_all()).result().map(drop), Err(LedgerOpenError::AlreadyOpen));
     drop(again);
-    assert_eq!(
-        harness.try_open(retain_all()).result().map(drop),
-        Err(LedgerOpenError::AlreadyOpen),
-        "the close is still in progress"
-    );
-    harness.stores.release_all();
     harness.worker.run_all();
     assert_eq!(harness.factory.open_ledgers(), 0);
+}
+
+#[test]
+fn open_waits_for_a_close_that_is_in_progress() {
+    for is_dropped in [true, false] {
+        let harness = Harness::new();
+        let ledger = harness.open(retain_all());
+        ledger.append(payload(0), 0);
+        harness.stores.inject(Op::Close, Fault::HoldResponse);
+        if is_dropped {
+            drop(ledger);
+        } else {
+            ledger.close(Done::new(|_| ()));
+            harness.crash(ledger);
+        }
+
+        let first = harness.try_open(retain_all());
+        let second = harness.try_open(retain_all());
+        assert!(first.is_pending() && second.is_pending());
+        harness.stores.release_all();
+        harness.worker.run_all();
+
+        let reopened = first.result().unwrap();
+        assert_eq!(harness.read_ledger(&reopened), [(at(0, 0), 0)]);
+        assert_eq!(second.result().map(drop), Err(LedgerOpenError::AlreadyOpen));
+    }
+}
+
+#[test]
+fn shutdown_fails_an_open_that_waits_for_a_close() {
+    let harness = Harness::new();
+    let ledger = harness.open(retain_all());
+    harness.stores.inject(Op::Close, Fault::HoldResponse);
+    drop(ledger);
+    let opened = harness.try_open(retain_all());
+
+    let shut_down = harness.ask(|done| harness.factory.shutdown(done));
+    harness.stores.release_all();
+    harness.worker.run_all();
+    assert_eq!(opened.result().map(drop), Err(LedgerOpenError::Shut));
+    assert_eq!((shut_down.result(), harness.factory.open_ledgers()), (Ok(()), 0));
 }
 
 #[test]
