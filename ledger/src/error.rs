@@ -82,13 +82,11 @@ pub enum ReadError {
     Storage(#[source] StoreError),
     /// The limit on bytes in flight was reached. The cursor has not moved.
     ///
-    /// The limit applies to all managed ledgers that share the cache. It counts pending storage reads and the
-    /// entries that they returned. Drop or [detach](crate::Entry::detach) entries, then retry.
-    #[error("failed to read entries: {0} (entries stay in flight until they are dropped or detached)")]
+    /// The limit applies to all managed ledgers that share the cache. It counts pending storage reads, and the
+    /// entries of cursors that [keep them in flight](crate::ManagedCursor::keep_entries_in_flight).
+    #[error("failed to read entries: {0}")]
     Busy(#[source] PermitError),
-    /// The executor rejected the read's completion.
-    ///
-    /// The cursor has advanced, so seek back to read the entries again.
+    /// The executor rejected the read's completion. The cursor has not moved.
     #[error("the executor rejected the read's completion: {0}")]
     Rejected(#[source] RejectReason),
     /// The managed ledger or the cursor is closed. The cursor has not moved.
@@ -102,7 +100,7 @@ pub enum ReadError {
     /// The cursor has not moved, and a late result is discarded.
     #[error("the read did not complete within `read_timeout`")]
     TimedOut,
-    /// The cursor already has a waiting read, which keeps waiting.
+    /// The cursor already has a waiting read, which keeps waiting. Only futures can wait together.
     #[error("the cursor already has a waiting read; await or cancel it first")]
     AlreadyWaiting,
     /// The cursor has read all entries, and no more will be appended.
@@ -112,8 +110,6 @@ pub enum ReadError {
 
 impl ReadError {
     /// Returns `true` if the same read may succeed later.
-    ///
-    /// After [`Rejected`](Self::Rejected), seek back first, because the cursor has advanced.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Storage(error) => error.is_retryable(),
@@ -204,10 +200,8 @@ pub enum LedgerOpenError {
     /// No managed ledger has this name, and [`create`](crate::LedgerOptions::create) is `false`.
     #[error("no managed ledger has this name, and the `create` option is false")]
     NotFound,
-    /// The managed ledger is open, opening or still closing in this factory.
-    ///
-    /// Wait for its close to complete before reopening it.
-    #[error("the managed ledger is already open in this factory; close it and wait for completion")]
+    /// The managed ledger is open or being opened in this factory.
+    #[error("the managed ledger is already open in this factory; close or drop its handle first")]
     AlreadyOpen,
     /// The factory is shut down.
     #[error("the ledger factory is shut down")]

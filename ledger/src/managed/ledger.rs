@@ -37,7 +37,7 @@ use crate::storage::Durability;
 /// are trimmed once no cursor needs them.
 ///
 /// Open a managed ledger with a [`LedgerFactory`](super::LedgerFactory). Dropping the handle closes it, and
-/// its name can be opened again once the close completes.
+/// a later open of its name waits for the close.
 ///
 /// # Guarantees
 /// - Entries are confirmed in order. If one [`append`](Self::append) returns before another begins, its entry
@@ -496,6 +496,8 @@ struct CloseHandle<T: Send + 'static> {
 
 impl<T: Send + 'static> CloseHandle<T> {
     fn close(&self, done: Done<(), LedgerError>) {
+        self.registration.mark_closing();
+
         let writer_handle = self.submitter.writer.clone();
         let core = Arc::clone(&self.core);
         let registration = Arc::clone(&self.registration);
