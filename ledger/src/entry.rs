@@ -12,7 +12,7 @@ use folio_log::storage::Position;
 pub struct Entry {
     /// The position of the entry.
     pub position: Position,
-    /// The appended bytes, which are shared rather than copied.
+    /// The appended bytes, which the readers of the entry share.
     pub payload: Bytes,
     in_flight: InFlight,
 }

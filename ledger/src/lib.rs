@@ -77,6 +77,7 @@ mod inspect;
 mod managed;
 #[cfg(all(test, loom))]
 mod models;
+mod payload;
 #[cfg(not(any(loom, shuttle)))]
 mod repair;
 pub mod storage;

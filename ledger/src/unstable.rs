@@ -7,6 +7,7 @@ pub use folio_log::unstable::platform::sync_all;
 pub use crate::backoff::Backoff;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::inspect::CheckedStore;
+pub use crate::payload::compact_payload;
 #[cfg(not(any(loom, shuttle)))]
 pub use crate::repair::{RestoreError, StoredBackup};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
