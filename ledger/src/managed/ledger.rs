@@ -24,6 +24,7 @@ use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::encoding::Properties;
 use crate::error::LedgerError;
 use crate::future::{AppendFuture, Promise};
+use crate::payload::compact_payload;
 use crate::storage::Durability;
 
 /// An unbounded log, stored as a sequence of ledgers and read through cursors.
@@ -61,6 +62,8 @@ pub struct ManagedLedger<T: Send + 'static> {
     registration: Arc<Registration>,
     /// A trait object, so that a crate that only closes or drops the handle does not compile the executor again.
     closer: Arc<CloseFn>,
+    /// Whether payloads in shared buffers are appended without a copy.
+    shares_payloads: bool,
 }
 
 impl<T: Send + 'static> ManagedLedger<T> {
@@ -78,7 +81,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         };
         let closer = arc_dyn!(move |done| close_handle.close(done) => CloseFn);
 
-        let ledger = Self { submitter, core, registration, closer };
+        let ledger = Self { submitter, core, registration, closer, shares_payloads: false };
         ledger.post(LedgerWriter::start);
         ledger.registration.mark_open(&ledger.closer, &ledger.core);
         ledger
@@ -93,7 +96,27 @@ impl<T: Send + 'static> ManagedLedger<T> {
         &self.core
     }
 
+    /// Stops copying payloads whose buffers are shared, static or [owned](Bytes::from_owner) by other code.
+    ///
+    /// Memory budgets count only the length of such a payload. Call this if every shared buffer is filled by
+    /// payloads that are appended together, or by one payload.
+    pub fn share_payloads(&mut self) {
+        self.shares_payloads = true;
+    }
+
+    /// Returns `request` with a payload that keeps little more than its length alive.
+    #[inline]
+    fn compact(&self, request: AppendRequest<T>) -> AppendRequest<T> {
+        if self.shares_payloads && !request.payload.is_unique() {
+            return request;
+        }
+        AppendRequest { payload: compact_payload(request.payload), ..request }
+    }
+
     /// Appends an entry. The sink receives the result together with `token`.
+    ///
+    /// So that memory budgets hold, the payload is copied if its buffer is more than an eighth larger, or is
+    /// [shared](Self::share_payloads).
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
         let request = AppendRequest { payload, token };
@@ -102,7 +125,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
             return self.submitter.rejecter.reject_too_large(request, max_bytes);
         }
 
-        self.submitter.submit(request);
+        self.submitter.submit(self.compact(request));
     }
 
     /// Appends `entries` in order, each with its token.
@@ -125,7 +148,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
                 self.submitter.submit_all(&mut batch.entries);
                 self.submitter.rejecter.reject_too_large(request, max_bytes);
             } else {
-                batch.entries.push(request);
+                batch.entries.push(self.compact(request));
             }
         }
     }

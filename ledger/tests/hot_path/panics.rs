@@ -157,7 +157,8 @@ fn payload_drop_panics_do_not_mix_up_append_results() {
     for (succeeds, cached) in [(true, false), (false, true)] {
         let worker = ManualExecutor::new();
         let store = DiscardingStore { succeeds, ledgers: MemoryStorage::new() };
-        let (_worker_guard, ledger) = ledger(&worker, store, if cached { 1 << 20 } else { 0 });
+        let (_worker_guard, mut ledger) = ledger(&worker, store, if cached { 1 << 20 } else { 0 });
+        ledger.share_payloads();
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         for n in 0..4_i64 {
             // Two panicking payloads in the same batch.

@@ -79,7 +79,8 @@ fn rejected_append_completes_once_and_drops_its_payload() {
     for case in 0..6 {
         let harness = Harness::new();
         let options = LedgerOptions { max_queued: 1, ..retain_all() };
-        let ledger = harness.open(options);
+        let mut ledger = harness.open(options);
+        ledger.share_payloads();
         let expected = match case {
             0 => {
                 harness.worker.close();

@@ -21,6 +21,7 @@ mod long_list;
 mod next_entries;
 mod open;
 mod panics;
+mod payloads;
 #[cfg(not(tsan))]
 #[path = "../common/process.rs"]
 mod process;

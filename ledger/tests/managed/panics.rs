@@ -28,9 +28,19 @@ fn bomb(n: i64) -> Bytes {
 }
 
 #[test]
-fn payload_panic_in_a_failed_batch_is_contained() {
+fn panic_of_a_copied_payload_is_contained() {
     let harness = Harness::new();
     let ledger = harness.open(retain_all());
+    ledger.append(bomb(7), 0);
+    harness.worker.run_all();
+    assert_eq!(harness.read_ledger(&ledger), [(at(0, 0), 7)]);
+}
+
+#[test]
+fn payload_panic_in_a_failed_batch_is_contained() {
+    let harness = Harness::new();
+    let mut ledger = harness.open(retain_all());
+    ledger.share_payloads();
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
     ledger.append(bomb(0), 0);
     ledger.append(payload(1), 1);
@@ -43,7 +53,8 @@ fn payload_panic_in_a_rejected_append_is_contained() {
     for handover in [Handover::default(), Handover::Single] {
         for is_full in [false, true] {
             let harness = Harness::new();
-            let ledger = harness.open(LedgerOptions { max_queued: 1, handover, ..retain_all() });
+            let mut ledger = harness.open(LedgerOptions { max_queued: 1, handover, ..retain_all() });
+            ledger.share_payloads();
             if is_full {
                 ledger.append(payload(1), 1);
             } else {
@@ -58,7 +69,8 @@ fn payload_panic_in_a_rejected_append_is_contained() {
 /// Returns a ledger whose second and third payloads panic when dropped. The store holds the next read.
 fn ledger_with_bombs() -> (Harness, ManagedLedger<i64>) {
     let harness = Harness::uncached();
-    let ledger = harness.open(LedgerOptions { completion: Policy::Inline, ..retain_all() });
+    let mut ledger = harness.open(LedgerOptions { completion: Policy::Inline, ..retain_all() });
+    ledger.share_payloads();
     for n in 0..5 {
         ledger.append(if n == 1 || n == 2 { bomb(n) } else { payload(n) }, n);
     }

@@ -185,8 +185,10 @@ impl Run {
             return drop(result);
         }
         match result {
-            Ok(ledger) => {
+            Ok(mut ledger) => {
                 self.counts.add("opened");
+                // A copy of a payload would not be counted.
+                ledger.share_payloads();
                 let (handle, last) = (self.new_handle(process_id), ledger.last_confirmed());
                 let properties = ledger.properties();
                 let mut handle = handle;
