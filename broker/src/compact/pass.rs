@@ -49,9 +49,12 @@ impl<'a> Pass<'a> {
         let compactor = run.compactor;
         let options = &compactor.shared.options;
         let horizon = previous.as_ref().map_or(Position::EARLIEST, |previous| previous.summary.horizon);
+        let cursor = compactor.ledger.cursor(horizon, || ());
+        cursor.keep_entries_in_flight();
+
         let mut pass = Self {
             run,
-            cursor: compactor.ledger.cursor(horizon, || ()),
+            cursor,
             previous,
             range: Range::new(options.retains_keyless),
             steps: Vec::new(),

@@ -104,6 +104,9 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(state: Arc<DispatchState>, options: SubscriptionOptions) -> Self {
+        // The read permits bound the entries that wait for consumers.
+        state.cursor.keep_entries_in_flight();
+
         Self {
             state,
             options,

@@ -78,6 +78,7 @@ pub(super) struct Pump {
 impl Pump {
     pub(super) fn new(parts: ReplicatorParts) -> Self {
         let ReplicatorParts { context, options, stream_id, cursor, mailbox, progress, check } = parts;
+        cursor.keep_entries_in_flight();
         let topic = options.shadow_topic.as_ref().unwrap_or(&context.topic);
         let mut stream = ReplicationStream::new(stream_id, &options.local_cluster, topic);
         stream.shadow_of = options.shadow_topic.is_some().then(|| context.topic.clone());

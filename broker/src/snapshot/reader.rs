@@ -44,6 +44,7 @@ pub(crate) struct SnapshotReader {
 impl SnapshotReader {
     pub(crate) fn new(snapshot: &Arc<Snapshot>) -> Self {
         let cursor = snapshot.ledger.cursor(Position::EARLIEST, || ());
+        cursor.keep_entries_in_flight();
         Self { snapshot: Arc::clone(snapshot), cursor, records: VecDeque::new(), partial: None }
     }
 

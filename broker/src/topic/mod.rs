@@ -75,7 +75,9 @@ impl Topic {
         let (topic_context, producers) = (Arc::clone(context), ProducerTable::default());
         let (sink, ledger_options) = (PublishSink(producers.clone()), options.ledger(create));
         let on_opened = Done::new(move |opened: Result<ManagedLedger<_>, _>| match opened {
-            Ok(ledger) => {
+            Ok(mut ledger) => {
+                // A connection publishes the messages of one read as slices that fill their buffer.
+                ledger.share_payloads();
                 detach(Self::recover(topic_context, Arc::new(ledger), producers, options, done));
             }
             Err(error) => done.complete(Err(TopicError::Open(error))),

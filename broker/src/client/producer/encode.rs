@@ -1,6 +1,7 @@
 //! Encodes a queued message as an entry, once its producer name and sequence ID are known.
 
 use bytes::Bytes;
+use folio_ledger::unstable::compact_payload;
 use folio_wire::{Entry, Metadata};
 
 use super::key::Key;
@@ -78,7 +79,10 @@ impl Draft {
         let key = self.key.get();
         if format == PayloadFormat::Raw {
             let has_metadata = key.is_some() || self.extras.is_some();
-            return if self.is_strict && has_metadata { Err(SendError::RawTopic) } else { Ok(self.payload) };
+            if self.is_strict && has_metadata {
+                return Err(SendError::RawTopic);
+            }
+            return Ok(compact_payload(self.payload));
         }
         let (properties, clusters): (Vec<_>, Vec<_>);
         let mut metadata = Metadata::new(producer_name, sequence_id, publish_time_ms);
