@@ -115,8 +115,8 @@ impl Run {
                 self.cursor_opened(handle, name, cursor, first, result);
             }
             Event::CursorDeleted { handle, name, result } => self.cursor_deleted(handle, name, result),
-            Event::CursorPersistCompleted { handle, name, acks_to_persist, is_closed, result } => {
-                self.cursor_persist_completed(handle, name, acks_to_persist, is_closed, result);
+            Event::CursorPersistCompleted { handle, name, acks_to_persist, result } => {
+                self.cursor_persist_completed(handle, name, acks_to_persist, result);
             }
             Event::Reset { handle, name, is_second, result } => {
                 self.cursor_reset(handle, name, is_second, &result);
@@ -212,15 +212,11 @@ impl Run {
         handle: usize,
         name: usize,
         acks_to_persist: Option<((u32, u32), AckModel)>,
-        is_closed: bool,
         result: Result<PersistStatus, CursorError>,
     ) {
         let handle_state = &mut self.model.handles[handle];
         handle_state.pending_calls -= 1;
         let cursor_state = handle_state.durable.get(&name).map(Rc::clone);
-        if let (true, Some(cursor_state)) = (is_closed, &cursor_state) {
-            cursor_state.borrow_mut().is_open = false;
-        }
         match result {
             Ok(PersistStatus::Persisted) => {
                 self.counts.add("persist: complete");

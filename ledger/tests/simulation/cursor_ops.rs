@@ -298,11 +298,12 @@ impl Run {
         self.model.handles[handle].pending_calls += 1;
         let events = self.events.clone();
         let done = Done::new(move |result| {
-            events.push(Event::CursorPersistCompleted { handle, name, acks_to_persist, is_closed, result });
+            events.push(Event::CursorPersistCompleted { handle, name, acks_to_persist, result });
         });
         if is_closed {
             self.counts.add("cursors closed");
-            self.model.readers.remove(&cursor);
+            let reader = self.model.readers.remove(&cursor).expect("the cursor is open");
+            reader.cursor_state.borrow_mut().is_open = false;
             self.cursors.remove(&cursor).expect("the cursor is open").close(done);
         } else if self.seed.happens(500) {
             self.counts.add("cursors flushed");

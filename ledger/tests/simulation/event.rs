@@ -84,7 +84,6 @@ pub(crate) enum Event {
         handle: usize,
         name: usize,
         acks_to_persist: Option<((u32, u32), AckModel)>,
-        is_closed: bool,
         result: Result<folio_ledger::PersistStatus, CursorError>,
     },
     /// A reset completed. `is_second` means that another reset was in flight when it started.
