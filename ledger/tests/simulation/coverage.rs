@@ -46,7 +46,6 @@ impl Counts {
 pub(crate) const FLOORS: &[(&str, u64)] = &[
     ("acknowledged", 47_000),
     ("acknowledged: trimmed", 22),
-    ("already open", 790),
     ("appends", 130_000),
     ("appends resumed", 480),
     ("backlogs cleared", 550),

@@ -208,7 +208,6 @@ impl Run {
                 self.counts.add("opening failed");
             }
             Err(LedgerOpenError::Contended) => self.counts.add("opening contended"),
-            Err(LedgerOpenError::AlreadyOpen) => self.counts.add("already open"),
             Err(error) => panic!("opening failed: {error}"),
         }
     }
