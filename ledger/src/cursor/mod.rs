@@ -5,6 +5,7 @@
 mod ack_state;
 mod acks;
 mod claim;
+mod completion;
 mod delete;
 mod entry_set;
 mod error;
@@ -325,7 +326,7 @@ impl ManagedCursor {
     /// Checks whether there are entries to read, without blocking.
     ///
     /// If this returns [`Wait::Waiting`], the listener is called once, when an entry becomes available or no
-    /// more can arrive.
+    /// more can arrive. Do not combine this with reads that wait, which are resumed instead of the listener.
     pub fn wait(&self) -> Wait {
         self.core.wait()
     }

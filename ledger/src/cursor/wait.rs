@@ -157,7 +157,7 @@ impl CursorCore {
         match (read, last) {
             (Some(read), _) => read.read_or_wait(core),
             (None, Some(last)) => {
-                for_each_contained(earlier.into_iter().chain([last]), |(_, waker)| waker.wake())
+                for_each_contained(earlier.into_iter().chain([last]), |(_, waker)| waker.wake());
             }
             (None, None) => (core.listener)(),
         }

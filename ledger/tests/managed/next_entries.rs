@@ -200,8 +200,8 @@ fn every_waiting_read_is_woken_by_an_entry_a_rewind_and_the_end() {
     let harness = Harness::new();
     let ledger = harness.open(small_ledgers());
     let cursor = ledger.cursor(Position::EARLIEST, || ());
-    let wakes = Arc::<Wakes>::default();
-    let waker = Waker::from(Arc::clone(&wakes));
+    let woken = Arc::<Wakes>::default();
+    let waker = Waker::from(Arc::clone(&woken));
     let mut context = Context::from_waker(&waker);
 
     let mut reads: Vec<_> = (0..4).map(|_| Box::pin(cursor.next_entries(9)) as BoxedRead<'_>).collect();
@@ -211,7 +211,7 @@ fn every_waiting_read_is_woken_by_an_entry_a_rewind_and_the_end() {
         }
         event();
         harness.advance(Duration::ZERO);
-        wakes.0.swap(0, Ordering::Relaxed)
+        woken.0.swap(0, Ordering::Relaxed)
     };
 
     assert_eq!(wakes_after(&mut reads, &|| ()), 0);

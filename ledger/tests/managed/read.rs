@@ -246,7 +246,7 @@ fn entries_of_reads_scans_and_replays_can_be_collected_beyond_the_read_budget() 
 
     let replayed = Arc::clone(&all);
     cursor.replay([at(0, 0), at(0, 1), at(0, 2)], move |result| {
-        replayed.lock().extend(result.unwrap().entries)
+        replayed.lock().extend(result.unwrap().entries);
     });
     harness.worker.run_all();
 
