@@ -7,7 +7,8 @@ use crate::error::CloseReason;
 
 /// A ledger entry as delivered to a consumer, containing one message or a batch of messages.
 ///
-/// The payload is shared, not copied.
+/// The payload is shared, not copied. A message that was read from storage counts against the limit on bytes in
+/// flight until it is dropped or [detached](Message::detach).
 pub type Message = Entry;
 
 /// The entries that are passed to one call of [`Consumer::deliver`].
