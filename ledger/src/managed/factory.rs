@@ -457,6 +457,11 @@ impl LedgerFactory {
         self.complete_shutdown_if_empty();
     }
 
+    /// Leaves an error that has no other receiver to the shutdown.
+    pub(super) fn report_at_shutdown(&self, error: LedgerError) {
+        self.0.registry.lock().close_error = Some(error);
+    }
+
     /// Starts closing one managed ledger. [`Registration::release_with_result`] records the result.
     fn close_for_shutdown(closer: &Arc<CloseFn>) {
         contained(|| closer(Done::new(|_| ())));
