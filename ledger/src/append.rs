@@ -4,12 +4,16 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use folio_log::storage::Position;
+use folio_log::unstable::Failures;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::{self, contained, drop_all, for_each_contained};
-use folio_sync::{Arc, RejectReason, Rejected};
+use folio_sync::{Arc, RejectReason};
 
 use crate::error::AppendError;
+use crate::future::Promise;
+
+pub(crate) type AppendFailures = Arc<Failures<AppendError>>;
 
 /// Receives the result of each append, together with the token that was passed to it.
 ///
@@ -39,6 +43,12 @@ pub trait AppendSink<T>: Send + Sync + 'static {
         for (token, position) in entries {
             self.appended(token, Ok(position), at);
         }
+    }
+
+    /// Returns a conversion if the sink only completes promises, so that callers learn of errors from futures.
+    #[doc(hidden)]
+    fn token_to_promise(&self) -> Option<fn(T) -> Promise> {
+        None
     }
 }
 
@@ -92,6 +102,8 @@ impl<F: FnOnce(Result<Position, AppendError>, Instant) + Send + 'static> AppendS
 pub(crate) struct AppendRequest<T> {
     pub(crate) payload: Bytes,
     pub(crate) token: T,
+    /// The generation of the newest failure when the append started.
+    pub(crate) generation: u64,
 }
 
 /// Reports a successful batch to `sink`. `next` is the position of the batch's first entry.
@@ -118,16 +130,39 @@ pub(crate) fn notify_appended<T: 'static>(
     }
 }
 
+/// Reports failed appends to `sink`. They belong to `generation` if their error stops later appends.
+pub(crate) fn notify_failed<T: 'static>(
+    sink: &dyn AppendSink<T>,
+    tokens: impl IntoIterator<Item = T>,
+    error: &AppendError,
+    failures: &AppendFailures,
+    generation: Option<u64>,
+    at: Instant,
+) {
+    match sink.token_to_promise() {
+        Some(to_promise) => {
+            for_each_contained(tokens, |token| to_promise(token).fail(error.clone(), failures, generation));
+        }
+        None => for_each_contained(tokens, |token| sink.appended(token, Err(error.clone()), at)),
+    }
+}
+
 /// Reports appends that are rejected before they reach the store.
 pub(crate) struct AppendRejecter<T> {
     pub(crate) sink: Arc<dyn AppendSink<T>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) stop: StopFlag,
+    pub(crate) failures: AppendFailures,
 }
 
 impl<T> Clone for AppendRejecter<T> {
     fn clone(&self) -> Self {
-        Self { sink: Arc::clone(&self.sink), clock: Arc::clone(&self.clock), stop: self.stop.clone() }
+        Self {
+            sink: Arc::clone(&self.sink),
+            clock: Arc::clone(&self.clock),
+            stop: self.stop.clone(),
+            failures: Arc::clone(&self.failures),
+        }
     }
 }
 
@@ -150,39 +185,54 @@ impl StopFlag {
         }
     }
 
+    /// Returns `true` if `error` must fail the appends that are in progress, because nothing else will.
+    pub(crate) fn leaves_gap_after(&self, error: &AppendError) -> bool {
+        self.0.is_none() && !error.is_final()
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         // Relaxed: see `set`.
         self.0.as_ref().is_some_and(|stop| stop.load(Ordering::Relaxed))
     }
 }
 
+/// Returns the error of an append that the executor has rejected.
+pub(crate) fn rejection_error(reason: RejectReason) -> AppendError {
+    match reason {
+        RejectReason::Closed => AppendError::Closed,
+        reason => AppendError::Rejected(reason),
+    }
+}
+
 impl<T: 'static> AppendRejecter<T> {
-    /// Fails an append that the executor rejected.
-    pub(crate) fn on_rejected(&self, rejected: Rejected<AppendRequest<T>>) {
-        let AppendRequest { payload, token } = rejected.value;
+    /// Fails an append that no other has followed yet.
+    pub(crate) fn refuse(&self, request: AppendRequest<T>, error: &AppendError) {
+        // Any other sink has the error before the call returns.
+        let stops_caller = self.sink.token_to_promise().is_some() && self.stop.leaves_gap_after(error);
+        let generation = stops_caller.then(|| self.failures.generation_of_refusal(error));
+        self.reject(request, error, generation);
+    }
+
+    /// Fails an append that has started after the close, which therefore does not report the error.
+    pub(crate) fn refuse_after_close(&self, request: AppendRequest<T>) {
+        let AppendRequest { payload, token, .. } = request;
         contained(|| drop(payload));
-        self.reject(token, rejected.reason);
+        contained(|| self.sink.appended(token, Err(AppendError::Closed), self.clock.now()));
     }
 
-    pub(crate) fn reject(&self, token: T, reason: RejectReason) {
-        let error = match reason {
-            RejectReason::Closed => AppendError::Closed,
-            reason => AppendError::Rejected(reason),
-        };
-        self.reject_all([token], &error);
-    }
-
-    /// Fails an append that exceeds the store's maximum entry size.
-    pub(crate) fn reject_too_large(&self, request: AppendRequest<T>, max_bytes: usize) {
-        let AppendRequest { payload, token } = request;
-        let bytes = payload.len();
+    pub(crate) fn reject(&self, request: AppendRequest<T>, error: &AppendError, generation: Option<u64>) {
+        let AppendRequest { payload, token, .. } = request;
         contained(|| drop(payload));
-        self.reject_all([token], &AppendError::TooLarge { bytes, most: max_bytes });
+        self.reject_all([token], error, generation);
     }
 
-    pub(crate) fn reject_all(&self, tokens: impl IntoIterator<Item = T>, error: &AppendError) {
+    pub(crate) fn reject_all(
+        &self,
+        tokens: impl IntoIterator<Item = T>,
+        error: &AppendError,
+        generation: Option<u64>,
+    ) {
         self.stop.set(true);
-        let at = self.clock.now();
-        for_each_contained(tokens, |token| self.sink.appended(token, Err(error.clone()), at));
+        notify_failed(&*self.sink, tokens, error, &self.failures, generation, self.clock.now());
     }
 }

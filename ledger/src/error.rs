@@ -14,11 +14,15 @@ use crate::storage::StoreError;
 pub const MAX_NAME_BYTES: usize = 500;
 
 /// An error returned when appending an entry fails.
+///
+/// The entry is not stored, unless the [outcome is unknown](Self::is_outcome_unknown).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
     /// The managed ledger is closed, or its worker has shut down.
-    #[error("the managed ledger is closed, or its worker has shut down")]
+    #[error(
+        "the managed ledger is closed, or its worker has shut down; an entry in flight may still be stored"
+    )]
     Closed,
     /// The ledger's worker rejected the entry, for example because its queue is full.
     #[error("the ledger's worker rejected the entry: {0}")]
@@ -32,11 +36,21 @@ pub enum AppendError {
         most: usize,
     },
     /// The managed ledger is terminated and accepts no more entries.
-    #[error("the managed ledger is terminated and accepts no more entries")]
+    #[error(
+        "the managed ledger is terminated and accepts no more entries; one in flight may still be stored"
+    )]
     Terminated,
     /// Another owner opened the managed ledger, or it was deleted. Stop using this handle.
-    #[error("the managed ledger is fenced: another owner opened it, or it was deleted")]
+    #[error(
+        "the managed ledger is fenced: another owner opened it, or it was deleted; an entry in flight may still \
+         be stored"
+    )]
     Fenced,
+    /// An earlier append failed with this error, and the caller may not have known.
+    ///
+    /// Appends that start after this error is reported [proceed](crate::ManagedLedger#failed-appends).
+    #[error("the entry was not appended, because an earlier append failed: {0}")]
+    EarlierAppendFailed(#[source] Box<AppendError>),
     /// An earlier append failed, and [`stop_after_failure`](crate::LedgerOptions::stop_after_failure) is set.
     ///
     /// Appends fail until [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
@@ -45,23 +59,62 @@ pub enum AppendError {
     /// The store failed to write the entry.
     ///
     /// After [`Full`](StoreError::Full), [`Busy`](StoreError::Busy) or
-    /// [`TooManyFiles`](StoreError::TooManyFiles), later appends may succeed. Any other error means that no
-    /// writable ledger could be created, and appends fail until
+    /// [`TooManyFiles`](StoreError::TooManyFiles), later appends may succeed. Any other error usually means that no
+    /// writable ledger could be created, and appends then fail until
     /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
-    #[error("failed to store the entry: {0}")]
+    #[error("{}: {}", describe_outcome(.0), .0)]
     Storage(#[source] StoreError),
 }
 
+/// Returns `true` if the store has refused a write for lack of capacity, and so has stored nothing.
+fn is_refusal(error: &StoreError) -> bool {
+    matches!(
+        error,
+        StoreError::Full | StoreError::Busy | StoreError::TooManyFiles | StoreError::TooManyLedgers
+    )
+}
+
+fn describe_outcome(error: &StoreError) -> &'static str {
+    if is_refusal(error) { "failed to store the entry" } else { "the entry may or may not have been stored" }
+}
+
 impl AppendError {
+    /// Returns `true` if the entry may turn out to be stored when the managed ledger is next opened.
+    ///
+    /// After any other error, the append has had no effect, and can safely be retried.
+    pub fn is_outcome_unknown(&self) -> bool {
+        match self {
+            Self::Storage(error) => !is_refusal(error),
+            Self::Closed | Self::Terminated | Self::Fenced => true,
+            Self::Rejected(_) | Self::TooLarge { .. } | Self::Stopped | Self::EarlierAppendFailed(_) => false,
+        }
+    }
+
+    /// Returns `true` if all later appends fail for the same reason.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(self, Self::Closed | Self::Terminated | Self::Fenced)
+    }
+
+    /// Returns the error of an append that fails because an earlier one has failed with `self`.
+    pub(crate) fn for_later_append(self) -> Self {
+        match self {
+            Self::EarlierAppendFailed(_) => self,
+            cause => Self::EarlierAppendFailed(Box::new(cause)),
+        }
+    }
+
     /// Returns `true` if appending the entry to the same ledger again may succeed later.
     ///
-    /// Call [`resume_appends`](crate::ManagedLedger::resume_appends) first. If the outcome of the failed
-    /// append is unknown, a retry can store the entry twice.
+    /// Call [`resume_appends`](crate::ManagedLedger::resume_appends) first. If the
+    /// [outcome is unknown](Self::is_outcome_unknown), a retry can store the entry twice.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Storage(error) => error.is_retryable(),
             Self::Rejected(reason) => *reason != RejectReason::Closed,
             Self::Stopped => true,
+            Self::EarlierAppendFailed(cause) => {
+                cause.is_retryable() || matches!(**cause, Self::TooLarge { .. })
+            }
             Self::Closed | Self::TooLarge { .. } | Self::Terminated | Self::Fenced => false,
         }
     }
@@ -170,6 +223,9 @@ pub enum LedgerError {
     /// It may or may not have been applied.
     #[error("the ledger's worker or timers have shut down; the request may or may not have been applied")]
     Unanswered,
+    /// The managed ledger has closed, but an append failed whose error no future or flush has returned.
+    #[error("an append failed: {0}")]
+    Append(#[source] AppendError),
 }
 
 impl LedgerError {
@@ -177,7 +233,7 @@ impl LedgerError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Storage(error) => error.is_retryable(),
-            Self::Closed | Self::Fenced | Self::Terminated | Self::Unanswered => false,
+            Self::Closed | Self::Fenced | Self::Terminated | Self::Unanswered | Self::Append(_) => false,
         }
     }
 }

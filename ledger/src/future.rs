@@ -5,6 +5,8 @@ use std::fmt;
 use folio_log::Answer;
 use folio_log::storage::Position;
 use folio_log::storage::callback::Unanswered;
+use folio_log::unstable::{Failures, Receipt};
+use folio_sync::Arc;
 use folio_sync::time::Instant;
 
 use crate::append::AppendSink;
@@ -47,6 +49,22 @@ impl<T, E: Unanswered> Promise<T, E> {
     pub fn offer(&self, result: Result<T, E>) {
         self.0.offer(result);
     }
+
+    /// Offers `error`, which stays unreported in `failures` until the future returns it.
+    #[doc(hidden)]
+    pub fn fail(&self, error: E, failures: &Arc<Failures<E>>, generation: Option<u64>)
+    where
+        E: Clone,
+    {
+        let receipt = Failures::record(failures, &error, generation, self.0.thread());
+        self.fail_with_receipt(error, Some(receipt));
+    }
+
+    /// Offers `error`. The `receipt` is received when the future returns the error.
+    #[doc(hidden)]
+    pub fn fail_with_receipt(&self, error: E, receipt: Option<Receipt<E>>) {
+        self.0.fail(error, Vec::from_iter(receipt));
+    }
 }
 
 impl<T, E: Unanswered> fmt::Debug for Promise<T, E> {
@@ -62,6 +80,10 @@ pub struct Promises;
 impl AppendSink<Promise> for Promises {
     fn appended(&self, promise: Promise, result: Result<Position, AppendError>, _at: Instant) {
         promise.complete(result);
+    }
+
+    fn token_to_promise(&self) -> Option<fn(Promise) -> Promise> {
+        Some(std::convert::identity)
     }
 }
 

@@ -164,7 +164,7 @@ fn close(ledger: Ledger, worker: &ManualExecutor) {
 }
 
 fn append(appender: &mut Appender<Tracked<()>>) {
-    appender.run(AppendRequest { payload: Bytes::new(), token: Tracked::new(()) });
+    appender.run(AppendRequest { payload: Bytes::new(), token: Tracked::new(()), generation: 0 });
     appender.batch_ended();
 }
 

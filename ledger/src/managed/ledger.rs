@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use folio_cache::EntryCache;
+use folio_log::Answer;
 use folio_log::storage::Position;
 use folio_log::storage::callback::Done;
+use folio_log::unstable::Failures;
+use folio_sync::atomic::Ordering;
 use folio_sync::{Arc, arc_dyn};
 use folio_turn::Turn;
 
@@ -22,7 +25,7 @@ use super::writer::{LedgerWriter, PropertyChange, Retention};
 use crate::append::{AppendRejecter, AppendRequest, AppendSink};
 use crate::cursor::{AckState, Acks, Listener, ManagedCursor};
 use crate::encoding::Properties;
-use crate::error::LedgerError;
+use crate::error::{AppendError, LedgerError};
 use crate::future::{AppendFuture, Promise};
 use crate::storage::Durability;
 
@@ -48,11 +51,19 @@ use crate::storage::Durability;
 /// - An entry that no cursor needs is trimmed with its ledger, at the latest on the next open, unless
 ///   [`retention_time`](crate::LedgerOptions::retention_time) and
 ///   [`retention_bytes`](crate::LedgerOptions::retention_bytes) retain it. By default they retain nothing.
-/// - An entry whose append failed may still appear in the log after a crash or a failed close, unless the
-///   store rejected it for lack of capacity.
+/// - An entry whose append failed is not stored, unless the [outcome is unknown](AppendError::is_outcome_unknown).
+///
+/// # Failed appends
+/// When an append fails, so do the later appends that start before its caller has the error, with
+/// [`EarlierAppendFailed`](AppendError::EarlierAppendFailed). No entry is thus stored after a gap unnoticed.
+///
+/// With the [`Promises`](crate::Promises) sink, appends proceed again once one of those futures or a
+/// [`flush_future`](Self::flush_future) has returned its error. If several threads have failed appends, each must
+/// receive an error of its own. With any other sink, they proceed once the sink is called with the error. To
+/// decide that yourself, set [`stop_after_failure`](crate::LedgerOptions::stop_after_failure).
 ///
 /// # Progress
-/// Handing an append to the worker is lock-free. Reads of cached entries complete on the calling thread if
+/// Handing an append to the worker is lock-free, unless a future holds an error that nobody has taken. Reads of cached entries complete on the calling thread if
 /// the [`completion`](crate::LedgerOptions::completion) policy allows it. The cache lookup is lock-free, and
 /// recording the read position briefly takes one lock that the managed ledger's cursors share.
 pub struct ManagedLedger<T: Send + 'static> {
@@ -66,7 +77,8 @@ pub struct ManagedLedger<T: Send + 'static> {
 impl<T: Send + 'static> ManagedLedger<T> {
     pub(super) fn new(opened: OpenedLedger, sink: Arc<dyn AppendSink<T>>) -> Self {
         let OpenedLedger { core, writer, registration, stop, handover, max_queued } = opened;
-        let rejecter = AppendRejecter { sink, clock: Arc::clone(&core.clock), stop };
+        let rejecter =
+            AppendRejecter { sink, clock: Arc::clone(&core.clock), stop, failures: writer.failures() };
         let worker = Arc::clone(&core.worker);
         let submitter = Arc::new(AppendSubmitter::new(handover, max_queued, worker, writer, rejecter));
         let registration = Arc::new(registration);
@@ -96,37 +108,50 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Appends an entry. The sink receives the result together with `token`.
     #[inline]
     pub fn append(&self, payload: Bytes, token: T) {
-        let request = AppendRequest { payload, token };
-        let max_bytes = self.submitter.writer.limits.max_entry_bytes;
-        if request.payload.len() > max_bytes {
-            return self.submitter.rejecter.reject_too_large(request, max_bytes);
+        match self.check_size(&payload).and_then(|()| self.submitter.admit()) {
+            Ok(generation) => self.submitter.submit(AppendRequest { payload, token, generation }),
+            Err(error) => {
+                self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error)
+            }
         }
+    }
 
-        self.submitter.submit(request);
+    #[inline]
+    fn check_size(&self, payload: &Bytes) -> Result<(), AppendError> {
+        let max_bytes = self.max_entry_bytes();
+        if payload.len() > max_bytes {
+            return Err(AppendError::TooLarge { bytes: payload.len(), most: max_bytes });
+        }
+        Ok(())
     }
 
     /// Appends `entries` in order, each with its token.
     ///
     /// This is cheaper than repeated calls to [`append`](Self::append), because the entries are collected
     /// first and then queued together. If the iterator panics, the entries that it has yielded are still
-    /// appended.
+    /// appended. If an entry fails, so do those after it.
     #[inline]
     pub fn append_all(&self, entries: impl IntoIterator<Item = (Bytes, T)>) {
         let entries = entries.into_iter();
-        let max_bytes = self.submitter.writer.limits.max_entry_bytes;
         let (lower, upper) = entries.size_hint();
         let capacity = upper.unwrap_or(lower).min(MAX_PREALLOCATED_ENTRIES);
         let mut batch = SubmitOnDrop { submitter: &self.submitter, entries: Vec::with_capacity(capacity) };
 
+        let mut admitted = self.submitter.admit();
         for (payload, token) in entries {
-            let request = AppendRequest { payload, token };
-            if request.payload.len() > max_bytes {
-                // Submit the earlier entries before rejecting this one, as separate appends would.
-                self.submitter.submit_all(&mut batch.entries);
-                self.submitter.rejecter.reject_too_large(request, max_bytes);
-            } else {
-                batch.entries.push(request);
-            }
+            let error = match (self.check_size(&payload), &admitted) {
+                (Ok(()), Ok(generation)) => {
+                    batch.entries.push(AppendRequest { payload, token, generation: *generation });
+                    continue;
+                }
+                (Ok(()), Err(error)) => error.clone(),
+                (Err(error), _) => error,
+            };
+
+            // Submit the earlier entries before rejecting this one, as separate appends would.
+            self.submitter.submit_all(&mut batch.entries);
+            self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
+            admitted = Err(error.for_later_append());
         }
     }
 
@@ -137,7 +162,8 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// [`Callbacks`](crate::Callbacks).
     ///
     /// # Cancel safety
-    /// The append proceeds even if the future is dropped or never polled.
+    /// The append proceeds even if the future is dropped or never polled. With the `Promises` sink,
+    /// [`flush_future`](Self::flush_future) or [`close`](Self::close) then reports its error.
     pub fn append_future(&self, payload: Bytes) -> AppendFuture
     where
         T: From<Promise>,
@@ -154,6 +180,31 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// caught.
     pub fn flush(&self, done: impl FnOnce() + Send + 'static) {
         self.submitter.flush(done);
+    }
+
+    /// Waits like [`flush`](Self::flush), and returns the first error of an append that no future has returned.
+    ///
+    /// Each error is returned by one flush. Only the [`Promises`](crate::Promises) sink leaves errors to it, because
+    /// any other sink receives them all. Fails with [`Closed`](AppendError::Closed) once a close has begun.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped before it returns an error, the next flush or the close does.
+    pub fn flush_future(&self) -> Answer<(), AppendError>
+    where
+        T: From<Promise>,
+    {
+        let (promise, future) = Promise::new();
+        if self.submitter.is_closing() {
+            promise.complete(Err(AppendError::Closed));
+            return future;
+        }
+
+        let failures = Arc::clone(&self.submitter.rejecter.failures);
+        self.flush(move || match Failures::unreported(&failures) {
+            Some((error, receipt)) => promise.fail_with_receipt(error, Some(receipt)),
+            None => promise.complete(Ok(())),
+        });
+        future
     }
 
     /// Returns a non-durable cursor that starts at the first retained entry at or after `first`.
@@ -183,7 +234,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// Stops accepting appends. Appends that were already accepted are still written.
     ///
     /// Cursors can read the remaining entries and are then notified that the log has ended. The managed
-    /// ledger stays open until you [`close`](Self::close) it.
+    /// ledger stays open until you [`close`](Self::close) it, which reports the errors of dropped append futures.
     pub fn finish(&self) {
         let core = Arc::clone(&self.core);
         self.submitter.close(move || core.close_tails());
@@ -196,7 +247,9 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// reported as failed.
     ///
     /// The managed ledger is closed even if a store fails. The next open then recovers the last ledger, and
-    /// `done` receives the error unless only the commit for an empty ledger failed. Dropping the handle also closes it.
+    /// `done` receives the error unless only the commit for an empty ledger failed. It also receives an
+    /// [append's error](LedgerError::Append) that no future has returned. Dropping the handle also closes the managed
+    /// ledger, and leaves that error to the factory's close.
     pub fn close(&self, done: Done<(), LedgerError>) {
         (self.closer)(done);
     }
@@ -312,7 +365,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
     /// called. A caller that depends on ordering should first make sure that no append submitted after a
     /// failed one is still pending.
     pub fn resume_appends(&self, done: Done<LedgerState, LedgerError>) {
-        self.post(|writer, _| done.complete(Ok(writer.resume_appends())));
+        let failures = Arc::clone(&self.submitter.rejecter.failures);
+        self.post(move |writer, _| {
+            failures.resume();
+            done.complete(Ok(writer.resume_appends()));
+        });
     }
 
     /// Returns the managed ledger's name.
@@ -499,11 +556,26 @@ impl<T: Send + 'static> CloseHandle<T> {
         let writer_handle = self.submitter.writer.clone();
         let core = Arc::clone(&self.core);
         let registration = Arc::clone(&self.registration);
-        let done = Done::new(move |result| {
+        let failures = Arc::clone(&self.submitter.rejecter.failures);
+        // Relaxed: the drop sets the flag on this thread.
+        let is_abandoned = self.submitter.is_abandoned.load(Ordering::Relaxed);
+        let is_deleted = core.state() == LedgerState::FencedForDeletion;
+
+        let done = Done::new(move |mut result: Result<(), _>| {
+            if !is_deleted && let Some((error, receipt)) = Failures::unreported(&failures) {
+                receipt.receive();
+                if is_abandoned {
+                    registration.factory().report_at_shutdown(LedgerError::Append(error.clone()));
+                }
+                result = result.and(Err(LedgerError::Append(error)));
+            }
+
             // Release the name first, so that the callback can reopen it.
             registration.release_with_result(&result);
             done.complete(result);
         });
+
+        self.submitter.begin_close();
 
         // Start the close timeout ahead of the queued appends, which may be stalled.
         writer_handle.post(&*core.worker, LedgerWriter::begin_close);
@@ -515,6 +587,8 @@ impl<T: Send + 'static> CloseHandle<T> {
 
 impl<T: Send + 'static> Drop for ManagedLedger<T> {
     fn drop(&mut self) {
+        // Relaxed: the close reads the flag on this thread.
+        self.submitter.is_abandoned.store(!self.submitter.is_closing(), Ordering::Relaxed);
         self.close(Done::new(|_| ()));
     }
 }

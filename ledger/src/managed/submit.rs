@@ -6,7 +6,7 @@ use folio_sync::unwind::contained;
 use folio_sync::{Arc, Job, OnceLock, RejectReason, Rejected, SerialExecutor};
 
 use super::write_queue::{TypedBatch, WriterHandle};
-use crate::append::{AppendRejecter, AppendRequest};
+use crate::append::{AppendRejecter, AppendRequest, rejection_error};
 use crate::error::AppendError;
 
 /// How appends are handed to the ledger's worker.
@@ -45,6 +45,12 @@ pub(crate) struct AppendSubmitter<T: Send + 'static> {
     worker: Arc<dyn SerialExecutor>,
     max_queued: usize,
     mode: SubmitMode<T>,
+    /// Whether callers learn of errors from futures, and so possibly long after the sink.
+    returns_futures: bool,
+    /// Whether the managed ledger's close has begun.
+    is_closing: AtomicBool,
+    /// Whether the close has begun because the handle was dropped, so that nobody receives its result.
+    pub(crate) is_abandoned: AtomicBool,
 }
 
 enum SubmitMode<T: Send + 'static> {
@@ -75,10 +81,74 @@ impl<T: Send + 'static> AppendSubmitter<T> {
             Handover::Batched { .. } | Handover::Single => SubmitMode::Single(Arc::default()),
         };
 
-        Self { writer, rejecter, worker, max_queued, mode }
+        let returns_futures = rejecter.sink.token_to_promise().is_some();
+        Self {
+            writer,
+            rejecter,
+            worker,
+            max_queued,
+            mode,
+            returns_futures,
+            is_closing: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the generation that a new append starts in, or its error if its caller may be unaware of a failure.
+    #[inline]
+    pub(crate) fn admit(&self) -> Result<u64, AppendError> {
+        let failures = &self.rejecter.failures;
+        match failures.generation_if_clear() {
+            Some(generation) => Ok(generation),
+            None if self.returns_futures => self.admit_after_failure(),
+            None => Ok(failures.generation()),
+        }
+    }
+
+    #[cold]
+    fn admit_after_failure(&self) -> Result<u64, AppendError> {
+        let failures = &self.rejecter.failures;
+        let generation = failures.generation();
+        if self.queued() == 0 {
+            failures.settle(generation);
+        }
+        failures.admit().map_err(|cause| cause.error.for_later_append())
+    }
+
+    /// Stops the current thread if the appends that it has just submitted will fail, having started in `generation`.
+    ///
+    /// The failure may have been settled before they were queued.
+    #[inline]
+    fn check_overtaken(&self, generation: u64) {
+        if self.returns_futures
+            && self.rejecter.failures.generation() != generation
+            && let Some(newer) = self.writer.failure_after(generation)
+        {
+            self.rejecter.failures.stop_current_thread(newer);
+        }
+    }
+
+    pub(crate) fn begin_close(&self) {
+        // Relaxed: the flag publishes no data. Closing the executor orders it before any refusal.
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        // Relaxed: see `begin_close`.
+        self.is_closing.load(Ordering::Relaxed)
+    }
+
+    /// Fails an append that the executor has not accepted.
+    fn refuse(&self, request: AppendRequest<T>, reason: RejectReason) {
+        if reason == RejectReason::Closed && self.is_closing() {
+            self.rejecter.refuse_after_close(request);
+        } else {
+            self.rejecter.refuse(request, &rejection_error(reason));
+        }
     }
 
     fn build_executor(&self, items: u32, bytes: u64) -> Executor<T> {
+        let writer = self.writer.clone();
         let rejecter = self.rejecter.clone();
         let appender = Appender::new(self.writer.clone(), self.rejecter.clone());
         let mut builder = Builder::handled_by(appender).max_items(items as usize).max_queued(self.max_queued);
@@ -87,44 +157,54 @@ impl<T: Send + 'static> AppendSubmitter<T> {
                 builder.max_weight(bytes).weigh(|request: &AppendRequest<T>| request.payload.len() as u64);
         }
 
-        let built = builder.on_rejected(move |rejected| rejecter.on_rejected(rejected));
+        let built =
+            builder.on_rejected(move |Rejected { value: request, reason }: Rejected<AppendRequest<T>>| {
+                let error = rejection_error(reason);
+                let generation = fail_later_appends(&writer, &rejecter, request.generation, &error);
+                rejecter.reject(request, &error, generation);
+            });
         built.build(Arc::clone(&self.worker)).expect("the ledger's options are valid")
     }
 
     #[inline]
     pub(crate) fn submit(&self, request: AppendRequest<T>) {
+        let generation = request.generation;
         match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
                 let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
                 if let Err(rejected) = executor.submit(request) {
-                    self.rejecter.on_rejected(rejected);
+                    self.refuse(rejected.value, rejected.reason);
                 }
             }
-            SubmitMode::Single(state) => self.submit_single(state, request),
+            SubmitMode::Single(state) => {
+                let _submitted = self.submit_single(state, request);
+            }
         }
+        self.check_overtaken(generation);
     }
 
     /// Submits `requests` in order and leaves the vector empty.
     pub(crate) fn submit_all(&self, requests: &mut Vec<AppendRequest<T>>) {
-        if requests.is_empty() {
-            return;
-        }
+        let Some(generation) = requests.first().map(|first| first.generation) else { return };
 
-        match &self.mode {
+        let submitted = match &self.mode {
             SubmitMode::Batched { items, bytes, executor } => {
-                let executor = executor.get_or_init(|| self.build_executor(*items, *bytes));
-                if let Err(reason) = executor.submit_all(requests) {
-                    for value in requests.drain(..) {
-                        self.rejecter.on_rejected(Rejected { value, reason });
-                    }
-                }
+                executor.get_or_init(|| self.build_executor(*items, *bytes)).submit_all(requests)
             }
             SubmitMode::Single(state) => {
-                for request in requests.drain(..) {
-                    self.submit_single(state, request);
-                }
+                let mut rest = std::mem::take(requests).into_iter();
+                let submitted = rest.try_for_each(|request| self.submit_single(state, request));
+                requests.extend(rest);
+                submitted
+            }
+        };
+
+        if let Err(reason) = submitted {
+            for request in requests.drain(..) {
+                self.refuse(request, reason);
             }
         }
+        self.check_overtaken(generation);
     }
 
     /// Returns the number of pending appends, whether queued or in flight to the store.
@@ -173,8 +253,12 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         }
     }
 
-    /// Submits one append as a separate job.
-    fn submit_single(&self, state: &Arc<SingleModeState>, request: AppendRequest<T>) {
+    /// Submits one append as a separate job, or fails it and returns the reason.
+    fn submit_single(
+        &self,
+        state: &Arc<SingleModeState>,
+        request: AppendRequest<T>,
+    ) -> Result<(), RejectReason> {
         // Relaxed: the count publishes no other data.
         let queued = state.queued.fetch_add(1, Ordering::Relaxed);
         let state = Arc::clone(state);
@@ -186,18 +270,43 @@ impl<T: Send + 'static> AppendSubmitter<T> {
         if queued >= self.max_queued {
             // Dropping the job rejects the append, and decrements the count.
             append.reason = RejectReason::Full;
-            return;
+            return Err(RejectReason::Full);
         }
 
         let job = Job::new(move || append.run(&writer));
         // If the worker rejects the job, dropping it rejects the append.
-        let _submitted = self.worker.submit(job);
+        self.worker.submit(job).map_err(|rejected| rejected.reason)
     }
 
     /// Runs `callback` on the worker after the queued jobs, or on this thread if the worker rejects it.
     fn run_after_queued(&self, callback: impl FnOnce() + Send + 'static) {
         let callback = CallOnDrop(Some(callback));
         let _submitted = self.worker.submit(Job::new(move || drop(callback)));
+    }
+}
+
+/// Fails the appends after one that was accepted in generation `started_in`, and is rejected with `error`.
+///
+/// Returns the failure's generation, if it needs one.
+fn fail_later_appends<T>(
+    writer: &WriterHandle,
+    rejecter: &AppendRejecter<T>,
+    started_in: u64,
+    error: &AppendError,
+) -> Option<u64> {
+    rejecter.stop.leaves_gap_after(error).then(|| writer.fail_appends_after(started_in, error))
+}
+
+/// Moves the entries of `batch` to the write queue, or fails them if that is full.
+fn submit_batch<T: Send + 'static>(
+    writer: &WriterHandle,
+    rejecter: &AppendRejecter<T>,
+    batch: &mut TypedBatch<T>,
+) {
+    if let Err(batch) = writer.submit_batch(batch, &rejecter.sink) {
+        let full = AppendError::Rejected(RejectReason::Full);
+        let generation = fail_later_appends(writer, rejecter, batch.started_in, &full);
+        rejecter.reject_all(batch.into_tokens(), &full, generation);
     }
 }
 
@@ -236,12 +345,9 @@ impl<T: Send + 'static> SingleAppendJob<T> {
             self.reason = RejectReason::Closed;
         } else if let Some(request) = self.request.take() {
             let mut batch = TypedBatch::default();
+            batch.started_in = request.generation;
             batch.push(request.payload, request.token);
-            if let Err(batch) = writer.submit_batch(&mut batch, &self.rejecter.sink) {
-                for token in batch.into_tokens() {
-                    self.rejecter.reject(token, RejectReason::Full);
-                }
-            }
+            submit_batch(writer, &self.rejecter, &mut batch);
         }
     }
 }
@@ -251,9 +357,8 @@ impl<T: Send + 'static> Drop for SingleAppendJob<T> {
         // Relaxed: the count publishes no other data.
         self.state.queued.fetch_sub(1, Ordering::Relaxed);
 
-        if let Some(AppendRequest { payload, token }) = self.request.take() {
-            contained(|| drop(payload));
-            self.rejecter.reject(token, self.reason);
+        if let Some(request) = self.request.take() {
+            self.rejecter.refuse(request, &rejection_error(self.reason));
         }
     }
 }
@@ -271,18 +376,19 @@ impl<T: Send + 'static> Appender<T> {
     }
 
     fn submit_batch(&mut self) {
-        if let Err(batch) = self.writer.submit_batch(&mut self.batch, &self.rejecter.sink) {
-            let full = AppendError::Rejected(RejectReason::Full);
-            self.rejecter.reject_all(batch.into_tokens(), &full);
-        }
+        submit_batch(&self.writer, &self.rejecter, &mut self.batch);
     }
 }
 
 impl<T: Send + 'static> Handler<AppendRequest<T>> for Appender<T> {
     fn run(&mut self, request: AppendRequest<T>) {
-        if !self.batch.can_fit_entry(request.payload.len(), self.writer.limits) {
+        // The appends of a batch fail together, so no failure may lie between their starts.
+        let follows_failure = self.batch.len() > 0 && self.batch.started_in != request.generation;
+        if follows_failure || !self.batch.can_fit_entry(request.payload.len(), self.writer.limits) {
             self.submit_batch();
         }
+
+        self.batch.started_in = request.generation;
         self.batch.push(request.payload, request.token);
     }
 

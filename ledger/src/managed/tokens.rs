@@ -8,9 +8,8 @@ use std::any::Any;
 use folio_log::storage::Position;
 use folio_sync::Arc;
 use folio_sync::time::Instant;
-use folio_sync::unwind::for_each_contained;
 
-use crate::append::{AppendSink, notify_appended};
+use crate::append::{AppendFailures, AppendSink, notify_appended, notify_failed};
 use crate::error::AppendError;
 
 /// The tokens of a batch, and the sink that receives them.
@@ -24,7 +23,13 @@ pub(crate) trait Tokens: Any + Send {
     fn notify_appended(&mut self, first: Position, at: Instant);
 
     /// Passes all tokens to the sink with `error`.
-    fn notify_failed(&mut self, error: &AppendError, at: Instant);
+    fn notify_failed(
+        &mut self,
+        error: &AppendError,
+        failures: &AppendFailures,
+        generation: Option<u64>,
+        at: Instant,
+    );
 }
 
 impl dyn Tokens {
@@ -57,7 +62,13 @@ impl<T: Send + 'static> Tokens for TypedTokens<T> {
         notify_appended(&*self.sink, self.tokens.drain(..), first, at);
     }
 
-    fn notify_failed(&mut self, error: &AppendError, at: Instant) {
-        for_each_contained(self.tokens.drain(..), |token| self.sink.appended(token, Err(error.clone()), at));
+    fn notify_failed(
+        &mut self,
+        error: &AppendError,
+        failures: &AppendFailures,
+        generation: Option<u64>,
+        at: Instant,
+    ) {
+        notify_failed(&*self.sink, self.tokens.drain(..), error, failures, generation, at);
     }
 }

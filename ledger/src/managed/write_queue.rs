@@ -10,7 +10,8 @@
 //! - Unsent to in flight: the writer sends it when a ledger is open and the sent batches that remain in the
 //!   queue do not fill the store's [append window](Capabilities::with_append_window). Until then, later
 //!   batches may merge into it.
-//! - Unsent to failed: the writer fails it when it is at the front and appends are being rejected.
+//! - Unsent to failed: the writer fails it when it is at the front and appends are being rejected, or
+//!   when an earlier append has failed before its callers could know.
 //! - In flight to completed: the store reports a result, on any thread and in any order.
 //! - In flight or completed to unsent: after a failed write, the writer requeues it for the next ledger.
 //! - Completed to confirmed: when it is at the front, the writer confirms it and notifies the sink.
@@ -21,7 +22,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use folio_log::unstable::ENTRY_OVERHEAD;
+use folio_log::unstable::{Cause, ENTRY_OVERHEAD};
 use folio_sync::time::Instant;
 use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Mutex, SerialExecutor};
@@ -29,7 +30,8 @@ use folio_turn::{Demand, Ownership, Turn};
 
 use super::tokens::Tokens;
 use super::writer::LedgerWriter;
-use crate::append::AppendSink;
+use crate::append::{AppendFailures, AppendSink};
+use crate::error::AppendError;
 use crate::storage::{Capabilities, StoreError};
 
 /// Signals that work was queued or that a write completed.
@@ -58,6 +60,12 @@ pub(crate) struct QueuedBatch<K = Box<dyn Tokens>> {
     bytes: usize,
     /// When the write that has completed was sent.
     pub(crate) sent_at: Instant,
+    /// The generation of the newest failure when the first append started.
+    pub(crate) started_in: u64,
+    /// The failure of an earlier append, because of which the batch must not be sent.
+    pub(crate) cause: Option<Arc<Cause<AppendError>>>,
+    /// Whether a write of the batch was abandoned, and so may have stored it.
+    pub(crate) is_in_doubt: bool,
 }
 
 /// A batch that is being filled. Its tokens keep their type until it is queued.
@@ -88,7 +96,15 @@ impl<T> Default for TypedBatch<T> {
 
 impl<K> QueuedBatch<K> {
     fn empty(tokens: K) -> Self {
-        Self { payloads: Vec::new(), tokens, bytes: 0, sent_at: Instant::ORIGIN }
+        Self {
+            payloads: Vec::new(),
+            tokens,
+            bytes: 0,
+            sent_at: Instant::ORIGIN,
+            started_in: 0,
+            cause: None,
+            is_in_doubt: false,
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -131,6 +147,7 @@ impl<T> TypedBatch<T> {
 impl QueuedBatch {
     /// Exchanges the entries and the allocations of the two batches.
     fn swap<T: 'static>(&mut self, other: &mut TypedBatch<T>) {
+        self.started_in = other.started_in;
         std::mem::swap(&mut self.bytes, &mut other.bytes);
         std::mem::swap(&mut self.payloads, &mut other.payloads);
         std::mem::swap(self.tokens.as_vec(), &mut other.tokens);
@@ -175,6 +192,9 @@ impl QueuedBatch {
             tokens: self.tokens.split_off(split_at),
             bytes: rest_bytes,
             sent_at: Instant::ORIGIN,
+            started_in: self.started_in,
+            cause: None,
+            is_in_doubt: self.is_in_doubt,
         })
     }
 }
@@ -234,6 +254,9 @@ pub(crate) struct WriteQueue {
     /// Empty batches whose allocations are reused.
     spare_batches: Vec<QueuedBatch>,
     pub(crate) events: VecDeque<WriterEvent>,
+    pub(crate) failures: AppendFailures,
+    /// The newest failure of an accepted append. Appends that have started before it fail when they arrive.
+    last_failure: Option<Arc<Cause<AppendError>>>,
 }
 
 /// A batch to send.
@@ -257,7 +280,31 @@ impl WriteQueue {
             spare_batches: Vec::new(),
             // An idle managed ledger only ever gets its first event.
             events: VecDeque::with_capacity(1),
+            failures: Arc::default(),
+            last_failure: None,
         }
+    }
+
+    /// Returns the failure that an append which has started in generation `started_in` must fail with, if any.
+    pub(crate) fn failure_after(&self, started_in: u64) -> Option<Arc<Cause<AppendError>>> {
+        self.last_failure.as_ref().filter(|cause| cause.generation > started_in).cloned()
+    }
+
+    /// Makes the appends fail that have started, but are not in this queue yet.
+    fn fail_arriving(&mut self, error: &AppendError) -> Arc<Cause<AppendError>> {
+        let cause = Arc::new(self.failures.begin_unsettled(error));
+        Arc::clone(self.last_failure.insert(cause))
+    }
+
+    /// Makes all appends fail that have started, and returns the generation of that failure.
+    pub(crate) fn fail_started(&mut self, error: &AppendError) -> u64 {
+        let cause = self.fail_arriving(error);
+        for item in &mut self.items {
+            if let QueueItem::Batch(batch, _) = item {
+                batch.cause.get_or_insert_with(|| Arc::clone(&cause));
+            }
+        }
+        cause.generation
     }
 
     /// Queues the entries of `batch`, merging them into the last item if that is an unsent batch with enough
@@ -271,9 +318,12 @@ impl WriteQueue {
         self.unsent_entries += batch.len();
         self.pending_entries += batch.len();
 
+        let cause = self.failure_after(batch.started_in);
         match self.items.back_mut() {
             Some(QueueItem::Batch(last, BatchState::Unsent))
-                if last.can_fit(batch.len(), batch.bytes, limits) =>
+                if cause.is_none()
+                    && last.cause.is_none()
+                    && last.can_fit(batch.len(), batch.bytes, limits) =>
             {
                 last.append(batch);
             }
@@ -281,6 +331,7 @@ impl WriteQueue {
                 let spare = self.spare_batches.pop();
                 let mut queued = spare.unwrap_or_else(|| QueuedBatch::empty(<dyn Tokens>::empty(sink)));
                 queued.swap(batch);
+                queued.cause = cause;
 
                 if self.items.capacity() == 0 {
                     // Most managed ledgers are nearly idle and queue at most one item at a time.
@@ -295,6 +346,11 @@ impl WriteQueue {
     pub(crate) fn release_batch(&mut self, entries: usize, mut empty: QueuedBatch) {
         self.pending_entries -= entries;
         empty.bytes = 0;
+        empty.cause = None;
+        empty.is_in_doubt = false;
+
+        // Batches finish in order, so the failures before this one started have no more errors to come.
+        self.failures.settle(empty.started_in);
 
         if self.spare_batches.capacity() == 0 {
             // The first batch of a nearly idle managed ledger shows how much capacity it needs.
@@ -332,7 +388,7 @@ impl WriteQueue {
 
     /// Marks the first unsent batch as in flight and returns it, splitting it to fit `capacity`.
     ///
-    /// The queue keeps the payloads for caching or resending. Returns `None` if there is no unsent batch.
+    /// The queue keeps the payloads for caching or resending. Returns `None` if no batch can be sent.
     pub(crate) fn begin_send(&mut self, capacity: LedgerCapacity, now: Instant) -> Option<OutgoingBatch> {
         if self.unsent_entries == 0 {
             return None;
@@ -345,6 +401,10 @@ impl WriteQueue {
         }
 
         let Some(QueueItem::Batch(batch, state)) = self.items.get_mut(index) else { return None };
+        if batch.cause.is_some() {
+            return None;
+        }
+
         *state = BatchState::InFlight(now);
         let rest = batch.split_off(capacity);
         self.in_flight_batches += 1;
@@ -380,6 +440,7 @@ impl WriteQueue {
                 item
             {
                 *state = BatchState::Unsent;
+                batch.is_in_doubt = true;
                 self.unsent_entries += batch.len();
             }
         }
@@ -395,10 +456,12 @@ impl WriteQueue {
 
     /// Removes and returns the front item if it is a completed batch or a flush.
     ///
-    /// An unsent batch is also returned if `fail_unsent` is set.
+    /// An unsent batch is also returned if `fail_unsent` is set, or if an earlier failure keeps it from being sent.
     pub(crate) fn pop_ready(&mut self, fail_unsent: bool) -> Option<QueueItem> {
         match self.items.front()? {
-            QueueItem::Batch(batch, BatchState::Unsent) if fail_unsent => self.unsent_entries -= batch.len(),
+            QueueItem::Batch(batch, BatchState::Unsent) if fail_unsent || batch.cause.is_some() => {
+                self.unsent_entries -= batch.len();
+            }
             QueueItem::Batch(_, BatchState::InFlight(_) | BatchState::Unsent) => return None,
             // A batch counts as in flight until it is popped. Otherwise batches that complete out of order
             // could accumulate without limit.
@@ -462,6 +525,21 @@ impl WriterHandle {
 
         self.run_inline();
         Ok(())
+    }
+
+    pub(crate) fn failures(&self) -> AppendFailures {
+        Arc::clone(&self.queue.lock().failures)
+    }
+
+    /// Returns the generation of the failure, if any, that fails the appends which have started in `started_in`.
+    pub(crate) fn failure_after(&self, started_in: u64) -> Option<u64> {
+        self.queue.lock().failure_after(started_in).map(|cause| cause.generation)
+    }
+
+    /// Fails the appends after one that was rejected on its way to this queue, and returns the failure's generation.
+    pub(crate) fn fail_appends_after(&self, started_in: u64, error: &AppendError) -> u64 {
+        let mut queue = self.queue.lock();
+        queue.failure_after(started_in).unwrap_or_else(|| queue.fail_arriving(error)).generation
     }
 
     /// Runs `callback` after all queued items: immediately if there are none, otherwise on the worker.

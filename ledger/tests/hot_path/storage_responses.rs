@@ -282,13 +282,15 @@ fn open_manual() -> (WorkerGuard, ManualStore, ManualExecutor, RecordingSink, Ma
 #[test]
 fn full_store_fails_in_flight_appends_and_later_ones_leave_no_gap() {
     let (_worker_guard, storage, worker, sink, ledger) = open_manual();
-    (0..10).for_each(|n| ledger.append(payload(n), n));
+    (0..8).for_each(|n| ledger.append(payload(n), n));
     worker.run_all();
     let out_of_order = || Err(StoreError::OutOfOrder { expected: 2 });
     assert_eq!(
         storage.respond([Ok(()), Err(StoreError::Full)]),
         [0, 2].map(|first| StoreCall::Append(at(first), 2))
     );
+    worker.run_all();
+    (8..10).for_each(|n| ledger.append(payload(n), n));
     worker.run_all();
     assert_eq!(storage.pending(), 2, "nothing is sent after the rejected batch");
     assert_eq!(
@@ -325,17 +327,17 @@ fn unexpected_response_after_a_rejected_batch_causes_a_rollover() {
         (0..4).for_each(|n| ledger.append(payload(n), n));
         worker.run_all();
         storage.respond([Err(StoreError::Full), response]);
+        worker.run_all();
+        let [full, unknown] = [StoreError::Full, StoreError::Dropped].map(AppendError::Storage);
+        assert_eq!(sink.take(), [failed(0..2, &full), failed(2..4, &unknown)].concat());
+        assert_eq!((confirmed(&ledger), ledger.statistics().failed_batches), (0, 1));
+
         ledger.append(payload(4), 4);
         worker.run_all();
-        assert_eq!(sink.take(), failed(0..2, &AppendError::Storage(StoreError::Full)));
-        assert_eq!((confirmed(&ledger), ledger.statistics().failed_batches), (0, 1));
-        assert_eq!(
-            storage.respond([Ok(()), Ok(())]),
-            [StoreCall::Append(in_next_ledger(0), 2), StoreCall::Append(in_next_ledger(2), 1)]
-        );
+        assert_eq!(storage.respond([Ok(())]), [StoreCall::Append(in_next_ledger(0), 1)]);
         worker.run_all();
-        assert_eq!(sink.take(), (2..5).map(|n| (n, Ok(in_next_ledger(n - 2)))).collect::<Vec<_>>());
-        assert_eq!((confirmed(&ledger), storage.pending()), (3, 0));
+        assert_eq!(sink.take(), [(4, Ok(in_next_ledger(0)))]);
+        assert_eq!((confirmed(&ledger), storage.pending()), (1, 0));
     }
 }
 

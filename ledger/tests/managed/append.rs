@@ -129,7 +129,7 @@ fn oversized_entry_fails_immediately_and_later_appends_succeed() {
 }
 
 #[test]
-fn append_all_keeps_order_and_rejects_only_the_oversized_entry() {
+fn append_all_keeps_order_and_rejects_the_entries_from_an_oversized_one_on() {
     for handover in [Handover::default(), Handover::Single] {
         let harness = Harness::new();
         let ledger = harness.open(LedgerOptions { handover, ..retain_all() });
@@ -138,9 +138,11 @@ fn append_all_keeps_order_and_rejects_only_the_oversized_entry() {
         ledger.append_all((0..300).map(entry));
         ledger.append_all([]);
         let refused = AppendError::TooLarge { bytes: too_large + 1, most: too_large };
-        assert_eq!(harness.sink.take(), [(150, Err(refused))], "{handover:?}");
+        let later = AppendError::EarlierAppendFailed(Box::new(refused.clone()));
+        let failed = (150..300).map(|n| (n, Err(if n == 150 { refused.clone() } else { later.clone() })));
+        assert_eq!(harness.sink.take(), failed.collect::<Vec<_>>(), "{handover:?}");
         harness.worker.run_all();
-        let appended = (0..300).filter(|n| *n != 150).zip((0..).map(|entry| Ok(at(0, entry))));
+        let appended = (0..150).map(|n| (n, Ok(at(0, n))));
         assert_eq!(harness.sink.take(), appended.collect::<Vec<_>>(), "{handover:?}");
     }
 }
@@ -298,13 +300,17 @@ fn version_conflict_on_the_list_fences_the_owner_permanently() {
 
 /// The rejected batch would have filled the ledger.
 #[test]
-fn append_queued_after_a_rejected_batch_is_sent() {
+fn append_queued_after_a_rejected_batch_fails_and_the_next_is_sent() {
     let harness = Harness::new();
     let ledger = harness.open_small();
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
     (0..5).for_each(|n| ledger.append(payload(n), n));
     harness.worker.run_all();
-    assert_eq!(harness.sink.take().last(), Some(&(4, Ok(at(0, 0)))));
+    let later = AppendError::EarlierAppendFailed(Box::new(AppendError::Storage(StoreError::Full)));
+    assert_eq!(harness.sink.take().last(), Some(&(4, Err(later))));
+
+    harness.append(&ledger, 5..6);
+    assert_eq!(harness.sink.positions(), [at(0, 0)]);
 }
 
 /// This holds whether the store or a full queue rejected the append.

@@ -12,6 +12,7 @@ mod commit_limits;
 mod cursors;
 #[cfg(not(tsan))]
 mod embedded;
+mod failed_appends;
 mod harness;
 #[cfg(not(tsan))]
 mod ids;

@@ -317,17 +317,18 @@ fn owner_whose_empty_ledger_was_deleted_is_fenced_by_the_list() {
     assert_eq!(other.read_ledger(&taken), layout(&[(0, 4)], 0));
 }
 
-/// No further append is needed to trigger the send.
 #[test]
-fn queued_appends_take_the_space_of_a_rejected_batch() {
+fn later_appends_take_the_space_of_a_rejected_batch() {
     let harness = Harness::new();
     let ledger = harness.open_small();
     harness.stores.inject(Op::Append, Fault::Fail(StoreError::Full));
-    (0..7).for_each(|n| ledger.append(payload(n), n));
+    (0..4).for_each(|n| ledger.append(payload(n), n));
     harness.worker.run_all();
-    let (full, outcomes) = (Err(AppendError::Storage(StoreError::Full)), harness.sink.take());
-    assert_eq!(outcomes[..4], [0, 1, 2, 3].map(|n| (n, full.clone())));
-    assert_eq!(outcomes[4..], [(4, Ok(at(0, 0))), (5, Ok(at(0, 1))), (6, Ok(at(0, 2)))]);
+    let full = Err(AppendError::Storage(StoreError::Full));
+    assert_eq!(harness.sink.take(), [0, 1, 2, 3].map(|n| (n, full.clone())));
+
+    harness.append(&ledger, 4..7);
+    assert_eq!(harness.sink.positions(), [at(0, 0), at(0, 1), at(0, 2)]);
 }
 
 #[test]

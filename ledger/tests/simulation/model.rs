@@ -47,6 +47,8 @@ pub(crate) struct Handle {
     pub(crate) has_crashed: bool,
     /// Whether it was dropped, or asked to close or finish.
     pub(crate) is_closing: bool,
+    /// Whether the store has refused an append since the last one succeeded.
+    pub(crate) is_refusing: bool,
     pub(crate) is_terminating: bool,
     pub(crate) is_deleting: bool,
     /// The ID and position of the last acknowledged append.
@@ -338,8 +340,15 @@ impl Model {
                 return match error {
                     AppendError::Storage(StoreError::Full | StoreError::Busy) => {
                         append.outcome = Outcome::Refused;
+                        handle.is_refusing = true;
                         "refused: full or busy"
                     }
+                    AppendError::EarlierAppendFailed(_) => {
+                        append.outcome = Outcome::Refused;
+                        "refused: after a failure"
+                    }
+                    // Its write was abandoned after the refusal, which does not stop the managed ledger.
+                    AppendError::Storage(StoreError::Dropped) if handle.is_refusing => "failed: storage",
                     AppendError::Storage(_) => {
                         handle.failed = handle.failed.or(Some(id));
                         "failed: storage"
@@ -361,6 +370,7 @@ impl Model {
             }
         };
         append.outcome = Outcome::Acknowledged(position);
+        handle.is_refusing = false;
         if let Some((last_id, last)) = handle.last {
             assert!(last_id < id, "append {id} is acknowledged after {last_id}");
             let follows = position == last.next() || (position.ledger > last.ledger && position.entry == 0);

@@ -219,7 +219,13 @@ impl LedgerWriter {
 
     /// Fails a batch that was not sent.
     pub(super) fn fail_unsent_batch(&mut self, batch: QueuedBatch) {
-        let error = self.append_error();
+        let mut error = match &batch.cause {
+            Some(cause) if !self.rejects_appends() => cause.error.clone().for_later_append(),
+            _ => self.append_error(),
+        };
+        if batch.is_in_doubt && !error.is_outcome_unknown() {
+            error = AppendError::Storage(StoreError::Dropped);
+        }
         self.fail_batch(batch, &error);
     }
 
@@ -228,9 +234,18 @@ impl LedgerWriter {
         let len = batch.len();
         self.stop.set(true);
         self.core.counters.failed_appends.add(len as u64);
-
         drop_all(batch.payloads.drain(..));
-        batch.tokens.notify_failed(error, now);
+
+        // This precedes the notification, so that a retry in the sink does not fail too.
+        let mut queue = self.queue.lock();
+        let generation = self.stop.leaves_gap_after(error).then(|| match &batch.cause {
+            Some(cause) => cause.generation,
+            None => queue.fail_started(error),
+        });
+        let failures = Arc::clone(&queue.failures);
+        drop(queue);
+
+        batch.tokens.notify_failed(error, &failures, generation, now);
         self.queue.lock().release_batch(len, batch);
     }
 
