@@ -130,7 +130,7 @@ impl<E> Failures<E> {
 
     fn update<R>(&self, change: impl FnOnce(&mut State<E>) -> R) -> R {
         let mut guard = self.state.lock();
-        let state = guard.get_or_insert_with(State::new);
+        let state = guard.get_or_insert_with(|| Box::new(State::new()));
         let result = change(state);
 
         if !state.refuses_all() {
@@ -205,8 +205,8 @@ impl<E: Clone> Failures<E> {
 }
 
 impl<E> State<E> {
-    fn new() -> Box<Self> {
-        Box::new(Self {
+    fn new() -> Self {
+        Self {
             newest: None,
             received: 0,
             unsettled: None,
@@ -214,7 +214,7 @@ impl<E> State<E> {
             last_id: 0,
             held: BTreeMap::new(),
             dropped: None,
-        })
+        }
     }
 
     fn generation(&self) -> u64 {
