@@ -389,7 +389,8 @@ impl Broker {
     ///
     /// # Errors
     /// Fails if queued messages could not be stored, for example because a backlog quota holds their
-    /// producer, or if a topic's state could not be stored. The broker is closed anyway.
+    /// producer, or if a topic's state could not be stored. Also returns the error of a send that no receipt or
+    /// flush has returned. The broker is closed anyway.
     ///
     /// # Cancel safety
     /// Once the future has been polled, closing continues even if it is dropped. Call this again to wait.

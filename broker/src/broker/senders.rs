@@ -4,11 +4,16 @@
 //! completes. While registered, it only checks the `is_closed` flag. Seeing that flag late is harmless,
 //! because shutdown also waits for the messages sent in the meantime.
 
+use std::collections::BTreeMap;
+
+use folio_log::unstable::Failures;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
+use crate::client::SendError;
 use crate::error::Error;
+use crate::util::StdArc;
 
 type DrainCallback = Box<dyn FnOnce() + Send>;
 
@@ -19,6 +24,14 @@ struct State {
     on_drained: Vec<DrainCallback>,
     /// Why the first producer that gave up during shutdown could not store its messages.
     failure: Option<Error>,
+    /// The producers that have had failed sends, by the address of their failures.
+    failed: BTreeMap<usize, FailedProducer>,
+}
+
+struct FailedProducer {
+    #[cfg_attr(any(loom, shuttle), allow(dead_code, reason = "models do not close the broker"))]
+    topic: StdArc<str>,
+    failures: Arc<Failures<SendError>>,
 }
 
 /// Counts the client producers that have messages in flight.
@@ -57,9 +70,31 @@ impl ActiveSenders {
         }
     }
 
+    /// Makes the broker's close report the errors in a producer's `failures` that no caller receives.
+    pub(crate) fn watch(&self, topic: &StdArc<str>, failures: &Arc<Failures<SendError>>) {
+        let mut state = self.state.lock();
+        let producer = FailedProducer { topic: StdArc::clone(topic), failures: Arc::clone(failures) };
+        let is_new = state.failed.insert(Arc::as_ptr(failures).addr(), producer).is_none();
+        if !is_new || !state.failed.len().is_power_of_two() {
+            return;
+        }
+
+        // Of the producers that are gone, one with an unreported error is enough.
+        let mut has_error = false;
+        state.failed.retain(|_, producer| {
+            let is_in_use = Arc::strong_count(&producer.failures) > 1;
+            is_in_use || (producer.failures.has_unreported() && !std::mem::replace(&mut has_error, true))
+        });
+    }
+
+    /// Returns the error of a send that failed during shutdown, or that no caller has received.
     #[cfg(not(any(loom, shuttle)))]
     pub(super) fn failure(&self) -> Option<Error> {
-        self.state.lock().failure.clone()
+        let state = self.state.lock();
+        let unreported = |producer: &FailedProducer| {
+            Failures::unreported(&producer.failures).map(|(error, _)| Error::of_topic(&producer.topic)(error))
+        };
+        state.failure.clone().or_else(|| state.failed.values().find_map(unreported))
     }
 
     /// Rejects further registrations, and calls `on_drained` once all in-flight messages have completed.
