@@ -6,11 +6,13 @@ use std::time::UNIX_EPOCH;
 
 use folio_broker::client::SendError;
 use folio_broker::{
-    ErrorKind, PayloadFormat, PublishError, Published, TopicError, TopicOptions, TopicPolicies,
+    AccessMode, ErrorKind, PayloadFormat, ProducerOptions, PublishError, Published, TopicError, TopicOptions,
+    TopicPolicies,
 };
+use folio_ledger::storage::StoreError;
 
 use crate::helpers::{SECOND, broker, payloads};
-use crate::support::node::TestNode;
+use crate::support::node::{TestNode, request_producer};
 
 fn small_messages() -> TestNode {
     TestNode::built(TopicOptions { max_message_bytes: 100, ..TopicOptions::default() })
@@ -195,4 +197,82 @@ fn close_does_not_wait_for_the_publish_rate() {
     }
     node.ok(node.broker.close());
     assert_eq!(topic.statistics().messages, 100);
+}
+
+#[test]
+fn broker_close_returns_the_error_of_a_dropped_receipt() {
+    for is_producer_dropped in [false, true] {
+        let node = small_messages();
+        let producer = node.producer();
+        drop(node.ok(producer.message(vec![0; 200]).enqueue()));
+        let _retained = (!is_producer_dropped).then_some(producer);
+        node.run();
+
+        let error = node.error(node.broker.close());
+        assert_eq!((error.kind(), error.topic()), (ErrorKind::InvalidInput, Some("orders")));
+        assert!(!error.is_send_outcome_unknown());
+    }
+}
+
+#[test]
+fn broker_close_does_not_repeat_an_error_that_a_receipt_or_a_flush_has_returned() {
+    let node = small_messages();
+    let producer = node.producer();
+    drop(node.ok(producer.message(vec![0; 200]).enqueue()));
+    assert!(is_too_large(&node.done(producer.flush())));
+    assert_eq!(node.error_kind(producer.message(vec![0; 200]).send()), ErrorKind::InvalidInput);
+
+    node.ok(node.broker.close());
+}
+
+#[test]
+fn message_that_exceeds_the_store_once_encoded_fails_no_other() {
+    let node = TestNode::built(TopicOptions { max_message_bytes: usize::MAX, ..TopicOptions::default() });
+    let [careless, other] = [node.producer(), node.producer()];
+    let max_bytes = node.topic().ledger().max_entry_bytes();
+
+    node.storage.hold_appends(true);
+    let before = node.ok(other.message("before").enqueue());
+    assert_eq!(node.error_kind(careless.message(vec![0; max_bytes]).send()), ErrorKind::InvalidInput);
+    let after = node.ok(other.message("after").enqueue());
+    node.storage.hold_appends(false);
+
+    node.ok(before);
+    node.ok(after);
+    assert_eq!((node.stored_entries("orders"), node.topic().statistics().fences), (2, 0));
+}
+
+#[test]
+fn send_of_a_replaced_producer_says_that_it_may_be_stored() {
+    let node = broker();
+    let replaced = node.ok(node.broker.producer("orders").name("name"));
+    node.storage.hold_appends(true);
+    let receipt = node.ok(replaced.message("in flight").enqueue());
+
+    let mut successor = pin!(node.broker.producer("orders").name("name").into_future());
+    assert!(node.poll(successor.as_mut()).is_pending());
+    let error = node.error(receipt);
+    assert!(error.is_send_outcome_unknown() && error.to_string().contains("may still be stored"), "{error}");
+
+    node.storage.hold_appends(false);
+    node.ok(successor);
+    assert_eq!(node.stored_entries("orders"), 1);
+}
+
+#[test]
+fn send_that_cannot_be_resent_says_that_it_may_be_stored() {
+    let node = broker();
+    let producer = node.producer();
+    node.storage.fail_appends(0, [StoreError::Full]);
+
+    // Another producer gains exclusive access while this one is disconnected.
+    node.storage.hold_appends(true);
+    let receipt = node.ok(producer.message("in flight").enqueue());
+    let exclusive = ProducerOptions { access: AccessMode::WaitForExclusive, ..ProducerOptions::default() };
+    let _other = request_producer(&node.topic(), exclusive);
+    node.storage.hold_appends(false);
+    node.pass(60 * SECOND, SECOND);
+
+    let error = node.error(receipt);
+    assert!(error.is_send_outcome_unknown() && error.to_string().contains("may or may not"), "{error}");
 }

@@ -7,6 +7,7 @@ use folio_sync::Mutex;
 
 use super::inbox::{InFlight, ProducerInbox};
 use super::settings::SendError;
+use super::unreported::UnreportedErrors;
 use crate::publish::Published;
 
 /// A flush that is waiting for earlier sends to complete.
@@ -28,7 +29,6 @@ struct UnreceivedSend {
 }
 
 /// Collects the results of one driver step, so that they are reported together.
-#[derive(Default)]
 pub(super) struct Completions {
     succeeded: Vec<(InFlight, Published)>,
     /// Each failed send, with the number of the first flush that was requested after it.
@@ -41,9 +41,23 @@ pub(super) struct Completions {
     /// reports the error instead.
     unreceived: Vec<(SendError, Promise<(), SendError>)>,
     unreceived_sends: Vec<UnreceivedSend>,
+    unreported: UnreportedErrors,
 }
 
 impl Completions {
+    pub(super) fn new(unreported: UnreportedErrors) -> Self {
+        Self {
+            succeeded: Vec::new(),
+            failed: Vec::new(),
+            flushes: VecDeque::new(),
+            next_flush: 0,
+            unflushed_error: None,
+            unreceived: Vec::new(),
+            unreceived_sends: Vec::new(),
+            unreported,
+        }
+    }
+
     /// Records a successful send. `index` is the number of earlier messages that are still in flight.
     #[inline]
     pub(super) fn push_success(&mut self, index: usize, send: InFlight, published: Published) {
@@ -135,7 +149,7 @@ impl Completions {
             !is_redundant && !send.promise.is_received()
         });
         for (send, error, flush) in self.failed.drain(..) {
-            send.promise.offer(Err(error.clone()));
+            self.unreported.fail_send(&send.promise, error.clone());
             if !send.always_fails_flush {
                 self.unreceived_sends.push(UnreceivedSend { flush, error, promise: send.promise });
             }
@@ -160,7 +174,7 @@ impl Completions {
         let Some(error) = lost_error.or(flush.first_error).or(send_error) else {
             return flush.promise.complete(Ok(()));
         };
-        flush.promise.offer(Err(error.clone()));
+        self.unreported.fail_flush(&flush.promise, error.clone());
         self.unreceived.push((error, flush.promise));
     }
 }

@@ -8,6 +8,7 @@ mod inbox;
 mod key;
 mod message;
 mod settings;
+mod unreported;
 
 use std::fmt;
 use std::future::Future;
@@ -22,6 +23,7 @@ use folio_turn::Turn;
 use self::driver::ProducerDriver;
 use self::inbox::{EventSender, InFlight, ProducerEvent, ProducerInbox};
 use self::settings::ProducerConfig;
+use self::unreported::UnreportedErrors;
 use super::wait_list::Waiter;
 use crate::broker::{ActiveSenders, Broker};
 use crate::error::{CloseReason, Error, TopicError};
@@ -59,8 +61,8 @@ enum Admission {
 /// [deduplication](crate::Deduplication), no message is stored twice. If the failures last for
 /// [`patience`](ProducerSettings::patience), the producer stops permanently.
 ///
-/// A dropped producer still sends its in-flight messages, and [`Broker::shutdown`] waits for them. To learn
-/// whether they were all stored, call [`flush`](Self::flush) first.
+/// A dropped producer still sends its in-flight messages, and [`Broker::shutdown`] waits for them.
+/// [`Broker::close`] returns the error of a send that neither its future nor a [`flush`](Self::flush) has returned.
 #[derive(Clone)]
 pub struct Producer(Arc<Handle>);
 
@@ -69,6 +71,7 @@ struct Handle {
     broker: Broker,
     topic: StdArc<str>,
     event_sender: EventSender,
+    unreported: UnreportedErrors,
     max_pending: usize,
     max_pending_bytes: usize,
 }
@@ -87,12 +90,14 @@ impl Producer {
         let executor = broker.producer_executor(topic);
         let (max_pending, max_pending_bytes) =
             (config.settings.max_pending.max(1), config.max_pending_bytes.max(1));
-        let driver = ProducerDriver::new(broker, topic, config, Arc::clone(&inbox));
+        let topic: StdArc<str> = topic.into();
+        let unreported = UnreportedErrors::new(broker, &topic);
+        let driver = ProducerDriver::new(broker, &topic, config, Arc::clone(&inbox), unreported.clone());
         let turn = Turn::builder(driver).yield_to(Arc::clone(&executor));
         let event_sender = EventSender { inbox, turn, executor };
         event_sender.submit(ProducerEvent::Connect);
-        let (broker, topic) = (broker.clone(), topic.into());
-        Self(Arc::new(Handle { broker, topic, event_sender, max_pending, max_pending_bytes }))
+        let broker = broker.clone();
+        Self(Arc::new(Handle { broker, topic, event_sender, unreported, max_pending, max_pending_bytes }))
     }
 
     /// Returns the name of the topic.
@@ -138,7 +143,7 @@ impl Producer {
             Admission::Full => Err(Full { message: draft.into_outgoing() }),
             Admission::Rejected(error) => {
                 let (promise, sent) = Promise::new();
-                promise.complete(Err(error));
+                self.0.unreported.fail_rejected_send(&promise, error);
                 Ok(sent)
             }
         }

@@ -119,15 +119,19 @@ pub struct Full {
 }
 
 /// The error returned when a message was not stored, or is not known to have been stored.
+///
+/// [`is_outcome_unknown`](Self::is_outcome_unknown) tells the two apart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
     /// The topic rejected this message. The producer and its other messages are unaffected.
+    ///
+    /// A message of a transaction also fails with this if its append does, because it is not resent.
     #[error("the message was rejected: {0}")]
     Refused(#[source] PublishError),
     /// The producer has stopped, for example because the topic was terminated, another producer took its
     /// name, or its retry timeout expired.
-    #[error("{0}")]
+    #[error("the producer has stopped, and a message in flight may still be stored: {0}")]
     Closed(CloseReason),
     /// The topic rejected the producer.
     #[error("the producer was rejected: {0}")]
@@ -135,6 +139,9 @@ pub enum SendError {
     /// The topic could not be opened.
     #[error("the producer failed to connect: {0}")]
     Topic(#[source] TopicError),
+    /// The message was in flight when the producer lost its connection, and reconnecting failed with this error.
+    #[error("the message may or may not have been stored: {0}")]
+    Interrupted(#[source] Box<SendError>),
     /// The message has metadata, but the topic has [raw](crate::PayloadFormat::Raw) payloads. The producer is
     /// unaffected.
     #[error("the topic has raw payloads, which cannot carry a key, properties or times")]
@@ -150,6 +157,23 @@ pub enum SendError {
 }
 
 impl SendError {
+    /// Returns `true` if the message may be stored although its send has failed.
+    ///
+    /// That can happen to the messages in flight when a producer stops. Without deduplication, sending such a
+    /// message again can store it twice.
+    pub fn is_outcome_unknown(&self) -> bool {
+        match self {
+            Self::Refused(PublishError::NotStored(error)) => error.is_outcome_unknown(),
+            Self::Refused(PublishError::Closed(_)) | Self::Closed(_) | Self::Interrupted(_) => true,
+            Self::Refused(_)
+            | Self::Producer(_)
+            | Self::Topic(_)
+            | Self::RawTopic
+            | Self::TransactionEnded
+            | Self::SequenceUsed => false,
+        }
+    }
+
     /// Returns `true` if sending the message again may succeed later.
     ///
     /// Except after [`Refused`](Self::Refused), this producer has stopped, so that needs a new one.
@@ -159,6 +183,7 @@ impl SendError {
             Self::Refused(error) => error.is_retryable(),
             Self::Producer(error) => error.is_retryable(),
             Self::Topic(error) => error.is_retryable(),
+            Self::Interrupted(error) => error.is_retryable(),
             Self::RawTopic | Self::TransactionEnded | Self::SequenceUsed => false,
         }
     }
@@ -177,9 +202,18 @@ impl Cause for SendError {
             Self::Closed(reason) => (reason.kind(), reason.is_retryable()),
             Self::Producer(error) => error.classify(),
             Self::Topic(error) => error.classify(),
+            Self::Interrupted(error) => error.classify(),
             Self::RawTopic | Self::SequenceUsed => (ErrorKind::InvalidInput, false),
             Self::TransactionEnded => (ErrorKind::TransactionEnded, false),
         }
+    }
+}
+
+impl Error {
+    /// Returns `true` if this is the error of a send whose [message may be stored](SendError::is_outcome_unknown).
+    pub fn is_send_outcome_unknown(&self) -> bool {
+        let cause = std::error::Error::source(self).and_then(|cause| cause.downcast_ref::<SendError>());
+        cause.is_some_and(SendError::is_outcome_unknown)
     }
 }
 

@@ -17,6 +17,7 @@ use super::completions::Completions;
 use super::encode::Draft;
 use super::inbox::{InFlight, ProducerEvent, ProducerInbox};
 use super::settings::{ProducerConfig, SendError};
+use super::unreported::UnreportedErrors;
 use crate::broker::Broker;
 use crate::error::{CloseReason, Error, PublishError};
 use crate::options::PayloadFormat;
@@ -84,6 +85,7 @@ impl ProducerDriver {
         topic: &str,
         config: ProducerConfig,
         inbox: Arc<Mutex<ProducerInbox>>,
+        unreported: UnreportedErrors,
     ) -> Self {
         Self {
             broker: broker.clone(),
@@ -105,7 +107,7 @@ impl ProducerDriver {
             pending: VecDeque::new(),
             sent_count: 0,
             batch: Vec::new(),
-            completions: Completions::default(),
+            completions: Completions::new(unreported),
             failing_since: None,
             backoff: Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
             has_used_transactions: false,
@@ -130,10 +132,20 @@ impl ProducerDriver {
         if self.in_flight() > 0 {
             self.broker.senders().report_failure(|| Error::of_topic(&self.topic)(error.clone()));
         }
-        let pending = std::mem::take(&mut self.pending).into_iter().map(|message| message.send);
-        for send in pending.chain(std::mem::take(&mut self.unsequenced).into_iter().map(|(_, send)| send)) {
+
+        // An earlier connection may have published the encoded messages.
+        let unknown = if error.is_outcome_unknown() {
+            error.clone()
+        } else {
+            SendError::Interrupted(Box::new(error.clone()))
+        };
+        for message in std::mem::take(&mut self.pending) {
+            self.completions.push_failure(0, message.send, unknown.clone());
+        }
+        for (_, send) in std::mem::take(&mut self.unsequenced) {
             self.completions.push_failure(0, send, error.clone());
         }
+
         self.sent_count = 0;
         for waiter in std::mem::take(&mut self.last_sequence_waiters) {
             waiter.complete(Err(error.clone()));
