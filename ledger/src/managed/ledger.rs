@@ -111,7 +111,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
         match self.check_size(&payload).and_then(|()| self.submitter.admit()) {
             Ok(generation) => self.submitter.submit(AppendRequest { payload, token, generation }),
             Err(error) => {
-                self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error)
+                self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
             }
         }
     }

@@ -68,6 +68,9 @@ impl SharedLog {
 
     /// Returns the failure, if any, that includes an append which has waited for room since `generation`.
     pub(crate) fn failure_after(&self, generation: u64) -> Option<Cause<LogError>> {
+        if self.failures.generation() == generation {
+            return None;
+        }
         self.state.lock().last_failure.as_deref().filter(|cause| cause.generation > generation).cloned()
     }
 
