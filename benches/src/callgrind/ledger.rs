@@ -56,7 +56,9 @@ fn open(worker: &Stepped) -> (ManagedLedger<u64>, ManagedCursor) {
     let (tell, told) = channel();
     factory.open("kernel", Deaf, Done::new(move |ledger| drop(tell.send(ledger))));
     worker.run_all();
-    let ledger = told.recv().expect("the callback should run").expect("in-memory storage should not fail");
+    let mut ledger =
+        told.recv().expect("the callback should run").expect("in-memory storage should not fail");
+    ledger.share_payloads();
     let cursor = ledger.cursor(Position::EARLIEST, || ());
     (ledger, cursor)
 }

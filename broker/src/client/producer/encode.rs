@@ -62,6 +62,14 @@ impl Draft {
         }
     }
 
+    /// Frees the spare capacity of a payload that is the only owner of its buffer.
+    #[inline]
+    pub(super) fn shrink(&mut self) {
+        if self.payload.is_unique() {
+            self.payload = compact_payload(std::mem::take(&mut self.payload));
+        }
+    }
+
     /// Returns the approximate memory that the message occupies.
     pub(super) fn bytes(&self) -> usize {
         let properties = self.extras.iter().flat_map(|extras| &extras.properties);

@@ -157,7 +157,9 @@ impl Producer {
     fn admit(&self, draft: &mut Draft, is_awaited: bool) -> Admission {
         let Handle { broker, event_sender, max_pending, max_pending_bytes, .. } = &*self.0;
         let (promise, sent) = Promise::new();
+        draft.shrink();
         let bytes = draft.bytes();
+
         let mut inbox = event_sender.inbox.lock();
         if inbox.in_flight >= *max_pending || is_awaited && inbox.is_out_of_bytes(*max_pending_bytes) {
             return Admission::Full;

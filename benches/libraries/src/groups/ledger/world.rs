@@ -80,7 +80,9 @@ impl<T: Send + 'static> World<T> {
             ..LedgerOptions::default()
         };
         let factory = LedgerFactory::new(options, parts).expect("the options should be valid");
-        let ledger = answer(|done| factory.open("benchmark", sink, done));
+        let mut ledger = answer(|done| factory.open("benchmark", sink, done));
+        // Clones of one payload stand for buffers of their own, which would not be copied either.
+        ledger.share_payloads();
         Self { ledger, factory, pool, _folder: folder }
     }
 
