@@ -63,9 +63,10 @@ use crate::storage::Durability;
 /// decide that yourself, set [`stop_after_failure`](crate::LedgerOptions::stop_after_failure).
 ///
 /// # Progress
-/// Handing an append to the worker is lock-free, unless a future holds an error that nobody has taken. Reads of cached entries complete on the calling thread if
-/// the [`completion`](crate::LedgerOptions::completion) policy allows it. The cache lookup is lock-free, and
-/// recording the read position briefly takes one lock that the managed ledger's cursors share.
+/// Handing an append to the worker is lock-free, except while appends are refused after a failure. Reads of cached
+/// entries complete on the calling thread if the [`completion`](crate::LedgerOptions::completion) policy allows it.
+/// The cache lookup is lock-free, and recording the read position briefly takes one lock that the managed ledger's
+/// cursors share.
 pub struct ManagedLedger<T: Send + 'static> {
     submitter: Arc<AppendSubmitter<T>>,
     core: Arc<LedgerCore>,
