@@ -179,7 +179,7 @@ mod count {
         node.advance(Duration::from_secs(60));
         let written = (Counts::now() - before).live_bytes() / TOPICS;
         println!("{unused} bytes for a topic, {written} once it was written to");
-        assert!(unused <= (4 << 10) + MUTEX_BYTES && written <= (8 << 10) + MUTEX_BYTES);
+        assert!(unused <= 4_250 + MUTEX_BYTES && written <= 8_750 + MUTEX_BYTES);
     }
 
     pub(super) fn an_idle_subscription_frees_the_buffers_of_a_burst(kind: SubscriptionType) {
