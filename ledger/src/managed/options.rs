@@ -95,10 +95,11 @@ pub struct LedgerOptions {
     /// limit is capped at about 4 GiB, and at what the metadata store accepts [in one
     /// commit](crate::storage::MetadataLimits). Defaults to 16 MiB.
     pub max_cursor_bytes: usize,
-    /// Whether any failed or rejected append makes later appends fail until
+    /// Whether appends keep failing after a failed one, until
     /// [`resume_appends`](crate::ManagedLedger::resume_appends) is called.
     ///
-    /// Enable this if you pipeline appends and cannot accept a gap in the sequence. Defaults to `false`.
+    /// Defaults to `false`, with which they [proceed once the caller has the
+    /// error](crate::ManagedLedger#failed-appends).
     pub stop_after_failure: bool,
     /// Whether to create the managed ledger if it does not exist. Defaults to `true`.
     pub create: bool,
