@@ -12,12 +12,7 @@ use super::driver::Core;
 
 /// Queues `change` once there is room for it. If the future is dropped before that, the change has no effect.
 pub(crate) async fn submit_when_ready(core: &Core, change: Change) {
-    if let Err(error) = change.check_earlier_appends() {
-        return change.refuse(error);
-    }
-
-    let generations = change.appended_logs().map(|log| log.failures.generation()).collect();
-    let mut waiter = Waiter { core, change: Some(change), generations, ticket: None };
+    let mut waiter = Waiter { core, change: Some(change), generations: SmallVec::new(), ticket: None };
     poll_fn(|context| waiter.poll(context)).await;
 }
 
@@ -35,8 +30,19 @@ impl Waiter<'_> {
         // Cloning or dropping a waker runs arbitrary code, so do both outside the lock.
         let waker = context.waker().clone();
         let mut control = self.core.control.lock();
-        let queue = &mut control.queue;
 
+        // The writer records a failure under this lock, so it comes either before both steps or after them.
+        if let Some(change) = self.change.take_if(|_| self.ticket.is_none()) {
+            if let Err(error) = change.check_earlier_appends() {
+                drop(control);
+                change.refuse(error);
+                return Poll::Ready(());
+            }
+            self.generations = change.appended_logs().map(|log| log.failures.generation()).collect();
+            self.change = Some(change);
+        }
+
+        let queue = &mut control.queue;
         let is_first = queue.waiters.keys().next() == self.ticket.as_ref();
         if let Some(mut change) = self.change.take_if(|change| is_first && queue.has_room_for(change)) {
             self.apply_failures(&mut change);

@@ -126,6 +126,26 @@ fn append_that_waits_for_room_fails_with_the_one_before_it() {
 }
 
 #[test]
+fn append_when_ready_fails_with_an_earlier_one_that_fails_during_the_call() {
+    let store = LogStore::builder().open_in(SimDirectory::new()).unwrap();
+    let [log, other] = ["log", "other"].map(|name| wait(store.log(name)).unwrap());
+
+    // The size of the batch varies the time that the call takes, and so the point at which the writer meets it.
+    for round in 0..3_000 {
+        let mut batch = WriteBatch::new();
+        batch.append_all(&log, ["commit"]);
+        for _ in 0..1 << (round % 12) {
+            batch.append_all(&other, [""; 0]);
+        }
+
+        let misplaced = log.append_at(7, ["a"]);
+        let commit = wait(batch.commit_when_ready());
+        assert!(matches!(cause_of(wait(commit)), LogError::NotNext { .. }));
+        wait(misplaced).unwrap_err();
+    }
+}
+
+#[test]
 fn flush_returns_the_error_of_dropped_futures_once() {
     let log = open(small(), &SimDirectory::new());
     drop(append_too_large(&log));
