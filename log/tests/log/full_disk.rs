@@ -243,8 +243,10 @@ fn pipeline(logs: &[Log], seed: &mut Seed) -> Result<(), LogError> {
         }
     }
 
-    // The refused appends may fail this.
-    let _flushed = wait(logs[0].flush());
+    // Each flush takes the error of its log's refused appends, which would otherwise fail the next append.
+    for log in logs {
+        let _flushed = wait(log.flush());
+    }
     truncations.into_iter().try_for_each(wait)
 }
 
