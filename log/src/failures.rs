@@ -72,6 +72,8 @@ struct ThreadProgress {
     failed: u64,
     /// The newest generation that the thread is aware of.
     received: u64,
+    /// The ID of the thread's newest error, while its future exists.
+    held_id: Option<u64>,
 }
 
 /// Stands for all errors whose futures were dropped.
@@ -119,7 +121,7 @@ impl<E> Failures<E> {
     /// Admits all appends again. Errors that were not received stay unreported.
     pub fn resume(&self) {
         if self.generation_if_clear().is_none() {
-            self.update(|state| state.resume(state.generation()));
+            self.update(|state| state.resume(state.generation(), |_| true));
         }
     }
 
@@ -185,8 +187,9 @@ impl<E: Clone> Failures<E> {
     pub fn record(this: &Arc<Self>, error: &E, generation: Option<u64>, thread: ThreadId) -> Receipt<E> {
         let generation = generation.unwrap_or(0);
         let id = this.update(|state| {
-            state.note_failed(thread, generation);
             state.last_id += 1;
+            state.note_failed(thread, generation);
+            state.threads.entry(thread).or_default().held_id = Some(state.last_id);
             state.held.insert(state.last_id, error.clone());
             state.last_id
         });
@@ -235,7 +238,7 @@ impl<E> State<E> {
     }
 
     fn refuses(&self, thread: ThreadId) -> bool {
-        let ThreadProgress { failed, received } = self.threads.get(&thread).copied().unwrap_or_default();
+        let ThreadProgress { failed, received, .. } = self.threads.get(&thread).copied().unwrap_or_default();
         received < failed || (received < self.generation() && self.refuses_all())
     }
 
@@ -250,10 +253,10 @@ impl<E> State<E> {
         progress.received = progress.received.max(generation);
     }
 
-    /// Makes all threads aware of the generations up to `generation`.
-    fn resume(&mut self, generation: u64) {
+    /// Makes the current thread, and those that `is_resumed` accepts, aware of the generations up to `generation`.
+    fn resume(&mut self, generation: u64, is_resumed: impl Fn(&ThreadProgress) -> bool) {
         self.note_received(current_thread(), generation);
-        for progress in self.threads.values_mut() {
+        for progress in self.threads.values_mut().filter(|progress| is_resumed(progress)) {
             progress.received = progress.received.max(generation);
         }
     }
@@ -297,7 +300,9 @@ impl<E> Receipt<E> {
             } else {
                 state.held = state.held.split_off(&(self.id + 1));
                 state.dropped.take_if(|dropped| dropped.last_id <= self.id);
-                state.resume(self.generation);
+
+                // A thread that still has its future expects the error from that, not from another thread's flush.
+                state.resume(self.generation, |progress| progress.held_id.is_none());
             }
         });
     }
@@ -305,8 +310,12 @@ impl<E> Receipt<E> {
 
 impl<E> Drop for Receipt<E> {
     fn drop(&mut self) {
-        if self.thread.is_some() {
-            self.failures.update(|state| state.note_dropped(self.id));
-        }
+        let Some(thread) = self.thread else { return };
+        self.failures.update(|state| {
+            if let Some(progress) = state.threads.get_mut(&thread) {
+                progress.held_id.take_if(|id| *id == self.id);
+            }
+            state.note_dropped(self.id);
+        });
     }
 }

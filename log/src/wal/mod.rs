@@ -103,7 +103,8 @@ const TARGET: &str = "folio_ledger::log";
 /// When an append fails, so do the later appends to its log that start before the error is returned, with
 /// [`EarlierAppendFailed`](LogError::EarlierAppendFailed). No entry thus takes the place of a failed one unnoticed.
 /// Appends proceed again once one of those futures has returned its error. If several threads have failed appends,
-/// each must receive an error of its own. A [`flush`](Self::flush) that returns the error lets all threads proceed.
+/// each must receive an error of its own. A [`flush`](Self::flush) that returns the error lets its own thread proceed,
+/// and those that have dropped their futures. Tasks that share a thread count as one caller.
 ///
 /// Other logs, values and truncations are not affected. Put changes that depend on each other into one
 /// [`WriteBatch`].

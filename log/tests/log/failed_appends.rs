@@ -188,6 +188,20 @@ fn error_that_is_never_taken_stops_only_its_own_thread_for_good() {
 }
 
 #[test]
+fn flush_of_another_thread_lets_a_caller_proceed_only_if_it_has_dropped_its_future() {
+    let log = open(small(), &SimDirectory::new());
+    let flush_elsewhere = || thread::scope(|scope| scope.spawn(|| wait(log.flush())).join().unwrap());
+
+    let _held = append_too_large(&log);
+    flush_elsewhere().unwrap_err();
+    assert!(matches!(cause_of(log.blocking_append("commit")), LogError::TooLarge { .. }));
+
+    drop(append_too_large(&log));
+    flush_elsewhere().unwrap_err();
+    assert_eq!(log.blocking_append("later").unwrap(), 0);
+}
+
+#[test]
 fn error_of_an_earlier_failure_does_not_stand_for_a_later_one() {
     let log = open(small(), &SimDirectory::new());
     let [first, second] = [append_too_large(&log), log.append("a")];
