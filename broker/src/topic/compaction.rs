@@ -1,5 +1,6 @@
 //! Starts, reports and ends the compaction of a topic.
 
+use folio_ledger::unstable::is_guest_of_server;
 use folio_ledger::{Done, LedgerError, Promise, ask, detach};
 use folio_sync::Arc;
 
@@ -124,7 +125,7 @@ impl TopicState {
         // Checked first, because `enable` stores a manifest.
         let was_enabled = Manifest::stored(&self.ledger.properties()).is_some();
 
-        Compactor::set_threshold(compactor, threshold);
+        self.apply_threshold(compactor, threshold);
         let enabled = compactor.enable().await;
         if let Err(error) = &enabled {
             tracing::warn!(topic = self.ledger.name(), %error, "cannot enable compaction; retaining everything");
@@ -136,12 +137,20 @@ impl TopicState {
         enabled.is_ok()
     }
 
+    /// Makes `threshold` start runs, except in a server's directory.
+    fn apply_threshold(&self, compactor: &StdArc<Compactor>, threshold: u64) {
+        // A run would discard the keyless messages and the deletions that the server's settings retain.
+        if !is_guest_of_server(&self.context.factory) {
+            Compactor::set_threshold(compactor, threshold);
+        }
+    }
+
     /// Applies `threshold`. Unless it is 0, also stores the cursor that retains the log. Then calls `done`.
     pub(super) fn set_compaction_threshold(&self, threshold: u64, done: impl FnOnce() + Send + 'static) {
         // Removing a threshold must not create a compactor.
         let compactor = if threshold == 0 { self.features.compactor() } else { Some(self.compactor()) };
         let Some(compactor) = compactor.cloned() else { return done() };
-        Compactor::set_threshold(&compactor, threshold);
+        self.apply_threshold(&compactor, threshold);
 
         detach(async move {
             // After a failure, the next check of the threshold tries again.

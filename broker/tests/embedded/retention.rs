@@ -1,6 +1,10 @@
 //! What a topic keeps while no retention is set.
 
-use folio_broker::{Broker, ErrorKind, TopicPolicies, wait};
+use std::time::Duration;
+
+use folio_broker::{Broker, CompactionOptions, ErrorKind, TopicPolicies, wait};
+use folio_ledger::unstable::{claim_for_server, mark_as_servers};
+use folio_test_support::{TempDir, wait_until};
 
 use crate::helpers::{HOUR, MINUTE, broker};
 
@@ -40,9 +44,39 @@ fn deleting_the_last_subscription_keeps_its_backlog() {
 #[test]
 fn a_broker_in_memory_stores_up_to_half_its_budget() {
     let broker = Broker::builder().memory_budget(128 << 20).in_memory().unwrap();
-    let producer = wait(broker.producer("orders").retry_timeout(std::time::Duration::from_secs(2))).unwrap();
+    let producer = wait(broker.producer("orders").retry_timeout(Duration::from_secs(2))).unwrap();
 
     let send = || wait(producer.message(vec![0; 1 << 20]).send());
     let (stored, error) = (0..128).find_map(|count| send().err().map(|error| (count, error))).unwrap();
     assert_eq!((stored, error.kind()), (63, ErrorKind::Storage), "{error}");
+}
+
+#[test]
+fn a_threshold_starts_no_compaction_in_a_servers_directory() {
+    let directory = TempDir::new("guest-compaction");
+    let mut compaction = CompactionOptions::default();
+    compaction.retains_keyless = true;
+    compaction.check_interval = Duration::ZERO;
+
+    let server = Broker::builder().compaction(compaction).open(directory.path()).unwrap();
+    claim_for_server(server.ledger_factory());
+    wait(async {
+        let producer = server.producer("orders").await.unwrap();
+        mark_as_servers(server.ledger_factory()).await.unwrap();
+        server.set_policies("orders", TopicPolicies::new().compaction_threshold(1)).await.unwrap();
+
+        producer.message("keyless").send().await.unwrap();
+        server.compact_topic("orders").await.unwrap();
+        producer.message("keyed").key("key").send().await.unwrap();
+        server.close().await.unwrap();
+    });
+
+    // A topic is unloaded only after any run that is due.
+    let guest = Broker::builder().unload_idle_after(Duration::ZERO).open(directory.path()).unwrap();
+    drop(wait(guest.reader("orders")).unwrap());
+    wait_until("the topic is unloaded", || guest.open_topics().is_empty());
+
+    let reader = wait(guest.reader("orders").compacted()).unwrap();
+    assert_eq!(wait(reader.receive()).unwrap().payload, "keyless");
+    wait(guest.close()).unwrap();
 }
