@@ -131,7 +131,7 @@ impl<T: Send + 'static> ManagedLedger<T> {
     pub fn append(&self, payload: Bytes, token: T) {
         match self.check_size(&payload).and_then(|()| self.submitter.admit()) {
             Ok(generation) => {
-                self.submitter.submit(AppendRequest { payload: self.compact(payload), token, generation })
+                self.submitter.submit(AppendRequest { payload: self.compact(payload), token, generation });
             }
             Err(error) => {
                 self.submitter.rejecter.refuse(AppendRequest { payload, token, generation: 0 }, &error);
