@@ -9,7 +9,6 @@ impl FactoryBuilder {
     /// Opens the store in the directory `path`, and creates both if necessary.
     ///
     /// Blocks while the store is recovered. The first open of a [backup](LedgerFactory::backup) verifies all of it.
-    /// If this process has just dropped the store's managed ledgers, the open waits for their closes.
     ///
     /// # Errors
     /// Fails if an option is invalid, or if the store is open elsewhere, damaged or inaccessible. A directory

@@ -614,16 +614,9 @@ impl<T: Send + 'static> CloseHandle<T> {
 
 impl<T: Send + 'static> Drop for ManagedLedger<T> {
     fn drop(&mut self) {
-        let is_abandoned = !self.submitter.is_closing();
         // Relaxed: the close reads the flag on this thread.
-        self.submitter.is_abandoned.store(is_abandoned, Ordering::Relaxed);
-
-        #[cfg(not(any(loom, shuttle)))]
-        let counted = is_abandoned.then(|| self.registration.factory().count_dropped_handle());
-        self.close(Done::new(move |_| {
-            #[cfg(not(any(loom, shuttle)))]
-            drop(counted);
-        }));
+        self.submitter.is_abandoned.store(!self.submitter.is_closing(), Ordering::Relaxed);
+        self.close(Done::new(|_| ()));
     }
 }
 

@@ -8,10 +8,7 @@ use std::time::{Duration, Instant};
 use crate::process::Process;
 use bytes::Bytes;
 use folio_ledger::storage::{METADATA_FILE, MemoryMetadata, MemoryStorage, RedbMetadata, RedbOptions};
-use folio_ledger::{
-    Callbacks, Done, Handover, LedgerFactory, LedgerOptions, ManagedLedger, Position, Promise, Wait, wait,
-};
-use folio_sync::{Executor, Job};
+use folio_ledger::{Callbacks, Done, Handover, LedgerOptions, ManagedLedger, Position, Promise, Wait, wait};
 use folio_test_support::{HANG_TIMEOUT, TempDir, quick_or_long};
 
 fn tiny() -> LedgerOptions {
@@ -278,22 +275,4 @@ fn full_store_accepts_appends_again_after_trimming() {
         drop((cursor, ledger));
         process.shut();
     }
-}
-
-#[test]
-fn reopening_a_directory_waits_for_the_slow_close_of_a_dropped_handle() {
-    let directory = TempDir::new("dropped");
-    let factory = LedgerFactory::open_dir(directory.path()).unwrap();
-    let ledger = wait(factory.ledger("orders")).unwrap();
-    wait(ledger.append_future("hello".into())).unwrap();
-
-    // This delays the close for longer than an open waits for a lock.
-    for worker in factory.owned_workers() {
-        worker.submit(Job::new(|| std::thread::sleep(Duration::from_millis(1_500)))).unwrap();
-    }
-    drop((ledger, factory));
-
-    let factory = LedgerFactory::open_dir(directory.path()).unwrap();
-    assert_eq!(wait(factory.ledger("orders")).unwrap().statistics().entries, 1);
-    wait(factory.close()).unwrap();
 }

@@ -2,11 +2,10 @@
 
 mod backup;
 mod detachable;
-mod dropped;
 
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use folio_cache::{CacheManager, CacheOptions, CacheOptionsError};
 use folio_executor::{OrderedBuilder, OrderedExecutor, Worker};
@@ -19,7 +18,6 @@ use folio_sync::timers::ThreadTimers;
 use folio_sync::{Arc, Mutex, OnceLock, thread};
 
 use self::detachable::Detachable;
-use self::dropped::{DroppedHandle, open_after_closes};
 use super::{FactoryParts, LedgerFactory, LedgerOptions, Pairing, Workers};
 use crate::error::{ConfigError, LedgerError};
 use crate::storage::backup::BackupSource;
@@ -152,14 +150,13 @@ impl FactoryBuilder {
         let metadata = self.metadata.clone();
         let Self { log_memory, allow_inline, .. } = self;
 
-        let open_stores = || {
+        self.start(None, || {
             create_directory(path).map_err(|error| OpenError::from(error).with_path(path.display()))?;
             prepare(path, files.read_only)?;
 
             // One handle serves both stores, in case the directory is moved while the log is recovered.
             let directory = RealDirectory::new(path);
-            let (log, report) =
-                FileStorage::open_tuned(directory.clone(), files.clone(), log_memory, allow_inline)?;
+            let (log, report) = FileStorage::open_tuned(directory.clone(), files, log_memory, allow_inline)?;
             if let Some(cut) = report.cut {
                 tracing::warn!(path = %path.display(), ?cut, "truncated an interrupted write");
             }
@@ -168,13 +165,7 @@ impl FactoryBuilder {
             let metadata = RedbMetadata::open_in(&directory, &path.join(METADATA_FILE), &metadata)?;
             let backup = BackupSource::new(&log, &metadata);
             Ok((log, metadata, Some(backup)))
-        };
-
-        let factory = self.start(None, || open_after_closes(path, open_stores))?;
-        if let Some((owned, directory)) = factory.owned().zip(path.canonicalize().ok()) {
-            owned.directory.get_or_init(|| directory);
-        }
-        Ok(factory)
+        })
     }
 
     /// Creates a factory that stores everything in memory, with options [tuned for
@@ -232,7 +223,6 @@ impl FactoryBuilder {
             workers: pool.workers().to_vec(),
             memory_store_id,
             backup,
-            directory: OnceLock::new(),
             close_error: OnceLock::new(),
             resources: Mutex::new(Some(Resources { pool, evictor, timers, log, metadata })),
         };
@@ -256,8 +246,6 @@ pub(super) struct OwnedResources {
     pub(super) memory_store_id: Option<u64>,
     /// `None` unless the stores are in a directory.
     backup: Option<BackupSource>,
-    /// The canonical path of that directory.
-    directory: OnceLock<PathBuf>,
     /// Set if the release has found that the files of the stores were removed.
     close_error: OnceLock<StoreError>,
     /// Locked for the whole release, so that a concurrent close waits for it.
@@ -332,11 +320,6 @@ impl LedgerFactory {
     pub fn close(&self) -> Answer<(), LedgerError> {
         let factory = self.clone();
         ask(|done| self.shutdown(Done::new(move |result| factory.release_owned(result, done))))
-    }
-
-    /// Makes an open of the factory's directory, if it has one, wait until the result is dropped.
-    pub(super) fn count_dropped_handle(&self) -> Option<DroppedHandle> {
-        self.owned()?.directory.get().map(|directory| DroppedHandle::new(directory))
     }
 
     fn release_owned(self, result: Result<(), LedgerError>, done: Done<(), LedgerError>) {
