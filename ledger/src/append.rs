@@ -88,13 +88,27 @@ impl<T> ExactSizeIterator for Appended<'_, T> {}
 /// A sink that treats each token as a callback and calls it with the append's result.
 ///
 /// All tokens of a managed ledger have the same type. To append from several call sites, box the closures or
-/// use [`Promises`](crate::Promises).
+/// use [`Promises`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Callbacks;
 
 impl<F: FnOnce(Result<Position, AppendError>, Instant) + Send + 'static> AppendSink<F> for Callbacks {
     fn appended(&self, token: F, result: Result<Position, AppendError>, at: Instant) {
         token(result, at);
+    }
+}
+
+/// A sink that completes [`Promise`] tokens, for a managed ledger whose appends all return futures.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Promises;
+
+impl AppendSink<Promise> for Promises {
+    fn appended(&self, promise: Promise, result: Result<Position, AppendError>, _at: Instant) {
+        promise.complete(result);
+    }
+
+    fn token_to_promise(&self) -> Option<fn(Promise) -> Promise> {
+        Some(std::convert::identity)
     }
 }
 

@@ -7,15 +7,13 @@ use folio_log::storage::Position;
 use folio_log::storage::callback::Unanswered;
 use folio_log::unstable::{Failures, Receipt};
 use folio_sync::Arc;
-use folio_sync::time::Instant;
 
-use crate::append::AppendSink;
 use crate::error::AppendError;
 
 /// The sending half of a one-shot channel, which completes an [`Answer`].
 ///
-/// With the default type parameters, a promise is an append token. Use it with the [`Promises`] sink, or with
-/// a custom sink whose token implements `From<Promise>`.
+/// With the default type parameters, a promise is an append token. Use it with the
+/// [`Promises`](crate::Promises) sink, or with a custom sink whose token implements `From<Promise>`.
 ///
 /// Dropping an uncompleted promise completes it with [`Unanswered::unanswered`], which for an append is
 /// [`AppendError::Rejected`].
@@ -70,20 +68,6 @@ impl<T, E: Unanswered> Promise<T, E> {
 impl<T, E: Unanswered> fmt::Debug for Promise<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-/// A sink that completes [`Promise`] tokens, for a managed ledger whose appends all return futures.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Promises;
-
-impl AppendSink<Promise> for Promises {
-    fn appended(&self, promise: Promise, result: Result<Position, AppendError>, _at: Instant) {
-        promise.complete(result);
-    }
-
-    fn token_to_promise(&self) -> Option<fn(Promise) -> Promise> {
-        Some(std::convert::identity)
     }
 }
 

@@ -90,7 +90,7 @@ mod storage_reader;
 mod tail;
 pub mod unstable;
 
-pub use append::{AppendSink, Appended, Callbacks};
+pub use append::{AppendSink, Appended, Callbacks, Promises};
 pub use cursor::{
     CursorError, DEDUPLICATION_CURSOR, INTERNAL_CURSOR_PROPERTY, MAX_CURSOR_NAME_BYTES, MAX_PROPERTIES_BYTES,
     ManagedCursor, PersistStatus, ReadBounds, Replayed, ScanError, ScanOptions, ScanOutcome, WritePause,
@@ -114,7 +114,7 @@ pub use folio_log::{
     Follower, Log, LogEntry, LogError, LogStats, LogStore, LogStoreBuilder, Recovery, Salvage, SalvagedLog,
     WriteBatch, wait,
 };
-pub use future::{AppendFuture, Promise, Promises};
+pub use future::{AppendFuture, Promise};
 #[cfg(not(any(loom, shuttle)))]
 pub use inspect::inspect;
 pub use managed::{

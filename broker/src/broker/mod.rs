@@ -53,7 +53,7 @@ pub use self::builder::BrokerBuilder;
 pub use self::changes::TopicChanges;
 pub use self::inspect::StoredTopic;
 pub use self::parts::BrokerParts;
-pub(crate) use self::senders::{ActiveSenders, SenderGuard};
+pub(crate) use self::senders::{ActiveSenders, FailedProducer, SenderGuard};
 pub use self::transactions::TransactionCoordinator;
 
 /// The background work of a broker that is the only user of its stores, or knows which topics are its own.

@@ -6,14 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use folio_log::unstable::Failures;
 use folio_sync::atomic::{AtomicBool, Ordering};
 use folio_sync::unwind::contained;
 use folio_sync::{Arc, Mutex};
 
-use crate::client::SendError;
 use crate::error::Error;
-use crate::util::StdArc;
 
 type DrainCallback = Box<dyn FnOnce() + Send>;
 
@@ -24,14 +21,17 @@ struct State {
     on_drained: Vec<DrainCallback>,
     /// Why the first producer that gave up during shutdown could not store its messages.
     failure: Option<Error>,
-    /// The producers that have had failed sends, by the address of their failures.
-    failed: BTreeMap<usize, FailedProducer>,
+    /// The producers that have had failed sends, each by a unique key.
+    failed: BTreeMap<usize, Box<dyn FailedProducer>>,
 }
 
-struct FailedProducer {
-    #[cfg_attr(any(loom, shuttle), allow(dead_code, reason = "models do not close the broker"))]
-    topic: StdArc<str>,
-    failures: Arc<Failures<SendError>>,
+/// A producer that has had failed sends.
+pub(crate) trait FailedProducer: Send {
+    /// Returns `true` while the producer, or a future with one of its errors, exists.
+    fn is_in_use(&self) -> bool;
+
+    /// Returns the first error that no caller has received.
+    fn unreported_error(&self) -> Option<Error>;
 }
 
 /// Counts the client producers that have messages in flight.
@@ -70,11 +70,10 @@ impl ActiveSenders {
         }
     }
 
-    /// Makes the broker's close report the errors in a producer's `failures` that no caller receives.
-    pub(crate) fn watch(&self, topic: &StdArc<str>, failures: &Arc<Failures<SendError>>) {
+    /// Makes the broker's close report the errors of `producer` that no caller receives.
+    pub(crate) fn watch(&self, key: usize, producer: Box<dyn FailedProducer>) {
         let mut state = self.state.lock();
-        let producer = FailedProducer { topic: StdArc::clone(topic), failures: Arc::clone(failures) };
-        let is_new = state.failed.insert(Arc::as_ptr(failures).addr(), producer).is_none();
+        let is_new = state.failed.insert(key, producer).is_none();
         if !is_new || !state.failed.len().is_power_of_two() {
             return;
         }
@@ -82,8 +81,8 @@ impl ActiveSenders {
         // Of the producers that are gone, one with an unreported error is enough.
         let mut has_error = false;
         state.failed.retain(|_, producer| {
-            let is_in_use = Arc::strong_count(&producer.failures) > 1;
-            is_in_use || (producer.failures.has_unreported() && !std::mem::replace(&mut has_error, true))
+            producer.is_in_use()
+                || (producer.unreported_error().is_some() && !std::mem::replace(&mut has_error, true))
         });
     }
 
@@ -91,10 +90,10 @@ impl ActiveSenders {
     #[cfg(not(any(loom, shuttle)))]
     pub(super) fn failure(&self) -> Option<Error> {
         let state = self.state.lock();
-        let unreported = |producer: &FailedProducer| {
-            Failures::unreported(&producer.failures).map(|(error, _)| Error::of_topic(&producer.topic)(error))
-        };
-        state.failure.clone().or_else(|| state.failed.values().find_map(unreported))
+        state
+            .failure
+            .clone()
+            .or_else(|| state.failed.values().find_map(|producer| producer.unreported_error()))
     }
 
     /// Rejects further registrations, and calls `on_drained` once all in-flight messages have completed.

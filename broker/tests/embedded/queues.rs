@@ -186,3 +186,16 @@ fn held_producers_share_one_limit_and_stop_no_other() {
     store(&node, 100, BYTES);
     assert_eq!(usage(&node).sending, held);
 }
+
+#[test]
+fn a_queued_payload_keeps_no_spare_capacity() {
+    let node = broker();
+    let producer = node.ok(node.broker.producer("orders").max_pending(1));
+    let _in_flight = producer.send("first").unwrap();
+
+    // A message that is handed back has the form in which it would have been queued.
+    let mut buffer = vec![0; 64 << 10];
+    buffer.truncate(100);
+    let refused = producer.send(buffer).unwrap_err();
+    assert_eq!(Vec::from(refused.message.payload).capacity(), 100);
+}

@@ -25,9 +25,9 @@ use super::options::LedgerOptions;
 use super::pairing::PairingCheck;
 use super::server_store::Guest;
 use super::stores::Stores;
-use crate::append::AppendSink;
+use crate::append::{AppendSink, Promises};
 use crate::error::{ConfigError, LedgerError, LedgerOpenError, MAX_NAME_BYTES};
-use crate::future::{Promise, Promises};
+use crate::future::Promise;
 use crate::storage::{Capabilities, LogStorage, MetadataStore};
 
 #[cfg(not(any(loom, shuttle)))]

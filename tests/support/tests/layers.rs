@@ -8,9 +8,9 @@ use std::path::Path;
 const BROKER: &str = "error util < consumer memory < options < stall < snapshot transaction \
                       < backlog delivery_limits publish_time < publish dispatch replicate \
                       < compact subscription < topic < broker < client < compat unstable lib";
-const LEDGER: &str = "backoff entry encoding tail < storage < error storage_reader < append < future \
+const LEDGER: &str = "backoff entry encoding payload tail < storage < error storage_reader < future < append \
                       < managed+cursor < catalog < inspect < repair < directory < compat unstable lib";
-const LOG: &str = "position done encoding task wait < future < storage < wal < unstable lib";
+const LOG: &str = "position done encoding failures task wait < future < storage < wal < unstable lib";
 const SERVICE: &str = "error refusal limits transport util < memory names transient < catalog \
                        < policy security < config < cluster schema < topics < replication stats < service \
                        < lib";

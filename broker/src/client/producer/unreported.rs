@@ -5,7 +5,8 @@ use folio_log::unstable::Failures;
 use folio_sync::Arc;
 
 use super::settings::SendError;
-use crate::broker::{ActiveSenders, Broker};
+use crate::broker::{ActiveSenders, Broker, FailedProducer};
+use crate::error::Error;
 use crate::publish::Published;
 use crate::util::StdArc;
 
@@ -23,7 +24,8 @@ impl UnreportedErrors {
     }
 
     pub(super) fn fail_send(&self, promise: &Promise<Published, SendError>, error: SendError) {
-        self.senders.watch(&self.topic, &self.failures);
+        let watched = Watched { failures: Arc::clone(&self.failures), topic: StdArc::clone(&self.topic) };
+        self.senders.watch(Arc::as_ptr(&self.failures).addr(), Box::new(watched));
         promise.fail(error, &self.failures, None);
     }
 
@@ -40,5 +42,21 @@ impl UnreportedErrors {
     pub(super) fn fail_flush(&self, promise: &Promise<(), SendError>, error: SendError) {
         let receipt = Failures::unreported(&self.failures).map(|(_, receipt)| receipt);
         promise.fail_with_receipt(error, receipt);
+    }
+}
+
+/// What the broker keeps of a producer with failed sends.
+struct Watched {
+    failures: Arc<Failures<SendError>>,
+    topic: StdArc<str>,
+}
+
+impl FailedProducer for Watched {
+    fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.failures) > 1
+    }
+
+    fn unreported_error(&self) -> Option<Error> {
+        Failures::unreported(&self.failures).map(|(error, _)| Error::of_topic(&self.topic)(error))
     }
 }

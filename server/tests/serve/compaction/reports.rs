@@ -21,6 +21,7 @@ fn on_each_store(test: impl Fn(&Broker)) {
         let (mut options, mut compaction) = (BrokerOptions::default(), CompactionOptions::default());
         (options.topic.ledger.max_entries_per_ledger, options.topic.ledger.min_roll_age) =
             (3, Duration::ZERO);
+        options.topic.ledger.retention_bytes = Some(0);
         (compaction.check_interval, compaction.max_key_bytes) = (Duration::from_millis(20), 64 << 10);
         Broker::builder().threads(1).options(options).compaction(compaction)
     };
