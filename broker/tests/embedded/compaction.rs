@@ -20,7 +20,8 @@ const TOPIC: &str = "orders";
 
 /// Returns a broker that trims each three entries as soon as it may, with the settings that `change` makes.
 fn broker_with(change: impl FnOnce(&mut CompactionOptions)) -> TestNode {
-    let (mut topic, mut compaction) = (retain_nothing(), CompactionOptions::default());
+    let mut topic = retain_nothing();
+    let mut compaction = CompactionOptions::default();
     (topic.ledger.max_entries_per_ledger, topic.ledger.min_roll_age) = (3, Duration::ZERO);
     change(&mut compaction);
     let node = TestNode::compacting(topic, compaction);

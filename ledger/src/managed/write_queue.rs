@@ -536,7 +536,7 @@ impl WriterHandle {
         self.queue.lock().failure_after(started_in).map(|cause| cause.generation)
     }
 
-    /// Fails the appends after one that was rejected on its way to this queue, and returns the failure's generation.
+    /// Fails the appends after one that was rejected before this queue, and returns the failure's generation.
     pub(crate) fn fail_appends_after(&self, started_in: u64, error: &AppendError) -> u64 {
         let mut queue = self.queue.lock();
         queue.failure_after(started_in).unwrap_or_else(|| queue.fail_arriving(error)).generation

@@ -165,8 +165,8 @@ impl ConsumerBuilder {
     /// Sets the number of prefetched bytes at which prefetching pauses. Defaults to 16 MiB.
     ///
     /// One delivery can exceed the limit. The queues of all consumers of a broker also share 1/8 of its [memory
-    /// budget](crate::BrokerBuilder::memory_budget), and at most 128 MiB. Once half of that is in use, messages are read
-    /// only for the consumers that have been asked for one, and at least one entry for each.
+    /// budget](crate::BrokerBuilder::memory_budget), and at most 128 MiB. Once half of that is in use, messages are
+    /// read only for the consumers that have been asked for one, and at least one entry for each.
     pub fn queue_bytes(mut self, bytes: usize) -> Self {
         self.config.max_queue_bytes = bytes;
         self
