@@ -3,7 +3,9 @@
 use folio_broker::{Deduplication, ProducerOptions, Published, TopicError, TopicOptions, TopicPolicies};
 
 use crate::helpers::{MINUTE, SECOND, broker};
-use crate::support::node::{ProducerEvent, RecordingListener, TestNode, producer, publish, request_producer};
+use crate::support::node::{
+    ProducerEvent, RecordingListener, TestNode, producer, publish, request_producer, retain_nothing,
+};
 
 fn deduplicating(deduplication: Deduplication) -> TestNode {
     TestNode::built(TopicOptions { deduplication: Some(deduplication), ..TopicOptions::default() })
@@ -59,7 +61,8 @@ fn fifty_thousand_unnamed_producers_in_a_row_are_served() {
 #[test]
 #[ignore = "slow"]
 fn named_producers_reach_max_names_and_survive_the_trimming_of_their_messages() {
-    let node = deduplicating(Deduplication::default());
+    let node =
+        TestNode::built(TopicOptions { deduplication: Some(Deduplication::default()), ..retain_nothing() });
     publish_under(&node, 0..10_000);
     node.unload();
     node.topic();

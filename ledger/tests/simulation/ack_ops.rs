@@ -83,7 +83,8 @@ impl Run {
                 assert!(end <= confirmed, "cursor {cursor} deletes up to {to}, beyond {last}");
                 let acks = &mut cursor_state.borrow_mut().acks;
                 // The cursor may treat a trimmed position as before its mark, whatever its offset.
-                let is_trimmed = end < self.model.logs[name].first() || self.model.may_be_fenced(handle);
+                let log = &self.model.logs[name];
+                let is_trimmed = end < log.first().max(log.trimmed_end) || self.model.may_be_fenced(handle);
                 if let Some(value) = value {
                     let is_set = self.cursors[&cursor].mark_properties() == properties(value).into();
                     assert!(

@@ -120,6 +120,8 @@ impl Run {
             }
             Event::Reset { handle, name, is_second, result } => {
                 self.cursor_reset(handle, name, is_second, &result);
+                // The entries that a reset skips may be trimmed in this same step.
+                self.update_max_trimmable(handle);
             }
             Event::Replayed { handle, expected, result } => self.replayed(handle, expected.as_ref(), result),
             event => unreachable!("{event:?}"),

@@ -49,7 +49,10 @@ pub(crate) fn options(seed: &mut Seed) -> LedgerOptions {
         ..LedgerOptions::default()
     };
     if seed.happens(400) {
-        options.append_timeout = Some(Duration::from_secs(1 + seed.below(30)));
+        // An append fails only if it times out in three ledgers in a row, which takes a short timeout.
+        let seconds = seed.below(30);
+        options.append_timeout =
+            Some(if seconds == 0 { Duration::from_millis(1) } else { Duration::from_secs(1 + seconds) });
     }
     if seed.happens(300) {
         options.read_timeout = Some(Duration::from_secs(1 + seed.below(30)));
@@ -57,7 +60,7 @@ pub(crate) fn options(seed: &mut Seed) -> LedgerOptions {
     if seed.happens(300) {
         options.retention_time = Some(Duration::from_secs(seed.below(100)));
         options.retention_bytes = Some(seed.below(1000));
-    } else if !options.metadata_timeout.as_secs().is_multiple_of(4) {
+    } else if !options.metadata_timeout.as_secs().is_multiple_of(8) {
         // The other runs leave the retention unset.
         options.retention_bytes = Some(0);
     }
