@@ -158,7 +158,7 @@ impl Backup<'_, '_> {
         let io_error = BackupError::at(&path);
         let file = self.destination.create(METADATA_FILE).map_err(io_error)?;
         let copy = MetadataCopy::create(file, &contents.metadata_fields).map_err(io_error)?;
-        let earlier = EarlierCopy::open(&self.destination.data.join(METADATA_FILE))
+        let mut earlier = EarlierCopy::open(&self.destination.data.join(METADATA_FILE))
             .or_else(|| EarlierCopy::open(&self.destination.staging.join(OUTDATED_FILE)));
 
         let size = |key: &String, stored: &Vec<u8>| (key.len() + stored.len()) as u64;
@@ -177,7 +177,12 @@ impl Backup<'_, '_> {
             let unchanged = response.unchanged.iter().map(|&index| local[index].clone());
             let values: BTreeMap<_, _> = unchanged.chain(response.changed).collect();
             let bytes: u64 = values.iter().map(|(key, stored)| size(key, stored)).sum();
-            self.destination.check_space(bytes)?;
+            if self.destination.check_space(bytes).is_err() {
+                // The copy of an interrupted backup only saves fetching its values again.
+                earlier = None;
+                self.destination.unstage(OUTDATED_FILE).map_err(io_error)?;
+                self.destination.check_space(bytes)?;
+            }
             copy.insert(&values).map_err(io_error)?;
             self.report.total_bytes += bytes;
 

@@ -522,3 +522,24 @@ fn real_full_disk_fails_the_backup_but_not_the_store() {
     outside.back_up(&backup_inside).unwrap();
     assert_restores(&backup_inside, &outside.contents());
 }
+
+#[test]
+#[ignore = "needs a small volume; run it with `ci/disk`"]
+fn real_backup_takes_the_space_of_its_own_unfinished_copy() {
+    let volume = tempfile::tempdir_in(std::env::var_os("FOLIO_SMALL_VOLUME").unwrap()).unwrap();
+    let (_root, mut store, _) = set_up();
+    store.fill(20..620, 2);
+
+    // Without an inventory, every staged file counts as unfinished.
+    let backup = volume.path().join("backup");
+    store.back_up(&backup).unwrap();
+    fs::rename(backup.join("data"), backup.join("staging")).unwrap();
+    fs::remove_file(backup.join("staging/.inventory")).unwrap();
+
+    let mut filler = fs::File::create(volume.path().join("filler")).unwrap();
+    std::io::copy(&mut std::io::repeat(1), &mut filler).unwrap_err();
+    filler.set_len(filler.metadata().unwrap().len() - (3 << 20)).unwrap();
+
+    store.back_up(&backup).unwrap();
+    assert_restores(&backup, &store.contents());
+}

@@ -39,6 +39,7 @@ impl Backup<'_, '_> {
 
         let total_bytes: u64 = missing.iter().map(|(_, file)| file.used_bytes).sum();
         let mut done_bytes = 0_u64;
+        self.make_room(&missing, total_bytes)?;
         for (index, file) in missing {
             self.destination.check_space(total_bytes - done_bytes)?;
             let progress_at = |bytes| Progress::Log { done_bytes: done_bytes + bytes, total_bytes };
@@ -49,6 +50,21 @@ impl Backup<'_, '_> {
 
         self.segment = Vec::new();
         Ok(extent)
+    }
+
+    /// Removes the unfinished and outdated copies of the `missing` files, unless there is space for `bytes` beside them.
+    ///
+    /// These copies only save fetching some chunks again, so they must not be the reason for a refusal.
+    fn make_room(&mut self, missing: &[(usize, &SourceFile)], bytes: u64) -> Result<(), BackupError> {
+        if self.destination.check_space(bytes).is_ok() {
+            return Ok(());
+        }
+
+        for name in missing.iter().map(|(_, file)| file.name.as_str()).chain([OUTDATED_FILE]) {
+            self.destination.unstage(name).map_err(BackupError::at(&self.destination.staging))?;
+            self.session.pace()?;
+        }
+        Ok(())
     }
 
     fn record_file(
