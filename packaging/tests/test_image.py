@@ -113,7 +113,7 @@ def test_conf_volume_keeps_defaults_and_variables(
     run("chown", "--recursive", "10000:0", volume)
     container.mount("/pulsar/conf", "--bind", f"--options={'rw' if is_writable else 'ro'}", volume)
     container.start(APPLY_AND_START, {"clusterName": "eu", "PULSAR_PREFIX_maxMessageSize": "4096"})
-    expected = {"clusterName": "eu", "maxMessageSize": "4096", "defaultRetentionTimeInMinutes": "0"}
+    expected = {"clusterName": "eu", "maxMessageSize": "4096", "autoNamespaceCreationEnabled": "false"}
     assert expected.items() <= settings(container).items()
 
 
