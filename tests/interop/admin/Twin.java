@@ -111,9 +111,8 @@ class Twin {
         return result.isJson() ? lines.stream().map(line -> line.replaceAll(",$", "")).sorted().toList() : lines;
     }
 
-    /** Removes what only Java can print: the class of an exception, and the stage at which arguments are refused. */
+    /** Removes what only Java can print: the stage at which arguments are refused. */
     static List<String> comparable(List<String> lines) {
-        return lines.stream().map(line -> line.replaceAll("^(Failed to delete topic: .*?\\. Exception).*", "$1")
-                .replaceAll("^status usage$", "status error")).toList();
+        return lines.stream().map(line -> line.replaceAll("^status usage$", "status error")).toList();
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
-use std::io::{self, Write as _};
 use std::time::UNIX_EPOCH;
 
 use folio_service::policy::command::Opt;
@@ -14,9 +13,9 @@ use serde_json::Value;
 use super::call::{Call, Failure};
 use super::http::Response;
 use super::namespaces::SUBSCRIPTION;
+use super::print;
 use super::spec::Target::Topic;
 use super::spec::{Show, Spec};
-use super::{Escaped, print};
 
 const DATETIME: Kind = Kind::new("DATETIME", |text| {
     Ok(unix_millis(text.trim())
@@ -180,6 +179,11 @@ fn is_withheld(response: &Response) -> bool {
     is("txn-consumable", "false") || is("txn-aborted", "true")
 }
 
+fn has_subscription(call: &Call) -> Result<bool, Failure> {
+    let names = call.fetch("GET {T}/subscriptions")?;
+    Ok(names.as_array().is_some_and(|names| names.contains(call.arguments.get(SUBSCRIPTION.id()))))
+}
+
 fn peek(call: &Call) -> Result<(), Failure> {
     let limit = call.arguments.get("count").as_u64().and_then(|count| count.try_into().ok()).unwrap_or(1);
     let (mut printed, mut position) = (0, 0_u64);
@@ -187,11 +191,8 @@ fn peek(call: &Call) -> Result<(), Failure> {
         position += 1;
         match call.send(&format!("GET {{S}}/position/{position}?createIfMissing=false"), &Value::Null) {
             // The end of the backlog has the same status as a missing topic or subscription.
-            Err(Failure::Refused(StatusCode::NOT_FOUND, reason)) => {
-                if printed == 0 {
-                    let _written = writeln!(Escaped(io::stderr()), "{reason}");
-                }
-                break;
+            Err(refused @ Failure::Refused(StatusCode::NOT_FOUND, _)) => {
+                return if position > 1 || has_subscription(call)? { Ok(()) } else { Err(refused) };
             }
             Ok(response) if is_withheld(&response) => {}
             response => print_messages(messages(&response?)?, &mut printed, limit)?,

@@ -56,7 +56,12 @@ fn options_become_the_requests_of_pulsar_admin() {
         (
             "namespaces set-retention a/b -t 90 --size -1",
             "POST /admin/v2/namespaces/a/b/retention",
-            json!({ "retentionTimeInMinutes": 1, "retentionSizeInMB": -1 }),
+            json!({ "retentionTimeInMinutes": 2, "retentionSizeInMB": -1 }),
+        ),
+        (
+            "namespaces set-retention a/b -t 30s -s 500K",
+            "POST /admin/v2/namespaces/a/b/retention",
+            json!({ "retentionTimeInMinutes": 1, "retentionSizeInMB": 1 }),
         ),
         ("namespaces set-deduplication a/b -d", "POST /admin/v2/namespaces/a/b/deduplication", json!(false)),
         (

@@ -78,9 +78,9 @@ fn lifecycle() -> Vec<Spec> {
             .command("create-missed-partitions", "Store all partitions now")
             .send("POST {T}/createMissedPartitions", &[]),
         Topic
-            .command("delete", "Delete a topic. A refusal is printed, and the exit code is still 0")
+            .command("delete", "Delete a topic")
             .options(&[FORCE, DELETE_SCHEMA])
-            .handler(delete),
+            .send("DELETE {T}?force={force}&deleteSchema=true", &[]),
         Topic
             .command("delete-partitioned-topic", "Delete a partitioned topic")
             .options(&[FORCE, DELETE_SCHEMA])
@@ -297,17 +297,6 @@ fn create_partitioned(call: &Call) -> Result<(), Failure> {
     let (method, path) = call.arguments.expand(template)?;
     let body = json!({ "partitions": count, "properties": properties }).to_string();
     call.client.send(method, &path, "application/vnd.partitioned-topic-metadata+json", body).map(drop)
-}
-
-/// Deletes a topic. Scripts rely on `pulsar-admin` to succeed here even if the topic is missing or in use.
-fn delete(call: &Call) -> Result<(), Failure> {
-    match call.fetch("DELETE {T}?force={force}&deleteSchema=true") {
-        Err(Failure::Refused(status, reason)) => {
-            let topic = call.arguments.target();
-            print::line(format_args!("Failed to delete topic: {topic}. Exception: HTTP {status}: {reason}"))
-        }
-        result => result.map(drop),
-    }
 }
 
 fn format_id(id: &Value) -> String {

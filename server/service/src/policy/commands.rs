@@ -19,9 +19,11 @@ const fn limit(names: &'static str) -> Opt {
     Opt::new(names, INTEGER, "The limit, or 0 for none").required()
 }
 
-/// Rounds down to a larger unit, except that -1 still means no limit.
-fn whole(amount: i64, unit: i64) -> Value {
-    json!(if amount == -1 { -1 } else { amount / unit })
+/// Converts a retention to a larger unit. A negative amount is left as it is.
+///
+/// This rounds up, because less than was asked for would delete messages early, and 0 would retain none.
+fn whole(amount: i64, unit: u64) -> Value {
+    u64::try_from(amount).map_or_else(|_| json!(amount), |amount| json!(amount.div_ceil(unit)))
 }
 
 const MINUTES: Kind = Kind { parse: |text| Ok(whole(kinds::time(text, 1)?, 60)), ..SECONDS };
@@ -30,10 +32,10 @@ const MEGABYTES: Kind = Kind { parse: |text| Ok(whole(kinds::bytes(text)?, 1 << 
 pub(super) const RETENTION: Command = Command::new("the retention of acknowledged messages").everywhere(
     "retention",
     &[
-        Opt::new("--time -t", MINUTES, "Such as 3h or 2d, rounded down to minutes; -1 for no limit")
+        Opt::new("--time -t", MINUTES, "Such as 3h or 2d, rounded up to minutes; -1 for no limit")
             .required()
             .field("retentionTimeInMinutes"),
-        Opt::new("--size -s", MEGABYTES, "Such as 10M or 16G, rounded down to MiB; -1 for no limit")
+        Opt::new("--size -s", MEGABYTES, "Such as 10M or 16G, rounded up to MiB; -1 for no limit")
             .required()
             .field("retentionSizeInMB"),
     ],

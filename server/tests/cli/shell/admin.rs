@@ -69,7 +69,6 @@ fn a_set_up_script_runs() {
     }
     let (code, output, errors) = admin(&server, "tenants create shop");
     assert!((code, &*output) == (1, "") && errors.starts_with("HTTP 409 Conflict\n\nReason: "), "{errors}");
-    assert!(succeed(&server, "topics delete missing").starts_with("Failed to delete topic: missing."));
     assert_eq!(admin(&server, "tenants create").0, 1);
 }
 
@@ -96,9 +95,25 @@ fn peek_messages_creates_no_subscription() {
     let subscriptions = succeed(&shell.server, "topics subscriptions t");
 
     let (code, output, errors) = admin(&shell.server, "topics peek-messages t -s missing");
-    assert_eq!((code, output.as_str()), (0, ""));
+    assert_eq!((code, output.as_str()), (1, ""));
     assert!(errors.contains("has no subscription"), "{errors}");
     assert_eq!(succeed(&shell.server, "topics subscriptions t"), subscriptions);
+}
+
+#[test]
+fn a_refused_command_exits_with_1_and_names_the_cause() {
+    let server = Server::builder().in_memory().unwrap();
+    succeed(&server, "topics create-partitioned-topic split -p 2");
+
+    for (command, status) in [
+        ("topics delete missing", "HTTP 404"),
+        ("topics delete split", "HTTP 409"),
+        ("topics peek-messages missing -s billing", "HTTP 404"),
+    ] {
+        let (code, output, errors) = admin(&server, command);
+        assert_eq!((code, output.as_str()), (1, ""), "{command}");
+        assert!(errors.starts_with(status) && errors.contains("Reason: "), "{command}: {errors}");
+    }
 }
 
 #[test]
