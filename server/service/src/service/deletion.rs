@@ -15,7 +15,7 @@ impl Service {
     /// Deleting one partition removes only its messages and subscriptions. Without `force`, nothing is
     /// deleted if the topic has clients or is replicated.
     ///
-    /// The caller must [block](Self::while_blocked) the topic. Other brokers refuse to delete it otherwise.
+    /// The caller must [block](Self::while_blocked) the topic. In a cluster, its owner refuses to delete it otherwise.
     pub fn delete_topic<'a>(
         &'a self,
         name: &'a TopicName,

@@ -74,9 +74,19 @@ impl Service {
         Ok(versions.into_iter().next().flatten())
     }
 
-    /// Returns the scope of the marker.
-    pub(super) async fn blocked_scope(&self) -> Result<Option<Scope>, Refusal> {
-        Ok(self.read_marker().await?.and_then(|marker| Scope::decode(&marker.value)))
+    /// Fails if a deletion has been delayed until its marker is gone, so that clients may be using `name` again.
+    ///
+    /// The caller must have blocked `name` on this broker, which keeps clients out from this check until the deletion.
+    pub(super) async fn check_deletion_is_current(&self, name: &TopicName) -> Result<(), Refusal> {
+        if self.member.is_single() || !name.is_persistent {
+            return Ok(());
+        }
+
+        let scope = self.read_marker().await?.and_then(|marker| Scope::decode(&marker.value));
+        if scope.is_some_and(|scope| scope.covers(name)) {
+            return Ok(());
+        }
+        Err(Refusal::temporary("the deletion was interrupted; repeat it"))
     }
 
     pub(super) async fn block_locally(&self, scope: &Scope) -> Result<Guard<'_>, Refusal> {

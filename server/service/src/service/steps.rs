@@ -244,6 +244,7 @@ impl Service {
             Step::Browse { search, divisor } => return self.scan(name, search, *divisor).await,
             Step::Delete => {
                 let _blocked = self.blocks.block(name).await;
+                self.check_deletion_is_current(name).await?;
                 self.stats.activity.record_deletion(&name.stored());
                 ignore_missing(self.topics.broker_of(name)?.force_delete_topic(&name.stored()).await)?;
             }

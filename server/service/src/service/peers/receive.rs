@@ -29,13 +29,6 @@ impl Service {
                     if !matches!(step, Step::ResolveTransaction(_)) {
                         self.catalog.refresh().await?;
                     }
-                    // A request that arrives after its sender has given up must not delete a recreated topic.
-                    if matches!(step, Step::Delete) && names.iter().any(|name| name.is_persistent) {
-                        let blocked = self.blocked_scope().await?;
-                        if !blocked.is_some_and(|scope| names.iter().all(|name| scope.covers(name))) {
-                            return Err(Refusal::temporary("the deletion was interrupted; repeat it"));
-                        }
-                    }
 
                     let outcomes = self.perform_owned(&names, &step).await;
                     if accepts_limit {
