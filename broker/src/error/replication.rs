@@ -95,12 +95,13 @@ impl Unanswered for ReplicationError {
 pub struct RemoteError {
     message: String,
     is_retryable: bool,
+    is_deletion: bool,
 }
 
 impl RemoteError {
     /// Creates an error after which the replicator reconnects, with backoff.
     pub fn retryable(cause: impl fmt::Display) -> Self {
-        Self { message: cause.to_string(), is_retryable: true }
+        Self { message: cause.to_string(), is_retryable: true, is_deletion: false }
     }
 
     /// Creates an error that stops replication, because reconnecting would do harm.
@@ -108,7 +109,18 @@ impl RemoteError {
     /// The backlog is retained. Replication continues when the remote is
     /// [resumed](crate::Topic::resume_remote), its cluster is registered again, or the topic is reopened.
     pub fn permanent(cause: impl fmt::Display) -> Self {
-        Self { message: cause.to_string(), is_retryable: false }
+        Self { message: cause.to_string(), is_retryable: false, is_deletion: false }
+    }
+
+    /// Creates a retryable error which reports that the destination topic was deleted.
+    ///
+    /// The replicator then does not send the deleted entries again, as it would for a destination that has lost them.
+    pub fn deleted(cause: impl fmt::Display) -> Self {
+        Self { is_deletion: true, ..Self::retryable(cause) }
+    }
+
+    pub(crate) fn is_deletion(&self) -> bool {
+        self.is_deletion
     }
 
     /// Returns `true` if the replicator reconnects after this error.
@@ -119,7 +131,11 @@ impl RemoteError {
     /// Creates the error of a topic in this process, which has closed the producer for `reason` if given.
     pub(crate) fn of_topic(cause: impl fmt::Display, reason: Option<CloseReason>) -> Self {
         // Reopening a fenced topic would take it away from its new owner.
-        Self { message: cause.to_string(), is_retryable: reason != Some(CloseReason::Fenced) }
+        Self {
+            message: cause.to_string(),
+            is_retryable: reason != Some(CloseReason::Fenced),
+            is_deletion: reason == Some(CloseReason::Deleted),
+        }
     }
 }
 

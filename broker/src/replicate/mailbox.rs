@@ -1,6 +1,6 @@
 //! Passes events from other threads to a replicator.
 
-use folio_ledger::{Done, LedgerError, Position, ReadError};
+use folio_ledger::{CursorError, Done, LedgerError, Position, ReadError};
 use folio_sync::unwind::{contained, drop_all};
 use folio_sync::{Arc, Executor, Mutex, RejectReason};
 use folio_turn::{Demand, Turn};
@@ -25,6 +25,8 @@ pub(super) struct Events {
     pub(super) read: Option<Result<Vec<Message>, ReadError>>,
     /// The result of persisting the [`Check`](super::Check).
     pub(super) checked: Option<Result<(), LedgerError>>,
+    /// The result of moving the cursor back.
+    pub(super) reset: Option<Result<(), CursorError>>,
     pub(super) is_timer_due: bool,
     pub(super) must_stop: bool,
 }
@@ -132,6 +134,7 @@ impl Mailbox {
     pub(super) fn begin_connection(
         this: &Arc<Self>,
         max_sent: Position,
+        last_confirmed: Option<Position>,
     ) -> (Box<dyn RemoteListener>, Done<Box<dyn RemoteProducer>, RemoteError>) {
         let (mailbox, connection) = (Arc::clone(this), this.end_connection());
         let done = Done::new(move |result| match result {
@@ -141,7 +144,10 @@ impl Mailbox {
             }
             Err(error) => mailbox.fail(connection, error),
         });
-        (Box::new(ConnectionListener { mailbox: Arc::clone(this), connection, max_sent }), done)
+        (
+            Box::new(ConnectionListener { mailbox: Arc::clone(this), connection, max_sent, last_confirmed }),
+            done,
+        )
     }
 
     fn fail(&self, connection: u64, error: RemoteError) {
@@ -171,6 +177,14 @@ impl Mailbox {
         })
     }
 
+    /// Returns the callback of the reset that moves the cursor back.
+    pub(super) fn reset_callback(this: &Arc<Self>) -> Done<(), CursorError> {
+        let mailbox = Arc::clone(this);
+        Done::new(move |result| {
+            mailbox.post(EVENT, result, |_| true, |state, result| state.events.reset = Some(result));
+        })
+    }
+
     /// Returns the callback of a read. If it is dropped without a result, the read fails.
     pub(super) fn read_callback(this: &Arc<Self>) -> impl FnOnce(Result<Vec<Message>, ReadError>) + use<> {
         let mut completion = ReadCompletion(Some(Arc::clone(this)));
@@ -182,6 +196,7 @@ struct ConnectionListener {
     mailbox: Arc<Mailbox>,
     connection: u64,
     max_sent: Position,
+    last_confirmed: Option<Position>,
 }
 
 impl RemoteListener for ConnectionListener {
@@ -196,6 +211,10 @@ impl RemoteListener for ConnectionListener {
 
     fn max_sent(&self) -> Position {
         self.max_sent
+    }
+
+    fn last_confirmed(&self) -> Option<Position> {
+        self.last_confirmed
     }
 }
 

@@ -8,6 +8,7 @@
 //! - On one connection, entries are sent in ascending order, and only the [`filter`] omits any.
 //! - Each connection starts at the first unacknowledged entry.
 //! - The cursor passes an entry only after the remote has acknowledged it or the filter has omitted it.
+//! - If the remote has lost entries that it had [`confirmed`], the cursor returns to the first that is retained.
 //! - Nothing is sent until the [`Check`] of the remote's position has passed and is persisted.
 //! - A running replicator with a backlog always has a wake-up: a queued turn, a read, a write or a
 //!   connection attempt in flight, an unacknowledged entry, or a timer. If it cannot create one, it
@@ -39,6 +40,7 @@
 //! Memory is bounded by the [`window`] and one read. Nothing is read without a connection.
 
 mod clusters;
+mod confirmed;
 mod filter;
 mod gaps;
 mod mailbox;

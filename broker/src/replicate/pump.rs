@@ -9,6 +9,7 @@ use folio_sync::unwind::{self, contained, drop_all};
 use folio_sync::{Arc, Mutex};
 use folio_turn::Next;
 
+use super::confirmed::{Confirmed, Loss};
 use super::filter::{EntryFilter, without_transaction};
 use super::gaps::Gaps;
 use super::mailbox::Events;
@@ -37,8 +38,15 @@ type Fatal<T = ()> = Result<T, ReplicationError>;
 
 enum Connection {
     Closed,
-    Opening { is_listener_dropped: bool },
-    Open { producer: Box<dyn RemoteProducer>, since: Instant },
+    Opening {
+        is_listener_dropped: bool,
+    },
+    Open {
+        producer: Box<dyn RemoteProducer>,
+        since: Instant,
+    },
+    /// Closed, while the cursor moves back to the entries that the remote has lost.
+    Resetting(Loss),
 }
 
 /// A read that is in flight.
@@ -60,6 +68,9 @@ pub(super) struct Pump {
     check: Check,
     connection: Connection,
     window: Window,
+    confirmed: Confirmed,
+    /// Whether the remote reports its position, without which `confirmed` is not maintained.
+    tracks_position: bool,
     gaps: Gaps,
     throttle: Throttle,
     priority: Priority,
@@ -90,6 +101,8 @@ impl Pump {
             throttle: Throttle::new(options.rate, context.clock.now()),
             connection: Connection::Closed,
             window: Window::default(),
+            confirmed: Confirmed::decode(&cursor.mark_properties(), stream_id),
+            tracks_position: false,
             gaps: Gaps::default(),
             priority: Priority::CatchingUp,
             read: None,
@@ -123,6 +136,10 @@ impl Pump {
         if let Some(persisted) = events.checked.take() {
             persisted.map_err(ReplicationError::stored)?;
             self.check = Check::Persisted;
+        }
+        if let Some(reset) = events.reset.take() {
+            reset.map_err(ReplicationError::stored)?;
+            self.on_reset()?;
         }
         self.update_connection(&mut events)?;
         if let Some(result) = events.read.take() {
@@ -167,7 +184,7 @@ impl Pump {
         };
         self.connection = Connection::Opening { is_listener_dropped: false };
         let max_sent = self.progress.lock().max_sent;
-        let (listener, done) = Mailbox::begin_connection(&self.mailbox, max_sent);
+        let (listener, done) = Mailbox::begin_connection(&self.mailbox, max_sent, self.confirmed.last);
         // A panic drops `done`, which fails the attempt.
         contained(|| connector.connect(&self.stream, listener, done));
         Ok(())
@@ -210,6 +227,17 @@ impl Pump {
             return Ok(());
         };
         let Some(tracks_gaps) = self.call_producer(|producer| producer.tracks_gaps())? else { return Ok(()) };
+        let Some(tracks_position) = self.call_producer(|producer| producer.tracks_position())? else {
+            return Ok(());
+        };
+
+        self.tracks_position = tracks_position || last_position.is_some();
+        if let Some(loss) = self.confirmed.loss(last_position).filter(|_| self.tracks_position) {
+            self.close_connection();
+            self.connection = Connection::Resetting(loss);
+            self.cursor.reset(loss.first, Mailbox::reset_callback(&self.mailbox));
+            return Ok(());
+        }
         self.gaps.on_connected(tracks_gaps, self.context.clock.now());
 
         let is_foreign = last_position.is_some_and(|last| self.is_foreign(last));
@@ -227,6 +255,31 @@ impl Pump {
         drop(progress);
         tracing::info!(topic = self.context.topic, remote = self.options.name(), "remote connected");
         Ok(())
+    }
+
+    /// Reports the lost entries that the cursor could not return to, and allows the next connection.
+    fn on_reset(&mut self) -> Fatal {
+        let Connection::Resetting(Loss { stored, first, last }) = self.connection else { return Ok(()) };
+        let (topic, remote) = (&self.context.topic, self.options.name());
+        tracing::warn!(topic, remote, %first, %last, "the remote has lost entries; sending the retained ones again");
+
+        // `first` is not an entry if `stored` is the last of its ledger.
+        let end = self.cursor.first_unacked();
+        if end > first && !stored.is_some_and(|stored| self.cursor.contains(stored)) {
+            tracing::error!(topic, remote, %first, %end, "cannot fill a gap at the remote: its entries are trimmed");
+            self.progress.lock().gap = Some(first..end);
+        }
+
+        self.connection = Connection::Closed;
+        self.set_confirmed(Confirmed { last: stored, ..self.confirmed })
+    }
+
+    /// Replaces the range of acknowledged entries, without moving the cursor.
+    fn set_confirmed(&mut self, confirmed: Confirmed) -> Fatal {
+        self.confirmed = confirmed;
+        let stored =
+            self.cursor.mark_delete_with(self.cursor.first_unacked(), confirmed.encode(self.stream.id));
+        stored.map(drop).map_err(ReplicationError::stored)
     }
 
     /// Returns `true` if the remote's position `last` is after unacknowledged entries, in a ledger that is not ours.
@@ -254,6 +307,9 @@ impl Pump {
     fn on_failed(&mut self, error: RemoteError) -> Fatal {
         if !error.is_retryable() {
             return Err(ReplicationError::Remote(error));
+        }
+        if error.is_deletion() {
+            self.set_confirmed(Confirmed::default())?;
         }
         if let Connection::Open { since, .. } = self.connection
             && self.context.clock.now().since(since) >= STABLE_AFTER
@@ -446,10 +502,12 @@ impl Pump {
     }
 
     fn on_acknowledged(&mut self, position: Position) -> Fatal {
-        let (entries, bytes) = self.window.acknowledge(position);
-        if entries == 0 {
-            return Ok(());
+        let Some((first, last)) = self.window.range_up_to(position) else { return Ok(()) };
+        if self.tracks_position {
+            self.confirmed = Confirmed { first: self.confirmed.first.or(Some(first)), last: Some(last) };
         }
+
+        let (entries, bytes) = self.window.acknowledge(position);
         self.may_retry_early = true;
         self.connect_backoff.reset();
         let now = self.context.clock.now();
@@ -463,7 +521,12 @@ impl Pump {
     /// Moves the cursor past the entries that need not be sent again, of which `replicated` were sent.
     fn advance_cursor(&mut self, replicated: u64) -> Fatal {
         let Some(end) = self.window.first_needed() else { return Ok(()) };
-        let passed = self.cursor.mark_delete(end).map_err(ReplicationError::stored)?;
+        let passed = if replicated > 0 && self.tracks_position {
+            self.cursor.mark_delete_with(end, self.confirmed.encode(self.stream.id))
+        } else {
+            self.cursor.mark_delete(end)
+        };
+        let passed = passed.map_err(ReplicationError::stored)?;
         self.progress.lock().skipped += passed.saturating_sub(replicated);
         Ok(())
     }

@@ -57,10 +57,17 @@ pub trait RemoteProducer: Send + 'static {
 
     /// Returns the last source position of this stream that the destination had stored when it connected.
     ///
-    /// The replicator uses it to detect that its topic was restored from a backup. The default returns
+    /// The replicator uses it to detect that either side was restored from a backup. The default returns
     /// `None`, which skips that check.
     fn last_position(&self) -> Option<Position> {
         None
+    }
+
+    /// Returns `true` if a [`last_position`](Self::last_position) of `None` means that the destination has no entry.
+    ///
+    /// The replicator then sends the retained entries again that it had acknowledged. The default returns `false`.
+    fn tracks_position(&self) -> bool {
+        false
     }
 
     /// Returns `true` if the transport records, when it connects, which entries the destination will never get.
@@ -104,5 +111,13 @@ pub trait RemoteListener: Send + Sync + 'static {
     /// [`Position::LATEST`], so that any entry may be one.
     fn max_sent(&self) -> Position {
         Position::LATEST
+    }
+
+    /// Returns the last entry of this stream that the destination is known to have acknowledged.
+    ///
+    /// If the destination lacks it, the replicator moves its cursor back, and replaces the connection without using
+    /// it. The default returns `None`.
+    fn last_confirmed(&self) -> Option<Position> {
+        None
     }
 }

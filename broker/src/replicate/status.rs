@@ -1,5 +1,7 @@
 //! The state and statistics of a remote.
 
+use std::ops::Range;
+
 use folio_ledger::{CursorInfo, Position, ReadError};
 use folio_sync::time::Instant;
 
@@ -57,6 +59,8 @@ pub struct RemoteStatus {
     pub write_pauses: u64,
     /// The most recent error. It remains after replication has recovered.
     pub last_error: Option<ReplicationError>,
+    /// The latest range in which the remote has lost entries, as in a restore, that the topic no longer retains.
+    pub gap: Option<Range<Position>>,
     /// Why the backlog is not advancing, or is slowed, although the remote is connected.
     pub stall: Option<StallCause>,
 }
@@ -81,6 +85,7 @@ pub(crate) struct Progress {
     /// No entry after this position can have been sent.
     pub(super) max_sent: Position,
     pub(crate) divergence: Divergence,
+    pub(super) gap: Option<Range<Position>>,
     pub(super) in_flight: u64,
     pub(super) skipped: u64,
     pub(super) write_pauses: u64,
@@ -104,6 +109,7 @@ impl Progress {
             last_error: None,
             max_sent,
             divergence: Divergence::None,
+            gap: None,
             in_flight: 0,
             skipped: 0,
             write_pauses: 0,
@@ -169,6 +175,7 @@ impl Progress {
             bytes_per_second,
             write_pauses: self.write_pauses,
             last_error: self.last_error.clone(),
+            gap: self.gap.clone(),
             stall: None,
         }
     }

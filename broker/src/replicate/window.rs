@@ -34,6 +34,12 @@ impl Window {
         self.end = Some(last.next());
     }
 
+    /// Returns the first and the last entry in flight up to and including `position`, if there are any.
+    pub(super) fn range_up_to(&self, position: Position) -> Option<(Position, Position)> {
+        let last = self.in_flight.partition_point(|(sent, _)| *sent <= position).checked_sub(1)?;
+        Some((self.in_flight[0].0, self.in_flight[last].0))
+    }
+
     /// Removes the entries up to and including `position`. Returns their number and total size.
     pub(super) fn acknowledge(&mut self, position: Position) -> (u64, u64) {
         let count = self.in_flight.partition_point(|(sent, _)| *sent <= position);

@@ -174,6 +174,10 @@ impl RemoteProducer for Connection {
         self.last_position
     }
 
+    fn tracks_position(&self) -> bool {
+        true
+    }
+
     fn needs_cpu(&self) -> bool {
         let inbox = self.inbound.inbox.lock();
         !inbox.batches.is_empty() && !inbox.is_delayed

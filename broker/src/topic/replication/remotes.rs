@@ -244,7 +244,8 @@ impl Remotes {
         tracing::warn!(topic = this.context.topic, remote = name, %error, "replication stopped");
         let delay = match error {
             ReplicationError::Diverged => Some(Duration::ZERO),
-            ReplicationError::Interrupted(_) | ReplicationError::Cursor(CursorError::Ledger(_)) => {
+            ReplicationError::Interrupted(_)
+            | ReplicationError::Cursor(CursorError::Ledger(_) | CursorError::Resetting) => {
                 Some(RESTART_DELAY)
             }
             _ => None,
