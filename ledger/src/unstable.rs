@@ -10,6 +10,6 @@ pub use crate::inspect::CheckedStore;
 pub use crate::managed::{POLICIES_PROPERTY, claim_for_server, is_guest_of_server, mark_as_servers};
 pub use crate::payload::compact_payload;
 #[cfg(not(any(loom, shuttle)))]
-pub use crate::repair::{RestoreError, StoredBackup};
+pub use crate::repair::{COPIED_KEY, RestoreError, StoredBackup};
 #[cfg(all(feature = "test-util", not(any(loom, shuttle))))]
 pub use crate::storage::scripted::{Fault, FaultyStores, Op};

@@ -7,7 +7,7 @@ use std::path::Path;
 use folio_broker::{BrokerBuilder, FileOptions};
 use folio_cluster::{Cluster, ClusterBuilder, ImportTarget};
 use folio_service::cluster;
-use folio_service::config::{Config, Settings, Store};
+use folio_service::config::{Config, Location, Settings, Store};
 use folio_service::error::Error;
 use folio_service::limits::{Descriptors, Limits};
 
@@ -18,11 +18,12 @@ use crate::server::Server;
 #[must_use = "a builder does nothing until `open`, `in_memory`, `connect` or `with_cluster` is called"]
 pub struct ServerBuilder {
     config: Config,
+    pub(crate) resumes_replication: bool,
 }
 
 impl ServerBuilder {
     pub(crate) fn new() -> Self {
-        Self { config: Config::default() }
+        Self { config: Config::default(), resumes_replication: false }
     }
 
     /// Sets the address of the binary protocol. Defaults to a free port on 127.0.0.1.
@@ -167,12 +168,21 @@ impl ServerBuilder {
         start_in(cluster, settings)
     }
 
-    /// Returns a builder for the stores of the configured cluster.
-    pub(crate) fn into_cluster_builder(self) -> Result<ClusterBuilder, Error> {
-        self.config
-            .finish(Store::ConfiguredCluster)
-            .and_then(|settings| settings.storage.builder())
-            .map_err(Error::Config)
+    /// Sets whether the cluster that [`import`](Self::import) or [`repair_cluster`](Self::repair_cluster) makes
+    /// replicates at once. The default is `false`.
+    ///
+    /// A copy of a store otherwise contacts no remote cluster until `folio admin brokers resume-replication` is run.
+    /// Set this only if the original has stopped for good.
+    pub fn resume_replication(mut self, resume_replication: bool) -> Self {
+        self.resumes_replication = resume_replication;
+        self
+    }
+
+    /// Returns a builder for the stores of the configured cluster, and the location of its bucket.
+    pub(crate) fn into_cluster_builder(self) -> Result<(ClusterBuilder, Location), Error> {
+        let storage = self.config.finish(Store::ConfiguredCluster).map_err(Error::Config)?.storage;
+        let builder = storage.builder().map_err(Error::Config)?;
+        Ok((builder, storage.location().expect("a cluster's builder needs a URL")))
     }
 
     /// Returns the configured cluster as the destination of an import.

@@ -41,6 +41,8 @@ impl ServerBuilder {
     /// `source` is a data directory that is not open, or the directory of a backup. It is not changed. No broker can
     /// start until the import is complete. This function blocks, and calls `progress` with the percentage done.
     ///
+    /// The cluster's replication is paused, unless [`resume_replication`](Self::resume_replication) is set.
+    ///
     /// ```no_run
     /// let builder = folio::Server::builder()
     ///     .set("storageUrl", "s3://bucket/folio")?
@@ -59,15 +61,26 @@ impl ServerBuilder {
         source: impl AsRef<Path>,
         mut progress: impl FnMut(u64),
     ) -> Result<ImportReport, Error> {
-        import_into(source.as_ref(), &self.into_import_target()?, &mut progress)
+        let is_paused = !self.resumes_replication;
+        import(source.as_ref(), &self.into_import_target()?, is_paused, &mut progress)
     }
 }
 
-/// Performs an import. Tests call this with in-memory engines.
+/// Performs an import with the default options. Tests call this with in-memory engines.
 #[doc(hidden)]
 pub fn import_into(
     path: &Path,
     target: &ImportTarget,
+    progress: &mut dyn FnMut(u64),
+) -> Result<ImportReport, Error> {
+    import(path, target, true, progress)
+}
+
+/// Performs an import. `is_paused` says whether the cluster's replication starts paused.
+fn import(
+    path: &Path,
+    target: &ImportTarget,
+    is_paused: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<ImportReport, Error> {
     let refused = |error: ImportError| Error::ImportSource(error.to_string());
@@ -87,7 +100,7 @@ pub fn import_into(
         source.verify(&mut |done| progress(percent(0, VERIFIED_PERCENT, done))).map_err(refused)?;
     }
 
-    attempts::run(&source, &fingerprint, target, &mut |done| {
+    attempts::run(&source, &fingerprint, target, is_paused, &mut |done| {
         progress(percent(VERIFIED_PERCENT, COPIED_PERCENT, done));
     })?;
 

@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use folio_broker::{StoredSnapshots, TransactionCoordinator};
+use folio_ledger::storage::Change;
 use folio_ledger::{RepairError, RepairReport, SalvagedLedger, repair_with_values};
 use folio_service::catalog::{Key, SalvagedRecords, SalvagedValues};
 use folio_service::names::TopicName;
+use folio_service::replication::pause;
 use folio_service::service::is_valid_field;
 use folio_service::topics::partitions::PARTITIONS;
 use serde_json::Value;
@@ -27,6 +29,7 @@ type Ledgers = BTreeMap<String, SalvagedLedger>;
 /// [released](folio_ledger::release_rescued). This also suits the store of an embedded broker.
 ///
 /// If the store has settings of a server, the copy has the current metadata format, which earlier releases refuse.
+/// A server on the copy contacts no remote cluster until `folio admin brokers resume-replication` is run.
 ///
 /// # Errors
 /// Fails like [`folio_ledger::repair()`].
@@ -35,13 +38,15 @@ pub fn repair(
     into: impl AsRef<Path>,
     mut progress: impl FnMut(u64),
 ) -> Result<RepairReport, RepairError> {
-    repair_directory(source.as_ref(), into.as_ref(), &mut progress)
+    repair_directory(source.as_ref(), into.as_ref(), false, &mut progress)
 }
 
 /// Performs a repair. Not generic, so that it is compiled here instead of in each calling crate.
-fn repair_directory(
+#[doc(hidden)]
+pub fn repair_directory(
     source: &Path,
     into: &Path,
+    resumes_replication: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<RepairReport, RepairError> {
     let mut losses = Vec::new();
@@ -52,6 +57,13 @@ fn repair_directory(
         (transactional_topics, lost_transactions) = TransactionCoordinator::prepare_repair(ledgers, values);
         losses.extend(restore_compaction(ledgers));
         losses.extend(repair_catalog(ledgers, values));
+
+        // A store without values has no remote clusters, and a value would raise its format.
+        let Change { key, value, .. } = pause::set_paused(true);
+        values.remove(&key);
+        if !resumes_replication && !values.is_empty() {
+            values.insert(key, value);
+        }
 
         let is_incomplete = ledgers.values().any(|ledger| ledger.may_have_lost_properties);
         if is_incomplete {

@@ -24,6 +24,7 @@ use self::plan::Plan;
 pub use self::release::release_rescued;
 pub use self::report::{RepairError, RepairReport};
 pub use self::restore::{RestoreError, StoredBackup};
+pub use self::restored::COPIED_KEY;
 pub(crate) use self::restored::adopt_if_backup;
 use self::restored::first_id_after_restore;
 use self::salvaged::Adjust;

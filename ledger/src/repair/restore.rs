@@ -67,6 +67,7 @@ impl From<OpenError> for RestoreError {
 pub struct StoredBackup {
     data: PathBuf,
     marks: BackupMarks,
+    replaces_original: bool,
     _locks: [Option<RealLock>; 2],
 }
 
@@ -112,7 +113,18 @@ impl StoredBackup {
         if !data.join(METADATA_FILE).exists() {
             return Err(RestoreError::Damaged(vec![format!("{METADATA_FILE} is missing")]));
         }
-        Ok(Self { marks: BackupMarks::read(&data)?, data, _locks: [root_lock, data_lock] })
+        Ok(Self {
+            marks: BackupMarks::read(&data)?,
+            data,
+            replaces_original: false,
+            _locks: [root_lock, data_lock],
+        })
+    }
+
+    /// Sets whether the restored store replaces its original, and so lacks [`COPIED_KEY`](super::COPIED_KEY).
+    #[must_use]
+    pub fn replaces_original(self, replaces_original: bool) -> Self {
+        Self { replaces_original, ..self }
     }
 
     /// Returns the data directory.
@@ -231,7 +243,7 @@ impl StoredBackup {
         let cut = self.verify_copy(target.path(), &mut |percent| {
             progress(COPIED_PERCENT + (100 - COPIED_PERCENT) * percent / 100);
         })?;
-        adopt(target.path(), &self.marks)?;
+        adopt(target.path(), &self.marks, self.replaces_original)?;
         allocate_reserves(target).map_err(io_error)?;
         Ok(cut)
     }

@@ -30,6 +30,9 @@ use crate::storage::{
     RedbMetadata, RedbOptions,
 };
 
+/// The key in the metadata store that marks a copy whose original may still be in use. The application removes it.
+pub const COPIED_KEY: &str = "copied";
+
 /// The start of 2026, in Unix milliseconds.
 const ORIGIN_MS: u64 = 1_767_225_600_000;
 const PERIOD_MS: i64 = 1 << 24;
@@ -103,7 +106,7 @@ pub(crate) fn adopt_if_backup(directory: &Path, is_read_only: bool) -> Result<()
         )));
     }
 
-    if is_read_only { Ok(()) } else { adopt(directory, &marks) }
+    if is_read_only { Ok(()) } else { adopt(directory, &marks, false) }
 }
 
 /// What the check of a backup, or of a copy of a store, has found.
@@ -136,7 +139,9 @@ pub(super) fn check_copy(
 }
 
 /// Makes a verified copy an ordinary store, whose new ledgers get IDs that were never used.
-pub(super) fn adopt(directory: &Path, marks: &BackupMarks) -> Result<(), OpenError> {
+///
+/// The store gets [`COPIED_KEY`] unless it `replaces_original`.
+pub(super) fn adopt(directory: &Path, marks: &BackupMarks, replaces_original: bool) -> Result<(), OpenError> {
     let path = directory.join(METADATA_FILE);
     let failed = |error| OpenError::from(io::Error::other(error)).with_path(path.display());
     let put = |key: &str, value| Change { key: key.to_owned(), expected: Expected::Any, value: Some(value) };
@@ -145,8 +150,10 @@ pub(super) fn adopt(directory: &Path, marks: &BackupMarks) -> Result<(), OpenErr
     let stored = wait(ask(|done| metadata.get(NEXT_LEDGER_KEY, done))).map_err(failed)?;
     let next = stored.and_then(|stored| stored.value[..].try_into().ok()).map_or(0, i64::from_le_bytes);
 
+    let copied = (!replaces_original).then(Bytes::new);
+    let mut changes = vec![Change { key: COPIED_KEY.to_owned(), expected: Expected::Any, value: copied }];
+
     // The ID goes last, because a store whose last change is to `RESTORED_KEY` counts as an unused backup.
-    let mut changes = Vec::new();
     if !marks.is_unused_backup() {
         changes.push(put(RESTORED_KEY, random_id().to_string().into()));
     }

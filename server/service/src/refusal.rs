@@ -14,6 +14,10 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
+/// Why a copy of a store does not contact other clusters, and the remedy.
+pub const REPLICATION_PAUSED: &str = "replication is paused, because this store is a copy; once the original has \
+                                      stopped for good, run `folio admin brokers resume-replication`";
+
 /// The sentence that follows each refusal for lack of memory.
 pub(crate) const MEMORY_ADVICE: &str = "close clients, or raise `memoryBudgetMB`";
 

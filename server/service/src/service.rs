@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
+use folio_broker::ledger::LedgerOpenError;
 use folio_broker::ledger::unstable::{claim_for_server, mark_as_servers};
 use folio_broker::{Broker, BrokerBuilder, ErrorKind, MemoryReservation, Topic};
 use folio_cluster::Cluster;
@@ -148,6 +149,8 @@ impl Service {
         ));
         let replication =
             Replication::new(Arc::clone(&topics), Arc::clone(&schemas)).map_err(Error::Config)?;
+        folio_broker::wait(replication.load_pause())
+            .map_err(|error| Error::Catalog(LedgerOpenError::Storage(error)))?;
 
         topics.apply_settings()?;
         let live = Arc::clone(&topics.live);

@@ -7,9 +7,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use folio_cluster::{Error as ClusterError, Import, ImportTarget};
-use folio_ledger::storage::StoreError;
-use folio_ledger::{ImportError, ImportSource};
+use folio_ledger::storage::{MetadataStore, StoreError};
+use folio_ledger::{ImportError, ImportSource, ask, wait};
 use folio_service::error::Error;
+use folio_service::replication::pause::set_paused;
 
 /// The pauses between consecutive attempts that make no progress.
 const PAUSE_SECONDS: [u64; 6] = [0, 1, 2, 4, 8, 16];
@@ -26,13 +27,14 @@ pub(super) fn run(
     source: &ImportSource,
     fingerprint: &str,
     target: &ImportTarget,
+    is_paused: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Error> {
     let mut pauses = PAUSE_SECONDS.into_iter();
     let mut max_done = 0_u64;
 
     loop {
-        let result = attempt(source, fingerprint, target, &mut |done| {
+        let result = attempt(source, fingerprint, target, is_paused, &mut |done| {
             if done > max_done {
                 max_done = done;
                 pauses = PAUSE_SECONDS.into_iter();
@@ -55,6 +57,7 @@ fn attempt(
     source: &ImportSource,
     fingerprint: &str,
     target: &ImportTarget,
+    is_paused: bool,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), Failure> {
     let import = target.begin(fingerprint).map_err(|error| match error {
@@ -65,6 +68,12 @@ fn attempt(
 
     let cluster = import.cluster();
     let copied = source.copy_to(&cluster.log(), &cluster.metadata(), &Import::position_key(), progress);
+
+    // Last, so that it overrides the source's value, and the option of an interrupted attempt.
+    let copied = copied.and_then(|()| {
+        wait(ask(|done| cluster.metadata().commit(vec![set_paused(is_paused)], done)))?;
+        Ok(())
+    });
     match copied {
         Ok(()) => import.finish().map_err(|error| Failure::Permanent(resumable(&error))),
         Err(error) => Err(abandon(import, &error)),

@@ -9,8 +9,12 @@ mod tests;
 
 use folio_broker::{StoredSnapshots, TransactionCoordinator};
 use folio_cluster::{Cluster, ClusterBuilder};
+use folio_ledger::storage::{MetadataStore, StoreError};
 use folio_ledger::{LedgerFactory, RepairReport, StoredLedger, ask, wait};
+use folio_service::config::Location;
 use folio_service::error::Error;
+use folio_service::refusal::REPLICATION_PAUSED;
+use folio_service::replication::pause;
 
 use self::catalog::repair_catalog;
 use self::partitions::restore_partitions;
@@ -26,10 +30,15 @@ impl ServerBuilder {
     /// [`repair`](crate::repair()), it replaces damaged settings, and holds the topics that depend on them. No broker
     /// may be running.
     ///
+    /// If the bucket is a copy of the one that the brokers have used, replication is paused, unless
+    /// [`resume_replication`](Self::resume_replication) is set.
+    ///
     /// # Errors
     /// Fails if a setting is invalid or missing, or like that method.
     pub fn repair_cluster(self, mut progress: impl FnMut(u64)) -> Result<RepairReport, Error> {
-        repair(self.into_cluster_builder()?, &mut progress)
+        let resumes_replication = self.resumes_replication;
+        let (builder, location) = self.into_cluster_builder()?;
+        repair(builder, &location, resumes_replication, &mut progress)
     }
 
     /// Releases the held topics of that cluster whose names `select` accepts, and returns those names.
@@ -39,13 +48,37 @@ impl ServerBuilder {
     /// # Errors
     /// Fails if a setting is invalid or missing, or if etcd or the bucket cannot be used. It can be repeated.
     pub fn release_in_cluster(self, mut select: impl FnMut(&str) -> bool) -> Result<Vec<String>, Error> {
-        release::release(self.into_cluster_builder()?, &mut select)
+        release::release(self.into_cluster_builder()?.0, &mut select)
     }
 }
 
 /// Performs a repair. Not generic, so that it is compiled here instead of in each calling crate.
-fn repair(builder: ClusterBuilder, progress: &mut dyn FnMut(u64)) -> Result<RepairReport, Error> {
-    builder.repair_with(progress, repair_topics)
+fn repair(
+    builder: ClusterBuilder,
+    location: &Location,
+    resumes_replication: bool,
+    progress: &mut dyn FnMut(u64),
+) -> Result<RepairReport, Error> {
+    builder.repair_with(progress, |cluster, report| {
+        repair_topics(cluster, report)?;
+        wait(pause_if_moved(&cluster.metadata(), location, resumes_replication)).map_err(store_error)
+    })
+}
+
+/// Records the bucket's `location`, and pauses replication if the brokers have used another.
+async fn pause_if_moved(
+    store: &dyn MetadataStore,
+    location: &Location,
+    resumes_replication: bool,
+) -> Result<(), StoreError> {
+    let has_moved = pause::last_location(store).await?.is_some_and(|last| last != *location);
+    let is_paused = !resumes_replication && (has_moved || pause::is_paused(store).await?);
+    ask(|done| store.commit(vec![pause::set_paused(is_paused), pause::set_location(location)], done)).await?;
+
+    if is_paused {
+        tracing::warn!("{REPLICATION_PAUSED}");
+    }
+    Ok(())
 }
 
 /// Makes the catalogue and the topics' properties agree with the repaired stores, and adds to their `report`.

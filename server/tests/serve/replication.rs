@@ -26,7 +26,7 @@ use folio_wire::Entry;
 use folio_wire::protocol::Command;
 use serde_json::json;
 
-use crate::client::{Client, http};
+use crate::client::{Client, change, http};
 
 const NAMESPACE: &str = "namespaces/public/default";
 const REPLICATION: &str = "namespaces/public/default/replication";
@@ -56,6 +56,12 @@ pub(crate) fn replicate(source: &Server, local: &str, destinations: &[(&str, Soc
     }
     let names: Vec<_> = destinations.iter().map(|(name, _)| *name).chain([local]).collect();
     set_clusters(source, &json!(names).to_string());
+}
+
+/// Lets a copy of a store replicate.
+#[track_caller]
+pub(crate) fn resume_replication(server: &Server) {
+    change(server, "POST", "brokers/resume-replication", "");
 }
 
 /// Starts the servers `us` and `eu`, of which the first replicates to the second.

@@ -144,7 +144,7 @@ def back_up_and_restore(shop: Shop, pulsar: Server, single: Broker, directory: P
 
     single.kill()
     shutil.rmtree(directory / "data")
-    print(folio("restore", backup, "--data", directory / "data"))
+    print(folio("restore", backup, "--data", directory / "data", "--resume-replication"))
     single.start()
     failback(single, pulsar, "prepare --apply --release-holds")
 
@@ -159,7 +159,7 @@ def grow(shop: Shop, single: Broker, cluster: Cluster, data: Path, may_lack: ran
     before = [shop.read(subscription, may_lack) for subscription in ("billing", "audit")]
     single.stop()
 
-    print(folio("import", data, "--storage", *cluster.store))
+    print(folio("import", data, "--resume-replication", "--storage", *cluster.store))
     cluster.start()
 
     shop.connect(cluster.brokers[0].url)

@@ -168,3 +168,41 @@ def test_a_missing_object_is_reported(servers: Servers) -> None:
         cluster.start()
         with cluster.client() as client:
             stream.verify(client, {sent: at for sent, at in stream.receipts().items() if sent.number < 5})
+
+
+@pytest.mark.parametrize("place", ["same", "new", "new-resumed", "new-unrepaired"])
+def test_replication_is_paused_only_in_a_copy_of_the_bucket(servers: Servers, place: str) -> None:
+    def last_error(cluster: Cluster) -> str:
+        status, stats = request("GET", f"{cluster.brokers[0].http_url}/admin/v2/persistent/public/default/orders/stats")
+        return json.loads(stats)["replication"].get("eu", {}).get("lastError") or "" if status == 200 else ""
+
+    with run_cluster(servers, f"repair-original-{place}", 1, "storageBackupIntervalSeconds=1") as original:
+        admin = f"{original.brokers[0].http_url}/admin/v2"
+        assert request("PUT", f"{admin}/clusters/eu", {"brokerServiceUrl": "pulsar://127.0.0.1:1"})[0] == 200
+        assert request("POST", f"{admin}/namespaces/public/default/replication", ["standalone", "eu"])[0] == 200
+        subscribe(original, Stream("orders"))
+        original.brokers[0].stop()
+        before = original.copies()
+        original.start()
+        wait_for(lambda: original.copies() - before, "a copy of etcd")
+        original.brokers[0].stop()
+
+        cluster = original
+        if place != "same":
+            settings = (f"etcdPrefix=/{original.prefix}/",) if place == "new-unrepaired" else ()
+            cluster = Cluster(servers, f"repair-copy-{place}", [original.brokers[0].host], settings)
+            servers.copy_objects(original.prefix, cluster.prefix)
+
+        try:
+            is_paused = place in ("new", "new-unrepaired")
+            if place != "new-unrepaired":
+                repaired = cluster.run_tool("repair", *(["--resume-replication"] if place == "new-resumed" else []))
+                assert "repairing: 100%" in repaired.stderr, repaired
+                assert ("resume-replication" in repaired.stderr) == is_paused, repaired
+
+            cluster.start()
+            wait_for(lambda: last_error(cluster) != "", "an attempt to connect")
+            assert ("replication is paused" in last_error(cluster)) == is_paused
+        finally:
+            kill_all(cluster)
+            servers.erase_objects(cluster.prefix)

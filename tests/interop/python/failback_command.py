@@ -332,6 +332,7 @@ def test_a_repetition_keeps_the_hold_of_a_restore(move: Move, tmp_path: Path) ->
     shutil.rmtree(tmp_path / "data")
     shutil.copytree(tmp_path / "backup" / "data", tmp_path / "data")
     move.new.ensure_running()
+    run(os.environ["FOLIO_BIN"], "admin", "--admin-url", move.new.http_url, "brokers", "resume-replication")
 
     assert "restored from a backup" in move.failback("prepare --apply", code=1)
     assert "restored from a backup" in move.failback("check", code=1)

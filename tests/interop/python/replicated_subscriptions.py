@@ -199,6 +199,7 @@ def test_pulsar_keeps_a_message_that_folio_has_lost_in_a_restore(mesh: Mesh, tmp
     shutil.rmtree(data)
     shutil.copytree(backup / "data", data)
     new.server.ensure_running()
+    Admin(new.server.http_url).change("POST", "brokers/resume-replication", "")
     new.publish([])
     old.publish([])
     old.settle()

@@ -32,6 +32,7 @@ pub(super) fn add_routes(routes: &mut Routes) {
         .on(Placement::ThisProcess)
         .get(Access::Authenticated, async || bare(env!("CARGO_PKG_VERSION")));
     routes.at("/admin/v2/brokers/backlog-quota-check").get(Access::Superuser, check_quotas);
+    routes.at("/admin/v2/brokers/resume-replication").post(Access::Superuser, resume_replication);
     routes.at("/admin/v2/brokers/internal-configuration").get(Access::Superuser, metadata_stores);
     routes.at("/admin/v2/brokers").get(Access::Superuser, list);
     routes.at("/admin/v2/brokers/{cluster}").get(Access::Superuser, list_cluster);
@@ -41,6 +42,11 @@ pub(super) fn add_routes(routes: &mut Routes) {
     routes.at("/admin/v2/brokers/configuration/runtime").get(Access::Superuser, runtime);
     routes.at("/admin/v2/brokers/configuration/{name}").delete(Access::Superuser, delete);
     routes.at("/admin/v2/brokers/configuration/{name}/{value}").post(Access::Superuser, update);
+}
+
+async fn resume_replication(State(admin): State<Admin>) -> Result<StatusCode, Failure> {
+    admin.service.replication.resume().await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Returns `text` as Pulsar does: labelled as JSON, but without quotes.

@@ -29,6 +29,9 @@ pub(super) fn brokers() -> Vec<Spec> {
             .send("GET brokers/backlog-quota-check", &[])
             .handler(|_| print::line("ok")),
         Nothing
+            .command("resume-replication", "Let a restored, repaired or imported store replicate")
+            .send("POST brokers/resume-replication", &[]),
+        Nothing
             .command("get-internal-config", "Print the address of the metadata store")
             .show("GET brokers/internal-configuration", Show::Json),
         Nothing

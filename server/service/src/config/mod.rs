@@ -22,6 +22,7 @@ pub(crate) use self::expiry::ExpirySettings;
 pub(crate) use self::settings::MetricsSettings;
 pub use self::settings::{Listeners, Settings};
 pub use self::sources::{Config, Store};
+pub use self::storage::Location;
 
 /// Returns the keys and values in a file of Java properties, such as `client.conf`.
 pub fn read_properties(path: &std::path::Path) -> Result<std::collections::BTreeMap<String, String>, String> {

@@ -87,6 +87,13 @@ impl Default for StorageSettings {
     }
 }
 
+/// Where a cluster stores its messages, which tells its bucket from a copy.
+#[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Location {
+    pub(crate) url: String,
+    endpoint: Option<String>,
+}
+
 /// Returns the values of two settings that are given together or not at all.
 fn pair<A, B>(values: (Option<A>, Option<B>), [first, second]: [&str; 2]) -> Result<Option<(A, B)>, String> {
     match values {
@@ -106,6 +113,13 @@ fn read_password(Secret(password): &Secret) -> Result<String, String> {
 }
 
 impl StorageSettings {
+    /// Returns the location of the bucket, or `None` if none is configured.
+    pub fn location(&self) -> Option<Location> {
+        let normalize = |url: &String| url.trim_end_matches('/').to_owned();
+        let endpoint = self.s3_endpoint.clone().or_else(|| std::env::var("AWS_ENDPOINT_URL").ok());
+        Some(Location { url: normalize(self.url.as_ref()?), endpoint: endpoint.as_ref().map(normalize) })
+    }
+
     /// Returns a builder with these settings, which validates their values when it connects.
     pub fn builder(&self) -> Result<ClusterBuilder, String> {
         let names = ["`storageUrl` (--storage)", "`etcdEndpoints` (--etcd)"];

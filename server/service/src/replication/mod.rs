@@ -13,6 +13,7 @@ mod header;
 mod link;
 pub mod markers;
 mod partitions;
+pub mod pause;
 mod peer;
 mod pulsar;
 mod remotes;
@@ -22,6 +23,7 @@ mod stream;
 mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 
 use folio_sync::Mutex;
@@ -77,6 +79,8 @@ pub struct Replication {
     pub exchanges: Arc<Exchanges>,
     pub(crate) store: StoreIdentity,
     stats_requests: StatsRequests,
+    /// Whether the store is a copy that must not contact other clusters. See [`pause`].
+    is_paused: AtomicBool,
     shutdown: Arc<Shutdown>,
 }
 
@@ -108,6 +112,7 @@ impl Replication {
             exchanges: Exchanges::new(),
             store,
             stats_requests: StatsRequests::new(),
+            is_paused: AtomicBool::new(false),
             shutdown: Arc::default(),
         })
     }

@@ -74,6 +74,7 @@ impl Replication {
                 return Ok(Vec::new());
             }
 
+            self.check_not_paused()?;
             let stored = Cluster::stored(&self.catalog, cluster).ok_or("the cluster does not exist")?;
             let link = Peer::new(cluster, stored).link(&self.topics.live.current()).await?;
 

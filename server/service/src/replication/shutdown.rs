@@ -69,6 +69,10 @@ impl RemoteListener for GuardedListener {
     fn max_sent(&self) -> Position {
         self.inner.max_sent()
     }
+
+    fn last_confirmed(&self) -> Option<Position> {
+        self.inner.last_confirmed()
+    }
 }
 
 impl Drop for GuardedListener {

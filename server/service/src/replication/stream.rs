@@ -5,7 +5,8 @@ use std::sync::{Arc, Weak};
 
 use folio_broker::ledger::{Done, LedgerState};
 use folio_broker::{
-    Message, Position, RemoteConnector, RemoteError, RemoteListener, RemoteProducer, ReplicationStream,
+    CloseReason, Message, Position, RemoteConnector, RemoteError, RemoteListener, RemoteProducer,
+    ReplicationStream,
 };
 use folio_sync::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -87,6 +88,7 @@ struct Producer {
     batches: mpsc::UnboundedSender<Vec<Message>>,
     in_flight: InFlight,
     last_position: Option<Position>,
+    tracks_position: bool,
     tracks_gaps: bool,
     /// Ends the stream when it is dropped, even if batches are queued.
     _is_open: watch::Receiver<()>,
@@ -102,6 +104,10 @@ impl RemoteProducer for Producer {
 
     fn last_position(&self) -> Option<Position> {
         self.last_position
+    }
+
+    fn tracks_position(&self) -> bool {
+        self.tracks_position
     }
 
     fn tracks_gaps(&self) -> bool {
@@ -163,8 +169,10 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
         last_position.map_or(Destination::Pulsar, |last| Destination::Folio { last, accepts_markers });
     // The replicator is about to replace such a stream, whose positions are of another history.
     let has_diverged = last_position > Some(listener.max_sent());
+    // It also replaces one whose destination has lost entries. The next one covers those that are sent again.
+    let has_lost = last_position.is_some() && last_position < listener.last_confirmed();
     let marker_receipts = Receipts::default();
-    let markers = if has_diverged || stream.shadow_of.is_some() {
+    let markers = if has_diverged || has_lost || stream.shadow_of.is_some() {
         Markers::default()
     } else {
         match Box::pin(connect_markers(&sender, &peer, destination, marker_receipts.clone())).await {
@@ -184,6 +192,7 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
         batches,
         in_flight: Arc::clone(&acknowledger.in_flight),
         last_position: last_position.filter(|last| *last != Position::EARLIEST),
+        tracks_position: last_position.is_some(),
         tracks_gaps: last_position.is_some() && stream.shadow_of.is_none(),
         _is_open: is_open,
     })));
@@ -198,7 +207,11 @@ pub(super) async fn run(replication: Arc<Replication>, Request { peer, stream, l
     tokio::select! {
         biased;
         () = closed.closed() => {}
-        Err(cause) = sending => acknowledger.listener.failed(failed(cause)),
+        Err(cause) = sending => {
+            let is_deleted = cause.ends_with(&CloseReason::Deleted.to_string());
+            let error = failed(cause);
+            acknowledger.listener.failed(if is_deleted { RemoteError::deleted(error) } else { error });
+        }
     }
     sender.close().await;
 }
@@ -248,6 +261,8 @@ async fn open<'a>(
     peer: &Peer,
     stream: &ReplicationStream,
 ) -> Result<Opened<'a>, String> {
+    replication.check_not_paused()?;
+
     let route = Route::new(replication, stream)?;
     let settings = replication.topics.live.current();
     let entry = peer.link(&settings).await?;

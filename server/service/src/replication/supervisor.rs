@@ -39,6 +39,8 @@ impl Supervisor {
     /// Returns the partitions that the caller must open, and create if necessary: the last of each topic,
     /// whose stream announces the number of partitions.
     pub(crate) async fn check(&mut self, replication: &Arc<Replication>) -> Vec<TopicName> {
+        replication.follow_resume().await;
+
         let (member, reported) = (&replication.topics.member, std::mem::take(&mut self.failed));
         let (mut topics, generation) = (reported.clone(), Some(member.ownership_generation()));
         if self.listed != generation && member.has_lease() {

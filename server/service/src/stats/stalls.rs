@@ -10,6 +10,7 @@ mod text;
 mod words;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use folio_broker::ledger::{CursorError, CursorInfo};
 use folio_broker::{RemoteState, RemoteStatus, StallCause, Subscription, Topic};
@@ -19,6 +20,7 @@ pub(super) use self::partitions::MergedReasons;
 use self::text::{clip, entries};
 use self::words::{Subject, describe};
 use super::{PositionReport, PositionState};
+use crate::refusal::REPLICATION_PAUSED;
 
 /// One reason why something is not advancing.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -108,13 +110,41 @@ pub(super) fn of_producers(topic: &Topic) -> Vec<Stall> {
 pub(super) fn of_remotes(remotes: &[RemoteStatus], is_open: bool) -> BTreeMap<String, Vec<Stall>> {
     let mut stalls = BTreeMap::new();
     for remote in remotes {
-        if remote.backlog > 0
-            && let Some(stall) = of_remote(remote, is_open)
-        {
-            stalls.insert(remote.name.clone(), vec![stall]);
+        let mut reasons = Vec::from_iter(of_gap(remote));
+        if let Some(pause) = of_paused_copy(remote) {
+            reasons.push(pause);
+        } else if remote.backlog > 0 {
+            reasons.extend(of_remote(remote, is_open));
+        }
+
+        if !reasons.is_empty() {
+            stalls.insert(remote.name.clone(), reasons);
         }
     }
     stalls
+}
+
+fn of_gap(remote: &RemoteStatus) -> Option<Stall> {
+    let Range { start, end } = remote.gap.as_ref()?;
+
+    let name = text::quoted(&remote.name);
+    let message = format!(
+        "Cluster {name} has lost messages, as after a restore. Any from {start} and before {end} are no longer \
+         retained here, and cannot be sent again."
+    );
+    Some(Stall { code: "replicationGap", message })
+}
+
+fn of_paused_copy(remote: &RemoteStatus) -> Option<Stall> {
+    let error = remote.last_error.as_ref().filter(|_| remote.state == RemoteState::Connecting)?;
+    if !error.to_string().ends_with(REPLICATION_PAUSED) {
+        return None;
+    }
+
+    let name = text::quoted(&remote.name);
+    let backlog = entries(remote.backlog);
+    let message = format!("Cluster {name} has a backlog of {backlog}, and {REPLICATION_PAUSED}.");
+    Some(Stall { code: "replicationPaused", message })
 }
 
 fn of_remote(remote: &RemoteStatus, is_open: bool) -> Option<Stall> {

@@ -7,6 +7,7 @@ use folio::{Error, ImportReport, Server};
 
 use crate::output::{Failure, print};
 use crate::owner::check_owner;
+use crate::pause::Pause;
 use crate::repair::{is_url, log_warnings, progress_printer};
 use crate::sources::Sources;
 
@@ -32,6 +33,8 @@ pub(crate) struct Import {
     storage: Option<String>,
     #[command(flatten)]
     sources: Sources,
+    #[command(flatten)]
+    pause: Pause,
     /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
@@ -49,6 +52,7 @@ impl Import {
         log_warnings();
         let builder =
             self.sources.apply(Server::builder(), self.storage.as_deref(), false).map_err(Failure::begin)?;
+        let builder = builder.resume_replication(self.pause.resume_replication);
         let report = match builder.import(&self.source, progress_printer("importing", self.quiet)) {
             Err(error @ Error::ImportInterrupted(_)) => return Err(Failure::Wrong(error.to_string())),
             result => result.map_err(Failure::begin)?,
@@ -61,6 +65,7 @@ impl Import {
         print(&format_args!(
             "imported {topics} topics and partitions, with {entries} entries ({bytes} bytes)"
         ))?;
-        print(&ADVICE)
+        print(&ADVICE)?;
+        self.pause.print_notice()
     }
 }

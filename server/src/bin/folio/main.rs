@@ -9,6 +9,7 @@ mod import;
 mod inspect;
 mod output;
 mod owner;
+mod pause;
 mod perf;
 mod produce;
 mod repair;

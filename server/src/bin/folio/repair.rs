@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use folio::{Server, ServerBuilder, repair};
+use folio::{Server, ServerBuilder, repair_directory};
 use folio_ledger::{RepairReport, release_rescued};
 
 use crate::output::{Failure, print, tell};
 use crate::owner::check_owner;
+use crate::pause::Pause;
 use crate::sources::Sources;
 
 const HELP: &str = "\
@@ -93,6 +94,8 @@ pub(crate) struct Repair {
     into: Option<PathBuf>,
     #[command(flatten)]
     sources: Sources,
+    #[command(flatten)]
+    pause: Pause,
     /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
@@ -101,16 +104,20 @@ pub(crate) struct Repair {
 impl Repair {
     /// Repairs the store and prints the report. Sets `is_lossless` first, because printing can fail.
     pub(crate) fn run(&self, is_lossless: &mut bool) -> Result<(), Failure> {
-        let progress = progress_printer("repairing", self.quiet);
+        let mut progress = progress_printer("repairing", self.quiet);
+        let resumes_replication = self.pause.resume_replication;
 
         match (cluster_settings(&self.dir, &self.sources)?, &self.into) {
             (None, Some(into)) => {
                 check_local(into)?;
-                let report = repair(&self.dir, into, progress).map_err(Failure::begin)?;
+                let report = repair_directory(&self.dir, into, resumes_replication, &mut progress)
+                    .map_err(Failure::begin)?;
                 *is_lossless = report.is_lossless();
-                print_for_directory(&report, into)
+                print_for_directory(&report, into)?;
+                self.pause.print_notice()
             }
             (Some(cluster), None) => {
+                let cluster = cluster.resume_replication(resumes_replication);
                 let report = cluster.repair_cluster(progress).map_err(Failure::begin)?;
                 *is_lossless = report.is_lossless();
                 print_for_cluster(&report)

@@ -7,6 +7,7 @@ use folio_ledger::unstable::{RestoreError, StoredBackup};
 
 use crate::output::{Failure, print};
 use crate::owner::check_owner;
+use crate::pause::Pause;
 use crate::repair::{check_local, progress_printer};
 
 const HELP: &str = "\
@@ -29,6 +30,8 @@ pub(crate) struct Restore {
     backup: PathBuf,
     #[command(flatten)]
     action: Action,
+    #[command(flatten)]
+    pause: Pause,
     /// Do not print progress.
     #[arg(long, short)]
     quiet: bool,
@@ -49,13 +52,14 @@ impl Restore {
     pub(crate) fn run(&self) -> Result<(), Failure> {
         check_local(&self.backup)?;
         check_owner(&self.backup)?;
-        let backup = StoredBackup::open(&self.backup)?;
+        let backup = StoredBackup::open(&self.backup)?.replaces_original(self.pause.resume_replication);
         let source = backup.path().display();
 
         let cut = if let Some(data) = &self.action.data {
             check_local(data)?;
             let cut = backup.restore(data, &mut progress_printer("restoring", self.quiet))?;
             print(&format_args!("Restored {source} to {}.", data.display()))?;
+            self.pause.print_notice()?;
             cut
         } else {
             let cut = backup.verify(&mut progress_printer("verifying", self.quiet))?;

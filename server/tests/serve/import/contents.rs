@@ -19,7 +19,7 @@ use super::{damage, edit_value, factory, files, imported, join, store, try_impor
 use crate::client::{Client, ID, change, http, producer, send_entry, subscribe};
 use crate::process::Process;
 use crate::replication::forwarder::Forwarder;
-use crate::replication::{publish, receive, replicate, start, text};
+use crate::replication::{publish, receive, replicate, resume_replication, start, text};
 use crate::schemas::{avro, consume, post, record, register, request, set_strategy, versions};
 
 /// Creates the producer that the helpers' entries name, and returns its last sequence ID.
@@ -247,6 +247,7 @@ fn replication_continues_in_both_directions_from_an_outdated_backup_without_dupl
         us.broker().open_topics().contains(&"outbound".to_owned())
     });
     publish(&us, "outbound", "c");
+    resume_replication(&us);
     assert_eq!(receive(&eu, "outbound", 3), "abc");
 
     assert_eq!(http(&eu, "POST", "clusters/us", &json!({ "brokerServiceUrl": us.url() }).to_string()).0, 200);

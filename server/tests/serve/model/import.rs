@@ -19,7 +19,7 @@ pub(super) fn import(world: &mut World) {
 
     let mut command = super::process::folio("import");
     command.arg(world.path("data")).args(world.settings.iter().map(|setting| format!("--set={setting}")));
-    let output = command.output().unwrap();
+    let output = command.arg("--resume-replication").output().unwrap();
     world.note(format_args!("import: {}", String::from_utf8_lossy(&output.stdout)));
     assert!(output.status.success(), "{output:?}");
 

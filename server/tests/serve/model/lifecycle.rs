@@ -85,7 +85,8 @@ pub(super) fn repair(world: &mut World) -> Option<()> {
         world.note("cut the last byte, a zero, from the metadata");
         fs::write(data.join(METADATA), shortened).unwrap();
     }
-    let output = folio("repair").arg(&data).arg("--into").arg(&repaired).output().unwrap();
+    let output =
+        folio("repair").arg(&data).arg("--into").arg(&repaired).arg("--resume-replication").output().unwrap();
     world.note(format_args!("repair: {}", String::from_utf8_lossy(&output.stdout)));
     assert!(output.status.success(), "{output:?}");
     fs::remove_dir_all(&data).and_then(|()| fs::rename(&repaired, &data)).unwrap();
@@ -158,6 +159,7 @@ pub(super) fn restore(world: &mut World) -> Option<()> {
     world.model = backup;
     replication::allow_duplicates(world);
     start(world);
+    world.change("POST", "brokers/resume-replication", "");
     catalog::check(world)
 }
 

@@ -17,7 +17,8 @@ fn open(cluster: &str, directory: &TempDir) -> Server {
 #[track_caller]
 fn repair(source: &TempDir, lost_entries: usize) -> TempDir {
     let into = TempDir::new("replication-repaired");
-    assert_eq!(folio::repair(source.path(), into.path(), drop).unwrap().lost_entries.len(), lost_entries);
+    let report = folio::repair_directory(source.path(), into.path(), true, &mut drop).unwrap();
+    assert_eq!(report.lost_entries.len(), lost_entries);
     into
 }
 

@@ -2,6 +2,7 @@
 //!
 //! An origin's messages are acknowledged in order. So a test shows that one is spared by waiting for a later one.
 
+mod copies;
 mod flag;
 mod gaps;
 mod seeded;
@@ -223,7 +224,7 @@ fn a_restored_receiver_keeps_its_new_messages() {
 }
 
 #[test]
-fn messages_that_a_restored_sender_has_lost_stay_unacknowledged() {
+fn own_messages_that_a_restored_sender_has_lost_stay_unacknowledged() {
     for restore in [Site::restore, Site::restore_with_new_ids] {
         let [mut us, eu] = mesh(["us", "eu"]);
         us.share("a");
@@ -235,10 +236,10 @@ fn messages_that_a_restored_sender_has_lost_stay_unacknowledged() {
         us.share("b");
         eu.share("B");
         restore(&mut us);
-        us.share("c");
         eu.share("C");
-        us.consume("cC");
-        eu.expect("bB");
+        us.share("c");
+        us.consume("BCc");
+        eu.expect("b");
     }
 }
 

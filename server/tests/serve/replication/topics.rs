@@ -57,7 +57,7 @@ fn repair_after_damage(data: &Path, repaired: &Path) -> Server {
         }
     }
     fs::write(data.join("metadata.redb"), bytes).unwrap();
-    let losses = folio::repair(data, repaired, |_| ()).unwrap().other_losses;
+    let losses = folio::repair_directory(data, repaired, true, &mut drop).unwrap().other_losses;
     assert!(losses.iter().any(|loss| loss.contains("of the topic")), "{losses:?}");
     builder("us").open(repaired).unwrap()
 }

@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from io import BytesIO
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -112,6 +113,12 @@ class Servers:
     def read_object(self, name: str) -> bytes:
         with closing(self._s3.get_object(self.bucket, name)) as response:
             return response.read()
+
+    def copy_objects(self, prefix: str, to: str) -> None:
+        """Copies the objects below a prefix to another, as a replica of the bucket would have them."""
+        for name in self.objects(prefix):
+            data = self.read_object(name)
+            self._s3.put_object(self.bucket, to + name.removeprefix(prefix), BytesIO(data), len(data))
 
     def delete_object(self, name: str) -> None:
         self._s3.remove_object(self.bucket, name)

@@ -82,10 +82,10 @@ fn a_message_that_a_cluster_has_lost_stays_unacknowledged() {
 }
 
 #[test]
-fn a_message_that_a_recovery_has_lost_stays_unacknowledged() {
+fn a_message_that_a_recovery_has_lost_stays_unacknowledged_unless_it_is_sent_again() {
     for is_copy in [false, true] {
         let mut us = Site::with_engines("us", Some(MemoryEngines::new()));
-        let eu = Site::new("eu");
+        let mut eu = Site::new("eu");
         us.replicate_to(&[&eu]);
         eu.replicate_to(&[&us]);
         close(us.consumer());
@@ -96,16 +96,18 @@ fn a_message_that_a_recovery_has_lost_stays_unacknowledged() {
         origin.publish_with("b", |metadata| metadata.partition_key = Some(b"(lost)"));
         origin.share("");
 
+        eu.stop();
         us.crash_and_lose(b"(lost)");
         assert_eq!(us.backlog(), "a");
 
         // Only a new process has ledger IDs above the mark.
         us.stop();
         us.start();
+        eu.start();
         let origin = if is_copy { &eu } else { &us };
         origin.share("c");
-        us.consume("ac");
-        eu.expect("ab");
+        us.consume(if is_copy { "abc" } else { "ac" });
+        eu.expect(if is_copy { "a" } else { "ab" });
 
         assert_approval_is_outdated(&us);
     }

@@ -76,7 +76,7 @@ pub(super) fn connect<const N: usize>(sites: [Site; N]) -> [Site; N] {
     sites
 }
 
-fn copy_store(from: &Path, to: &Path) {
+pub(super) fn copy_store(from: &Path, to: &Path) {
     let _may_be_missing = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -171,7 +171,8 @@ impl Site {
 
         self.stop();
         fs::remove_dir_all(self.path("data")).unwrap();
-        StoredBackup::open(&self.path("backup")).unwrap().restore(&self.path("data"), &mut drop).unwrap();
+        let backup = StoredBackup::open(&self.path("backup")).unwrap().replaces_original(true);
+        backup.restore(&self.path("data"), &mut drop).unwrap();
         self.start();
     }
 
@@ -196,7 +197,7 @@ impl Site {
         if let Some(engines) = &self.engines {
             engines.link().repair().unwrap();
         } else {
-            folio::repair(self.path("data"), self.path("repaired"), drop).unwrap();
+            folio::repair_directory(&self.path("data"), &self.path("repaired"), true, &mut drop).unwrap();
             fs::remove_dir_all(self.path("data")).unwrap();
             fs::rename(self.path("repaired"), self.path("data")).unwrap();
         }

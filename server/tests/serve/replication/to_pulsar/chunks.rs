@@ -87,7 +87,7 @@ fn the_first_chunk_is_retained_through_a_repair() {
     let first = trim_after_first_chunk(&server);
 
     server.shutdown().unwrap();
-    folio::repair(&data, &repaired, drop).unwrap();
+    folio::repair_directory(&data, &repaired, true, &mut drop).unwrap();
     finish_message(&trimming_builder().open(&repaired).unwrap(), &pulsar, first);
 }
 
