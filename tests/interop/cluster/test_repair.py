@@ -174,7 +174,8 @@ def test_a_missing_object_is_reported(servers: Servers) -> None:
 def test_replication_is_paused_only_in_a_copy_of_the_bucket(servers: Servers, place: str) -> None:
     def last_error(cluster: Cluster) -> str:
         status, stats = request("GET", f"{cluster.brokers[0].http_url}/admin/v2/persistent/public/default/orders/stats")
-        return json.loads(stats)["replication"].get("eu", {}).get("lastError") or "" if status == 200 else ""
+        remote = json.loads(stats)["replication"].get("eu", {}) if status == 200 else {}
+        return remote.get("lastError") or ""
 
     with run_cluster(servers, f"repair-original-{place}", 1, "storageBackupIntervalSeconds=1") as original:
         admin = f"{original.brokers[0].http_url}/admin/v2"
