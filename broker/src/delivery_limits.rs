@@ -7,6 +7,7 @@ use folio_sync::atomic::{AtomicU64, Ordering};
 use folio_sync::time::{Clock, Instant};
 use folio_sync::unwind::drop_all;
 use folio_sync::{Arc, Mutex};
+use folio_wire::Metadata;
 
 use crate::options::{DeliveryPolicies, DispatchRates, TopicPolicies};
 use crate::snapshot::Snapshots;
@@ -107,8 +108,13 @@ impl PublishMeter {
 #[derive(Clone, Copy)]
 pub(crate) struct Expiry {
     pub(crate) ttl_ms: u64,
-    /// Entries published before this time have expired. In milliseconds since the Unix epoch.
+    /// Entries whose TTL started before this time have expired. In milliseconds since the Unix epoch.
     pub(crate) cutoff_ms: u64,
+}
+
+/// Returns the delivery time in `metadata`, or 0 if it has none. An entry's TTL does not start before that time.
+pub(crate) fn due_ms(metadata: &Metadata<'_>) -> u64 {
+    metadata.deliver_at_ms.and_then(|due_ms| u64::try_from(due_ms).ok()).unwrap_or(0)
 }
 
 // Relaxed throughout: the TTL publishes no other data.

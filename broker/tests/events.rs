@@ -247,7 +247,7 @@ fn replication_is_logged() {
 }
 
 #[test]
-fn delayed_entries_that_expire_or_pause_reading_are_logged() {
+fn delayed_entries_that_pause_reading_are_logged_and_do_not_expire() {
     let node = traced_broker(TopicOptions { message_ttl: Some(MINUTE), ..retain_all() });
     let (topic, mut producer) = node.topic_with(0);
     let options =
@@ -264,7 +264,5 @@ fn delayed_entries_that_expire_or_pause_reading_are_logged() {
         "reading pauses, because the delayed entries have reached `max_delayed` or the memory budget";
     assert_eq!(take_warnings(), [format!("{paused} {BOTH} entries=2")]);
     (0..3).for_each(|_| node.advance(MINUTE));
-    let expired =
-        "delayed entries expired before their delivery time; raise `message_ttl` or set `max_delay`";
-    assert_eq!(take_warnings(), [format!("{expired} {BOTH} entries=3")]);
+    assert_eq!(topic.subscriptions()[0].backlog, 3);
 }

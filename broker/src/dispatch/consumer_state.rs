@@ -127,13 +127,7 @@ impl ConsumerState {
 
     /// Returns the rule by which the consumer's messages expire.
     pub(crate) fn ttl_start(&self) -> TtlStart {
-        if self.waits_in_order() {
-            TtlStart::AfterWait { until_ms: 0 }
-        } else if self.is_shared && self.embedded.is_some() {
-            TtlStart::Due
-        } else {
-            TtlStart::Publish
-        }
+        if self.waits_in_order() { TtlStart::AfterWait { until_ms: 0 } } else { TtlStart::Due }
     }
 
     #[inline]

@@ -44,7 +44,7 @@ fn unix_time(state: &DispatchState) -> Duration {
 }
 
 /// Returns the delivery time of an encoded entry, in milliseconds since the Unix epoch, if it has one.
-pub(super) fn delivery_time_ms(payload: &[u8]) -> Option<u64> {
+pub(crate) fn delivery_time_ms(payload: &[u8]) -> Option<u64> {
     let entry = folio_wire::Entry::parse_trusted(payload).ok()?;
     u64::try_from(entry.metadata.deliver_at_ms?).ok()
 }

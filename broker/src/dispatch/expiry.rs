@@ -9,7 +9,7 @@ use folio_sync::unwind::drop_all;
 
 use super::{DispatchState, TtlStart, subscription_event};
 use crate::consumer::Message;
-use crate::delivery_limits::Expiry;
+use crate::delivery_limits::{Expiry, due_ms};
 use crate::util::time::unix_millis;
 
 /// The minimum time between two log events about entries that a dispatcher expired, or that the age quota evicted.
@@ -20,7 +20,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) enum EntryAge {
     Live,
     Expired,
-    /// The entry expired, and its delivery delay was longer than the TTL.
+    /// The entry is too old, and its delivery delay was longer than the limit. Only the age quota finds this.
     ExpiredBeforeDue,
     /// The entry is malformed, so it has no publish time.
     Unknown,
@@ -31,7 +31,7 @@ impl EntryAge {
     pub(crate) fn of(payload: &[u8], expiry: Expiry, start: &mut TtlStart) -> Self {
         let Ok(entry) = folio_wire::Entry::parse_trusted(payload) else { return Self::Unknown };
         let published_ms = entry.metadata.publish_time_ms;
-        let due_ms = entry.metadata.deliver_at_ms.and_then(|due_ms| u64::try_from(due_ms).ok()).unwrap_or(0);
+        let due_ms = due_ms(&entry.metadata);
         *start = start.after(due_ms);
 
         let start_ms = start.of(published_ms, due_ms);
@@ -49,6 +49,7 @@ impl EntryAge {
 #[derive(Default)]
 pub(super) struct ExpiryLog {
     entries: u64,
+    /// The evicted entries whose delay was longer than the quota.
     before_due: u64,
     logged_at: Option<Instant>,
 }
@@ -62,12 +63,10 @@ impl ExpiryLog {
 impl DispatchState {
     /// Acknowledges the expired entries and removes them from `messages`. Returns their positions.
     pub(super) fn remove_expired(&self, messages: &mut Vec<Message>, expiry: Expiry) -> Vec<Position> {
-        let (mut expired, mut before_due) = (Vec::new(), 0);
+        let mut expired = Vec::new();
         let mut start = self.ttl_start();
         drop_all(messages.extract_if(.., |message| {
-            let age = EntryAge::of(&message.payload, expiry, &mut start);
-            before_due += u64::from(age == EntryAge::ExpiredBeforeDue);
-            let is_expired = matches!(age, EntryAge::Expired | EntryAge::ExpiredBeforeDue);
+            let is_expired = EntryAge::of(&message.payload, expiry, &mut start) == EntryAge::Expired;
             expired.extend(is_expired.then_some(message.position));
             is_expired
         }));
@@ -75,7 +74,7 @@ impl DispatchState {
             // If this fails, the entries expire again when they are next read.
             let deleted =
                 self.exclude_from_replication(last.next()).and_then(|()| self.cursor.delete(&expired));
-            self.count_expired(deleted.unwrap_or(0), before_due);
+            self.count_expired(deleted.unwrap_or(0));
             let now = self.clock.now();
             if self.expiry_log.lock().is_due(now) {
                 self.log_expired();
@@ -84,33 +83,20 @@ impl DispatchState {
         expired
     }
 
-    /// Counts `entries` as expired, of which up to `before_due` had a delay longer than the TTL.
-    pub(crate) fn count_expired(&self, entries: u64, before_due: u64) {
-        // The dispatcher and maintenance may both find an entry, but only one of them acknowledges it.
-        let before_due = before_due.min(entries);
+    /// Counts `entries` as expired.
+    pub(crate) fn count_expired(&self, entries: u64) {
         self.counters.expired.add(entries);
-        self.counters.expired_before_due.add(before_due);
         if entries > 0 {
             self.counters.expired_at_ms.set(unix_millis(&*self.clock));
         }
-        let mut log = self.expiry_log.lock();
-        log.entries += entries;
-        log.before_due += before_due;
+        self.expiry_log.lock().entries += entries;
     }
 
     /// Logs the entries that have expired since the last call.
     pub(crate) fn log_expired(&self) {
-        let ExpiryLog { entries, before_due, .. } = self.take_unlogged(&self.expiry_log);
+        let entries = self.take_unlogged(&self.expiry_log).entries;
         if entries > 0 {
             subscription_event!(info, self, entries, "entries expired");
-        }
-        if before_due > 0 {
-            subscription_event!(
-                warn,
-                self,
-                entries = before_due,
-                "delayed entries expired before their delivery time; raise `message_ttl` or set `max_delay`"
-            );
         }
     }
 

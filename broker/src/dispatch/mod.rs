@@ -88,6 +88,7 @@ pub(crate) use self::ack_gate::{AckGuard, DeferredSeek};
 pub(crate) use self::batches::{ClientId, Coverage, Selection};
 pub use self::batches::{ClientTraits, EntryLimits};
 pub(crate) use self::consumer_state::{ConsumerState, EmbeddedClient};
+pub(crate) use self::delay::delivery_time_ms;
 pub(crate) use self::expiry::EntryAge;
 #[cfg(not(any(loom, shuttle)))]
 pub(crate) use self::holds::acknowledge_stored;

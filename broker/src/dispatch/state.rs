@@ -50,8 +50,6 @@ pub(crate) struct DispatchCounters {
     pub(crate) ignored: Counter,
     /// Entries expired by the message TTL.
     pub(crate) expired: Counter,
-    /// Those of `expired` whose delivery delay was longer than the TTL.
-    pub(crate) expired_before_due: Counter,
     /// When entries last expired, in milliseconds since the Unix epoch, or 0.
     pub(crate) expired_at_ms: Counter,
     /// Entries dropped by the backlog quota.

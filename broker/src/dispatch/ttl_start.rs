@@ -1,24 +1,23 @@
 //! Decides from when a subscription measures the age of a message, so that a delay does not count towards the TTL.
 //!
-//! The rule depends on the subscription's latest consumer. It is stored with the cursor, because messages also
-//! expire while the subscription has no consumer.
+//! If the subscription's latest consumer waits in order, a delay also holds back the later messages. The end of that
+//! wait is stored with the cursor, because messages also expire while the subscription has no consumer.
 
 use folio_ledger::Properties;
 
 use super::DispatchState;
 
-/// The cursor property: absent for `Publish`, [`DUE`] for `Due`, and the time in decimal for `AfterWait`.
+/// The cursor property: the time in decimal for `AfterWait`, and otherwise absent.
 const PROPERTY: &str = "folio.ttl_start";
-const DUE: &str = "due";
 
 /// The time from which the TTL of a message runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TtlStart {
-    /// Its publish time. This is the rule for callback consumers, and so for the server's.
+    /// Its publish time. This is the rule for the quota on a backlog's age, and never a subscription's.
     Publish,
-    /// Its delivery time, if that is later. This is the rule for Shared and `Key_Shared` client consumers.
+    /// Its delivery time, if that is later. This is the default rule.
     Due,
-    /// Like `Due`, but not before the end of the subscription's last wait. This is the rule for ordered ones.
+    /// Like `Due`, but not before the end of the subscription's last wait. This is for ordered client consumers.
     AfterWait { until_ms: u64 },
 }
 
@@ -44,10 +43,9 @@ impl TtlStart {
 impl DispatchState {
     /// Returns the subscription's current rule.
     pub(crate) fn ttl_start(&self) -> TtlStart {
-        match self.cursor.properties().get(PROPERTY).map(String::as_str) {
-            None => TtlStart::Publish,
-            Some(DUE) => TtlStart::Due,
-            Some(time) => TtlStart::AfterWait { until_ms: time.parse().unwrap_or(0) },
+        match self.cursor.properties().get(PROPERTY).and_then(|time| time.parse().ok()) {
+            None => TtlStart::Due,
+            Some(until_ms) => TtlStart::AfterWait { until_ms },
         }
     }
 
@@ -69,8 +67,7 @@ impl DispatchState {
 
     fn store_ttl_start(&self, start: TtlStart) {
         let value = match start {
-            TtlStart::Publish => None,
-            TtlStart::Due => Some(DUE.to_owned()),
+            TtlStart::Publish | TtlStart::Due => None,
             TtlStart::AfterWait { until_ms } => Some(until_ms.to_string()),
         };
         let properties: Properties = value.map(|value| (String::new(), value)).into_iter().collect();

@@ -168,9 +168,8 @@ pub struct TopicOptions {
     pub publish_rate: PublishRate,
     /// The age at which unacknowledged messages expire. Defaults to `None` (never).
     ///
-    /// Age is measured from the publish time that the producer set. For a [client consumer](crate::client::Consumer),
-    /// the wait for a delayed message does not count. For a callback consumer it does, so a message can [expire
-    /// undelivered](crate::SubscriptionStatistics::expired_before_due). Set `max_delay` to reject it instead.
+    /// Age is measured from the publish time that the producer set, or from the delivery time if that is later. Nor
+    /// does it count while an ordered [client consumer](crate::client::Consumer) waits for an earlier message.
     ///
     /// For messages that all subscriptions have acknowledged, see [`LedgerOptions::retention_time`].
     pub message_ttl: Option<Duration>,

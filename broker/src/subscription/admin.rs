@@ -56,7 +56,7 @@ impl Subscription {
         state.exclude_from_replication(end)?;
         let entries = state.skip_with(false, || state.cursor.mark_delete(end))?;
         self.0.demand(ENTRIES | SKIPPED);
-        state.count_expired(entries, 0);
+        state.count_expired(entries);
         state.log_expired();
         Ok(entries)
     }

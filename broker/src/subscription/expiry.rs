@@ -8,7 +8,9 @@ use folio_sync::{Arc, Mutex};
 
 use super::Subscription;
 use crate::delivery_limits::Expiry;
-use crate::dispatch::{DispatchState, ENTRIES, EntryAge, SKIPPED, TtlStart, subscription_event};
+use crate::dispatch::{
+    DispatchState, ENTRIES, EntryAge, SKIPPED, TtlStart, delivery_time_ms, subscription_event,
+};
 use crate::publish_time;
 
 /// Returns the payload bytes from a position to the end of the topic. Exact for the start of a ledger.
@@ -42,7 +44,7 @@ struct Expired {
     start: Position,
     /// The position after the last expired entry, if there is one.
     end: Option<Position>,
-    /// The number of entries that expired before they were due.
+    /// The number of entries that exceed the age quota before they are due.
     before_due: u64,
     /// Whether damage in an old ledger has ended the scan, so that another scan can get further.
     has_met_damage: bool,
@@ -85,6 +87,7 @@ impl Subscription {
     /// An entry that cannot be parsed has no publish time, and is included if a later entry has expired. Once its
     /// ledger has been closed for longer than the TTL, it expires by itself, as does a damaged entry or one that is
     /// dated in the future. A plausible publish time still counts then, because the broker's clock may have been behind.
+    /// So does a delivery time.
     ///
     /// `ttl_start` is called for each entry, because a wait can end, and its entry be acknowledged, during the scan.
     fn find_expired(
@@ -114,6 +117,8 @@ impl Subscription {
             if matches!(age, EntryAge::Live | EntryAge::Unknown)
                 && entry.position < old_ledgers_end
                 && publish_time::of(&entry.payload).is_none_or(|published_ms| published_ms > now_ms)
+                && delivery_time_ms(&entry.payload)
+                    .is_none_or(|due_ms| ttl_start(&state).of(0, due_ms) < expiry.cutoff_ms)
             {
                 age = EntryAge::Expired;
             }
@@ -146,7 +151,7 @@ impl Subscription {
             expiry,
             DispatchState::ttl_start,
             Position::LATEST,
-            move |subscription, Expired { start, end, before_due, has_met_damage }| {
+            move |subscription, Expired { start, end, has_met_damage, .. }| {
                 let state = &subscription.0.state;
 
                 // The TTL may have been lifted or raised during the scan. Such a change starts its own scan.
@@ -156,7 +161,7 @@ impl Subscription {
                 }
 
                 let entries = end.map_or(0, |end| subscription.discard_before(start, end));
-                state.count_expired(entries, before_due);
+                state.count_expired(entries);
                 state.log_expired();
 
                 if has_met_damage && entries > 0 {

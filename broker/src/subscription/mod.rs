@@ -302,7 +302,6 @@ impl Subscription {
             filtered: counters.filtered.get(),
             ignored: counters.ignored.get(),
             expired: counters.expired.get(),
-            expired_before_due: counters.expired_before_due.get(),
             dropped: counters.dropped.get(),
             delayed: counters.delayed.get(),
             unacked: counters.unacked.get(),

@@ -38,10 +38,6 @@ pub struct SubscriptionStatistics {
     pub ignored: u64,
     /// Number of entries discarded because they exceeded the message TTL.
     pub expired: u64,
-    /// Number of `expired` entries whose delivery delay was longer than the message TTL.
-    ///
-    /// This happens only to callback consumers. For a client consumer, a delay does not count towards the TTL.
-    pub expired_before_due: u64,
     /// Number of entries discarded to meet the backlog quota.
     pub dropped: u64,
     /// Number of delayed entries that are not due yet.

@@ -24,7 +24,7 @@ fn expired_messages_are_not_delivered_after_a_restart() {
             node.ok(node.broker.consumer("orders", "billing").configure(|options| options.kind = kind));
         assert_eq!(node.drain(&consumer), ["fresh"]);
         let statistics = consumer.subscription().unwrap().statistics();
-        assert_eq!((statistics.expired, statistics.expired_before_due, statistics.backlog), (10_000, 0, 0));
+        assert_eq!((statistics.expired, statistics.backlog), (10_000, 0));
     }
 }
 
@@ -40,10 +40,8 @@ fn a_message_that_expires_while_it_awaits_redelivery_is_not_redelivered() {
 }
 
 #[test]
-fn for_a_callback_consumer_a_delay_longer_than_the_ttl_is_counted() {
+fn a_callback_consumer_receives_messages_that_are_delayed_for_longer_than_the_ttl() {
     let node = TestNode::built(ten_minutes());
-    // The subscription follows the rule of its latest consumer.
-    drop(node.consumer());
     let subscription = node.subscribe(&node.topic(), SubscriptionType::Shared);
     let (recorder, handle) = join(&subscription, "one", 10);
     let producer = node.producer();
@@ -56,8 +54,24 @@ fn for_a_callback_consumer_a_delay_longer_than_the_ttl_is_counted() {
     assert_eq!(handle.acknowledge(received), Ok(1));
 
     node.pass(3 * HOUR, MINUTE);
-    let statistics = subscription.statistics();
-    assert_eq!((recorder.positions().len(), statistics.expired, statistics.expired_before_due), (0, 2, 2));
+    let received: Vec<_> = recorder.positions().into_iter().map(Published::At).collect();
+    assert_eq!(received, [positions[0], positions[2]]);
+
+    // Each has expired unacknowledged, ten minutes after it was due.
+    assert_eq!(subscription.statistics().expired, 2);
+}
+
+#[test]
+fn a_delayed_message_of_a_closed_topic_expires_only_after_it_is_due() {
+    let node = TestNode::built(ten_minutes());
+    drop(node.subscribe(&node.topic(), SubscriptionType::Shared));
+    node.ok(node.producer().message("hello").deliver_after(2 * HOUR).send());
+
+    let node = node.restart();
+    node.pass(2 * HOUR, MINUTE);
+    assert_eq!(node.stored_entries("orders"), 1);
+    node.pass(25 * HOUR, MINUTE);
+    assert_eq!(node.stored_entries("orders"), 0);
 }
 
 #[test]

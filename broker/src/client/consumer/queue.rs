@@ -218,7 +218,7 @@ impl ConsumerInner {
 
         // If this fails, the entry expires when it is next read.
         let _acknowledged = self.acknowledge(message);
-        state.count_expired((!is_counted && state.cursor.is_deleted(message.position)).into(), 0);
+        state.count_expired((!is_counted && state.cursor.is_deleted(message.position)).into());
         true
     }
 
