@@ -6,15 +6,22 @@ use std::time::Duration;
 use folio_ledger::Position;
 use folio_sync::time::Instant;
 use folio_sync::unwind::drop_all;
-use folio_wire::Entry;
+use folio_wire::{Entry, Metadata};
 
 use super::filter::EntryFilter;
 use crate::consumer::Message;
+use crate::delivery_limits::due_ms;
 
 /// The time after a gap in which expired entries are sent.
 ///
 /// More entries expire during each reconnect, so a replicator that always skipped them might never send any.
 const GAP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns `true` if the entry with `metadata` was both published and due before `cutoff_ms`.
+#[inline]
+pub(super) fn has_expired(metadata: &Metadata<'_>, cutoff_ms: u64) -> bool {
+    metadata.publish_time_ms < cutoff_ms && due_ms(metadata) < cutoff_ms
+}
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Phase {
@@ -46,7 +53,7 @@ impl Gaps {
         self.phase == Phase::Ended
     }
 
-    /// Returns the publish time before which `entries` are skipped, which is `cutoff_ms` or 0.
+    /// Returns the cutoff by which `entries` are skipped as expired, which is `cutoff_ms` or 0.
     ///
     /// If a gap ends among the entries, this removes those after it, and lowers `last` to its end.
     pub(super) fn limit(
@@ -59,7 +66,7 @@ impl Gaps {
     ) -> u64 {
         let is_expired = |entry: &Message| {
             let metadata = Entry::parse_trusted(&entry.payload).ok()?.metadata;
-            filter.passes(&metadata).then_some(metadata.publish_time_ms < cutoff_ms)
+            filter.passes(&metadata).then_some(has_expired(&metadata, cutoff_ms))
         };
 
         if self.phase == Phase::Untracked {

@@ -10,7 +10,7 @@ use folio_sync::{Arc, Mutex};
 use folio_turn::Next;
 
 use super::filter::{EntryFilter, without_transaction};
-use super::gaps::Gaps;
+use super::gaps::{Gaps, has_expired};
 use super::mailbox::Events;
 use super::priority::Priority;
 use super::throttle::Throttle;
@@ -406,7 +406,7 @@ impl Pump {
         let select = |entry: Message| {
             match folio_wire::Entry::parse_trusted(&entry.payload).map(|parsed| parsed.metadata) {
                 Ok(metadata)
-                    if metadata.publish_time_ms >= expired_before_ms && self.filter.passes(&metadata) =>
+                    if !has_expired(&metadata, expired_before_ms) && self.filter.passes(&metadata) =>
                 {
                     messages += u64::from(metadata.messages());
                     self.window.push(entry.position, entry.payload.len());
