@@ -1,6 +1,7 @@
 //! Tenants, namespaces and policies.
 
 mod age;
+mod delays;
 mod delivery;
 mod enforcement;
 mod expiry;
