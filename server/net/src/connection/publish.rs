@@ -241,7 +241,7 @@ impl Connection {
             }
         }
 
-        if run.has_rules
+        if (run.has_rules || entry.len() > self.service.limits.max_message_bytes)
             && message.is_ok()
             && let Err(refusal) = self.check_rules(producer_id, &entry)
         {
