@@ -16,6 +16,9 @@ pub use self::descriptors::Descriptors;
 
 /// The maximum size of a frame before the handshake. Larger frames count as buffered while they arrive.
 pub const SMALL_FRAME_BYTES: usize = 64 << 10;
+/// How far a producer's entry may exceed `max_message_bytes`. The rest of a frame's padding is for the command that
+/// delivers it, and for the metadata that replication adds.
+pub const ENTRY_PADDING: usize = FRAME_PADDING - (1 << 10);
 /// The number of publishes without a response at which a connection of a single server stops reading.
 pub(crate) const MAX_UNANSWERED: usize = 50_000;
 /// A publish without a response counts once for each multiple of this size, and at least once.

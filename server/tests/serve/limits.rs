@@ -5,6 +5,7 @@ mod files;
 mod http;
 mod large;
 mod memory;
+mod oversized;
 
 use std::io::Write;
 use std::time::Duration;
@@ -37,7 +38,7 @@ fn invalid_limits_are_rejected() {
 }
 
 #[test]
-fn a_frame_at_the_limit_is_stored_and_a_larger_one_is_refused_from_its_prefix() {
+fn a_frame_at_the_limit_is_answered_and_a_larger_one_is_refused_from_its_prefix() {
     const MAX: usize = 100_000;
     let server = server_with(|limits| {
         limits.max_message_bytes = MAX;
@@ -48,7 +49,8 @@ fn a_frame_at_the_limit_is_stored_and_a_larger_one_is_refused_from_its_prefix() 
 
     let mut client = Client::producer(&server, "topic");
     let payload = vec![7; MAX + FRAME_PADDING - send(0, &[]).len()];
-    assert_eq!(client.publish(0, &payload).entry, 0);
+    client.write(&send(0, &payload));
+    assert!(matches!(client.response(), Command::SendError(_)));
     client.write(&send(1, &[&payload[..], &[7]].concat())[..4]);
     client.assert_closed();
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use folio_wire::protocol::FRAME_PADDING;
+use folio_service::limits::ENTRY_PADDING;
 use folio_wire::protocol::command::KeyValue;
 use folio_wire::{Entry, Metadata};
 use prost::Message as _;
@@ -18,8 +18,8 @@ const METADATA_OFFSET: usize = 10;
 const OVERHEAD_BYTES: usize = 64;
 /// The allowance for the metadata that a message gains when it is sent, or becomes a dead letter.
 const ADDED_METADATA_BYTES: usize = 2 << 10;
-/// How far a dead letter that cannot be split may exceed `maxMessageSize`. The rest of the padding is for commands.
-pub(super) const DEAD_LETTER_PADDING: usize = FRAME_PADDING - (1 << 10);
+/// How far a dead letter that cannot be split may exceed `maxMessageSize`, without the header of its entry.
+pub(super) const DEAD_LETTER_PADDING: usize = ENTRY_PADDING - METADATA_OFFSET;
 
 /// How a client has compressed a payload before encrypting it.
 #[derive(Clone, Copy)]

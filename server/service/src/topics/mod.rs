@@ -39,7 +39,7 @@ pub struct Topics {
 
 fn broker_options(mut options: BrokerOptions, limits: &Limits) -> BrokerOptions {
     options.max_publish_bytes = Some(limits.max_buffered_bytes as u64);
-    // The entry includes its metadata, so the frame limit is the one that applies.
+    // The connections refuse what consumers cannot receive, but a copy from another cluster need only fit its frame.
     options.topic.max_message_bytes = limits::max_frame_bytes(limits);
     options
 }

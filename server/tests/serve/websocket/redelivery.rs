@@ -133,17 +133,23 @@ fn a_full_encrypted_batch_becomes_a_dead_letter_with_its_binary_properties() {
 
 #[test]
 fn a_message_that_consumers_would_discard_as_a_dead_letter_is_delivered_again() {
-    let server = server_with(|limits| limits.max_message_bytes = 100_000);
-    let mut consumer =
-        open(&server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1&cryptoFailureAction=CONSUME"));
+    let store = tempfile::tempdir().unwrap();
+    let server = Server::builder().open(store.path()).unwrap();
+    drop(Client::consumer(&server, "orders", "sub"));
 
-    // An encrypted batch cannot be split. This one fits into a frame, but exceeds the limit on its payload.
+    // An encrypted batch cannot be split. This one fits into a frame, but exceeds the lowered limit on its payload.
     let mut metadata = Metadata::new("p", 0, 1);
     metadata.messages_in_batch = Some(2);
     let entry = Entry::new(metadata, &vec![7; 101_000]).encode().unwrap();
     let mut producer = Client::producer(&server, "orders");
     producer.write(&send_entry(0, &with_metadata_fields(&entry, ENCRYPTION_KEY)));
+    producer.receipt(0);
+    drop(producer);
+    server.shutdown().unwrap();
 
+    let server = Server::builder().set("maxMessageSize", "100000").unwrap().open(store.path()).unwrap();
+    let mut consumer =
+        open(&server, &format!("{CONSUMER}?{SHARED}&maxRedeliverCount=1&cryptoFailureAction=CONSUME"));
     for count in 0..4 {
         let message = consumer.receive();
         assert_eq!(message["redeliveryCount"], count);
