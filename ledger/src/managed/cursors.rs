@@ -130,6 +130,11 @@ impl<T: Send + 'static> ManagedLedger<T> {
         });
     }
 
+    /// Returns `true` if the durable cursor `name` exists, without the cost of listing [all cursors](Self::cursors).
+    pub fn has_cursor(&self, name: &str) -> bool {
+        self.core().cursors.lock().durable.contains_key(name)
+    }
+
     /// Returns a summary of each durable cursor, sorted by name.
     pub fn cursors(&self) -> Vec<CursorInfo> {
         let core = self.core();
