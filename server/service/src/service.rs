@@ -6,6 +6,7 @@ pub mod browse;
 mod changes;
 mod compaction;
 mod creation;
+pub mod dead_letters;
 mod deletion;
 pub mod exclusion;
 mod expiry;

@@ -185,7 +185,11 @@ impl Consumer {
         // A message cannot be put back into its entry, so the dead-letter publisher must be ready beforehand.
         if let Some(policy) = &self.options.dead_letter_policy
             && current.redelivery_count() > policy.max_redeliveries
-            && !self.dead_letters.prepare(&self.client.caller, &policy.topic)
+            && !self.dead_letters.prepare(
+                &self.client.caller,
+                &policy.topic,
+                &self.options.request.subscription,
+            )
         {
             return Ok(false);
         }

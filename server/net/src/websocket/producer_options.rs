@@ -44,8 +44,11 @@ pub struct ProducerOptions {
     pub waits_for_name: bool,
     /// Whether a missing topic is created, if the policies allow that.
     pub may_create: bool,
-    /// Whether a message may exceed `maxMessageSize`. It is then split into chunks, or uses the frame's padding.
-    pub(super) may_chunk: bool,
+    /// The subscription whose dead letters the producer publishes, if it does.
+    ///
+    /// Joining and decompression can make those exceed `maxMessageSize`. They are then split into chunks, or use the
+    /// frame's padding.
+    pub(super) dead_letters_of: Option<String>,
     pub routing: Routing,
     pub schema: Option<command::Schema>,
     pub(super) initial_sequence_id: Option<i64>,
@@ -61,7 +64,7 @@ impl ProducerOptions {
             name: None,
             waits_for_name: false,
             may_create: true,
-            may_chunk: false,
+            dead_letters_of: None,
             routing,
             schema: None,
             initial_sequence_id: None,

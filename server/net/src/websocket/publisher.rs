@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use folio_service::names::TopicName;
 use folio_service::refusal::Refusal;
 use folio_service::security::Access;
+use folio_service::service::dead_letters::SOURCE_KEY;
 use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
@@ -296,6 +297,11 @@ impl<T> Publisher<T> {
     }
 
     fn request_producer(&mut self, index: usize) {
+        let mut metadata = Vec::new();
+        if let Some(source) = self.options.dead_letters_of.clone() {
+            metadata.push(message!(command::KeyValue { key: SOURCE_KEY.into(), value: source.into() }));
+        }
+
         let partition = &mut self.partitions[index];
         let request = message!(command::Producer {
             topic: self.client.topic(index).to_string(),
@@ -307,6 +313,7 @@ impl<T> Publisher<T> {
             epoch: Some(partition.epoch),
             encrypted: Some(!self.options.encryption_keys.is_empty()),
             schema: self.options.schema.clone(),
+            metadata,
         });
 
         partition.epoch += 1;
@@ -316,7 +323,8 @@ impl<T> Publisher<T> {
     /// Sends the unsent messages of a partition, if its producer is open.
     fn transmit(&mut self, index: usize) {
         let max_bytes = self.client.caller.service().limits.max_message_bytes;
-        let padding = if self.options.may_chunk { DEAD_LETTER_PADDING } else { 0 };
+        let may_chunk = self.options.dead_letters_of.is_some();
+        let padding = if may_chunk { DEAD_LETTER_PADDING } else { 0 };
 
         while self.client.is_open(index)
             && let Some(mut pending) = self.partitions[index].unsent.pop_front()
@@ -324,8 +332,7 @@ impl<T> Publisher<T> {
             let partition = &mut self.partitions[index];
             let sequence_id = partition.assign_sequence_id(&mut pending);
             let name = partition.producer_name.as_deref().unwrap_or_default();
-            let chunk_bytes =
-                if self.options.may_chunk { pending.draft.chunk_bytes(max_bytes) } else { None };
+            let chunk_bytes = if may_chunk { pending.draft.chunk_bytes(max_bytes) } else { None };
 
             match pending.draft.encode(name, sequence_id, chunk_bytes, max_bytes + padding) {
                 Ok(entries) => {

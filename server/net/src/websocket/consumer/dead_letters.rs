@@ -26,12 +26,13 @@ pub(super) enum DeadLetters {
 
 impl DeadLetters {
     /// Starts to open the publisher if it is unused. Returns `true` if it can accept a message now.
-    pub(super) fn prepare(&mut self, caller: &Arc<Caller>, topic: &TopicName) -> bool {
+    pub(super) fn prepare(&mut self, caller: &Arc<Caller>, topic: &TopicName, subscription: &str) -> bool {
         match self {
             Self::Unused => {
-                // Joining and decompression can make a message larger than `maxMessageSize`.
-                let options =
-                    ProducerOptions { may_chunk: true, ..ProducerOptions::new(Routing::RoundRobin) };
+                let options = ProducerOptions {
+                    dead_letters_of: Some(subscription.to_owned()),
+                    ..ProducerOptions::new(Routing::RoundRobin)
+                };
                 *self = Self::Opening(Publisher::new(Arc::clone(caller), topic.clone(), options).boxed());
                 false
             }
