@@ -334,6 +334,7 @@ async fn create(
             ask(|done| topic.subscribe_at(name, options, Position::EARLIEST, done)).await?;
         }
     }
+    service.retain_dead_letters((&topic_name, &topic), &request).await?;
     // Up to here the producer counts even if its client has given up. The broker drops abandoned requests.
     drop(counted);
     let access = match request.access_mode() {

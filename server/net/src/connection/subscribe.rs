@@ -536,6 +536,7 @@ async fn choose_subscription(
         let start = start_position(topic, request).await?;
         let subscription =
             ask(|done| topic.subscribe_with_properties(name, options, start, properties, done)).await?;
+        service.release_dead_letters(topic, name, &subscription).await;
         return Ok((subscription, None));
     }
 
