@@ -2,6 +2,7 @@
 
 mod chunks;
 mod cluster;
+mod dead_letters;
 mod lifecycle;
 mod limits;
 mod redelivery;
