@@ -5,8 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
 use folio_trust::{ServerVerifier, Trusted};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -26,22 +25,10 @@ pub(crate) struct Trust(Option<Arc<ServerVerifier>>);
 
 impl Trust {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read(path);
-        let parse = |mut bytes: Vec<u8>| {
-            // PEM is ASCII, so this removes byte order marks and converts UTF-16. The parser accepts neither.
-            bytes.retain(|byte| byte.is_ascii() && *byte != 0);
-            CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>()
-        };
-        let certificates = text.map_err(pem::Error::Io).and_then(parse);
-        let problem = match certificates.map(|certificates| Trusted::new(certificates, path)) {
-            Ok(trusted) if !trusted.is_empty() => {
-                return Ok(Self(Some(Arc::new(ServerVerifier::new(trusted)))));
-            }
-            Err(pem::Error::Io(error)) => error.to_string(),
-            // The parser's text can quote a line, which may be part of a key.
-            _ => "it does not contain a certificate in PEM format".to_owned(),
-        };
-        Err(Error::TrustFile { path: path.to_owned(), problem })
+        let unusable = |problem| Error::TrustFile { path: path.to_owned(), problem };
+        let contents = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+        let trusted = Trusted::parse(&contents, path).map_err(unusable)?;
+        Ok(Self(Some(Arc::new(ServerVerifier::new(trusted)))))
     }
 
     pub(crate) async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {

@@ -4,8 +4,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use folio_trust::Trusted;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use crate::error::Error;
 
@@ -136,29 +134,26 @@ pub(crate) fn read_pem(path: &Path, label: &str) -> Result<String, Error> {
 }
 
 /// The contents of a PEM file of trusted certificates. Reading logs nothing, so the file can be polled for changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct TrustFile {
     path: PathBuf,
-    certificates: Vec<CertificateDer<'static>>,
+    pem: String,
 }
 
 impl TrustFile {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let pem = read_pem(path, "CERTIFICATE")?;
-        let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>();
-
-        // The parser's text can quote a line, which may be part of a key.
-        let invalid = |_| Error::Config(format!("cannot use {}: it is not valid PEM", path.display()));
-        Ok(Self { path: path.to_owned(), certificates: certificates.map_err(invalid)? })
+        Ok(Self { path: path.to_owned(), pem: read_pem(path, "CERTIFICATE")? })
     }
 
-    /// Parses the certificates. Fails if the file has some, but none of them is valid.
     pub(crate) fn parse(&self) -> Result<Trusted, Error> {
-        let trusted = Trusted::new(self.certificates.clone(), &self.path);
-        if trusted.is_empty() && !self.certificates.is_empty() {
-            let path = self.path.display();
-            return Err(Error::Config(format!("cannot use {path}: none of its certificates is valid X.509")));
-        }
-        Ok(trusted)
+        Trusted::parse(self.pem.as_bytes(), &self.path)
+            .map_err(|problem| Error::Config(format!("cannot use {}: {problem}", self.path.display())))
+    }
+}
+
+/// Omits the contents, which may include a key.
+impl fmt::Debug for TrustFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.fmt(f)
     }
 }

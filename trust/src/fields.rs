@@ -4,6 +4,7 @@
 //! which the `der` crate does not, and decodes a field only when a rule needs it. It sees only the certificates of a
 //! trust file, and none from a peer.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use der::DateTime;
@@ -11,6 +12,7 @@ use rustls::CertificateError;
 use rustls::pki_types::{TrustAnchor, UnixTime};
 
 use crate::ber::{self, Malformed, Reader};
+use crate::issuers::Issuer;
 
 // The tags of the optional signed fields.
 const VERSION: u8 = 0xa0;
@@ -18,28 +20,39 @@ const ISSUER_UNIQUE_ID: u8 = 0x81;
 const SUBJECT_UNIQUE_ID: u8 = 0x82;
 const EXTENSIONS: u8 = 0xa3;
 
+// The tags within name constraints.
+const PERMITTED_SUBTREES: u8 = 0xa0;
+const EXCLUDED_SUBTREES: u8 = 0xa1;
+const DIRECTORY_NAME: u8 = 0xa4;
+
+// The tags within policy constraints.
+const REQUIRE_EXPLICIT_POLICY: u8 = 0x80;
+const INHIBIT_POLICY_MAPPING: u8 = 0x81;
+
 // Object identifiers stay encoded, because those of other extensions can have arcs that no integer type holds.
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
 const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 36];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 37, 0];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
 /// The extensions that may be critical: those that webpki or `pkix-path` accept as such.
 ///
-/// The last four state policies, and restrict nothing because Folio requires none.
+/// The last three state policies, and restrict nothing because Folio requires none.
 const KNOWN_EXTENSIONS: &[&[u8]] = &[
     KEY_USAGE,
     BASIC_CONSTRAINTS,
     NAME_CONSTRAINTS,
+    POLICY_CONSTRAINTS,
     EXTENDED_KEY_USAGE,
     &[0x55, 0x1d, 17],                        // subjectAltName
     &[0x55, 0x1d, 31],                        // cRLDistributionPoints
     &[0x2b, 6, 1, 4, 1, 0xd6, 0x79, 2, 4, 2], // Signed certificate timestamps
     &[0x55, 0x1d, 32],                        // certificatePolicies
     &[0x55, 0x1d, 33],                        // policyMappings
-    &[0x55, 0x1d, 36],                        // policyConstraints
     &[0x55, 0x1d, 54],                        // inhibitAnyPolicy
 ];
 
@@ -60,6 +73,12 @@ struct Extension {
     id: Vec<u8>,
     is_critical: bool,
     value: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+struct BasicConstraints {
+    is_authority: bool,
+    path_length: usize,
 }
 
 /// The signed fields of a certificate. As in webpki, the names and the key are without their tags and lengths.
@@ -119,26 +138,66 @@ impl Fields {
         }
     }
 
-    /// Returns the certificate as a trust anchor, or `None` if it must not sign others.
-    pub(crate) fn anchor(&self) -> ber::Result<Option<TrustAnchor<'static>>> {
+    /// Returns the certificate as an issuer, or `None` if it must not sign others.
+    ///
+    /// Fails, and says what is wrong with the certificate, if it states a limit that cannot be applied.
+    pub(crate) fn as_issuer(&self) -> Result<Option<Issuer>, &'static str> {
+        let unreadable = |Malformed| "has constraints that cannot be read";
+
         // Version 1 has no constraints. As in OpenSSL, it is an authority if it names itself as its issuer.
         let is_version_1_root = self.is_version_1 && self.subject == self.issuer;
-        let is_authority = self.extension(BASIC_CONSTRAINTS, read_is_authority)?.unwrap_or(is_version_1_root);
-        let may_sign = self.extension(KEY_USAGE, read_may_sign)?.unwrap_or(true);
+        let implied = BasicConstraints { is_authority: is_version_1_root, path_length: usize::MAX };
+        let basic = self.extension(BASIC_CONSTRAINTS, read_basic_constraints).map_err(unreadable)?;
+        let BasicConstraints { is_authority, path_length } = basic.unwrap_or(implied);
+        let may_sign = self.extension(KEY_USAGE, read_may_sign).map_err(unreadable)?.unwrap_or(true);
         if !(is_authority && may_sign) {
             return Ok(None);
         }
 
-        Ok(Some(TrustAnchor {
-            subject: self.subject.clone().into(),
-            subject_public_key_info: self.public_key.clone().into(),
-            name_constraints: self.extension(NAME_CONSTRAINTS, read_contents)?.map(Into::into),
+        if self.check_critical_extensions().is_err() {
+            return Err("is an issuer with a critical extension that Folio does not know");
+        }
+        if self.extension(POLICY_CONSTRAINTS, read_requires_policy).map_err(unreadable)? == Some(true) {
+            return Err("is an issuer that requires a certificate policy, which Folio does not check");
+        }
+        // webpki would refuse every certificate of this issuer.
+        if self.extension(NAME_CONSTRAINTS, read_has_directory_name).map_err(unreadable)? == Some(true) {
+            return Err(
+                "is an issuer with a name constraint of type dirName, which Folio's TLS library cannot \
+                        check; trust an authority below it, or pin the certificates of the peers",
+            );
+        }
+
+        let name_constraints = self.extension(NAME_CONSTRAINTS, read_contents).map_err(unreadable)?;
+        let purposes = self.purposes().map_err(unreadable)?;
+        let allows = |purpose: &[u8]| {
+            purposes.as_ref().is_none_or(|listed| listed.iter().any(|id| id == purpose || id == ANY_PURPOSE))
+        };
+        Ok(Some(Issuer {
+            anchor: TrustAnchor {
+                subject: self.subject.clone().into(),
+                subject_public_key_info: self.public_key.clone().into(),
+                name_constraints: name_constraints.map(Into::into),
+            },
+            validity: self.validity().map_err(|Malformed| "has dates that cannot be read")?,
+            signs_clients: allows(CLIENT_AUTH),
+            signs_servers: allows(SERVER_AUTH),
+            path_length,
         }))
     }
 
+    fn validity(&self) -> ber::Result<RangeInclusive<UnixTime>> {
+        Reader::read_all(&self.validity, |times| Ok(read_time(times)?..=read_time(times)?))
+    }
+
+    /// Returns the IDs in the extended key usage, if the certificate has one.
+    fn purposes(&self) -> ber::Result<Option<Vec<Vec<u8>>>> {
+        self.extension(EXTENDED_KEY_USAGE, |list| list.sequence_of(read_contents))
+    }
+
     pub(crate) fn check_validity(&self, now: UnixTime) -> Result<(), CertificateError> {
-        let period = Reader::read_all(&self.validity, |times| Ok((read_time(times)?, read_time(times)?)));
-        let (not_before, not_after) = period.map_err(|_| CertificateError::BadEncoding)?;
+        let (not_before, not_after) =
+            self.validity().map_err(|_| CertificateError::BadEncoding)?.into_inner();
 
         if now < not_before {
             Err(CertificateError::NotValidYetContext { time: now, not_before })
@@ -165,7 +224,7 @@ impl Fields {
         };
 
         // As in webpki, a certificate that lists no purposes has all of them.
-        match self.extension(EXTENDED_KEY_USAGE, |list| list.sequence_of(read_contents)) {
+        match self.purposes() {
             Ok(None) => Ok(()),
             Ok(Some(listed)) if listed.iter().any(|id| id == required) => Ok(()),
             Ok(Some(_)) => Err(CertificateError::InvalidPurpose),
@@ -187,13 +246,44 @@ fn read_extension(reader: &mut Reader<'_>) -> ber::Result<Extension> {
     })
 }
 
-/// Reads basic constraints, and returns `true` for `CA:TRUE`.
-fn read_is_authority(reader: &mut Reader<'_>) -> ber::Result<bool> {
+fn read_basic_constraints(reader: &mut Reader<'_>) -> ber::Result<BasicConstraints> {
     reader.sequence(|fields| {
         let is_authority = fields.flag()?;
-        // As in webpki, the path length of an anchor does not apply.
-        let _path_length = fields.optional(ber::INTEGER)?;
-        Ok(is_authority)
+        let append = |length: usize, byte: &u8| length.saturating_mul(256).saturating_add((*byte).into());
+        let path_length = fields.optional(ber::INTEGER)?.map(|bytes| bytes.iter().fold(0, append));
+        Ok(BasicConstraints { is_authority, path_length: path_length.unwrap_or(usize::MAX) })
+    })
+}
+
+/// Reads policy constraints, and returns `true` if they require an explicit policy.
+fn read_requires_policy(reader: &mut Reader<'_>) -> ber::Result<bool> {
+    reader.sequence(|fields| {
+        let requires_policy = fields.optional(REQUIRE_EXPLICIT_POLICY)?.is_some();
+        fields.optional(INHIBIT_POLICY_MAPPING)?;
+        Ok(requires_policy)
+    })
+}
+
+/// Reads name constraints, and returns `true` if one has the type `dirName`.
+///
+/// Fails if a subtree has a minimum or a maximum, which RFC 5280 forbids.
+fn read_has_directory_name(reader: &mut Reader<'_>) -> ber::Result<bool> {
+    let is_directory_name = |subtree: &mut Reader<'_>| match subtree.optional(DIRECTORY_NAME)? {
+        Some(_) => Ok(true),
+        None => subtree.any().map(|_| false),
+    };
+
+    reader.sequence(|fields| {
+        let mut has_directory_name = false;
+        for tag in [PERMITTED_SUBTREES, EXCLUDED_SUBTREES] {
+            Reader::read_all(fields.optional(tag)?.unwrap_or_default(), |subtrees| {
+                while !subtrees.is_empty() {
+                    has_directory_name |= subtrees.sequence(is_directory_name)?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(has_directory_name)
     })
 }
 

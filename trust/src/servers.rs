@@ -13,7 +13,7 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCer
 use crate::{Purpose, Trusted};
 
 /// As a field, these would make the public types that hold a verifier lose `UnwindSafe`.
-static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| crypto::aws_lc_rs::default_provider().signature_verification_algorithms);
 
 /// Accepts a server whose certificate is pinned, or has a chain to an issuer.
@@ -65,14 +65,18 @@ impl ServerCertVerifier for ServerVerifier {
         // An issuer is not pinned. webpki refuses it as a server's own certificate.
         match self.trusted.verify_listed(end_entity, Purpose::Server, now) {
             Some(verdict) if !self.trusted.is_issuer(end_entity) => verdict?,
-            _ => verify_server_cert_signed_by_trust_anchor(
-                &certificate,
-                &self.roots,
-                intermediates,
-                now,
-                ALGORITHMS.all,
-            )
-            .map_err(|error| self.explain(error, name))?,
+            _ => {
+                let roots = &self.roots;
+                verify_server_cert_signed_by_trust_anchor(
+                    &certificate,
+                    roots,
+                    intermediates,
+                    now,
+                    ALGORITHMS.all,
+                )
+                .map_err(|error| self.explain(error, name))?;
+                self.trusted.check_chain(roots, end_entity, intermediates, Purpose::Server, now)?;
+            }
         }
 
         verify_server_name(&certificate, name)?;

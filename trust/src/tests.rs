@@ -24,17 +24,15 @@ fn self_signed(is_ca: IsCa, key: &KeyPair) -> CertificateDer<'static> {
 }
 
 fn trusting(certificates: &[&CertificateDer<'static>]) -> Trusted {
-    Trusted::new(certificates.iter().copied().cloned().collect(), Path::new("ca.pem"))
+    Trusted(certificates.iter().map(|der| Certificate::parse((*der).clone()).unwrap()).collect())
 }
 
-/// Returns the verdict on a client whose certificate is the only one in the trust file, or `None` if that is skipped.
+/// Returns the verdict on a client whose certificate is the only one in the trust file, or `None` if that is refused.
 fn verdict_on_listed(certificate: Vec<u8>) -> Option<Result<(), CertificateError>> {
     let certificate = CertificateDer::from(certificate);
-    let trusted = trusting(&[&certificate]);
+    let trusted = Trusted(vec![Certificate::parse(certificate.clone()).ok()?]);
 
-    let verdict = trusted.verify_listed(&certificate, Purpose::Client, UnixTime::now());
-    assert_eq!(verdict.is_none(), trusted.is_empty());
-    verdict
+    Some(trusted.verify_listed(&certificate, Purpose::Client, UnixTime::now()).unwrap())
 }
 
 /// Returns a certificate whose `notAfter` is the generalized time `time`.
@@ -94,16 +92,26 @@ fn pinned_server_must_sign_the_handshake_with_its_key() {
 fn pinned_certificate_is_never_a_root() {
     let key = KeyPair::generate().unwrap();
     let issuer = self_signed(IsCa::Ca(BasicConstraints::Unconstrained), &key);
-    let malformed = CertificateDer::from(vec![1, 2, 3]);
-    assert_eq!(trusting(&[&malformed, &issuer]).as_root_certificates(), Some(vec![issuer.clone()]));
+    assert_eq!(trusting(&[&issuer]).as_root_certificates(UnixTime::now()), Some(vec![issuer.clone()]));
 
     let mut only_issuer = RootCertStore::empty();
     only_issuer.add(issuer.clone()).unwrap();
     for is_ca in [IsCa::NoCa, IsCa::ExplicitNoCa] {
         let trusted = trusting(&[&self_signed(is_ca, &key), &issuer]);
         assert_eq!(trusted.roots().roots, only_issuer.roots);
-        assert_eq!(trusted.as_root_certificates(), None);
+        assert_eq!(trusted.as_root_certificates(UnixTime::now()), None);
     }
+}
+
+#[test]
+fn issuer_with_a_limit_is_not_left_to_a_library_that_ignores_it() {
+    let key = KeyPair::generate().unwrap();
+    let constrained = self_signed(IsCa::Ca(BasicConstraints::Constrained(0)), &key);
+    assert_eq!(trusting(&[&constrained]).as_root_certificates(UnixTime::now()), None);
+
+    let unconstrained = self_signed(IsCa::Ca(BasicConstraints::Unconstrained), &key);
+    let too_early = UnixTime::since_unix_epoch(std::time::Duration::ZERO);
+    assert_eq!(trusting(&[&unconstrained]).as_root_certificates(too_early), None);
 }
 
 #[test]
@@ -111,7 +119,7 @@ fn damaged_certificate_causes_no_panic() {
     let issuer = self_signed(IsCa::Ca(BasicConstraints::Constrained(1)), &KeyPair::generate().unwrap());
 
     for index in 0..issuer.len() {
-        assert!(trusting(&[&issuer[..index].to_vec().into()]).is_empty());
+        assert_eq!(verdict_on_listed(issuer[..index].to_vec()), None);
 
         for byte in [0x00, 0x01, 0x07, 0x80, 0x88, 0xff] {
             let mut damaged = issuer.to_vec();
@@ -152,11 +160,11 @@ fn listed_certificate_must_have_no_unknown_critical_extension() {
     };
     let certificate_policies = [2, 5, 29, 32];
 
-    for is_ca in [IsCa::ExplicitNoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
-        assert_eq!(
-            verdict(is_ca, &[1, 2, 3, 4], true),
-            Some(Err(CertificateError::UnhandledCriticalExtension))
-        );
+    let unhandled = Some(Err(CertificateError::UnhandledCriticalExtension));
+    for (is_ca, expected) in
+        [(IsCa::ExplicitNoCa, unhandled), (IsCa::Ca(BasicConstraints::Unconstrained), None)]
+    {
+        assert_eq!(verdict(is_ca, &[1, 2, 3, 4], true), expected);
         assert_eq!(verdict(is_ca, &[1, 2, 3, 4], false), Some(Ok(())));
         assert_eq!(verdict(is_ca, &certificate_policies, true), Some(Ok(())));
     }

@@ -167,10 +167,17 @@ impl Member {
         if known.is_some()
             && let Ok(files) = TlsFiles::read(&self.options)
             && known.as_ref() != Some(&files)
-            && let Ok(channel) = connect(self.endpoint.clone(), Some(&files))
         {
-            tracing::info!(member = self.url, "using the renewed certificates for etcd");
-            *self.channel.lock() = (channel, Some(files));
+            match connect(self.endpoint.clone(), Some(&files)) {
+                Ok(channel) => {
+                    tracing::info!(member = self.url, "using the renewed certificates for etcd");
+                    *self.channel.lock() = (channel, Some(files));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot reload the certificates for etcd; using the previous ones");
+                    self.channel.lock().1 = Some(files);
+                }
+            }
         }
     }
 

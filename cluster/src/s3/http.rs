@@ -12,6 +12,7 @@ use object_store::client::{
     HttpService, ReqwestConnector,
 };
 use object_store::{Certificate, ClientOptions};
+use rustls::pki_types::UnixTime;
 
 use super::pinning;
 use super::transfer::Progress;
@@ -40,8 +41,8 @@ struct Clients {
 }
 
 impl Connector {
-    pub(super) fn read_trust(&self) -> Result<TrustFile, Error> {
-        self.trust.as_deref().map_or(Ok(TrustFile::default()), TrustFile::read)
+    pub(super) fn read_trust(&self) -> Result<Option<TrustFile>, Error> {
+        self.trust.as_deref().map(TrustFile::read).transpose()
     }
 
     /// Returns a connector for the service that issues credentials.
@@ -51,14 +52,14 @@ impl Connector {
         Self { trust: self.trust.clone(), trusts_system: true, is_customized: true }
     }
 
-    fn clients(&self, options: &ClientOptions, file: &TrustFile) -> object_store::Result<Clients> {
+    fn clients(&self, options: &ClientOptions, file: Option<&TrustFile>) -> object_store::Result<Clients> {
         let mut options = options.clone();
         if !self.trusts_system {
             options = options.with_no_system_certificates(true);
         }
 
-        let trusted = file.parse().map_err(generic)?;
-        let anchors = match trusted.as_root_certificates() {
+        let trusted = file.map(TrustFile::parse).transpose().map_err(generic)?.unwrap_or_default();
+        let anchors = match trusted.as_root_certificates(UnixTime::now()) {
             Some(anchors) => anchors,
             None if pinning::verifies_certificates(&options) => {
                 let client = pinning::client(&options, trusted).map_err(generic)?;
@@ -89,7 +90,7 @@ fn generic(error: impl std::error::Error + Send + Sync + 'static) -> object_stor
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let file = self.read_trust().map_err(generic)?;
-        let state = Mutex::new(State { clients: self.clients(options, &file)?, file });
+        let state = Mutex::new(State { clients: self.clients(options, file.as_ref())?, file });
         Ok(HttpClient::new(Service { connector: self.clone(), options: options.clone(), state }))
     }
 }
@@ -103,8 +104,8 @@ struct Service {
 
 #[derive(Debug)]
 struct State {
-    /// The certificates that `clients` trusts.
-    file: TrustFile,
+    /// The trust file when it was last read.
+    file: Option<TrustFile>,
     clients: Clients,
 }
 
@@ -113,9 +114,16 @@ impl Service {
     fn reload(&self) {
         if let Ok(file) = self.connector.read_trust()
             && file != self.state.lock().file
-            && let Ok(clients) = self.connector.clients(&self.options, &file)
         {
-            *self.state.lock() = State { file, clients };
+            let clients = self.connector.clients(&self.options, file.as_ref());
+            let mut state = self.state.lock();
+            state.file = file;
+            match clients {
+                Ok(clients) => state.clients = clients,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot reload the trust file for S3; using the previous one");
+                }
+            }
         }
     }
 }

@@ -19,6 +19,7 @@ mod resources;
 mod shared_state;
 mod tls;
 mod tokens;
+mod trust_files;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

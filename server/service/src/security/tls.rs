@@ -203,7 +203,8 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 fn read_trusted(path: &Path) -> Result<Trusted, String> {
-    Ok(Trusted::new(pem::certificates(path)?, path))
+    Trusted::parse(&pem::read(path)?, path)
+        .map_err(|problem| format!("cannot use {}: {problem}", path.display()))
 }
 
 fn load_files(settings: &SecuritySettings) -> Result<LoadedFiles, String> {

@@ -1,10 +1,10 @@
-//! Tests authorities whose certificates a strict parser refuses, although other TLS libraries trust them.
+//! Tests the limits that authorities state, and those whose certificates only a strict parser refuses.
 
-use rcgen::{CustomExtension, KeyPair, SerialNumber};
+use rcgen::{CustomExtension, ExtendedKeyUsagePurpose, KeyPair, SerialNumber, date_time_ymd};
 use x509_cert::der::pem::{self, LineEnding};
 use x509_cert::der::{Any, Decode, Encode};
 
-use super::openssl_defaults::{Issuer, Trusting, named, self_signed};
+use super::openssl_defaults::{Issuer, Trusting, expired, named, self_signed};
 use super::pinned::{connect_to, for_host, statuses_of_issued};
 
 /// The ID and the encoded value of an extension.
@@ -78,8 +78,12 @@ impl Anchor {
     }
 
     fn verdicts(&self) -> Verdicts {
-        // A trust file without any readable certificate is refused as a whole.
-        let file = self.pem() + &self_signed(named("unrelated")).pem();
+        self.verdicts_beside(&self_signed(named("unrelated")).pem())
+    }
+
+    /// Returns the verdicts with a trust file that also has `others`.
+    fn verdicts_beside(&self, others: &str) -> Verdicts {
+        let file = self.pem() + others;
         let server = Issuer::signed_by(for_host("127.0.0.1"), KeyPair::generate().unwrap(), &self.signer);
 
         Verdicts {
@@ -147,11 +151,10 @@ fn an_authority_issues_whatever_its_other_fields_are() {
 #[test]
 fn an_unusual_encoding_gives_no_right_to_issue() {
     let only_signatures: &[u8] = b"\x03\x05\x00\x80\x00\x00\x00";
-    let cases: [(&str, &[Extension<'_>]); 4] = [
+    let cases: [(&str, &[Extension<'_>]); 3] = [
         ("CA:FALSE", &[(BASIC_CONSTRAINTS, b"\x30\x09\x01\x01\x00\x02\x04\x7f\xff\xff\xff")]),
         ("only a path length", &[(BASIC_CONSTRAINTS, b"\x30\x03\x02\x01\x01")]),
         ("another key usage", &[(BASIC_CONSTRAINTS, HUGE_PATH_LENGTH), (KEY_USAGE, only_signatures)]),
-        ("contradicting constraints", &[(BASIC_CONSTRAINTS, AUTHORITY), (BASIC_CONSTRAINTS, b"\x30\x00")]),
     ];
 
     for (case, extensions) in cases {
@@ -173,6 +176,50 @@ fn the_name_constraints_of_an_authority_apply() {
 
     assert!(issues_for_loopback([127, 0, 0, 0]));
     assert!(!issues_for_loopback([10, 0, 0, 0]));
+}
+
+#[test]
+fn an_authority_issues_only_within_its_dates() {
+    let mut early = named("ca");
+    early.not_before = date_time_ymd(3000, 1, 1);
+    assert_eq!(Anchor::new(self_signed(early)).verdicts(), REFUSED);
+
+    let outdated = Anchor::new(self_signed(expired("ca")));
+    assert_eq!(outdated.verdicts(), REFUSED);
+    let server = Issuer::signed_by(for_host("127.0.0.1"), KeyPair::generate().unwrap(), &outdated.signer);
+    let error = connect_to(&server.unwrap(), &outdated.pem()).unwrap_err();
+    assert!(error.contains("its issuer in the trust file has expired"), "{error}");
+
+    // It affects neither another authority nor its own renewal.
+    assert_eq!(Anchor::new(self_signed(named("other"))).verdicts_beside(&outdated.pem()), ACCEPTED);
+    let mut renewal = named("ca");
+    renewal.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    assert_eq!(
+        outdated.verdicts_beside(&renewal.self_signed(outdated.signer.key()).unwrap().pem()),
+        ACCEPTED
+    );
+}
+
+#[test]
+fn an_authority_issues_only_for_its_purposes() {
+    let verdicts = |purpose| {
+        let mut parameters = named("ca");
+        parameters.extended_key_usages = vec![purpose];
+        Anchor::new(self_signed(parameters)).verdicts()
+    };
+
+    assert_eq!(verdicts(ExtendedKeyUsagePurpose::ServerAuth), Verdicts { server: true, ..REFUSED });
+    assert_eq!(verdicts(ExtendedKeyUsagePurpose::ClientAuth), Verdicts { server: false, ..ACCEPTED });
+    assert_eq!(verdicts(ExtendedKeyUsagePurpose::Any), ACCEPTED);
+}
+
+#[test]
+fn the_path_length_of_an_authority_applies() {
+    let verdicts = |value| Anchor::with_extensions(&[(BASIC_CONSTRAINTS, value)]).verdicts();
+
+    let only_direct = Verdicts { clients: [Some(200), Some(200), None], server: true };
+    assert_eq!(verdicts(b"\x30\x06\x01\x01\xff\x02\x01\x00"), only_direct);
+    assert_eq!(verdicts(b"\x30\x06\x01\x01\xff\x02\x01\x01"), ACCEPTED);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use folio_client::Client;
 use rcgen::{
-    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
 use x509_cert::Certificate;
@@ -204,6 +204,39 @@ fn an_issued_client_certificate_is_pinned_without_its_issuer() {
     assert_eq!(server.status(&[client.der()], &old_key), None);
     assert_eq!(server.status(&[outdated.der()], outdated.key()), None);
     assert_eq!(statuses_of_issued(&server, &client), [None; 3]);
+}
+
+#[test]
+fn a_thousand_pinned_devices_log_in_whoever_has_issued_them() {
+    let with_long_name = |name: &str| {
+        let mut parameters = named(name);
+        parameters.distinguished_name.push(DnType::CountryName, "DE");
+        parameters.distinguished_name.push(DnType::LocalityName, "Frankfurt am Main");
+        parameters.distinguished_name.push(DnType::OrganizationName, "Example Meters");
+        parameters.distinguished_name.push(DnType::OrganizationalUnitName, "Devices");
+        parameters
+    };
+    let factory = self_signed(with_long_name("factory"));
+    let key = KeyPair::generate().unwrap();
+
+    for kind in ["one issuer", "an issuer each", "self-signed"] {
+        let issue = |number| {
+            let device = with_long_name(&format!("device-{number}"));
+            let own_issuer = rcgen::Issuer::new(with_long_name(&format!("issuer-{number}")), factory.key());
+            match kind {
+                "one issuer" => device.signed_by(&key, &factory),
+                "an issuer each" => device.signed_by(&key, &own_issuer),
+                _ => device.self_signed(&key),
+            }
+            .unwrap()
+        };
+        let devices: Vec<_> = (0..1_000).map(issue).collect();
+        let server = Trusting::with_file(&devices.iter().map(rcgen::Certificate::pem).collect::<String>());
+
+        let presented = [&devices[0], &devices[999], &issue(1_000)];
+        let statuses = presented.map(|device| server.status(&[device.der()], &key));
+        assert_eq!(statuses, [Some(403), Some(403), None], "{kind}");
+    }
 }
 
 #[cfg(unix)]

@@ -16,7 +16,9 @@ use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{self, CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
 use x509_cert::der::{self, Any, AnyRef, Decode, Encode, Tag};
 use x509_cert::spki::{AlgorithmIdentifierRef, SubjectPublicKeyInfoRef};
 use x509_cert::{Certificate, Version};
@@ -29,17 +31,24 @@ const MAX_VERSION_1_BYTES: usize = 4 << 10;
 /// The issuers of a trust file, in the form of each library.
 #[derive(Debug)]
 struct Anchors {
+    roots: Arc<RootCertStore>,
     webpki: Arc<dyn ClientCertVerifier>,
     pkix: Vec<TrustAnchor>,
+    /// For each of `pkix`, its index in `roots`.
+    pkix_indexes: Vec<usize>,
 }
 
 impl Anchors {
     /// Returns `None` if the file has no issuer.
     fn new(trusted: &Trusted) -> Option<Self> {
-        let roots = trusted.roots();
-        let pkix = roots.roots.iter().filter_map(|anchor| to_pkix(anchor).ok()).collect();
-        let webpki = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
-        Some(Self { webpki, pkix })
+        let roots = Arc::new(trusted.roots());
+        let converted =
+            (0..).zip(&roots.roots).filter_map(|(index, root)| Some((index, to_pkix(root).ok()?)));
+        let (pkix_indexes, pkix) = converted.unzip();
+
+        let webpki =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build().ok()?;
+        Some(Self { roots, webpki, pkix, pkix_indexes })
     }
 }
 
@@ -67,13 +76,6 @@ pub(super) struct ClientVerifier {
 impl ClientVerifier {
     pub(super) fn new(trust_file: &Path, requires_certificate: bool) -> Result<Self, String> {
         let trusted = read_trusted(trust_file)?;
-        if trusted.is_empty() {
-            return Err(format!(
-                "cannot trust the certificates in {}: none is valid X.509",
-                trust_file.display()
-            ));
-        }
-
         Ok(Self {
             anchors: Anchors::new(&trusted),
             accepted_issuers: trusted.accepted_issuers(),
@@ -122,7 +124,11 @@ impl ClientCertVerifier for ClientVerifier {
         let anchors = self.anchors.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let refusal = match anchors.webpki.verify_client_cert(end_entity, intermediates, now) {
             Err(refusal) if is_unsupported_version(&refusal) => refusal,
-            verdict => return verdict,
+            Err(refusal) => return Err(refusal),
+            Ok(verified) => {
+                self.trusted.check_chain(&anchors.roots, end_entity, intermediates, Purpose::Client, now)?;
+                return Ok(verified);
+            }
         };
         let Some(certificate) = parse_version_1(end_entity) else { return Err(refusal) };
 
@@ -130,7 +136,11 @@ impl ClientCertVerifier for ClientVerifier {
         let is_early =
             now.as_secs() < certificate.tbs_certificate.validity.not_before.to_unix_duration().as_secs();
         match pkix_path::validate_path(&[certificate], &anchors.pkix, &policy, self) {
-            Ok(_) => Ok(ClientCertVerified::assertion()),
+            Ok(path) => {
+                let anchor = &anchors.roots.roots[anchors.pkix_indexes[path.anchor_index]];
+                self.trusted.check_anchor(anchor, 0, Purpose::Client, now)?;
+                Ok(ClientCertVerified::assertion())
+            }
             Err(pkix_path::Error::ValidityPeriod { .. }) if is_early => {
                 Err(CertificateError::NotValidYet.into())
             }
