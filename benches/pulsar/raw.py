@@ -49,8 +49,9 @@ def lookup(topic: str, index: int) -> bytes:
     return frame(LOOKUP, field(1, topic.encode()), field(2, index))
 
 
-def producer(topic: str, index: int) -> bytes:
-    return frame(PRODUCER, field(1, topic.encode()), field(2, index), field(3, index))
+def producer(topic: str, index: int, name: str | None = None) -> bytes:
+    named = b"" if name is None else field(4, name.encode())
+    return frame(PRODUCER, field(1, topic.encode()), field(2, index), field(3, index), named)
 
 
 def close(kind: int, index: int) -> bytes:
@@ -73,6 +74,7 @@ def send(
     sequence: int,
     payload: bytes,
     *,
+    name: str = "raw",
     key: int | None = None,
     deliver_at_ms: int | None = None,
     transaction: "Transaction | None" = None,
@@ -80,9 +82,8 @@ def send(
 ) -> bytes:
     """Encodes a message of the producer `index`, without a checksum. By default, it has a key of its own."""
     ids = field(1, index) + field(2, sequence)
-    metadata = (
-        field(1, b"raw") + field(2, sequence) + field(3, 1) + field(6, b"%d" % (sequence if key is None else key))
-    )
+    metadata = field(1, name.encode()) + field(2, sequence) + field(3, 1)
+    metadata += field(6, b"%d" % (sequence if key is None else key))
     if is_compressed:
         metadata += field(8, ZLIB) + field(9, len(payload))
         payload = zlib.compress(payload, level=1)

@@ -7,6 +7,7 @@
 //! | Part | Share of the budget |
 //! |---|---|
 //! | Standing and elastic memory | 3/4, of which standing memory may take up to 5/8 of the budget |
+//! | The producer names of deduplication, which are standing memory | 1/4 |
 //! | Compaction | 1/16 |
 //! | Metadata cache, and messages being stored | 1/32 each |
 //! | The application's buffers, or the queues of its client consumers | 1/8 |
@@ -51,6 +52,8 @@ const FUTILE_BALANCE_DELAY: Duration = Duration::from_secs(1);
 pub(crate) enum Purpose {
     /// Open topics and subscriptions.
     Topics,
+    /// The producer names that deduplication tracks.
+    Names,
     /// The positions of queued, delayed and unacknowledged entries, and tables of hashes.
     Indexes,
     /// The application's [reservations](MemoryReservation).
@@ -65,7 +68,7 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     fn is_standing(self) -> bool {
-        matches!(self, Self::Topics | Self::Indexes | Self::Reserved)
+        matches!(self, Self::Topics | Self::Names | Self::Indexes | Self::Reserved)
     }
 }
 
@@ -80,7 +83,7 @@ pub(crate) struct ElasticLimits {
 pub(crate) struct Memory {
     budget: u64,
     /// The bytes that are charged, by [`Purpose`].
-    charged: [AtomicU64; 6],
+    charged: [AtomicU64; 7],
     timers: Arc<dyn Timers>,
     /// Resizes the cache and unloads idle topics. Runs on a timer.
     balance: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -115,7 +118,8 @@ impl Memory {
     }
 
     fn standing(&self) -> u64 {
-        self.charged(Purpose::Topics) + self.charged(Purpose::Indexes) + self.charged(Purpose::Reserved)
+        let purposes = [Purpose::Topics, Purpose::Names, Purpose::Indexes, Purpose::Reserved];
+        purposes.into_iter().map(|purpose| self.charged(purpose)).sum()
     }
 
     /// Returns the standing memory at which new clients are refused.
@@ -126,6 +130,11 @@ impl Memory {
     /// Returns the standing memory above three quarters of its limit, for which idle topics are unloaded.
     pub(crate) fn excess(&self) -> u64 {
         self.standing().saturating_sub(self.standing_limit() / 4 * 3)
+    }
+
+    /// Returns the memory of producer names at which topics forget some.
+    pub(crate) fn names_limit(&self) -> u64 {
+        self.budget / 4
     }
 
     /// Returns `true` if indexes should not grow. The rest of the standing limit is left for clients.
@@ -310,7 +319,7 @@ pub struct MemoryUsage {
     pub sending: u64,
     /// The positions of queued, delayed and unacknowledged entries, and the tables of `Key_Shared` subscriptions.
     pub indexes: u64,
-    /// An estimate for the open topics and subscriptions.
+    /// An estimate for the open topics and subscriptions, and for the producer names that deduplication tracks.
     pub topics: u64,
     /// The application's [reservations](crate::Broker::reserve_memory).
     pub reserved: u64,

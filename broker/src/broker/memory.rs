@@ -1,4 +1,4 @@
-//! Keeps a broker within its memory budget, by resizing the cache and unloading idle topics.
+//! Keeps a broker within its memory budget, by resizing the cache, forgetting producer names and unloading idle topics.
 
 use folio_ledger::CacheOptions;
 use folio_sync::{Arc, Mutex};
@@ -6,12 +6,26 @@ use folio_sync::{Arc, Mutex};
 use super::Broker;
 use super::maintenance::IdleTopic;
 use crate::memory::{BALANCE_DELAY, Charge, Memory, MemoryReservation, MemoryUsage, Purpose};
+use crate::topic::TopicState;
 use crate::util::StdArc;
 
 /// A broker's budget, and the sizes that the cache had before the budget reduced them.
 pub(super) struct Budget {
     pub(super) bytes: u64,
     pub(super) configured_cache: Mutex<CacheOptions>,
+}
+
+/// Returns the highest cap on each of `sizes` with which their sum is at most `total`.
+fn fair_share(mut sizes: Vec<u64>, mut total: u64) -> u64 {
+    sizes.sort_unstable();
+    for (index, size) in sizes.iter().enumerate() {
+        let share = total / (sizes.len() - index) as u64;
+        if *size > share {
+            return share;
+        }
+        total -= size;
+    }
+    u64::MAX
 }
 
 impl Broker {
@@ -29,7 +43,7 @@ impl Broker {
             prefetched: memory.charged(Purpose::Prefetched),
             sending: memory.charged(Purpose::Sending),
             indexes: memory.charged(Purpose::Indexes),
-            topics: memory.charged(Purpose::Topics),
+            topics: memory.charged(Purpose::Topics) + memory.charged(Purpose::Names),
             reserved: memory.charged(Purpose::Reserved),
             admission_limit: memory.standing_limit(),
         })
@@ -74,15 +88,43 @@ impl Broker {
     /// Gives the cache what the standing memory leaves, and unloads idle topics if that is too much.
     pub(super) fn balance_memory(&self) {
         let Some(memory) = &self.0.context.memory else { return };
+        let is_forgetting = self.forget_excess_names(memory);
         self.resize_cache(memory);
 
         let has_excess = memory.excess() > 0;
         let has_unloaded = has_excess && self.unload_oldest_idle(memory);
-        memory.record_pass(has_excess && !has_unloaded);
-        if has_excess && !self.0.registry.lock().idle_since.is_empty() {
-            // Another pass unloads the topics that this one has only marked.
+        memory.record_pass((has_excess || is_forgetting) && !has_unloaded);
+        if is_forgetting || (has_excess && !self.0.registry.lock().idle_since.is_empty()) {
+            // Another pass drops the names that this one has removed, and unloads the topics that it has only marked.
             Memory::request_balance(memory);
         }
+    }
+
+    /// Makes the topics with the most producer names forget some, if the names exceed their limit.
+    ///
+    /// Returns `true` if removed names are still in memory, because the snapshot without them is not persisted yet.
+    fn forget_excess_names(&self, memory: &Memory) -> bool {
+        let limit = memory.names_limit();
+        if memory.charged(Purpose::Names) <= limit {
+            return false;
+        }
+
+        let topics = self.0.registry.lock().open();
+        let sizes = topics.iter().filter_map(|topic| Some(topic.0.publisher.dedup()?.tracked_bytes()));
+        let sizes: Vec<_> = sizes.collect();
+        // Going below the limit leaves room for the next names, so that not each of them causes snapshots.
+        let is_over_limit = sizes.iter().sum::<u64>() > limit;
+        let max_bytes = if is_over_limit { fair_share(sizes, limit / 8 * 7) } else { u64::MAX };
+
+        let mut is_forgetting = false;
+        for topic in &topics {
+            let Some(dedup) = topic.0.publisher.dedup() else { continue };
+            if dedup.shrink(max_bytes, topic.name()) {
+                TopicState::snapshot_sequences(&topic.0);
+            }
+            is_forgetting |= dedup.has_removed_names();
+        }
+        is_forgetting
     }
 
     pub(super) fn resize_cache(&self, memory: &Memory) {

@@ -59,6 +59,9 @@ pub struct Deduplication {
     ///
     /// At the limit, a new name replaces the least recently used ones that have no producer. Messages that are
     /// republished under those are stored again. A producer is rejected only if all names are connected.
+    ///
+    /// The names of all topics may take a quarter of the [memory budget](crate::BrokerBuilder::memory_budget). Beyond
+    /// that, the topics with the most names forget some in the same way.
     pub max_names: usize,
     /// Whether to rebuild a damaged snapshot from the retained messages. Defaults to `false`.
     ///

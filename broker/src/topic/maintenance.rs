@@ -11,7 +11,7 @@ use crate::backlog;
 use crate::compact::Compactor;
 use crate::memory::{Charge, INCLUDED_LEDGERS, LEDGER_BYTES, Purpose, TOPIC_BYTES};
 use crate::options::TopicPolicies;
-use crate::publish::{EvictionGuard, Publisher};
+use crate::publish::{Dedup, EvictionGuard, Publisher};
 use crate::subscription::{BytesFrom, Subscription};
 use crate::util::StdArc;
 
@@ -51,14 +51,22 @@ impl TopicState {
         }
         this.ledger.release_idle_cache();
         this.charge_ledgers();
-        if !this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
-            return;
+        if this.publisher.dedup().is_some_and(|dedup| dedup.maintain(now)) {
+            Self::snapshot_sequences(this);
         }
+    }
+
+    /// Starts a snapshot of the deduplication state, while messages may be in flight.
+    pub(crate) fn snapshot_sequences(this: &StdArc<Self>) {
+        let Some(dedup) = this.publisher.dedup() else { return };
+        // Before the end is chosen, because a name that is removed later can have entries after the end.
+        let awaited = dedup.begin_snapshot();
+
         // Flush first, so that the deduplication state covers every entry confirmed so far.
         let (topic, snapshot_end) = (StdArc::clone(this), this.ledger.last_confirmed().next());
         this.ledger.flush(move || {
             if let Some(dedup) = topic.publisher.dedup() {
-                dedup.snapshot(snapshot_end);
+                dedup.write_snapshot(snapshot_end, awaited);
             }
         });
     }
@@ -115,7 +123,7 @@ impl TopicState {
 
     /// Returns the estimated memory of the topic without its subscriptions.
     pub(crate) fn estimated_bytes(&self) -> u64 {
-        TOPIC_BYTES + self.ledger_list_bytes()
+        TOPIC_BYTES + self.ledger_list_bytes() + self.publisher.dedup().map_or(0, Dedup::tracked_bytes)
     }
 
     fn ledger_list_bytes(&self) -> u64 {

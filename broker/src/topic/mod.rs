@@ -108,7 +108,8 @@ impl Topic {
             replication::unchecked::mark(&ledger, last_entry).await.map_err(TopicError::Ledger)?;
             let transactions = Transactions::load(&ledger, &context.records)?;
             let Some(deduplication) = options.deduplication else { return Ok((None, transactions)) };
-            Ok((Some(Dedup::recover(deduplication, &ledger, context.clock.now()).await?), transactions))
+            let dedup = Dedup::recover(deduplication, &ledger, context.memory.clone(), context.clock.now());
+            Ok((Some(dedup.await?), transactions))
         };
         match recovered.await {
             Ok(recovered) => {

@@ -111,7 +111,7 @@ impl Topic {
             enforce();
         }
 
-        Publisher::set_dedup(&self.0.publisher, options.deduplication, done);
+        Publisher::set_dedup(&self.0.publisher, options.deduplication, self.0.context.memory.clone(), done);
     }
 }
 

@@ -108,6 +108,36 @@ fn an_evicted_name_keeps_its_sequence_id_for_as_long_as_a_crash_would_restore_it
 }
 
 #[test]
+fn a_name_is_forgotten_for_the_budget_only_once_no_crash_can_restore_it() {
+    for commits in 0.. {
+        // The share of the names holds about 500.
+        let node = TestNode::with_memory_budget(1 << 20);
+        switch(&node, true);
+        publish_under(&node, 0..400);
+        node.advance(2 * MINUTE);
+        publish_under(&node, 400..600);
+
+        *node.commits_left.lock() = commits;
+        node.pass(SECOND / 2, SECOND / 10);
+        let is_complete = std::mem::replace(&mut *node.commits_left.lock(), usize::MAX) > 0;
+        let reported = producer(&node.topic(), &name(1)).1.last_sequence();
+        let usage = node.broker.memory_usage().unwrap();
+
+        // A producer that was told to start from 0 would lose its first messages to a restored ID.
+        let next = node.next_at_same_time();
+        let restored = producer(&next.topic(), &name(1)).1.last_sequence();
+        assert!(restored <= reported, "{restored:?} is restored after {commits} commits");
+        assert_remembered(&next, 590..600);
+
+        if is_complete {
+            assert_eq!(reported, None);
+            assert!((200 << 10..256 << 10).contains(&usage.topics), "{usage:?}");
+            return;
+        }
+    }
+}
+
+#[test]
 fn recently_used_names_are_evicted_last_after_an_unload() {
     let node = deduplicating(Deduplication { max_names: 10, ..Deduplication::default() });
     publish_under(&node, 1..10);

@@ -28,6 +28,7 @@ use self::switch::Switch;
 use self::table::SequenceTable;
 use super::PendingPublish;
 use crate::error::{ProducerError, TopicError};
+use crate::memory::{Charge, Memory, Purpose};
 use crate::options::{Deduplication, TopicOptions};
 
 pub(crate) use self::sequences::{DedupStatus, Sequences};
@@ -61,6 +62,20 @@ struct Active {
     table: SequenceTable,
     /// When maintenance last started a snapshot, or else when deduplication began.
     last_periodic_at: Instant,
+    /// The memory of `table`, if the broker has a budget.
+    charge: Option<Charge>,
+    /// Whether the log says that names were forgotten for the budget.
+    has_warned: bool,
+}
+
+impl Active {
+    /// Drops the removed names that no crash can bring back, and charges the budget for the rest.
+    fn update_memory(&mut self) {
+        self.table.forget_removed(self.shards.persisted());
+        if let Some(charge) = &mut self.charge {
+            charge.set(self.table.estimated_bytes());
+        }
+    }
 }
 
 /// Visits all unacknowledged entries of `cursor`.
@@ -85,6 +100,7 @@ impl Dedup {
     pub(crate) async fn recover(
         options: Deduplication,
         ledger: &Arc<ManagedLedger<PendingPublish>>,
+        memory: Option<Arc<Memory>>,
         now: Instant,
     ) -> Result<Self, TopicError> {
         let shards = Shards::open(ledger, options.repair).await.map_err(TopicError::Cursor)?;
@@ -110,12 +126,18 @@ impl Dedup {
         }
         let dedup = Self { unreadable, ..Self::default() };
         dedup.switch.lock().wanted = Some(options);
-        dedup.activate(Active { options, shards: Arc::new(shards), table, last_periodic_at: now });
+        dedup.switch.lock().memory = memory;
+        dedup.activate(options, shards, table, now);
         Ok(dedup)
     }
 
-    fn activate(&self, active: Active) {
-        self.snapshot_threshold.store(active.options.entries, Ordering::Relaxed);
+    fn activate(&self, options: Deduplication, shards: Shards, table: SequenceTable, now: Instant) {
+        let charge = self.switch.lock().memory.as_ref().map(|memory| Charge::new(memory, Purpose::Names, 0));
+        let shards = Arc::new(shards);
+        let mut active = Active { options, shards, table, last_periodic_at: now, charge, has_warned: false };
+        active.update_memory();
+
+        self.snapshot_threshold.store(options.entries, Ordering::Relaxed);
         *self.active.lock() = Some(active);
         // Release: publishes the cleared sequence IDs; pairs with the Acquire in `Publisher::dedup`.
         self.is_enabled.store(true, Ordering::Release);
@@ -126,7 +148,8 @@ impl Dedup {
     /// Fails if the table is full, and all of its names have producers.
     pub(crate) fn sequences(&self, name: &str) -> Result<Option<Arc<Sequences>>, ProducerError> {
         let mut active = self.active.lock();
-        let Some(Active { table, options, shards, .. }) = &mut *active else { return Ok(None) };
+        let Some(active) = &mut *active else { return Ok(None) };
+        let Active { table, options, shards, .. } = active;
         table.forget_removed(shards.persisted());
         if table.len() >= options.max_names && !table.contains(name) {
             table.evict(options.max_names);
@@ -139,6 +162,7 @@ impl Dedup {
 
         let sequences = table.touch_or_add(name);
         sequences.expect_resends();
+        active.update_memory();
         Ok(Some(sequences))
     }
 
@@ -149,9 +173,52 @@ impl Dedup {
 
     /// Makes `name`, whose producer is gone, the last one to be forgotten.
     pub(crate) fn release(&self, name: &str) {
-        if let Some(active) = &mut *self.active.lock() {
-            active.table.touch(name);
+        if let Some(active) = &mut *self.active.lock()
+            && let Some(sequences) = active.table.touch(name)
+        {
+            sequences.shrink();
         }
+    }
+
+    /// Returns the estimated memory of the tracked names, and drops the removed ones that are no longer needed.
+    pub(crate) fn tracked_bytes(&self) -> u64 {
+        let mut active = self.active.lock();
+        let Some(active) = &mut *active else { return 0 };
+        active.update_memory();
+        active.table.tracked_bytes()
+    }
+
+    /// Evicts names that have no producer, until the tracked ones take about `max_bytes`.
+    ///
+    /// Returns `true` if a snapshot must be taken before the memory of removed names can be freed.
+    pub(crate) fn shrink(&self, max_bytes: u64, topic: &str) -> bool {
+        let mut active = self.active.lock();
+        let Some(Active { table, has_warned, .. }) = &mut *active else { return false };
+
+        let names = table.len();
+        let bytes = table.tracked_bytes();
+        if bytes > max_bytes {
+            let max_names = max_bytes / bytes.div_ceil(names.max(1) as u64);
+            // No space is needed for a new name.
+            table.evict(usize::try_from(max_names).unwrap_or(names) + 1);
+        }
+        let must_warn = table.len() < names && !std::mem::replace(has_warned, true);
+        let needs_snapshot = table.needs_snapshot();
+        drop(active);
+
+        if must_warn {
+            tracing::warn!(
+                topic,
+                "producer names exceed their share of the memory budget, so deduplication forgets those that \
+                 disconnected longest ago; a message that is resent under such a name is stored again"
+            );
+        }
+        needs_snapshot
+    }
+
+    /// Returns `true` if removed names are waiting for a snapshot to be persisted.
+    pub(crate) fn has_removed_names(&self) -> bool {
+        self.active.lock().as_ref().is_some_and(|active| active.table.has_removed())
     }
 
     /// Counts a stored entry that its [`Sequences`] have recorded, and takes a snapshot if one is due.
@@ -165,17 +232,37 @@ impl Dedup {
     }
 
     /// Writes the stored sequence IDs to the cursors. All entries before `end` must have been recorded.
+    ///
+    /// No entry from `end` on may have been recorded. Otherwise, call [`begin_snapshot`](Self::begin_snapshot) first.
     pub(crate) fn snapshot(&self, end: Position) {
-        self.entries_since_snapshot.store(0, Ordering::Relaxed);
+        self.write_snapshot(end, self.begin_snapshot());
+    }
+
+    /// Returns the number of a new snapshot, if the names that have been removed so far must wait for it.
+    ///
+    /// Its end must follow their entries, or recovery would replay the names.
+    pub(crate) fn begin_snapshot(&self) -> Option<u64> {
         let mut active = self.active.lock();
-        let Some(Active { options, shards, table, .. }) = &mut *active else { return };
+        let Active { shards, table, .. } = active.as_mut()?;
+        table.forget_removed(shards.persisted());
+        table.begin_snapshot()
+    }
+
+    /// Writes the snapshot for which [`begin_snapshot`](Self::begin_snapshot) has returned `awaited`.
+    ///
+    /// All entries before `end` must have been recorded.
+    pub(crate) fn write_snapshot(&self, end: Position, awaited: Option<u64>) {
+        self.entries_since_snapshot.store(0, Ordering::Relaxed);
+        let mut guard = self.active.lock();
+        let Some(active) = &mut *guard else { return };
+        let Active { options, shards, table, .. } = active;
         let threshold = options.entries.max(MIN_ENTRIES_PER_NAME * table.len() as u64);
         self.snapshot_threshold.store(threshold, Ordering::Relaxed);
-        table.forget_removed(shards.persisted());
-        let awaited = table.awaited_snapshot();
+
         let snapshot = Snapshot { end, awaited, shards: table.snapshot(options.max_names) };
         let shards = Arc::clone(shards);
-        drop(active);
+        active.update_memory();
+        drop(guard);
         Shards::write(&shards, snapshot);
     }
 
@@ -198,7 +285,10 @@ impl Dedup {
     /// Returns `true`, and restarts the interval, if a snapshot is due or must record the removal.
     pub(crate) fn maintain(&self, now: Instant) -> bool {
         let mut active = self.active.lock();
-        let Some(Active { options, table, last_periodic_at, .. }) = &mut *active else { return false };
+        let Some(active) = &mut *active else { return false };
+        active.update_memory();
+
+        let Active { options, table, last_periodic_at, .. } = active;
         let names = table.len();
         table.remove_inactive(now, options.inactivity);
         let is_due = table.len() < names || now.since(*last_periodic_at) >= options.interval;

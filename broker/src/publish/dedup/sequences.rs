@@ -208,6 +208,11 @@ impl Sequences {
         self.details.lock().is_own_batch = false;
     }
 
+    /// Frees the space that the entries in flight have needed.
+    pub(super) fn shrink(&self) {
+        self.details.lock().in_flight.shrink_to_fit();
+    }
+
     /// Records that the name has a new client, which has nothing to resend. No entry may be in flight.
     ///
     /// Its clock may be behind that of the previous client, so that its batches would otherwise seem to be resent.

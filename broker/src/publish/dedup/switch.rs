@@ -9,8 +9,9 @@ use folio_sync::atomic::Ordering;
 
 use super::shards::{Shards, stored_dedup_cursors};
 use super::table::SequenceTable;
-use super::{Active, Dedup, Sequences};
+use super::{Dedup, Sequences};
 use crate::error::TopicError;
+use crate::memory::Memory;
 use crate::options::{Deduplication, TopicOptions};
 use crate::publish::Publisher;
 
@@ -18,6 +19,8 @@ use crate::publish::Publisher;
 #[derive(Default)]
 pub(super) struct Switch {
     pub(super) wanted: Option<Deduplication>,
+    /// The budget that pays for the names, if the broker has one.
+    pub(super) memory: Option<Arc<Memory>>,
     waiters: Vec<Done<(), TopicError>>,
     is_running: bool,
 }
@@ -38,11 +41,17 @@ impl Publisher {
     }
 
     /// Enables or disables deduplication, and completes `done` once that is in effect. Only enabling can fail.
-    pub(crate) fn set_dedup(this: &Arc<Self>, wanted: Option<Deduplication>, done: Done<(), TopicError>) {
+    pub(crate) fn set_dedup(
+        this: &Arc<Self>,
+        wanted: Option<Deduplication>,
+        memory: Option<Arc<Memory>>,
+        done: Done<(), TopicError>,
+    ) {
         if wanted.is_none() && this.dedup.get().is_none() {
             return done.complete(Ok(()));
         }
         let dedup = this.dedup.get_or_init(Box::default);
+        dedup.switch.lock().memory = memory;
         if wanted.is_some() != this.options.deduplication.is_some() {
             let switched = || TopicOptions { deduplication: wanted, ..TopicOptions::clone(&this.options) };
             dedup.switched_options.get_or_init(switched);
@@ -129,7 +138,7 @@ impl Publisher {
             sequences.clear();
             table.adopt(&producer.name, Arc::clone(sequences));
         }
-        dedup.activate(Active { options, shards: Arc::new(shards), table, last_periodic_at: now });
+        dedup.activate(options, shards, table, now);
         drop(registry);
         Ok(())
     }

@@ -23,6 +23,11 @@ const DETAIL_OVERHEAD_BYTES: usize = DETAIL_SUFFIX.len() + 69;
 /// Precedes the sequence ID of a recently used name in a snapshot. The value still parses as a number.
 const RECENT_MARK: &str = "+";
 
+/// The estimated memory of a name in the table and in its shard's cursor, without the text in each.
+const NAME_BYTES: u64 = 384;
+/// The estimated memory of the cursor of a shard, without its names.
+const SHARD_BYTES: u64 = 4 << 10;
+
 struct ProducerRecord {
     sequences: Arc<Sequences>,
     /// The time at which maintenance first found no producer with this name.
@@ -74,6 +79,18 @@ pub(super) struct SequenceTable {
 impl SequenceTable {
     pub(super) fn len(&self) -> usize {
         self.by_name.len()
+    }
+
+    /// Returns the estimated memory that evicting all names would free.
+    pub(super) fn tracked_bytes(&self) -> u64 {
+        let text_bytes = self.shard_bytes.iter().sum::<usize>() as u64;
+        NAME_BYTES * self.len() as u64 + 2 * text_bytes
+    }
+
+    /// Returns the estimated memory of the table and its cursors. The estimate for a topic includes the main cursor.
+    pub(super) fn estimated_bytes(&self) -> u64 {
+        let further_shards = self.shard_bytes.len().saturating_sub(1) as u64;
+        self.tracked_bytes() + NAME_BYTES * self.removed.len() as u64 + SHARD_BYTES * further_shards
     }
 
     /// Returns the table that `shards` have stored.
@@ -226,9 +243,20 @@ impl SequenceTable {
         }
     }
 
-    /// Returns the number of the next snapshot, if removed names are waiting for it to be persisted.
-    pub(super) fn awaited_snapshot(&self) -> Option<u64> {
-        (!self.removed.is_empty()).then_some(self.next_snapshot)
+    pub(super) fn has_removed(&self) -> bool {
+        !self.removed.is_empty()
+    }
+
+    /// Returns `true` if a name has been removed since the last snapshot began.
+    pub(super) fn needs_snapshot(&self) -> bool {
+        self.removed.values().any(|(_, snapshot)| *snapshot == self.next_snapshot)
+    }
+
+    /// Numbers a new snapshot, and returns the number if removed names are waiting for it to be persisted.
+    pub(super) fn begin_snapshot(&mut self) -> Option<u64> {
+        let number = self.next_snapshot;
+        self.next_snapshot += 1;
+        self.has_removed().then_some(number)
     }
 
     /// Records the sequence ID of a stored entry during recovery. Returns `false` if the entry is malformed.
@@ -253,7 +281,6 @@ impl SequenceTable {
 
     /// Returns what is stored under each name, by shard. There is always at least one shard.
     pub(super) fn snapshot(&mut self, max_names: usize) -> Vec<Properties> {
-        self.next_snapshot += 1;
         // A small table is far from evicting anything. Each producer uses its name twice: to open and to close.
         let marks_recent = self.len() > max_names / 2;
         let recent_after = self.uses.saturating_sub(self.len() as u64 / 2);

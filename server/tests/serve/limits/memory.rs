@@ -12,7 +12,7 @@ use folio_wire::message;
 use folio_wire::protocol::Command;
 use folio_wire::protocol::command::{self, ErrorCode};
 
-use crate::client::{Client, ID, change, connect, frame, http, producer, send, subscribe};
+use crate::client::{Client, ID, change, connect, entry, frame, http, producer, send, subscribe};
 use crate::http::Request;
 
 fn budgeted(mebibytes: u32) -> Server {
@@ -101,6 +101,73 @@ fn at_the_budget_clients_are_refused_and_the_rest_still_works() {
     drop((crowd, holder));
     wait_until("the clients' memory is released", || used(&server, "clients") < 100 << 10);
     assert!(matches!(Client::open(server.address()).request(&connect()), Command::Connected(_)));
+}
+
+#[test]
+fn producer_names_are_counted_and_stay_within_their_share() {
+    const TOPICS: u64 = 4;
+    const NAMES: u64 = 12_000;
+    const GROUP: u64 = 200;
+
+    let server = budgeted(16);
+    change(&server, "POST", "namespaces/public/default/deduplication", "true");
+    let _consumers = ["quiet", "t-0", "t-1", "t-2", "t-3"].map(|topic| Client::consumer(&server, topic, "s"));
+    let before = used(&server, "topics");
+
+    // Long names reach the share with fewer producers.
+    let named = |topic: String, number: u64| {
+        Command::Producer(message!(command::Producer {
+            topic,
+            producer_id: number,
+            producer_name: Some(format!("{number:0200}")),
+        }))
+    };
+    let request = |number: u64| named(format!("t-{}", number % TOPICS), number);
+    let close = |producer_id| Command::CloseProducer(message!(command::CloseProducer { producer_id }));
+    let send = |producer_id| {
+        frame(&Command::Send(message!(command::Send { producer_id, sequence_id: 0 })), &entry(0, b"message"))
+    };
+    let last_sequence_id = |client: &mut Client, request: Command| match client.request(&request) {
+        Command::ProducerSuccess(success) => success.last_sequence_id(),
+        response => panic!("{response:?}"),
+    };
+
+    let mut client = Client::connect(server.address());
+    assert_eq!(last_sequence_id(&mut client, named("quiet".to_owned(), 0)), -1);
+    client.write(&send(0));
+    assert!(matches!(client.response(), Command::SendReceipt(_)));
+    client.succeed(&close(0));
+
+    for first in (0..NAMES).step_by(GROUP.try_into().unwrap()) {
+        let steps: [&dyn Fn(u64) -> Vec<u8>; 3] =
+            [&|number| frame(&request(number), &[]), &send, &|number| frame(&close(number), &[])];
+        for step in steps {
+            client.write(&(first..first + GROUP).flat_map(step).collect::<Vec<_>>());
+            for _ in 0..GROUP {
+                match client.response() {
+                    Command::SendReceipt(receipt) => assert!(receipt.message_id.unwrap().entry >= 0),
+                    Command::ProducerSuccess(_) | Command::Success(_) => {}
+                    response => panic!("{response:?}"),
+                }
+            }
+        }
+        // The share is 4 MiB, and a topic forgets names some time after they have exceeded it.
+        if first % 1_000 == 0 {
+            wait_until("the names are near their share", || used(&server, "topics") - before < 5 << 20);
+        }
+    }
+    assert!(used(&server, "topics") - before > 3 << 20);
+
+    assert_eq!(last_sequence_id(&mut client, request(NAMES - 1)), 0, "a recent name is still known");
+    assert_eq!(last_sequence_id(&mut client, request(1)), -1, "an old name starts again");
+    assert_eq!(
+        last_sequence_id(&mut client, named("quiet".to_owned(), 0)),
+        0,
+        "a quiet topic keeps its name"
+    );
+    client.write(&send(1));
+    let Command::SendReceipt(receipt) = client.response() else { panic!("expected a receipt") };
+    assert!(receipt.message_id.unwrap().entry >= 0);
 }
 
 #[test]
